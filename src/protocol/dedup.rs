@@ -100,6 +100,13 @@ impl SessionRecords {
         more + isize::from(self.insert(record))
     }
 
+    /// Frees the memory of a large batch once most of its records are gone.
+    fn release_room(&mut self) {
+        if self.rest.capacity() > 4 * (self.rest.len() + 1) {
+            self.rest.shrink_to(2 * self.rest.len());
+        }
+    }
+
     /// Adds a record, or replaces the record of the same number. Returns whether it was added.
     fn insert(&mut self, record: Record) -> bool {
         if record.number == self.first.number {
@@ -184,6 +191,7 @@ impl Dedup {
                 session.answered_below = session.answered_below.max(answered_below);
                 let kept_from = session.answered_below.min(kept_from);
                 let more = session.record_above(kept_from, record);
+                session.release_room();
                 self.records = self.records.saturating_add_signed(more);
             }
             Place::Vacant(place) => {
@@ -227,7 +235,13 @@ impl Dedup {
         let mut all: Vec<Oldest> = all.collect();
         all.sort_unstable();
         all.truncate(self.records.div_ceil(4));
+        all.shrink_to_fit();
         self.oldest = all.into();
+        // Removed sessions leave tombstones, and those would make the table double its size.
+        let fresh = HashTable::with_capacity(self.sessions.len());
+        for session in std::mem::replace(&mut self.sessions, fresh) {
+            self.sessions.insert_unique(hash(session.id), session, |it| hash(it.id));
+        }
     }
 
     /// Drops one record, if it is still there.
@@ -245,7 +259,9 @@ impl Dedup {
             session.first = next;
         } else {
             place.remove();
+            return true;
         }
+        session.release_room();
         true
     }
 
@@ -431,5 +447,23 @@ mod tests {
             dedup.record(&entry(op, origin(u128::from(op % 2), op, 2, 0)), LossEpoch(0), 3);
         }
         assert_eq!(Dedup::from_snapshot(dedup.snapshot()), dedup);
+    }
+
+    #[test]
+    fn memory_follows_the_number_of_records() {
+        let mut dedup = Dedup::default();
+        let mut op = 0;
+        for session in 0..60_000 {
+            // Some send a large batch before their last write.
+            let last = if session % 100 == 0 { 200 } else { 1 };
+            for number in 1..=last {
+                op += 1;
+                let origin = origin(session, number, if number == last { last } else { 1 }, 0);
+                dedup.record(&entry(op, origin), LossEpoch(0), 4_096);
+            }
+        }
+        let rest: usize = dedup.sessions.iter().map(|it| it.rest.capacity()).sum();
+        let bytes = dedup.sessions.allocation_size() + rest * size_of::<Record>();
+        assert!(bytes <= 1_100 << 10, "{bytes} bytes");
     }
 }

@@ -6,6 +6,8 @@
 
 mod absence;
 mod attack;
+mod churn;
+mod key_sets;
 mod crowd;
 mod elastic;
 mod flood;
@@ -88,6 +90,11 @@ enum Drill {
     /// Watch all keys while servers are killed and drained: every change is told once, and in
     /// order.
     Watch(watch::Options),
+    /// Let short-lived clients come and go: the memory of each server levels off.
+    Churn(churn::Options),
+    /// Idle clusters of up to 4,096 key sets lose a server: no other is suspected; measures the
+    /// processor time of rest, and the time until all copies are back.
+    KeySets(key_sets::Options),
     /// Measure reads and writes a second.
     Load(throughput::Options),
 }
@@ -109,6 +116,8 @@ impl Drill {
             Drill::Attack(_) => "attack",
             Drill::Merges(_) => "merges",
             Drill::Watch(_) => "watch",
+            Drill::Churn(_) => "churn",
+            Drill::KeySets(_) => "key-sets",
             Drill::Load(_) => "load",
         }
     }
@@ -130,6 +139,8 @@ impl Drill {
             | Drill::Crowd(_)
             | Drill::Attack(_)
             | Drill::Watch(_)
+            | Drill::Churn(_)
+            | Drill::KeySets(_)
             | Drill::Load(_) => None,
         }
     }
@@ -152,6 +163,8 @@ impl Drill {
             Drill::Crowd(options) => MINUTE * 2 + options.time_max(),
             Drill::Attack(options) => MINUTE + options.time_max(),
             Drill::Merges(options) => MINUTE * 5 + options.length(),
+            Drill::Churn(options) => MINUTE + options.time_max(),
+            Drill::KeySets(options) => MINUTE + options.time_max(),
             Drill::Load(options) => MINUTE * 2 + options.length() * 2,
         }
     }
@@ -172,6 +185,8 @@ impl Drill {
             Drill::Attack(options) => attack::run(place, options),
             Drill::Merges(options) => merges::run(place, options),
             Drill::Watch(options) => watch::run(place, options),
+            Drill::Churn(options) => churn::run(place, options),
+            Drill::KeySets(options) => key_sets::run(place, options),
             Drill::Load(options) => throughput::run(place, options),
         }
     }

@@ -1,0 +1,123 @@
+//! Clients that come and go, while the data keeps its size: the servers' memory must level off.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use clap::Args;
+use tandem::client::{Operation, block_on};
+use tandem::clock;
+use tandem::config::KEY_SETS;
+use tandem::protocol::time::Span;
+use tandem_local::figures::{median, tenth};
+use tandem_local::{Place, Plan, Stage, bar, resident};
+
+use crate::report::Report;
+
+const KEYS: u64 = 10_000;
+
+/// What each client does before it ends.
+const BATCHES: u64 = 4;
+const BATCH_OPERATIONS: u64 = 60;
+
+/// The run is told in this many parts, each with the median of its readings.
+const PARTS: usize = 12;
+
+/// The most memory in the last third of the run, over the most in the third before.
+const GROWTH_MAX: f64 = 1.05;
+
+#[derive(Args, Debug)]
+pub struct Options {
+    /// Memory grows until the tables of duplicates are full: some ten minutes at the default rate.
+    #[arg(long, default_value = "2h", value_parser = humantime::parse_duration)]
+    length: Duration,
+    /// New clients a second. Each connects, does 240 operations, and ends.
+    #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u32).range(1..))]
+    rate: u32,
+}
+
+impl Options {
+    pub fn time_max(&self) -> Duration {
+        self.length * 2
+    }
+}
+
+/// Runs the drill.
+///
+/// # Errors
+/// The cluster does not come up, a server ended, or an operation failed.
+pub fn run(place: &Place, options: &Options) -> Result<Report> {
+    let plan = Plan { key_sets: KEY_SETS, durable: true, ..Plan::default() };
+    let stage = Stage::start(place, &plan)?;
+    let servers = stage.until_whole()?.servers;
+    let progress = bar("clients come and go", options.length.as_secs())?;
+    let (begun, mut clients) = (clock::now(), 0);
+    let mut parts = vec![Vec::new(); servers.len()];
+    for part in 1..=PARTS as u64 {
+        let end = begun + Span::from(options.length).scaled(part, PARTS as u64);
+        let mut readings = vec![Vec::new(); servers.len()];
+        while clock::now() < end {
+            visit(&stage, clients)?;
+            clients += 1;
+            for (server, readings) in servers.iter().zip(&mut readings) {
+                readings.push(resident(&[server.process])? as f64 / f64::from(1 << 20));
+            }
+            progress.set_position(clock::now().since(begun).as_millis() / 1_000);
+            let next = begun + Span::from_millis(clients * 1_000 / u64::from(options.rate));
+            std::thread::sleep(next.since(clock::now()).into());
+        }
+        let mib: Vec<f64> = readings.into_iter().map(|it| tenth(median(it))).collect();
+        progress.suspend(|| println!("  after {clients} clients: {mib:?} MiB"));
+        parts.iter_mut().zip(mib).for_each(|(parts, mib)| parts.push(mib));
+    }
+    progress.finish_and_clear();
+    let mut report = Report::default();
+    report.figure("clients", clients);
+    report.figure("operations", clients * BATCHES * BATCH_OPERATIONS);
+    for (server, parts) in servers.iter().zip(parts) {
+        let (id, growth) = (server.id.0, growth(&parts));
+        report.demand(growth <= GROWTH_MAX, format!("server {id} still grows: {growth:.2} times"));
+        report.figure(&format!("server_{id}_mib"), parts);
+    }
+    Ok(report)
+}
+
+/// The whole life of one client.
+fn visit(stage: &Stage, number: u64) -> Result<()> {
+    let client = stage.connect()?;
+    let session = client.session();
+    for batch in number * BATCHES..(number + 1) * BATCHES {
+        let operations = (batch * BATCH_OPERATIONS..(batch + 1) * BATCH_OPERATIONS).map(|it| {
+            let key = format!("key-{}", it / 2 % KEYS).into();
+            match it % 2 {
+                0 => Operation::Put { key, value: vec![b'v'; 100].into() },
+                _ => Operation::Get { key },
+            }
+        });
+        for outcome in block_on(session.batch(operations.collect::<Vec<_>>())) {
+            outcome.with_context(|| format!("client {number}"))?;
+        }
+    }
+    block_on(client.close());
+    Ok(())
+}
+
+/// The highest figure of the last third over that of the third before.
+fn growth(parts: &[f64]) -> f64 {
+    let highest = |third: &[f64]| third.iter().copied().fold(0.0, f64::max);
+    let third = parts.len() / 3;
+    highest(&parts[2 * third..]) / highest(&parts[third..2 * third])
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: steady growth fails the drill, and growth that has ended does not.
+    //! Method: two curves by hand.
+
+    use super::*;
+
+    #[test]
+    fn only_growth_at_the_end_counts() {
+        assert!(growth(&[30.0, 35.0, 40.0, 45.0, 50.0, 55.0]) > GROWTH_MAX);
+        assert!(growth(&[30.0, 80.0, 90.0, 88.0, 91.0, 89.0]) <= GROWTH_MAX);
+    }
+}
