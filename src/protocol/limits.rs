@@ -15,6 +15,10 @@ pub const KEY_BYTES_MAX: u32 = u16::MAX as u32 - 2;
 /// The most key sets that a cluster can have.
 pub const KEY_SETS_MAX: u16 = 4_096;
 
+/// Up to this many key sets, work on all of them follows each change at once. With more, the
+/// changes of some milliseconds share it.
+pub const SETS_FEW: u64 = 256;
+
 /// Writes beyond this many bytes of key and value are large.
 pub const LARGE_BYTES: usize = 4 << 20;
 

@@ -17,7 +17,7 @@ impl MetaServer {
     pub(super) fn order_copies(&mut self, now: Time, asks: &mut Asks) {
         let mut active: BTreeMap<Member, usize> = BTreeMap::new();
         let mut waiting = Vec::new();
-        for set in (0..self.ledger.cluster().sets).map(KeySet) {
+        for set in self.agenda.sets() {
             let learner = self.learner_for(now, set);
             self.drop_order(set, learner, asks);
             let Some(learner) = learner else { continue };

@@ -14,13 +14,15 @@ use crate::protocol::time::Time;
 use crate::protocol::types::{KeySet, Member};
 
 /// Key sets that are handed over at a time: each one's messages wait for those of the others.
+/// With many key sets, one in `HANDOVERS_SHARE` is.
 pub(super) const HANDOVERS_MAX: usize = 2;
+const HANDOVERS_SHARE: usize = 128;
 
 impl MetaServer {
     pub(super) fn order_handovers(&mut self, now: Time, asks: &mut Asks) {
         let vanished = self.most_vanished(now);
         let (mut active, mut waiting) = (0, Vec::new());
-        for set in (0..self.ledger.cluster().sets).map(KeySet) {
+        for set in self.agenda.sets() {
             let wanted = self.successor_for(now, set, vanished);
             let retry = self.settings.timing.retry;
             let resign = self.settings.timing.resign;
@@ -37,7 +39,8 @@ impl MetaServer {
                 (Some(_) | None, None) => {}
             }
         }
-        for (set, to) in waiting.into_iter().take(HANDOVERS_MAX.saturating_sub(active)) {
+        let most = HANDOVERS_MAX.max(usize::from(self.ledger.cluster().sets) / HANDOVERS_SHARE);
+        for (set, to) in waiting.into_iter().take(most.saturating_sub(active)) {
             let order = Order::given(to, now, self.settings.timing.retry);
             self.watches[usize::from(set.0)].round.handover = Some(order);
             self.send_handover(set, to, asks);

@@ -77,12 +77,16 @@ impl MetaServer {
     }
 
     /// Ends a handler: sends its changes to every registered link, before all its other messages.
-    pub(super) fn announce(&mut self) {
+    /// `to_clients`: the whole view is handed out too, if it has changed.
+    pub(super) fn announce(&mut self, to_clients: bool) {
         let news = std::mem::take(&mut self.news);
         let mut effects = Vec::new();
         let changed = !(news.servers.is_empty() && news.sets.is_empty() && news.dead.is_empty());
         if changed {
             self.ledger.cluster_mut().version.0 += 1;
+            self.view_is_due = true;
+        }
+        if to_clients && std::mem::take(&mut self.view_is_due) {
             effects.push(MetaEffect::ViewChanged { view: self.ledger.view() });
         }
         for (&link, &greeting) in &news.joined {

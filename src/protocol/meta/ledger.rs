@@ -95,6 +95,18 @@ impl Ledger {
         keys.into_iter().filter_map(|key| self.record(key)).collect()
     }
 
+    /// The key sets whose rows have changed and are not yet on their way to disk.
+    pub(super) fn dirty_sets(&self) -> impl Iterator<Item = KeySet> {
+        self.dirty
+            .iter()
+            .filter_map(|key| if let RowKey::Set(set) = key { Some(*set) } else { None })
+    }
+
+    /// Whether there is such a row of a server.
+    pub(super) fn has_dirty_servers(&self) -> bool {
+        self.dirty.iter().any(|key| matches!(key, RowKey::Server(_)))
+    }
+
     fn record(&self, key: RowKey) -> Option<MetaRecord> {
         match key {
             RowKey::Cluster => Some(MetaRecord::Cluster(self.cluster.clone())),

@@ -202,7 +202,10 @@ impl MetaServer {
                 continue;
             }
             let before = last.replace(HeardReport { at: now, link, sequence, report });
-            is_same &= before.is_some_and(|it| it.report.is_as_before(&report));
+            if before.is_none_or(|it| !it.report.is_as_before(&report)) {
+                is_same = false;
+                self.agenda.add(report.set);
+            }
             taken.push(report);
             if report.activity == Activity::Open {
                 served.push(report.set);
@@ -243,12 +246,13 @@ impl MetaServer {
             } else if !silent && health.suspected_since.is_some() {
                 health.suspected_since = None;
                 health.replaced = false;
+                self.agenda.newcomers.insert(server);
                 notes.push(MetaNote::Heard { member });
             }
         }
         if !notes.is_empty() {
             self.rest = None;
-            self.watches.iter_mut().for_each(|watch| watch.round.all_told = None);
+            self.agenda.add_all();
         }
         for note in notes {
             self.note(note);

@@ -3,7 +3,7 @@
 //! ```text
 //!   inputs --> handlers --> ledger (rows, dirty ones noted)   --> Persist --+
 //!                 |         news, asks, answers --> outbox (held) <---------+ Persisted
-//!   tick ---------+-- act: compare rows with liveness, ask or install, for every key set
+//!   tick ---------+-- act: compare rows with liveness, ask or install, for the agenda's key sets
 //! ```
 //!
 //! It rests on two ideas. First, nothing is announced before it is durable: all that a handler
@@ -24,10 +24,11 @@
 //! | who is there | `registration`, `disks`, `recovered`, `liveness`, `spawning` |
 //! | where key sets belong | `creation`, `targets`, `shares`, `moves`, `zones` |
 //! | steps of a recovery | `recovery`, `promotion`, `removal`, `copying`, `changes`, `handover` |
-//! | how they are taken | `watch`, `asks`, `install`, `rest` |
+//! | how they are taken | `agenda`, `watch`, `asks`, `install`, `rest` |
 //! | what administrators see and ask | `status`, `shortages`, `losses`, `requests`, `stop` |
 //! | a state that is old or lost | `outdated`, `catch_up`, `rebuild` |
 
+mod agenda;
 mod asks;
 mod catch_up;
 mod changes;
@@ -72,6 +73,7 @@ pub use status::{ServerState, ServerStatus, SetStatus, Status};
 
 use super::Machine;
 use super::effect::{MetaEffect, MetaInput, MetaNote};
+use super::limits::SETS_FEW;
 use super::message::{ToMeta, ToServer};
 use super::mutants::{Mutant, planted};
 use super::space::Thresholds;
@@ -79,6 +81,7 @@ use super::time::{Span, Time};
 use super::timing::Timing;
 use super::types::{ClusterId, Epoch, KeySet, LinkId, Member, Op, RecoveryId, ServerId};
 use super::view::View;
+use agenda::Agenda;
 use asks::Asks;
 use catch_up::CatchUp;
 use disks::Enrollment;
@@ -93,12 +96,8 @@ use spawning::Spawning;
 use stop::Stop;
 use watch::Watch;
 
-/// Up to this many key sets, a pass over all of them follows each turn that may have made a step
-/// possible.
-const SETS_FEW: u64 = 256;
-
-/// With more, the pause between two passes is so long for each of them: several times what a pass
-/// takes.
+/// The pause between two passes is so long for each key set beyond `SETS_FEW`: several times what a
+/// sweep takes.
 const SET_PAUSE_MICROS: u64 = 5;
 
 /// What a metaserver is started with.
@@ -173,9 +172,11 @@ pub struct MetaServer {
     found_dead: BTreeSet<Member>,
     handled_at: Time,
     acted_at: Option<Time>,
-    /// An input may have made a step possible. One pass of `act` looks at every key set, so it runs
-    /// once for all inputs of a turn.
+    /// An input may have made a step possible. `act` runs once for all inputs of a turn.
     due: bool,
+    agenda: Agenda,
+    /// The view has changed since it was last handed out for clients.
+    view_is_due: bool,
     /// Nothing changes.
     rest: Option<Rest>,
     /// Key sets whose primary an administrator has chosen: no other is chosen to even out the load.
@@ -234,6 +235,8 @@ impl MetaServer {
             handled_at: now,
             acted_at: None,
             due: false,
+            agenda: Agenda::default(),
+            view_is_due: false,
             rest: None,
             led_by_choice: BTreeSet::new(),
             nonce: 0,
@@ -381,10 +384,12 @@ impl MetaServer {
             return;
         }
         self.nonce += 1;
+        self.open_agenda(now);
         self.choose_targets(now);
+        self.note_changes();
         self.write_intents(now);
         let mut asks = Asks::default();
-        for set in (0..self.ledger.cluster().sets).map(KeySet) {
+        for set in self.agenda.sets() {
             self.tend_taking_back(now, set);
             self.check_primary(now, set, &mut asks);
             self.check_secondaries(now, set, &mut asks);
@@ -396,6 +401,7 @@ impl MetaServer {
         self.tell_unplaced(now, &mut asks);
         self.send_asks(asks);
         self.advance_recoveries(now);
+        self.close_agenda(now);
         self.rest_if_done(now);
     }
 
@@ -432,22 +438,26 @@ impl Machine for MetaServer {
     fn handle(&mut self, now: Time, input: MetaInput, effects: &mut Vec<MetaEffect>) {
         self.forgive_stall(now);
         let (ticks, is_routine) = (matches!(input, MetaInput::Tick), rest::is_routine(&input));
+        let names_its_sets = agenda::names_its_sets(&input);
         let acts = self.take_in(now, input);
         if (acts && !ticks) || !is_routine {
             self.rest = None;
+            if !names_its_sets {
+                self.agenda.add_all();
+            }
         }
         self.due |= acts;
         if ticks && std::mem::take(&mut self.due) {
             self.act(now);
         }
-        self.announce();
+        self.note_changes();
+        self.announce(ticks || u64::from(self.ledger.cluster().sets) <= SETS_FEW);
         self.outbox.flush(&mut self.ledger, effects);
     }
 
     fn deadline(&self) -> Option<Time> {
-        if self.due {
-            // Each pass looks at every key set. With thousands of them the inputs of some time
-            // share one.
+        if self.due || self.view_is_due {
+            // With thousands of key sets the inputs of some time share one pass.
             let many = u64::from(self.ledger.cluster().sets).saturating_sub(SETS_FEW);
             let pause = Span::from_micros(SET_PAUSE_MICROS * many);
             return Some(self.acted_at.filter(|_| many > 0).map_or(Time(0), |at| at + pause));

@@ -47,6 +47,11 @@ pub(super) struct Moved {
 }
 
 impl MetaServer {
+    /// How many key sets move at a time to even out shares: with many, each of them is small.
+    pub(super) fn moves_max(&self) -> usize {
+        MOVES_MAX.max(usize::from(self.ledger.cluster().sets) / 64)
+    }
+
     /// Has servers that are nearly full give key sets to others with room.
     pub(super) fn choose_moves(&mut self, now: Time) {
         self.take_back(now);
@@ -112,7 +117,7 @@ impl MetaServer {
             let member = configuration.members().find(stays)?;
             Some((row.set, receiver, member.server))
         };
-        let found: Vec<_> = self.ledger.sets().filter_map(misses).collect();
+        let found: Vec<_> = self.rows_due().filter_map(misses).collect();
         for (set, receiver, member) in found {
             self.place(set, receiver, member);
         }
@@ -255,16 +260,24 @@ impl MetaServer {
     pub(super) fn tell_unplaced(&mut self, now: Time, asks: &mut Asks) {
         let ids = self.ledger.servers().map(|row| row.entry.id);
         let up: Vec<_> = ids.filter_map(|id| self.available(id)).collect();
-        for set in (0..self.ledger.cluster().sets).map(KeySet) {
+        let newcomers = std::mem::take(&mut self.agenda.newcomers);
+        let newcomers: Vec<_> = newcomers.into_iter().filter_map(|id| self.available(id)).collect();
+        for set in self.agenda.sets() {
             let place = usize::from(set.0);
+            if !self.is_redundant(set) {
+                self.watches[place].round.all_told = None;
+                continue;
+            }
             // With many servers and key sets, all pairs of them would take most of a pass.
             let target = self.ledger.set(set).map(|row| &row.target);
-            if self.watches[place].round.all_told.as_ref() == target && self.is_in_place(set) {
+            let is_told =
+                self.watches[place].round.all_told.as_ref() == target && self.is_in_place(set);
+            if is_told && newcomers.is_empty() {
                 continue;
             }
             let target = target.cloned();
             let mut all_told = true;
-            for &member in &up {
+            for &member in if is_told { &newcomers } else { &up } {
                 if let Some((link, epoch)) = self.untold(now, set, member) {
                     asks.unplaced.entry(link).or_default().push((set, epoch));
                     let health = self.server_health.get_mut(&member.server);
@@ -318,6 +331,7 @@ impl MetaServer {
             let Some(configuration) = self.ledger.configuration(set) else { continue };
             if configuration.epoch == epoch && configuration.secondaries.contains(&member) {
                 self.watches[usize::from(set.0)].round.departing.insert(member);
+                self.agenda.add(set);
                 taken = true;
             }
         }

@@ -35,7 +35,7 @@ impl MetaServer {
     pub(super) fn write_intents(&mut self, now: Time) {
         self.drop_intents();
         let mut failed: Vec<(Member, KeySet, bool)> = Vec::new();
-        for row in self.ledger.sets().filter(|row| row.state != SetState::Lost) {
+        for row in self.rows_due().filter(|row| row.state != SetState::Lost) {
             let Some(configuration) = &row.configuration else { continue };
             for member in configuration.members().filter(|&member| !self.is_up(member)) {
                 failed.push((member, row.set, member == configuration.primary));

@@ -106,7 +106,8 @@ impl MetaServer {
 
     /// Makes `link` the one to this worker, and closes an older one.
     fn join_link(&mut self, link: LinkId, member: Member, worker: WorkerId) {
-        self.watches.iter_mut().for_each(|watch| watch.round.all_told = None);
+        self.agenda.newcomers.insert(member.server);
+        self.agenda.add_all();
         let Some(health) = self.server_health.get_mut(&member.server) else { return };
         if let Some(older) = health.links.insert(worker, link).filter(|&older| older != link) {
             self.links.remove(&older);
@@ -352,6 +353,7 @@ impl MetaServer {
             return false;
         }
         watch.round.resigned |= current;
+        self.agenda.add(set);
         if watch.resignations.len() >= super::watch::RESIGNATIONS_MAX {
             watch.resignations.remove(0);
         }

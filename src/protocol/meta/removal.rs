@@ -144,6 +144,7 @@ impl MetaServer {
                 let first = self.complaints(now, set, follower).map_or(now, |it| it.first);
                 let round = &mut self.watches[usize::from(set.0)].round;
                 round.complaints.insert(follower, Complaints { first, last: now });
+                self.agenda.add(set);
                 taken = true;
             }
         }

@@ -1,18 +1,13 @@
 //! Rest: while nothing changes, the metaserver looks at servers alone, and seldom at key sets.
 //!
-//! A pass over all key sets finds nothing to do while each has its copies where they belong, and
-//! servers report what they reported before. What ends the rest: a server that falls silent, a
-//! report that differs, and every input that may make a step possible. Some steps are due to time
-//! alone, so there is a pass every `LOOK_EVERY` in any case.
+//! The metaserver rests while its agenda is empty, until the next sweep. What ends the rest
+//! earlier: a server that falls silent, a report that differs, and every input that may make a step
+//! possible.
 
 use super::MetaServer;
 use crate::protocol::effect::MetaInput;
 use crate::protocol::message::ToMeta;
-use crate::protocol::time::{Span, Time};
-use crate::protocol::types::KeySet;
-
-/// Interval between two passes over the key sets while nothing changes.
-const LOOK_EVERY: Span = Span::from_millis(1_000);
+use crate::protocol::time::Time;
 
 /// When the metaserver wakes up by itself while nothing changes.
 #[derive(Clone, Copy, Debug, Hash)]
@@ -63,19 +58,8 @@ impl MetaServer {
             && self.enrolling.is_empty()
             && self.ledger.open_recoveries().next().is_none()
             && !self.starts_servers()
-            && (0..self.ledger.cluster().sets).map(KeySet).all(|set| self.is_at_rest(now, set));
-        let rest = || Rest { look_at: now + LOOK_EVERY, silence_at: self.silence_at(now) };
+            && self.agenda.is_empty();
+        let rest = || Rest { look_at: self.agenda.sweep_at, silence_at: self.silence_at(now) };
         self.rest = is_done.then(rest);
-    }
-
-    /// Whether `set` is where it belongs, and no question about it is open.
-    fn is_at_rest(&self, now: Time, set: KeySet) -> bool {
-        let round = &self.watches[usize::from(set.0)].round;
-        self.is_settled(now, set)
-            && round.troubled_since.is_none()
-            && round.removals.is_empty()
-            && round.departing.is_empty()
-            && round.complaints.keys().all(|&it| self.complaints(now, set, it).is_none())
-            && round.handover.is_none()
     }
 }

@@ -28,6 +28,7 @@ pub(super) struct Share {
 /// The shares of all servers with room.
 #[derive(Clone, Debug)]
 pub(super) struct Shares {
+    /// By their ids.
     servers: Vec<Share>,
     /// The size of one key set, about.
     set_bytes: u64,
@@ -49,7 +50,7 @@ impl Shares {
     }
 
     pub(super) fn of(&self, server: ServerId) -> Option<&Share> {
-        self.servers.iter().find(|it| it.server == server)
+        self.servers.get(self.servers.binary_search_by_key(&server, |it| it.server).ok()?)
     }
 
     /// The server with the fewest places among the `wanted` ones that stay below a level with one

@@ -76,6 +76,8 @@ pub struct Cluster {
     pub link_last: u64,
     /// Measures the time that the metaserver takes.
     pub clock: Option<fn() -> Time>,
+    /// Whether the time for taking in heartbeats is measured too.
+    pub counts_heartbeats: bool,
     pub spent: Span,
     process_last: u32,
 }
@@ -117,6 +119,7 @@ impl Cluster {
             ended: None,
             link_last: 0,
             clock: None,
+            counts_heartbeats: true,
             spent: Span::ZERO,
             process_last: 100,
         }
@@ -134,12 +137,15 @@ impl Cluster {
 
     pub fn input(&mut self, input: MetaInput) {
         let mut effects = Vec::new();
-        let begun = self.clock.map(|clock| clock());
+        let is_heartbeat =
+            matches!(input, MetaInput::FromServer { message: ToMeta::Heartbeat { .. }, .. });
+        let clock = self.clock.filter(|_| self.counts_heartbeats || !is_heartbeat);
+        let begun = clock.map(|clock| clock());
         self.meta.handle(self.now, input, &mut effects);
         if self.meta.deadline() == Some(Time(0)) {
             self.meta.handle(self.now, MetaInput::Tick, &mut effects);
         }
-        if let Some((clock, begun)) = self.clock.zip(begun) {
+        if let Some((clock, begun)) = clock.zip(begun) {
             self.spent = self.spent + clock().since(begun);
         }
         for effect in effects {

@@ -16,7 +16,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::MetaServer;
 use super::durable::SetRow;
-use super::moves::MOVES_MAX;
 use super::shares::{Share, Shares};
 use crate::protocol::effect::MetaNote;
 use crate::protocol::space::Level;
@@ -36,7 +35,9 @@ impl MetaServer {
         self.shrink_targets(now);
         self.choose_moves(now);
         self.replace_gone(now);
+        self.note_changes();
         self.part_zones(now);
+        self.note_changes();
         self.even_out(now);
     }
 
@@ -49,6 +50,8 @@ impl MetaServer {
         let copies = u16::try_from(count).unwrap_or(u16::MAX).max(fewest);
         if self.ledger.cluster().copies != copies {
             self.ledger.cluster_mut().copies = copies;
+            self.agenda.add_all();
+            self.open_agenda(now);
         }
     }
 
@@ -56,8 +59,7 @@ impl MetaServer {
     fn grow_targets(&mut self) {
         let copies = usize::from(self.ledger.cluster().copies);
         let short: Vec<_> = self
-            .ledger
-            .sets()
+            .rows_due()
             .filter(|row| row.target.len() < copies)
             .map(|row| (row.set, row.target.clone()))
             .collect();
@@ -79,7 +81,7 @@ impl MetaServer {
     /// copy, or else from the one that has most. All copies must be there.
     fn shrink_targets(&mut self, now: Time) {
         let copies = usize::from(self.ledger.cluster().copies);
-        let long = self.ledger.sets().filter(|row| row.target.len() > copies).map(|row| row.set);
+        let long = self.rows_due().filter(|row| row.target.len() > copies).map(|row| row.set);
         let long: Vec<_> = long.filter(|&set| self.is_settled(now, set)).collect();
         for set in long {
             let Some(row) = self.ledger.set(set) else { continue };
@@ -112,8 +114,7 @@ impl MetaServer {
         }
         let has_gone = |row: &&SetRow| row.target.iter().any(|server| gone.contains(server));
         let sets: Vec<_> = self
-            .ledger
-            .sets()
+            .rows_due()
             .filter(has_gone)
             .filter(|row| self.has_member_up(row))
             .map(|row| row.set)
@@ -190,12 +191,19 @@ impl MetaServer {
         replaced
     }
 
+    /// Whether it is worth looking for further moves: few are under way, and this pass is a sweep or
+    /// has a key set that has just settled.
+    pub(super) fn may_begin_moves(&self, now: Time) -> bool {
+        let under_way = self.unsettled(now).take(self.moves_max()).count();
+        under_way < self.moves_max() && self.rows_due().nth(under_way).is_some()
+    }
+
     /// Moves places to servers that have less than their share, a few at a time, while nothing else
     /// is wrong.
     fn even_out(&mut self, now: Time) {
         let is_placed_well =
             |row: &SetRow| row.target.iter().all(|&server| self.available(server).is_some());
-        if !self.ledger.sets().all(is_placed_well) {
+        if !self.may_begin_moves(now) || !self.rows_due().all(is_placed_well) {
             return;
         }
         let mut shares = self.shares(now);
@@ -203,13 +211,13 @@ impl MetaServer {
         if places.max(roles) <= 1 {
             return;
         }
-        let mut settled: Vec<_> =
-            self.ledger.sets().map(|row| row.set).filter(|&it| self.is_settled(now, it)).collect();
-        let under_way = self.ledger.sets().count() - settled.len();
+        let under_way: Vec<_> = self.unsettled(now).collect();
+        let sets = self.ledger.sets().map(|row| row.set);
+        let mut settled: Vec<_> = sets.filter(|it| under_way.binary_search(it).is_err()).collect();
         let cluster = self.ledger.cluster();
         let (copies, zones) = (usize::from(cluster.copies), &self.settings.zones);
         let usual = shares.spread_at_birth(cluster.sets, copies, zones).max(1);
-        for _ in under_way..MOVES_MAX {
+        for _ in under_way.len()..self.moves_max() {
             let uneven = shares.spread().0 > usual;
             let moved = uneven.then(|| self.even_places(&settled, &mut shares)).flatten();
             match moved.or_else(|| self.even_roles(&settled, &mut shares)) {

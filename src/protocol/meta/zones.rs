@@ -4,7 +4,6 @@
 //! each server's zone. A server without one shares its zone with no other.
 
 use super::MetaServer;
-use super::moves::MOVES_MAX;
 use super::shares::Share;
 use crate::protocol::space::Level;
 use crate::protocol::time::Time;
@@ -27,7 +26,7 @@ impl MetaServer {
     /// Moves places where two copies of a key set share a zone and a server of a free zone has
     /// room, a few at a time.
     pub(super) fn part_zones(&mut self, now: Time) {
-        if self.settings.zones.is_empty() {
+        if self.settings.zones.is_empty() || !self.may_begin_moves(now) {
             return;
         }
         let clashes = |target: &[ServerId]| target.iter().any(|&it| self.shares_zone(it, target));
@@ -36,9 +35,10 @@ impl MetaServer {
         if crowded.is_empty() {
             return;
         }
-        let under_way = self.ledger.sets().filter(|row| !self.is_settled(now, row.set)).count();
+        let under_way = self.unsettled(now).count();
         let settled = crowded.into_iter().filter(|&set| self.is_settled(now, set));
-        let settled: Vec<KeySet> = settled.take(MOVES_MAX.saturating_sub(under_way)).collect();
+        let settled: Vec<KeySet> =
+            settled.take(self.moves_max().saturating_sub(under_way)).collect();
         let mut shares = self.shares(now);
         for set in settled {
             let Some(target) = self.ledger.set(set).map(|row| row.target.clone()) else { continue };

@@ -97,6 +97,8 @@ pub struct Worker {
     /// The process id that it registered; 0 if another worker registered it.
     process: u32,
     view: View,
+    /// It has changed since it was last handed out for clients.
+    view_is_due: bool,
     /// What the engine recovered, until the process has its identity.
     recovered_replica: Vec<RecoveredReplica>,
     written: Option<(Incarnation, i64)>,
@@ -155,6 +157,7 @@ impl Worker {
             me: None,
             process: 0,
             view: View::default(),
+            view_is_due: false,
             recovered_replica: settings.recovered_replica,
             written: settings.written,
             copies_written: BTreeMap::new(),
@@ -349,6 +352,7 @@ impl Worker {
             self.tend_halt(effects);
             self.send_beacons(now, effects);
             self.tend_clock(now, effects);
+            self.hand_out_view(effects);
         } else if self.pending_work.wake.is_some_and(|wake| wake <= now) {
             self.pending_work.wake = None;
             self.with_all(now, effects, |replica, ctx| replica.on_deaths(ctx));

@@ -2,6 +2,7 @@
 
 use super::Worker;
 use crate::protocol::effect::{Note, WorkerEffect};
+use crate::protocol::limits::SETS_FEW;
 use crate::protocol::message::{RegistrationRefusal, ToMeta, ToServer};
 use crate::protocol::replica::{Context, Replica};
 use crate::protocol::time::Time;
@@ -136,8 +137,10 @@ impl Worker {
             return;
         }
         self.view.merge(update);
-        if !(update.sets.is_empty() && update.servers.is_empty() && update.dead.is_empty()) {
-            effects.push(WorkerEffect::ViewChanged { view: self.view.clone() });
+        let names_servers = !(update.servers.is_empty() && update.dead.is_empty());
+        self.view_is_due |= names_servers || !update.sets.is_empty();
+        if names_servers || self.view.sets.len() as u64 <= SETS_FEW {
+            self.hand_out_view(effects);
         }
         for resigned in &update.resigned {
             let (epoch, member) = (resigned.epoch, resigned.member);
@@ -152,8 +155,16 @@ impl Worker {
         }
         self.end_inheritance();
         self.report_old_copies(&update.sets, effects);
-        if !update.dead.is_empty() || !update.servers.is_empty() {
+        if names_servers {
             self.with_all(now, effects, |replica, ctx| replica.on_deaths(ctx));
+        }
+    }
+
+    /// Hands out the view for clients, if it has changed. That copies all of it, so with many key
+    /// sets their changes gather until the next housekeeping.
+    pub(super) fn hand_out_view(&mut self, effects: &mut Vec<WorkerEffect>) {
+        if std::mem::take(&mut self.view_is_due) {
+            effects.push(WorkerEffect::ViewChanged { view: self.view.clone() });
         }
     }
 

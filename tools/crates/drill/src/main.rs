@@ -7,12 +7,12 @@
 mod absence;
 mod attack;
 mod churn;
-mod key_sets;
 mod crowd;
 mod elastic;
 mod flood;
 mod grow;
 mod halt;
+mod key_sets;
 mod kill;
 mod merges;
 mod pairs;

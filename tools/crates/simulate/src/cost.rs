@@ -1,6 +1,7 @@
 //! What a death and a join cost the metaserver's processor, as the number of servers grows.
 //!
-//! The production machine runs with fake servers around it, and only its own time counts.
+//! The production machine runs with fake servers around it, and only its own time counts. What
+//! heartbeats cost at any time is told as "idle", and is no part of a death or a join.
 
 use std::time::Duration;
 
@@ -28,9 +29,12 @@ pub fn print() {
         cluster.spent = Span::ZERO;
         cluster.run(Span::from_millis(1_000));
         let idle = cluster.take_spent();
+        cluster.counts_heartbeats = false;
         let member = cluster.member(1);
         cluster.fake(1).up = false;
         cluster.ask(MetaRequest::FenceAlive { member });
+        cluster.step();
+        cluster.ask(MetaRequest::Replace { server: member.server });
         until_whole(&mut cluster);
         let death = cluster.take_spent();
         cluster.start(ServerId(1));
