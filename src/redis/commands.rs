@@ -10,6 +10,7 @@ use super::plan::{Join, Keys, Own, Plan, Together};
 use super::reply::Reply;
 use super::script::{self, eval};
 use super::step::{Deed, Range, Step, Tell, not_an_integer};
+use super::subscriptions::Topic;
 use crate::client::{Action, Lifetime, Only, Update, When};
 use crate::clock;
 
@@ -53,8 +54,8 @@ const fn write(
 }
 
 macro_rules! own {
-    ($own:ident) => {
-        |words| Ok(Plan::Own(Own::$own, words.to_vec()))
+    ($own:ident $(, $topic:ident)?) => {
+        |words| Ok(Plan::Own(Own::$own$((Topic::$topic))?, words.to_vec()))
     };
 }
 
@@ -113,7 +114,9 @@ pub const COMMANDS: &[Command] = &[
     read("pexpiretime", 2, ONE, |words| until(words, false)),
     read("ping", -1, NO_KEYS, ping),
     write("psetex", 4, ONE, |words| setex(words, 1)),
+    read("psubscribe", -2, NO_KEYS, own!(Subscribe, Pattern)),
     read("pttl", 2, ONE, |words| one(words, Deed::Measure, Tell::Left { seconds: false })),
+    read("punsubscribe", -1, NO_KEYS, own!(Unsubscribe, Pattern)),
     read("quit", -1, NO_KEYS, own!(Quit)),
     read("randomkey", 1, NO_KEYS, |_| Ok(Plan::Keys(Keys::Random))),
     write("rename", 3, TWO, |words| rename(words, false)),
@@ -131,12 +134,14 @@ pub const COMMANDS: &[Command] = &[
     }),
     write("setrange", 4, ONE, setrange),
     read("strlen", 2, ONE, |words| one(words, Deed::Measure, Tell::Length)),
+    read("subscribe", -2, NO_KEYS, own!(Subscribe, Channel)),
     read("substr", 4, ONE, getrange),
     read("time", 1, NO_KEYS, time),
     read("touch", -2, ALL, |words| each(words, Deed::Measure, Tell::Exists, Join::Sum)),
     read("ttl", 2, ONE, |words| one(words, Deed::Measure, Tell::Left { seconds: true })),
     read("type", 2, ONE, |words| one(words, Deed::Measure, Tell::Type)),
     write("unlink", -2, ALL, delete),
+    read("unsubscribe", -1, NO_KEYS, own!(Unsubscribe, Channel)),
     read("unwatch", 1, NO_KEYS, own!(Unwatch)),
     read("wait", 3, NO_KEYS, own!(Wait)),
     read("watch", -2, ALL, own!(Watch)),
@@ -171,10 +176,7 @@ const OTHERS: &[(&str, &str)] = &[
         "xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread xreadgroup \
          xrevrange xtrim",
     ),
-    (
-        "a channel",
-        "psubscribe publish pubsub punsubscribe spublish ssubscribe subscribe unsubscribe",
-    ),
+    ("a channel", "publish pubsub spublish ssubscribe"),
     ("a HyperLogLog", "pfadd pfcount pfmerge"),
 ];
 
@@ -713,7 +715,7 @@ mod tests {
             ("INCRBY k 1.5", "ERR value is not an integer or out of range"),
             ("SELECT 1", "ERR DB index is out of range"),
             ("LPUSH k v", "ERR LPUSH needs a list, and Tandem stores strings alone"),
-            ("SUBSCRIBE c", "ERR SUBSCRIBE needs a channel, and Tandem stores strings alone"),
+            ("PUBLISH c m", "ERR PUBLISH needs a channel, and Tandem stores strings alone"),
             ("FROB a b", "ERR unknown command 'FROB', with args beginning with: 'a' 'b' "),
             (
                 "EXPIRE k 1 NX GT",

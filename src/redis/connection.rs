@@ -12,6 +12,7 @@ use super::port::Port;
 use super::reply::{Reply, Version};
 use super::request::{Fault, Received, Requests};
 use super::step::failed;
+use super::subscriptions::Subscriptions;
 use super::wave::Wave;
 use super::{Join, keyspace};
 use crate::client::{Commit, CommitError, Pipeline, Session};
@@ -44,6 +45,7 @@ pub struct Connection {
     /// Keys that a transaction depends on, and what they were.
     pub watched: Vec<(Bytes, Option<Revision>)>,
     pub closes: bool,
+    subscriptions: Subscriptions,
     wave: Wave,
     /// What is answered once the wave has run.
     due: Vec<Due>,
@@ -82,6 +84,7 @@ impl Connection {
             queue: None,
             watched: Vec::new(),
             closes: false,
+            subscriptions: Subscriptions::default(),
             wave: Wave::default(),
             due: Vec::new(),
         }
@@ -143,8 +146,16 @@ impl Connection {
                 (requests.received, out) = (BytesMut::new(), BytesMut::new());
                 self.wave.rest();
             }
-            if self.port.read(&mut stream, &mut requests.received).await? == 0 {
-                return Ok(());
+            tokio::select! {
+                biased;
+                read = self.port.read(&mut stream, &mut requests.received) => if read? == 0 {
+                    return Ok(());
+                },
+                told = self.subscriptions.next() => {
+                    self.closes = told.is_err();
+                    let replies = told.unwrap_or_else(|error| vec![error]);
+                    replies.iter().for_each(|it| it.write(self.version, &mut out));
+                }
             }
             if !held.hold(requests.received.len()) {
                 let words = "ERR too many unfinished commands are held; try again later";
@@ -187,6 +198,22 @@ impl Connection {
                     self.due.push(Due::Each(steps.len(), join));
                     steps.into_iter().for_each(|it| self.wave.add(it));
                 }
+                Ok(Plan::Own(Own::Subscribe(topic), words)) => {
+                    self.flush(out).await;
+                    for name in &words[1..] {
+                        let added = self.subscriptions.add(&self.port, &self.session, topic, name);
+                        let added = Box::pin(added).await;
+                        let is_refused = added.is_err();
+                        self.due.push(Due::Reply(added.unwrap_or_else(|error| error)));
+                        if is_refused {
+                            break;
+                        }
+                    }
+                }
+                Ok(Plan::Own(Own::Unsubscribe(topic), words)) => {
+                    let replies = self.subscriptions.remove(topic, &words[1..]);
+                    self.due.extend(replies.into_iter().map(Due::Reply));
+                }
                 Ok(plan) => {
                     self.flush(out).await;
                     let reply = self.alone(plan).await;
@@ -228,6 +255,9 @@ impl Connection {
             return Err(Reply::error("NOAUTH Authentication required."));
         }
         let plan = command.plan(words)?;
+        if self.version == Version::Two && !self.subscriptions.is_empty() {
+            return while_subscribed(command.name, plan, words);
+        }
         let bytes_max = self.port.sizes().command_bytes_max;
         let Some(queue) = &mut self.queue else { return Ok(plan) };
         match plan {
@@ -235,6 +265,9 @@ impl Connection {
                 Own::Discard | Own::Exec | Own::Multi | Own::Quit | Own::Reset | Own::Watch,
                 _,
             ) => Ok(plan),
+            Plan::Own(Own::Subscribe(_) | Own::Unsubscribe(_), _) => {
+                Err(Reply::error("ERR Command not allowed inside a transaction"))
+            }
             _ if queue.plans.len() >= QUEUED_MAX => {
                 Err(Reply::Error(format!("ERR a transaction has at most {QUEUED_MAX} commands")))
             }
@@ -369,6 +402,7 @@ impl Connection {
 
     /// Forgets all that the client has set.
     pub fn reset(&mut self) {
+        self.subscriptions = Subscriptions::default();
         self.queue = None;
         self.watched.clear();
         self.name = Bytes::new();
@@ -392,6 +426,21 @@ impl Connection {
                 Err(Reply::error("WRONGPASS invalid username-password pair or user is disabled."))
             }
         }
+    }
+}
+
+/// In version 2 a subscriber cannot tell replies from messages, so it has few commands.
+fn while_subscribed(name: &str, plan: Plan, words: &[Bytes]) -> Result<Plan, Reply> {
+    match plan {
+        Plan::Own(Own::Subscribe(_) | Own::Unsubscribe(_) | Own::Quit | Own::Reset, _) => Ok(plan),
+        _ if name == "ping" => {
+            let text = Reply::Text(words.get(1).cloned().unwrap_or_default());
+            Ok(Plan::Reply(Reply::List(vec![Reply::text("pong"), text])))
+        }
+        _ => Err(Reply::Error(format!(
+            "ERR Can't execute '{name}': only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / QUIT / RESET \
+             are allowed in this context"
+        ))),
     }
 }
 

@@ -15,6 +15,7 @@
 //! | `step.rs`, `wave.rs` | one operation on one key; operations that run at the same time |
 //! | `keyspace.rs`, `own.rs` | commands about all keys; commands about the connection |
 //! | `script.rs` | scripts in Lua |
+//! | `subscriptions.rs` | notifications of changed keys |
 
 mod commands;
 mod connection;
@@ -28,6 +29,7 @@ mod reply;
 mod request;
 mod script;
 mod step;
+mod subscriptions;
 mod wave;
 
 use plan::Join;

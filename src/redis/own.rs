@@ -19,7 +19,7 @@ const SETTINGS: &[(&str, &str)] = &[
     ("databases", "1"),
     ("maxmemory", "0"),
     ("maxmemory-policy", "noeviction"),
-    ("notify-keyspace-events", ""),
+    ("notify-keyspace-events", "KEg$"),
     ("save", ""),
     ("timeout", "0"),
 ];
@@ -60,7 +60,7 @@ impl Connection {
                 Ok(Reply::OK)
             }
             Own::Wait => self.copies(&words[1..]).await,
-            Own::Exec | Own::Watch => Err(syntax()),
+            Own::Exec | Own::Watch | Own::Subscribe(_) | Own::Unsubscribe(_) => Err(syntax()),
         };
         told.unwrap_or_else(|error| error)
     }
@@ -231,6 +231,8 @@ fn config(words: &[Bytes]) -> Result<Reply, Reply> {
             let pair = |&(name, value): &(&str, &str)| (Reply::text(name), Reply::text(value));
             Ok(Reply::Map(found.map(pair).collect()))
         }
+        // Programs switch notifications on before they subscribe. They are always on.
+        [word, name, _] if is(word, "set") && is(name, "notify-keyspace-events") => Ok(Reply::OK),
         [word] if is(word, "resetstat") => Ok(Reply::OK),
         _ => {
             Err(Reply::error("ERR settings are those of cluster.toml; only CONFIG GET is offered"))

@@ -7,6 +7,7 @@ use super::number::sum;
 use super::reply::Reply;
 use super::script::Script;
 use super::step::{Deed, Outcome, Step, not_an_integer};
+use super::subscriptions::Topic;
 use crate::client::{Error, Lifetime, Transaction, Update};
 use crate::protocol::message::Updated;
 use crate::protocol::types::Written;
@@ -104,6 +105,8 @@ pub enum Own {
     Multi,
     Quit,
     Reset,
+    Subscribe(Topic),
+    Unsubscribe(Topic),
     Unwatch,
     Wait,
     Watch,

@@ -66,6 +66,7 @@ pub struct Port {
     pub since: Time,
     pub clients: Cell<usize>,
     pub commands: Cell<u64>,
+    pub subscriptions: Cell<usize>,
     /// Sessions of clients that have left. A client of the cluster opens a limited number.
     sessions: RefCell<Vec<Session>>,
     last_id: Cell<u64>,
@@ -131,6 +132,7 @@ impl Port {
             clients: Cell::new(0),
             commands: Cell::new(0),
             sessions: RefCell::default(),
+            subscriptions: Cell::new(0),
             last_id: Cell::new(0),
             held: Cell::new(0),
             buffer: RefCell::new(vec![0; READ_BYTES].into()),

@@ -25,6 +25,8 @@ pub enum Reply {
     NullList,
     List(Vec<Reply>),
     Map(Vec<(Reply, Reply)>),
+    /// What concerns a subscription.
+    Push(Vec<Reply>),
 }
 
 impl Reply {
@@ -66,7 +68,11 @@ impl Reply {
             (Reply::Null, Version::Two) => out.put_slice(b"$-1\r\n"),
             (Reply::NullList, Version::Two) => out.put_slice(b"*-1\r\n"),
             (Reply::Null | Reply::NullList, Version::Three) => out.put_slice(b"_\r\n"),
-            (Reply::List(replies), _) => {
+            (Reply::Push(replies), Version::Three) => {
+                head(out, b'>', replies.len() as i64);
+                replies.iter().for_each(|it| it.write(version, out));
+            }
+            (Reply::List(replies) | Reply::Push(replies), _) => {
                 head(out, b'*', replies.len() as i64);
                 replies.iter().for_each(|it| it.write(version, out));
             }

@@ -331,7 +331,7 @@ fn to_lua(lua: &Lua, reply: Reply) -> mlua::Result<Value> {
         Reply::Number(number) => Ok(Value::Number(number as f64)),
         Reply::Text(text) => Ok(Value::String(lua.create_string(&text)?)),
         Reply::Null | Reply::NullList => Ok(Value::Boolean(false)),
-        Reply::List(replies) => {
+        Reply::List(replies) | Reply::Push(replies) => {
             let values: mlua::Result<Vec<Value>> =
                 replies.into_iter().map(|it| to_lua(lua, it)).collect();
             Ok(Value::Table(lua.create_sequence_from(values?)?))

@@ -204,3 +204,39 @@ fn others_need_a_password() {
     assert_eq!(redis.ask(&["AUTH", "default", "secret"]), ok());
     assert_eq!(redis.ask(&["SET", "a", "1"]), ok());
 }
+
+#[test]
+fn a_subscriber_is_told_every_change_across_a_failover() {
+    let mut made = TestCluster::start(&Plan::default());
+    let victim = busiest(&until_whole(&client(&made)));
+    let side_car = SideCar::start(&made, &["--timeout", "30s"]);
+    let (mut writer, mut keys, mut deletes) =
+        (side_car.connect(), side_car.connect(), side_car.connect());
+    let list = |words: &[&str]| OwnedFrame::Array(words.iter().copied().map(text).collect());
+    let counted = |word, name, count| {
+        OwnedFrame::Array(vec![text(word), text(name), OwnedFrame::Integer(count)])
+    };
+    let is_refused = |it: OwnedFrame, why| matches!(it, OwnedFrame::Error(it) if it.contains(why));
+    let (pattern, channel) = ("__keyspace@0__:job-*-state", "__keyevent@0__:del");
+    assert!(is_refused(keys.ask(&["SUBSCRIBE", "news"]), "the only channels"));
+    assert_eq!(keys.ask(&["PSUBSCRIBE", pattern]), counted("psubscribe", pattern, 1));
+    assert_eq!(deletes.ask(&["SUBSCRIBE", channel]), counted("subscribe", channel, 1));
+    for number in 0..100 {
+        if number == 50 {
+            made.cluster.kill(Role::Server(victim)).expect("a running server");
+        }
+        let key = format!("job-{number}-state");
+        assert_eq!(writer.ask(&["SET", &format!("job-{number}-other"), "1"]), ok());
+        assert_eq!(writer.ask(&["SET", &key, "1"]), ok());
+        assert_eq!(writer.ask(&["DEL", &key]), OwnedFrame::Integer(1));
+        for event in ["set", "del"] {
+            let own = format!("__keyspace@0__:{key}");
+            assert_eq!(keys.receive(), list(&["pmessage", pattern, &own, event]));
+        }
+        assert_eq!(deletes.receive(), list(&["message", channel, &key]));
+    }
+    assert_eq!(keys.ask(&["PING"]), list(&["pong", ""]));
+    assert!(is_refused(keys.ask(&["GET", "job-0-other"]), "allowed in this context"));
+    assert_eq!(keys.ask(&["PUNSUBSCRIBE"]), counted("punsubscribe", pattern, 0));
+    assert_eq!(keys.ask(&["GET", "job-0-other"]), text("1"));
+}

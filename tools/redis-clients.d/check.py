@@ -39,6 +39,13 @@ def check(protocol):
         lock.reacquire()
     assert client.get("lock") is None
 
+    with client.pubsub() as changes:
+        changes.psubscribe("__keyspace@0__:watched:*")
+        assert changes.get_message(timeout=30)["type"] == "psubscribe"
+        client.set("watched:1", 1)
+        told = changes.get_message(timeout=30)
+        assert (told["channel"], told["data"]) == ("__keyspace@0__:watched:1", "set")
+
     try:
         client.lpush("list", 1)
         raise AssertionError("there are no lists")
