@@ -39,10 +39,20 @@ impl Error {
     /// Whether the rules of the cluster (`[access]`) do not allow this client to do that.
     #[must_use]
     pub fn is_forbidden(&self) -> bool {
+        self.refusal() == Some(&Refusal::FORBIDDEN)
+    }
+
+    /// Whether this client has stored all that `[access]` allows it.
+    #[must_use]
+    pub fn is_over_quota(&self) -> bool {
+        self.refusal() == Some(&Refusal::OVER_QUOTA)
+    }
+
+    fn refusal(&self) -> Option<&Refusal> {
         match self {
             Error::NotDone { why: NotDone::Refused(refusal), .. }
-            | Error::Unknown { why: Unknown::Refused(refusal), .. } => refusal.is_forbidden(),
-            _ => false,
+            | Error::Unknown { why: Unknown::Refused(refusal), .. } => Some(refusal),
+            _ => None,
         }
     }
 }
@@ -140,6 +150,10 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &Refusal) -> fmt::Result {
         refusal if refusal.is_forbidden() => f.write_str(
             "this client may not do that with such a key; an administrator can allow it under \
              [access] in cluster.toml",
+        ),
+        refusal if *refusal == Refusal::OVER_QUOTA => f.write_str(
+            "this client has stored all that it may; delete keys, or have an administrator raise \
+             `stored` under [access] in cluster.toml",
         ),
         Refusal::NotPrimary { .. } => f.write_str("the server is not the key set's primary"),
         Refusal::Busy => f.write_str("the server is busy"),

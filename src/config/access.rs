@@ -10,7 +10,7 @@ use crate::identity;
 use crate::protocol::message::{Access, Grant, OTHERS};
 use crate::protocol::types::Key;
 
-pub(super) const GRANT: &[&str] = &["read", "write", "requests", "bytes"];
+pub(super) const GRANT: &[&str] = &["read", "write", "requests", "bytes", "stored"];
 
 /// The most requests a second that can be written.
 const REQUESTS_MAX: u64 = 1_000_000_000;
@@ -73,6 +73,7 @@ fn grant(section: &Section<'_>) -> Result<Grant, ConfigError> {
         write: prefixes("write")?,
         requests: requests.and_then(|it| u32::try_from(it.into_inner()).ok()),
         bytes: section.size("bytes", BYTES_MIN, u32::MAX)?,
+        stored: section.capacity("stored")?,
     })
 }
 

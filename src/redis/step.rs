@@ -175,6 +175,7 @@ pub fn failed(error: &Error) -> Reply {
         }
         Error::NotDone { why: NotDone::Refused(refusal), .. } => match refusal {
             Refusal::Full { .. } => "OOM",
+            _ if error.is_over_quota() => "OOM",
             Refusal::ValueTooLarge { bytes_max } => {
                 let words = "ERR string exceeds maximum allowed size";
                 return Reply::Error(format!("{words}: the cluster takes {bytes_max} bytes"));

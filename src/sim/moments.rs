@@ -54,6 +54,7 @@ fn of_a_word_to_meta(from: Node, message: &ToMeta) -> Option<Moment> {
         | ToMeta::Quiet
         | ToMeta::Halted
         | ToMeta::Credentials(_)
+        | ToMeta::Stored(_)
         | ToMeta::Takes { .. } => None,
     }
 }
@@ -81,6 +82,7 @@ fn of_an_order(to: Node, message: &ToServer) -> Option<Moment> {
         | ToServer::TakeBack { .. }
         | ToServer::Accept(_)
         | ToServer::Access(_)
+        | ToServer::OverQuota(_)
         | ToServer::StartOver
         | ToServer::Halt => None,
     }

@@ -35,6 +35,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
 #[must_use]
 pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>> {
     match message {
+        ToMeta::Stored(_) if features & FEATURE_ACCESS == 0 => None,
         ToMeta::Takes { .. } if features & FEATURE_SIZES == 0 => None,
         ToMeta::OldCopies { .. } | ToMeta::Kept { .. } if features & FEATURE_LOSSES == 0 => None,
         ToMeta::EnrollWith { registration, disk, sets }

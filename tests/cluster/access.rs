@@ -96,3 +96,39 @@ fn a_client_stays_below_its_rate() {
     // The first hundred may be done at once.
     assert!(took >= tandem::protocol::time::Span::from_millis(2_900), "{took:?}");
 }
+
+#[test]
+fn a_client_stores_no_more_once_its_quota_is_used() {
+    let mut made = TestCluster::start(&Plan { durable: true, ..Plan::default() });
+    let client = client(&made);
+    until_whole(&client);
+    let session = client.session();
+    let store = |prefix: &str, numbers: std::ops::Range<usize>| {
+        for number in numbers {
+            let put = session.put(format!("{prefix}{number}"), vec![0; 100 << 10]);
+            block_on(put).expect("it is below its quota");
+        }
+    };
+    let until_stores = |expected: bool| {
+        wait::until("the quota", Duration::from_secs(30), || {
+            (0..KEYS).try_for_each(|number| match put(&session, format!("app/{number}")) {
+                Ok(()) if expected => Ok(()),
+                Err(error) if error.is_over_quota() && !expected => Ok(()),
+                other => Err(format!("{other:?}")),
+            })
+        });
+    };
+    // What was there before the rule counts. Other prefixes, copies and replaced values do not.
+    store("app/large-", 0..6);
+    store("other/large-", 0..20);
+    let before = std::fs::read_to_string(made.cluster.config().path()).expect("the file");
+    let rules =
+        format!("[access]\n{CLIENT} = {{ write = [\"app/\", \"app/l\"], stored = \"1MiB\" }}");
+    made.cluster.rewrite(&format!("{before}\n{rules}\n")).expect("a good file");
+    until(&client, "other/", false);
+    store("app/large-", 0..11);
+    until_stores(false);
+    block_on(session.get("app/large-0")).expect("it may read");
+    block_on(session.delete("app/large-0")).expect("it may delete");
+    until_stores(true);
+}

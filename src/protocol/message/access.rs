@@ -28,6 +28,9 @@ pub struct Grant {
     pub requests: Option<u32>,
     /// Bytes a second to and from each server; none = not limited.
     pub bytes: Option<u32>,
+    /// Bytes of keys and values that may be stored under `write`, in the whole cluster and without
+    /// copies; none = not limited.
+    pub stored: Option<u64>,
 }
 
 impl Access {
@@ -36,6 +39,39 @@ impl Access {
     pub fn of(&self, client: &str) -> Option<Grant> {
         let grants = self.grants.as_ref()?;
         Some(grants.get(client).or_else(|| grants.get(OTHERS)).cloned().unwrap_or_default())
+    }
+
+    /// The name of the entry that counts for this client.
+    #[must_use]
+    pub fn entry_of<'a>(&self, client: &'a str) -> &'a str {
+        let has_own = self.grants.as_ref().is_some_and(|it| it.contains_key(client));
+        if has_own { client } else { OTHERS }
+    }
+
+    /// The entries that limit what is stored.
+    pub fn quotas(&self) -> impl Iterator<Item = (&String, &Grant)> {
+        self.grants.iter().flatten().filter(|(_, grant)| grant.stored.is_some())
+    }
+}
+
+impl Request {
+    /// Whether it may store a value. Reads, deletes and changes of a lifetime do not.
+    #[must_use]
+    pub fn stores(&self) -> bool {
+        let stores = |update: &Update| {
+            !matches!(update.action, Action::Check | Action::Delete | Action::Expire(..))
+        };
+        match &self.operation {
+            Operation::Cas { .. } if self.expiry_ms == Some(UPDATE) => {
+                Update::of(self).is_some_and(|update| stores(&update))
+            }
+            Operation::Cas { value, .. } => match transaction_of(self) {
+                Some(all) => all.iter().any(|it| stores(&it.update)),
+                None => value.is_some(),
+            },
+            Operation::Delete { .. } => false,
+            operation => operation.is_write(),
+        }
     }
 }
 
@@ -97,6 +133,9 @@ impl Refusal {
     /// The client may not do that. Programs match all variants of this released type, so there is
     /// no new one for it: no key is short enough for this client.
     pub const FORBIDDEN: Refusal = Refusal::KeyTooLarge { bytes_max: 0 };
+
+    /// The client has stored all that it may: no value is short enough.
+    pub const OVER_QUOTA: Refusal = Refusal::ValueTooLarge { bytes_max: 0 };
 
     /// Whether the rules of the cluster do not allow the operation to this client.
     #[must_use]

@@ -1,5 +1,7 @@
 //! Server and metaserver: registration, liveness, questions, orders, changes.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::{Deserialize, Serialize};
 
 use super::{Access, CredentialFacts, StateReport, StoredSet};
@@ -185,6 +187,9 @@ pub enum ToMeta {
         own: SizeLimits,
         accepts: SizeLimits,
     },
+    /// The bytes that each entry of `[access]` with a quota has in the key sets that this worker
+    /// leads. Only to a metaserver that has `FEATURE_ACCESS`.
+    Stored(BTreeMap<String, u64>),
 }
 
 /// The longest key and the longest value.
@@ -369,4 +374,7 @@ pub enum ToServer {
     /// Hand over all roles, and start over as the program that is in your place now. Only to
     /// worker 0 of a server that has `FEATURE_RESTART`.
     StartOver,
+    /// The entries of `[access]` that have stored all that they may: after each `Access`, and
+    /// whenever they change.
+    OverQuota(BTreeSet<String>),
 }

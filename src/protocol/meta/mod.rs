@@ -360,7 +360,7 @@ impl MetaServer {
             // They belong to a stop by an earlier process of the metaserver.
             ToMeta::Quiet | ToMeta::Halted => false,
             // The driver handles these.
-            ToMeta::Credentials(_) | ToMeta::Takes { .. } => false,
+            ToMeta::Credentials(_) | ToMeta::Stored(_) | ToMeta::Takes { .. } => false,
         }
     }
 

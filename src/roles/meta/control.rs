@@ -1,6 +1,7 @@
 //! The control thread: runs the state machine, and handles the servers' links and what the other
 //! threads report.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
@@ -260,6 +261,7 @@ impl Acceptor for Servers {
             driver.with(|_, shell| {
                 shell.servers.remove(&link);
                 shell.sizes.on_link_end(link);
+                shell.on_stored(link, BTreeMap::new());
             });
             driver.submit(MetaInput::ServerDown { link });
         });
@@ -293,6 +295,10 @@ impl FrameHandler for ServerReader {
         let message = wire::decode_to_meta(frame).map_err(CloseReason::Wire)?;
         if let ToMeta::Credentials(facts) = message {
             self.certified.on_told(self.server, self.link, facts);
+            return Ok(());
+        }
+        if let ToMeta::Stored(stored) = message {
+            self.driver.with(|_, shell| shell.on_stored(self.link, stored));
             return Ok(());
         }
         if let ToMeta::Takes { own, accepts } = message {

@@ -141,6 +141,7 @@ impl Hearing {
             | ToMeta::Quiet
             | ToMeta::Halted
             | ToMeta::Credentials(_)
+            | ToMeta::Stored(_)
             | ToMeta::Takes { .. } => return Ok(()),
         }
         self.changed.notify_one();

@@ -23,6 +23,7 @@ mod hooks;
 mod journal;
 mod knock;
 mod listing;
+mod quotas;
 mod rebuild;
 mod restart;
 mod rows;

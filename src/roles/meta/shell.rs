@@ -9,6 +9,7 @@ use tokio::sync::mpsc as queue;
 use super::SharedView;
 use super::clients::Reply;
 use super::journal::Batch;
+use super::quotas::Quotas;
 use super::sizes::Sizes;
 use crate::driver::Shell;
 use crate::net::{CloseReason, Connection, Lane};
@@ -31,7 +32,8 @@ pub struct MetaShell {
     pub servers: BTreeMap<LinkId, Connection>,
     pub sizes: Sizes,
     /// What clients may do, as servers are told.
-    access: ToServer,
+    access: Access,
+    quotas: Quotas,
     /// Where the answers to clients go, by ticket.
     pub waiting: BTreeMap<Ticket, Reply>,
     /// Counts how often a server fell silent.
@@ -55,7 +57,8 @@ impl MetaShell {
             ends,
             servers: BTreeMap::new(),
             sizes: Sizes::default(),
-            access: ToServer::Access(access),
+            access,
+            quotas: Quotas::default(),
             waiting: BTreeMap::new(),
             silences,
             links_last: 0,
@@ -69,18 +72,26 @@ impl MetaShell {
             return;
         }
         if hello.features & FEATURE_ACCESS != 0 {
-            self.send(link, &self.access, false);
-        } else if let (ToServer::Access(Access { grants: Some(_) }), Some(server)) =
-            (&self.access, hello.from)
-        {
+            self.send(link, &ToServer::Access(self.access.clone()), false);
+            self.send(link, &ToServer::OverQuota(self.quotas.over.clone()), false);
+        } else if let (Some(_), Some(server)) = (&self.access.grants, hello.from) {
             tracing::warn!(%server, "is of an older version, which does not know [access]");
         }
     }
 
     /// Tells all servers the new rules for clients.
     pub fn change_access(&mut self, access: Access) {
-        self.access = ToServer::Access(access);
+        self.access = access;
+        self.quotas.judge(&self.access);
         self.servers.keys().for_each(|link| self.tell_access(*link));
+    }
+
+    /// Takes in what clients have stored at the worker of `link`.
+    pub fn on_stored(&mut self, link: LinkId, stored: BTreeMap<String, u64>) {
+        self.quotas.report(link, stored);
+        if self.quotas.judge(&self.access) {
+            self.servers.keys().for_each(|link| self.tell_access(*link));
+        }
     }
 
     /// A new link id. A process never uses one twice.

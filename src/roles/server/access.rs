@@ -4,7 +4,7 @@
 //! its client's entry again once the rules have changed. Connections of clients that may do less
 //! than before are closed, so that nothing goes on that began under the old rules.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -27,9 +27,11 @@ pub struct Gate(watch::Sender<Arc<Rules>>);
 
 /// The rules, and what each client with a limit has used.
 #[derive(Default)]
-struct Rules {
-    access: Access,
-    used: Mutex<BTreeMap<String, Arc<Used>>>,
+pub struct Rules {
+    pub access: Access,
+    /// The entries that have stored all that they may.
+    over_quota: BTreeSet<String>,
+    used: Arc<Mutex<BTreeMap<String, Arc<Used>>>>,
 }
 
 /// What a client has used at this server.
@@ -64,9 +66,27 @@ impl Gate {
             if rules.access == access {
                 return false;
             }
-            *rules = Arc::new(Rules { access, used: Mutex::default() });
+            let over_quota = rules.over_quota.clone();
+            *rules = Arc::new(Rules { access, over_quota, used: Arc::default() });
             true
         });
+    }
+
+    /// Takes the entries that may store nothing more.
+    pub fn set_over_quota(&self, over_quota: BTreeSet<String>) {
+        self.0.send_if_modified(|rules| {
+            if rules.over_quota == over_quota {
+                return false;
+            }
+            let (access, used) = (rules.access.clone(), rules.used.clone());
+            *rules = Arc::new(Rules { access, over_quota, used });
+            true
+        });
+    }
+
+    /// The rules, as they change.
+    pub fn subscribe(&self) -> watch::Receiver<Arc<Rules>> {
+        self.0.subscribe()
     }
 
     /// What lets a client's requests in.
@@ -74,7 +94,15 @@ impl Gate {
         let mut rules = self.0.subscribe();
         rules.mark_changed();
         let name = (party.role == PartyRole::Client).then(|| party.id.clone());
-        Pass { rules, name, grant: None, used: Arc::default(), sent: 0, is_told: false }
+        Pass {
+            rules,
+            name,
+            grant: None,
+            is_over_quota: false,
+            used: Arc::default(),
+            sent: 0,
+            is_told: false,
+        }
     }
 }
 
@@ -84,6 +112,7 @@ pub struct Pass {
     /// None for an administrator, who may do everything.
     name: Option<String>,
     grant: Option<Grant>,
+    is_over_quota: bool,
     used: Arc<Used>,
     /// What the connection had sent at the last request.
     sent: u64,
@@ -105,6 +134,9 @@ impl Pass {
                 tracing::warn!(client, operation, key, "refused: [access] does not allow it");
             }
             return Err(Refusal::FORBIDDEN);
+        }
+        if self.is_over_quota && request.stores() {
+            return Err(Refusal::OVER_QUOTA);
         }
         if grant.requests.is_none() && grant.bytes.is_none() {
             return Ok(());
@@ -141,6 +173,7 @@ impl Pass {
         };
         let rules = self.rules.borrow_and_update();
         self.grant = rules.access.of(name);
+        self.is_over_quota = rules.over_quota.contains(rules.access.entry_of(name));
         let mut used = rules.used.lock().unwrap_or_else(PoisonError::into_inner);
         self.used = match &self.grant {
             Some(Grant { requests: None, bytes: None, .. }) | None => Arc::default(),
@@ -152,7 +185,7 @@ impl Pass {
 
 /// Closes connections of clients that may do less than before, whenever the rules change.
 pub async fn watch(driver: Driver, gate: Arc<Gate>) {
-    let mut rules = gate.0.subscribe();
+    let mut rules = gate.subscribe();
     let mut before = rules.borrow_and_update().clone();
     while rules.changed().await.is_ok() {
         let now = rules.borrow_and_update().clone();

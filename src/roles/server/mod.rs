@@ -14,6 +14,7 @@ mod figures;
 mod files;
 mod links;
 mod plan;
+mod quotas;
 mod shell;
 mod space;
 mod storage;

@@ -15,6 +15,7 @@ use super::links::bulk::{Bulk, keep_bulk_link};
 use super::links::dial;
 use super::plan::Plan;
 use super::storage::engine::WorkerStorage;
+use super::storage::usage::Usage;
 use super::storage::writer::Told;
 use super::storage::{found, opening};
 use super::worker::Driver;
@@ -49,6 +50,7 @@ pub struct ServerShell {
     /// The driver of this shell, for the tasks that it starts; set by `begin`.
     driver: Option<Driver>,
     engine: WorkerStorage,
+    pub usage: Usage,
     pub member: Option<Member>,
     pub view: Rc<View>,
     links_last: u64,
@@ -85,6 +87,7 @@ impl ServerShell {
             done,
             driver: None,
             engine,
+            usage: Usage::default(),
             member: None,
             view: Rc::new(View::default()),
             links_last: 0,
@@ -132,6 +135,14 @@ impl ServerShell {
     /// Prefetches into the processor's caches what reads and writes of these keys need.
     pub fn look_over(&self, keys: &[(KeySet, &[u8])]) {
         self.engine.look_over(keys);
+    }
+
+    /// Counts another page of `set` for the quotas; false if none is left.
+    pub fn count_page(&mut self, set: KeySet) -> bool {
+        self.usage.scan(&self.engine, set).unwrap_or_else(|error| {
+            self.fail(error);
+            false
+        })
     }
 
     /// Bytes that an in-memory engine takes; 0 for a durable one.
@@ -184,7 +195,7 @@ impl ServerShell {
         }
     }
 
-    fn send_meta(&mut self, message: &ToMeta, datagram: bool) {
+    pub fn send_meta(&mut self, message: &ToMeta, datagram: bool) {
         let Some(connection) = &self.meta else { return };
         let Some(message) = wire::for_metaserver(connection.ack().features, message) else {
             return;
@@ -325,7 +336,7 @@ impl Shell<Worker> for ServerShell {
                 }
             }
             WorkerEffect::Store(effect) => {
-                if let Err(error) = self.engine.perform(effect, inputs) {
+                if let Err(error) = self.usage.perform(&mut self.engine, effect, inputs) {
                     self.fail(error);
                 }
             }

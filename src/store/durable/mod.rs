@@ -298,6 +298,12 @@ impl DurableEngine {
         }
     }
 
+    /// The records, for reads that may wait for the disk.
+    #[must_use]
+    pub fn layers(&self) -> &Layers {
+        &self.layers
+    }
+
     /// Performs an effect. Its completion comes from `synced`.
     ///
     /// # Errors

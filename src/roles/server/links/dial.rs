@@ -262,6 +262,10 @@ impl FrameHandler for ControlReader {
             self.plan.access.set(access);
             return Ok(());
         }
+        if let ToServer::OverQuota(entries) = message {
+            self.plan.access.set_over_quota(entries);
+            return Ok(());
+        }
         if message == ToServer::StartOver {
             self.driver.with(|_, shell| shell.prepare_to_start_over());
             return Ok(());

@@ -5,11 +5,11 @@ use std::collections::VecDeque;
 use anyhow::Result;
 
 use super::writer::{Disk, Told};
-use crate::protocol::effect::{StoreEffect, StoreRead, WorkerInput};
+use crate::protocol::effect::{PageSize, StoreEffect, StoreRead, WorkerInput};
 use crate::protocol::types::{Incarnation, KeySet};
 use crate::protocol::worker::Worker;
-use crate::store::MemoryEngine;
 use crate::store::durable::DurableEngine;
+use crate::store::{MemoryEngine, Page};
 
 /// Estimated bytes that a record takes in memory beside its key and value.
 const RECORD_BYTES: u64 = 64;
@@ -50,6 +50,35 @@ impl WorkerStorage {
             }
         }
         Ok(())
+    }
+
+    /// The bytes of a key and its value; 0 if it is absent. This waits for the disk.
+    ///
+    /// # Errors
+    /// As `perform`.
+    pub fn bytes_of(&self, set: KeySet, key: &[u8]) -> Result<u64> {
+        let found = match self {
+            WorkerStorage::Memory(engine) => engine.get(set, key),
+            WorkerStorage::Durable(engine, _) => engine.layers().get(set, key)?,
+        };
+        Ok(found.map_or(0, |(value, _)| (key.len() + value.len()) as u64))
+    }
+
+    /// A page of the records with a prefix. This waits for the disk.
+    ///
+    /// # Errors
+    /// As `perform`.
+    pub fn page(
+        &self,
+        set: KeySet,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        size: PageSize,
+    ) -> Result<Page> {
+        Ok(match self {
+            WorkerStorage::Memory(engine) => engine.range(set, prefix, after, size),
+            WorkerStorage::Durable(engine, _) => engine.layers().range(set, prefix, after, size)?,
+        })
     }
 
     /// Prefetches into the processor's caches what reads and writes of these keys need.

@@ -10,4 +10,5 @@
 pub mod engine;
 pub mod found;
 pub mod opening;
+pub mod usage;
 pub mod writer;

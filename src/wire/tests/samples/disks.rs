@@ -86,6 +86,8 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ),
         ("to_server.accept", Message::ToServer(ToServer::Accept(sizes))),
         ("to_server.access", Message::ToServer(ToServer::Access(access))),
+        ("to_meta.stored", Message::ToMeta(ToMeta::Stored([("app".to_owned(), 300)].into()))),
+        ("to_server.over_quota", Message::ToServer(ToServer::OverQuota(["app".to_owned()].into()))),
         ("to_server.start_over", Message::ToServer(ToServer::StartOver)),
         ("to_meta.aged", Message::ToMeta(ToMeta::Aged { age: Age(300) })),
         ("to_server.delayed.alive", delayed(Delay::Alive { member: member(2) })),

@@ -325,6 +325,7 @@ impl World {
             | ToMeta::Quiet
             | ToMeta::Halted
             | ToMeta::Credentials(_)
+            | ToMeta::Stored(_)
             | ToMeta::Takes { .. } => {}
         }
     }
