@@ -657,12 +657,28 @@ pub(super) enum Admin {
         /// The server's number.
         #[arg(value_name = "SERVER", value_parser = server)]
         server: ServerId,
+        /// Only print which key sets would move.
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Even out key sets, primaries and load now, and wait until that is done. No request fails.
+    /// The cluster does so by itself unless cluster.toml says `balance = "manual"`.
+    Rebalance {
+        /// Only print which key sets would move.
+        #[arg(long)]
+        dry_run: bool,
+        /// End an earlier rebalancing whose command is over. Moves under way are finished.
+        #[arg(long, conflicts_with = "dry_run")]
+        cancel: bool,
     },
     /// Let a drained server hold key sets again. It gets its share.
     Undrain {
         /// The server's number.
         #[arg(value_name = "SERVER", value_parser = server)]
         server: ServerId,
+        /// Only print which key sets would move.
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Make a server that has a copy of a key set its primary, and wait until it is. No request
     /// fails. After a restart of the metaserver another one may lead it, if servers lead uneven
@@ -674,6 +690,9 @@ pub(super) enum Admin {
         /// The server's number.
         #[arg(value_name = "SERVER", value_parser = server)]
         server: ServerId,
+        /// Only print which key sets would move.
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Change a setting of the running cluster, such as `replicas=3`, and wait until it holds for
     /// every key set. No request fails. Write it into cluster.toml as well.
@@ -681,6 +700,9 @@ pub(super) enum Admin {
         /// `replicas=N`: copies of each key set.
         #[arg(value_name = "NAME=VALUE", value_parser = replicas)]
         replicas: u16,
+        /// Only print which key sets would move.
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Restart servers one after the other, each as the program that is in its place now, and wait
     /// until all copies are there again. No request fails.

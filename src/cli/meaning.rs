@@ -14,7 +14,7 @@ use super::arguments::{
 };
 use crate::client::{WatchFrom, WriteTo};
 use crate::config::loopback_example;
-use crate::protocol::message::Expect;
+use crate::protocol::message::{Expect, MoveCommand};
 use crate::protocol::types::{KeySet, ServerId};
 use crate::redis::Listen;
 use crate::roles::client::{
@@ -340,10 +340,24 @@ fn administer(admin: Admin) -> Action {
         }
         Admin::AcceptLoss { sets } => Action::AcceptLoss { sets: sets.chosen() },
         Admin::Replace { server } => Action::Replace { server },
-        Admin::Drain { server } => Action::Drain { server },
-        Admin::Undrain { server } => Action::Undrain { server },
-        Admin::MovePrimary { set, server } => Action::MovePrimary { set: KeySet(set), server },
-        Admin::Set { replicas } => Action::SetCopies { copies: replicas },
+        Admin::Drain { server, dry_run: true } => {
+            Action::Plan(MoveCommand::Drain { server, drained: true })
+        }
+        Admin::Undrain { server, dry_run: true } => {
+            Action::Plan(MoveCommand::Drain { server, drained: false })
+        }
+        Admin::MovePrimary { set, server, dry_run: true } => {
+            Action::Plan(MoveCommand::ChoosePrimary { set: KeySet(set), server })
+        }
+        Admin::Set { replicas, dry_run: true } => {
+            Action::Plan(MoveCommand::SetCopies { copies: replicas })
+        }
+        Admin::Rebalance { dry_run: true, .. } => Action::Plan(MoveCommand::Rebalance),
+        Admin::Drain { server, .. } => Action::Drain { server },
+        Admin::Undrain { server, .. } => Action::Undrain { server },
+        Admin::MovePrimary { set, server, .. } => Action::MovePrimary { set: KeySet(set), server },
+        Admin::Set { replicas, .. } => Action::SetCopies { copies: replicas },
+        Admin::Rebalance { cancel, .. } => Action::Rebalance { cancel },
         Admin::Fence { member, accept_loss } => Action::Fence { member, accept_loss },
         Admin::Restart { servers, rolling: _, dry_run } => Action::Restart { servers, dry_run },
         Admin::StopCluster { accept_loss } => Action::StopCluster { accept_loss },

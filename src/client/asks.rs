@@ -173,6 +173,7 @@ impl Ask {
             | MetaRequest::Endings
             | MetaRequest::BackedUp { .. }
             | MetaRequest::Restart { .. }
+            | MetaRequest::Elastic(_)
             | MetaRequest::RestartSelf { .. }
             | MetaRequest::Lifetimes { .. }
             | MetaRequest::Fate { .. }

@@ -303,6 +303,8 @@ impl<T: Transport> Shell<T> {
                 | MetaAnswer::Replaced
                 | MetaAnswer::Endings(_)
                 | MetaAnswer::Lifetimes(_)
+                | MetaAnswer::Elastic(_)
+                | MetaAnswer::Plan(_)
                 | MetaAnswer::Noted
                 | MetaAnswer::Runs { .. }
                 | MetaAnswer::Fate(_)

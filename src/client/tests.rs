@@ -206,6 +206,7 @@ impl Transport for TinyTransport {
             | MetaRequest::Endings
             | MetaRequest::BackedUp { .. }
             | MetaRequest::Restart { .. }
+            | MetaRequest::Elastic(_)
             | MetaRequest::RestartSelf { .. }
             | MetaRequest::Patience
             | MetaRequest::Lifetimes { .. }

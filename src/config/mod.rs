@@ -9,6 +9,7 @@ mod access;
 mod address;
 mod addresses;
 mod book;
+mod elastic;
 mod error;
 mod etcd;
 mod example;
@@ -34,6 +35,7 @@ use crate::identity::{Identity, META_ID, PartyRole};
 use crate::protocol::limits;
 pub use crate::protocol::limits::KEY_SETS_MAX;
 use crate::protocol::message::Access;
+use crate::protocol::meta::Elastic;
 use crate::protocol::space::Thresholds;
 use crate::protocol::time::Span;
 use crate::protocol::timing::Timing;
@@ -87,6 +89,7 @@ pub struct ClusterConfig {
     clients: Vec<String>,
     admins: Vec<String>,
     access: Access,
+    elastic: Elastic,
     warnings: Vec<String>,
 }
 
@@ -404,6 +407,12 @@ impl ClusterConfig {
     #[must_use]
     pub fn admins(&self) -> &[String] {
         &self.admins
+    }
+
+    /// Whether key sets and the number of servers follow the load.
+    #[must_use]
+    pub fn elastic(&self) -> Elastic {
+        self.elastic
     }
 
     /// What each client may do.

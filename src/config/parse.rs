@@ -11,6 +11,7 @@ use toml::de::DeTable;
 
 use super::access::access;
 use super::addresses::{Party, check_parties};
+use super::elastic::elastic;
 use super::error::{ConfigError, Source};
 use super::etcd::metaservers;
 use super::section::{Section, size_text};
@@ -44,7 +45,7 @@ const GRACE_RATIO_MIN: (u64, u64) = (101, 99);
 
 const ROOT: &[&str] = &[
     "cluster", "limits", "meta", "server", "certs", "client", "admin", "metrics", "etcd",
-    "standby", "access",
+    "standby", "access", "elastic",
 ];
 const CLUSTER: &[&str] = &[
     "name",
@@ -139,6 +140,7 @@ pub(super) fn cluster(source: Source<'_>) -> Result<ClusterConfig, ConfigError> 
         clients: own(clients),
         admins: own(admins),
         access,
+        elastic: elastic(&root, is_everywhere)?,
         warnings,
     })
 }
@@ -548,6 +550,7 @@ mod tests {
     fn every_key_is_documented() {
         let sections = [
             ("[cluster]", CLUSTER),
+            ("[elastic]", crate::config::elastic::ELASTIC),
             ("[limits]", LIMITS),
             ("[metrics]", METRICS),
             ("[certs]", CERTS),

@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use super::message::{
-    Answer, DedupSnapshot, Delay, LogEnd, MetaAnswer, MetaRequest, PeerMessage,
+    Answer, Decision, DedupSnapshot, Delay, LogEnd, MetaAnswer, MetaRequest, PeerMessage,
     RegistrationRefusal, Request, StopPhase, ToMeta, ToServer,
 };
+use super::meta::Elastic;
 use super::meta::durable::MetaRecord;
 use super::recovered_replica::PersistentState;
 use super::space::Space;
@@ -422,6 +423,8 @@ pub enum MetaInput {
         servers: Vec<(ServerId, bool)>,
         zones: BTreeMap<ServerId, u16>,
     },
+    /// `[elastic]` of `cluster.toml` has changed.
+    Elastic(Elastic),
     /// The host of `member` reports that no process listens at the member's address. That is a
     /// reason to suspect the member, and no proof.
     Refused {
@@ -496,6 +499,7 @@ pub enum MetaEffect {
 /// - `Replaced`: in how many key sets other servers take the places of `server`.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum MetaNote {
+    Decided { decision: Decision },
     Registered { member: Member },
     Suspected { member: Member },
     Heard { member: Member },

@@ -12,6 +12,7 @@ use super::{Node, Process};
 use crate::protocol::effect::{MetaInput, Ticket, WorkerInput};
 use crate::protocol::message::MetaRequest;
 use crate::protocol::meta::durable::Step;
+use crate::protocol::meta::{Elastic, Scaling};
 use crate::protocol::space::{Level, Space};
 use crate::protocol::time::{Span, Time};
 use crate::protocol::types::{LinkId, ServerId};
@@ -57,6 +58,8 @@ pub enum Fault {
     Drain(ServerId, bool),
     /// An administrator wants this many copies of every key set.
     Copies(u16),
+    /// Scaling wants this many servers to hold key sets; none = all of them.
+    Scale(Option<u16>),
 }
 
 /// The kinds of faults, for choosing and for counting.
@@ -123,7 +126,7 @@ impl Fault {
             Fault::KillSoon(..) | Fault::Power | Fault::TakeImage(_) => None,
             Fault::PutBack(_) | Fault::Clone(_) => None,
             Fault::Start(_) | Fault::Mend(..) | Fault::MendAll | Fault::Space(..) => None,
-            Fault::Drain(..) | Fault::Copies(_) | Fault::TakeOver(_) => None,
+            Fault::Drain(..) | Fault::Copies(_) | Fault::Scale(_) | Fault::TakeOver(_) => None,
         }
     }
 
@@ -143,7 +146,9 @@ impl Fault {
             }
             Fault::Power | Fault::Start(_) | Fault::Mend(..) | Fault::MendAll => [None, None],
             Fault::Space(..) | Fault::TakeImage(_) | Fault::Clone(_) => [None, None],
-            Fault::Drain(..) | Fault::Copies(_) | Fault::TakeOver(_) => [None, None],
+            Fault::Drain(..) | Fault::Copies(_) | Fault::Scale(_) | Fault::TakeOver(_) => {
+                [None, None]
+            }
         }
     }
 }
@@ -177,7 +182,8 @@ impl Siege {
     /// How often an administrator wanted key sets elsewhere. Each may move all of them.
     #[must_use]
     pub fn moves(&self) -> u64 {
-        let moves = |fault: Fault| matches!(fault, Fault::Drain(..) | Fault::Copies(_));
+        let moves =
+            |fault: Fault| matches!(fault, Fault::Drain(..) | Fault::Copies(_) | Fault::Scale(_));
         self.strikes.iter().filter(|&&(_, fault)| moves(fault)).count() as u64
     }
 }
@@ -249,10 +255,17 @@ impl World {
             Fault::Drain(server, drained) => {
                 self.ask_metaserver(MetaRequest::Drain { server, drained });
             }
+            Fault::Scale(servers) => self.scale_to(servers),
             Fault::Copies(copies) => {
                 self.ask_metaserver(MetaRequest::SetCopies { copies });
             }
         }
+    }
+
+    /// Changes `[elastic]` until the metaserver's next start.
+    pub fn scale_to(&mut self, servers: Option<u16>) {
+        let scaling = servers.map(|it| Scaling { min: it, max: it, low: 0, high: u64::MAX });
+        self.hand_to_meta(MetaInput::Elastic(Elastic { scaling, ..Elastic::default() }));
     }
 
     /// An administrator's request. The answer comes into `meta.answers` under the returned number,

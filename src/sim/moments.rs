@@ -55,6 +55,7 @@ fn of_a_word_to_meta(from: Node, message: &ToMeta) -> Option<Moment> {
         | ToMeta::Halted
         | ToMeta::Credentials(_)
         | ToMeta::Stored(_)
+        | ToMeta::Load(_)
         | ToMeta::Takes { .. } => None,
     }
 }

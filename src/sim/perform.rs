@@ -355,6 +355,7 @@ impl World {
             MetaNote::Registered { member } => Moment::at("registered", &[server(member.server)]),
             MetaNote::Suspected { member } => Moment::at("suspected", &[server(member.server)]),
             MetaNote::Heard { .. }
+            | MetaNote::Decided { .. }
             | MetaNote::Born { .. }
             | MetaNote::Unfit { .. }
             | MetaNote::NeverIssued { .. }

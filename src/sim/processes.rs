@@ -13,7 +13,7 @@ use crate::protocol::effect::{MetaInput, WorkerInput};
 use crate::protocol::limits::Limits;
 use crate::protocol::message::{Disk, Registration};
 use crate::protocol::meta::durable::MetaRecord;
-use crate::protocol::meta::{MetaServer, MetaSettings};
+use crate::protocol::meta::{Elastic, MetaServer, MetaSettings};
 use crate::protocol::recovered_replica::RecoveredReplica;
 use crate::protocol::space::Thresholds;
 use crate::protocol::time::{Span, Time};
@@ -128,6 +128,7 @@ impl World {
             servers,
             zones: BTreeMap::new(),
             everywhere: false,
+            elastic: Elastic::default(),
             key_sets: self.settings.key_sets,
             copies: self.settings.copies,
             min_write_copies: self.settings.min_write_copies,

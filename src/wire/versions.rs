@@ -5,10 +5,10 @@ use std::borrow::Cow;
 
 use crate::protocol::message::{
     FEATURE_ACCESS, FEATURE_CLOCK, FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN,
-    FEATURE_EARLY, FEATURE_HISTORIES, FEATURE_LIFETIMES, FEATURE_LOSSES, FEATURE_PATIENCE,
-    FEATURE_POINTS, FEATURE_RESTART, FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS,
-    FEATURE_TRANSACTIONS, FEATURE_WATCHES, MetaAnswer, MetaRefusal, MetaRequest, PeerMessage,
-    ToMeta,
+    FEATURE_EARLY, FEATURE_ELASTIC, FEATURE_HISTORIES, FEATURE_LIFETIMES, FEATURE_LOSSES,
+    FEATURE_PATIENCE, FEATURE_POINTS, FEATURE_RESTART, FEATURE_SHORTAGES, FEATURE_SIZES,
+    FEATURE_STORED_SETS, FEATURE_TRANSACTIONS, FEATURE_WATCHES, MetaAnswer, MetaRefusal,
+    MetaRequest, PeerMessage, ToMeta,
 };
 
 /// The features that this build has beyond the oldest version.
@@ -28,7 +28,8 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_TRANSACTIONS
     | FEATURE_WATCHES
     | FEATURE_ACCESS
-    | FEATURE_RESTART;
+    | FEATURE_RESTART
+    | FEATURE_ELASTIC;
 
 /// The form of `message` for a metaserver with these features; none if that metaserver neither
 /// knows nor needs the message.
@@ -36,6 +37,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
 pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>> {
     match message {
         ToMeta::Stored(_) if features & FEATURE_ACCESS == 0 => None,
+        ToMeta::Load(_) if features & FEATURE_ELASTIC == 0 => None,
         ToMeta::Takes { .. } if features & FEATURE_SIZES == 0 => None,
         ToMeta::OldCopies { .. } | ToMeta::Kept { .. } if features & FEATURE_LOSSES == 0 => None,
         ToMeta::EnrollWith { registration, disk, sets }
@@ -80,6 +82,7 @@ pub fn request_for(features: u64, request: &MetaRequest) -> Option<Cow<'_, MetaR
         {
             None
         }
+        MetaRequest::Elastic(_) if features & FEATURE_ELASTIC == 0 => None,
         MetaRequest::BackedUp { .. } if features & FEATURE_ACCESS == 0 => None,
         MetaRequest::Restart { .. } | MetaRequest::RestartSelf { .. }
             if features & FEATURE_RESTART == 0 =>

@@ -37,7 +37,7 @@ fn now_ms() -> u64 {
 }
 
 /// Runs a command of an administrator; returns its lines as JSON, or its error.
-fn run(made: &TestCluster, words: &[&str]) -> Result<Vec<Value>, String> {
+pub(super) fn run(made: &TestCluster, words: &[&str]) -> Result<Vec<Value>, String> {
     let mut command = made.cluster.client("ops");
     let output = command.args(["-o", "json", "--timeout", "60s"]).args(words).output();
     let output = output.expect("the binary runs");

@@ -13,6 +13,7 @@ mod containers;
 mod cut;
 mod disks;
 mod early;
+mod elastic;
 mod etcd;
 mod expiry;
 mod export;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Access, CredentialFacts, StateReport, StoredSet};
+use super::{Access, CredentialFacts, Load, StateReport, StoredSet};
 use crate::protocol::space::Space;
 use crate::protocol::types::{
     Age, ClusterId, Configuration, Epoch, Incarnation, KeySet, LossEpoch, Member, Op, Place,
@@ -190,6 +190,9 @@ pub enum ToMeta {
     /// The bytes that each entry of `[access]` with a quota has in the key sets that this worker
     /// leads. Only to a metaserver that has `FEATURE_ACCESS`.
     Stored(BTreeMap<String, u64>),
+    /// The key sets that had requests in the last second. Only to a metaserver that has
+    /// `FEATURE_ELASTIC`.
+    Load(Vec<(KeySet, Load)>),
 }
 
 /// The longest key and the longest value.

@@ -74,6 +74,9 @@ pub const FEATURE_ACCESS: u64 = 32_768;
 /// It starts over when it is asked to: `StartOver`, `Restart` and `RestartSelf`.
 pub const FEATURE_RESTART: u64 = 65_536;
 
+/// A metaserver that takes `ToMeta::Load` and `MetaRequest::Elastic`.
+pub const FEATURE_ELASTIC: u64 = 131_072;
+
 /// The first frame on every connection, from the side that dialled. The other side answers with
 /// `HelloAck`; before that the link does not count as up.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::OldCopy;
+use super::{ElasticReport, ElasticRequest, Move, OldCopy};
 use crate::protocol::meta::durable::Gone;
 use crate::protocol::space::Space;
 use crate::protocol::time::Span;
@@ -67,6 +67,8 @@ pub enum MetaRequest {
     /// Asks which process of the metaserver this is. If it is `run`, it starts over.
     /// Administrators only.
     RestartSelf { run: Option<u64> },
+    /// Metaserver only.
+    Elastic(ElasticRequest),
 }
 
 /// The answer to a `MetaRequest`.
@@ -104,6 +106,8 @@ pub enum MetaAnswer {
     Runs {
         run: u64,
     },
+    Elastic(ElasticReport),
+    Plan(Vec<Move>),
 }
 
 /// What became of a write that only its primary had when it was answered.

@@ -14,6 +14,7 @@
 mod access;
 mod client;
 mod control;
+mod elastic;
 mod hello;
 mod meta;
 mod peer;
@@ -29,11 +30,14 @@ pub use control::{
     Activity, ChangeId, ChangeKind, ChangeRefusal, Delay, Disk, LogEnd, OldCopy, ProbeReport,
     Registration, RegistrationRefusal, SetReport, SizeLimits, ToMeta, ToServer,
 };
+pub use elastic::{
+    Choice, Decision, ElasticReport, ElasticRequest, Load, Move, MoveCommand, Pressure,
+};
 pub use hello::{
     FEATURE_ACCESS, FEATURE_CLOCK, FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN,
-    FEATURE_EARLY, FEATURE_HISTORIES, FEATURE_LIFETIMES, FEATURE_LOSSES, FEATURE_PATIENCE,
-    FEATURE_POINTS, FEATURE_RESTART, FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS,
-    FEATURE_TRANSACTIONS, FEATURE_WATCHES, Hello, HelloAck, Purpose,
+    FEATURE_EARLY, FEATURE_ELASTIC, FEATURE_HISTORIES, FEATURE_LIFETIMES, FEATURE_LOSSES,
+    FEATURE_PATIENCE, FEATURE_POINTS, FEATURE_RESTART, FEATURE_SHORTAGES, FEATURE_SIZES,
+    FEATURE_STORED_SETS, FEATURE_TRANSACTIONS, FEATURE_WATCHES, Hello, HelloAck, Purpose,
 };
 pub use meta::{
     CredentialFacts, CredentialsReport, Ending, Fate, Lifetimes, MetaAnswer, MetaRefusal,

@@ -80,6 +80,12 @@ impl MetaServer {
         }
     }
 
+    /// Makes the pass that is under way a sweep.
+    pub(super) fn sweep(&mut self, now: Time) {
+        self.agenda.add_all();
+        self.open_agenda(now);
+    }
+
     /// Takes the key sets that are at rest off the agenda.
     pub(super) fn close_agenda(&mut self, now: Time) {
         let sets = self.agenda.sets.iter().copied();

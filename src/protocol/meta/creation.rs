@@ -34,6 +34,17 @@ impl MetaServer {
         if servers.len() < count && !(waited && servers.len() >= copies.min(count)) {
             return;
         }
+        if let Some(min) = self.servers_min() {
+            // The first server of each zone is used, also beyond the fewest.
+            let all = std::mem::take(&mut servers);
+            for id in all {
+                let is_first =
+                    self.settings.zones.contains_key(&id) && !self.shares_zone(id, &servers);
+                if servers.len() < min || is_first {
+                    servers.push(id);
+                }
+            }
+        }
         let sets = self.ledger.cluster().sets;
         for set in (0..sets).map(KeySet) {
             let target = placement::target_apart(set, &servers, copies, &self.settings.zones);
@@ -56,6 +67,7 @@ impl MetaServer {
             self.news.sets.insert(set);
         }
         self.ledger.cluster_mut().born = true;
+        self.find_spares();
         self.created = Some(now);
         self.note(MetaNote::Born { sets });
     }

@@ -51,6 +51,7 @@ impl MetaServer {
             | MetaRequest::Fate { .. }
             | MetaRequest::BackedUp { .. }
             | MetaRequest::Restart { .. }
+            | MetaRequest::Elastic(_)
             | MetaRequest::RestartSelf { .. }
             | MetaRequest::Endings => MetaAnswer::Refused(MetaRefusal::DiskFull),
         };

@@ -362,8 +362,13 @@ impl MetaServer {
         self.settings.servers.iter().any(|&(id, _)| id == server)
     }
 
-    /// Whether `server` may hold key sets: it is listed, and no administrator drains it.
+    /// Whether `server` may hold key sets now.
     pub(super) fn may_hold(&self, server: ServerId) -> bool {
+        self.may_be_used(server) && !self.elastic.spares.contains(&server)
+    }
+
+    /// Whether `server` is listed, and no administrator drains it. It may be a spare.
+    pub(super) fn may_be_used(&self, server: ServerId) -> bool {
         self.is_listed(server) && !self.ledger.is_drained(server)
     }
 

@@ -23,6 +23,7 @@
 //! | the durable state | `durable`, `ledger`, `outbox`, `full` |
 //! | who is there | `registration`, `disks`, `recovered`, `liveness`, `spawning` |
 //! | where key sets belong | `creation`, `targets`, `shares`, `moves`, `zones` |
+//! | what follows the load | `elastic`, `balance`, `scaling`, `plans` |
 //! | steps of a recovery | `recovery`, `promotion`, `removal`, `copying`, `changes`, `handover` |
 //! | how they are taken | `agenda`, `watch`, `asks`, `install`, `rest` |
 //! | what administrators see and ask | `status`, `shortages`, `losses`, `requests`, `stop` |
@@ -30,12 +31,14 @@
 
 mod agenda;
 mod asks;
+mod balance;
 mod catch_up;
 mod changes;
 mod copying;
 mod creation;
 mod disks;
 pub mod durable;
+mod elastic;
 mod full;
 mod handover;
 mod install;
@@ -45,6 +48,7 @@ mod losses;
 mod moves;
 mod outbox;
 mod outdated;
+mod plans;
 mod promotion;
 pub mod rebuild;
 mod recovered;
@@ -53,6 +57,7 @@ mod registration;
 mod removal;
 mod requests;
 mod rest;
+mod scaling;
 mod shares;
 mod shortages;
 mod spawning;
@@ -69,6 +74,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use elastic::{Elastic, Scaling};
 pub use status::{ServerState, ServerStatus, SetStatus, Status};
 
 use super::Machine;
@@ -86,6 +92,7 @@ use asks::Asks;
 use catch_up::CatchUp;
 use disks::Enrollment;
 use durable::MetaRecord;
+use elastic::ElasticState;
 use install::News;
 use ledger::Ledger;
 use liveness::ServerHealth;
@@ -110,6 +117,7 @@ pub struct MetaSettings {
     pub zones: BTreeMap<ServerId, u16>,
     /// Every server has a copy of every key set, however many servers there are.
     pub everywhere: bool,
+    pub elastic: Elastic,
     /// Key sets and copies: used at the cluster's creation, afterwards the durable row counts.
     pub key_sets: u16,
     pub copies: u16,
@@ -175,6 +183,7 @@ pub struct MetaServer {
     /// An input may have made a step possible. `act` runs once for all inputs of a turn.
     due: bool,
     agenda: Agenda,
+    elastic: ElasticState,
     /// The view has changed since it was last handed out for clients.
     view_is_due: bool,
     /// Nothing changes.
@@ -211,7 +220,7 @@ impl MetaServer {
             .filter(|(_, spawn)| *spawn)
             .map(|&(server, _)| (server, Spawning::default()))
             .collect();
-        MetaServer {
+        let mut meta = MetaServer {
             settings,
             ledger,
             outbox: Outbox::default(),
@@ -236,11 +245,14 @@ impl MetaServer {
             acted_at: None,
             due: false,
             agenda: Agenda::default(),
+            elastic: ElasticState::default(),
             view_is_due: false,
             rest: None,
             led_by_choice: BTreeSet::new(),
             nonce: 0,
-        }
+        };
+        meta.find_spares();
+        meta
     }
 
     /// Everything that is decided, durable or not.
@@ -297,6 +309,12 @@ impl MetaServer {
             MetaInput::Listed { servers, zones } => {
                 self.settings.zones = zones;
                 self.on_listed(servers);
+                self.find_spares();
+                true
+            }
+            MetaInput::Elastic(elastic) => {
+                self.settings.elastic = elastic;
+                self.find_spares();
                 true
             }
             MetaInput::Refused { member } => self.on_refused(now, member),
@@ -355,6 +373,7 @@ impl MetaServer {
             ToMeta::Resigned { set, epoch, member } => self.on_resigned(set, epoch, member),
             ToMeta::Leaving => self.on_leaving(link, member),
             ToMeta::Left => self.on_left(now, link),
+            ToMeta::Load(loads) => self.on_load(now, member, &loads),
             ToMeta::Space(space) => self.on_space(now, member, space),
             ToMeta::RequestRemoval { sets } => self.on_depart(member, &sets),
             // They belong to a stop by an earlier process of the metaserver.

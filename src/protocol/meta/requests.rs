@@ -5,7 +5,7 @@
 
 use super::MetaServer;
 use crate::protocol::effect::{MetaEffect, Ticket};
-use crate::protocol::message::{MetaAnswer, MetaRefusal, MetaRequest};
+use crate::protocol::message::{ElasticRequest, MetaAnswer, MetaRefusal, MetaRequest};
 use crate::protocol::time::Time;
 use crate::protocol::types::{Incarnation, Member};
 
@@ -46,6 +46,9 @@ impl MetaServer {
             MetaRequest::Losses => (MetaAnswer::Losses(self.losses()), false),
             MetaRequest::Shortages => (MetaAnswer::Shortages(self.shortages(now)), false),
             MetaRequest::Patience => (MetaAnswer::Patience(self.all_patience(now)), false),
+            MetaRequest::Elastic(ElasticRequest::Report) => {
+                (self.on_elastic(now, ElasticRequest::Report), false)
+            }
             // The process around this machine knows its disk, its certificates and its children.
             // Servers know their keys.
             MetaRequest::OwnSpace
@@ -64,6 +67,7 @@ impl MetaServer {
             | MetaRequest::Replace { .. }
             | MetaRequest::Drain { .. }
             | MetaRequest::SetCopies { .. }
+            | MetaRequest::Elastic(_)
             | MetaRequest::ChoosePrimary { .. }
                 if !admin =>
             {
@@ -80,11 +84,13 @@ impl MetaServer {
             | MetaRequest::Replace { .. }
             | MetaRequest::Drain { .. }
             | MetaRequest::SetCopies { .. }
+            | MetaRequest::Elastic(_)
             | MetaRequest::ChoosePrimary { .. }
                 if self.stop.is_some() =>
             {
                 (MetaAnswer::Refused(MetaRefusal::Stopping), false)
             }
+            MetaRequest::Elastic(request) => (self.on_elastic(now, request), true),
             MetaRequest::Revive { sets } => (self.revive(sets), true),
             MetaRequest::TakeBack { set, from } => (self.take_set_back(set, from), true),
             MetaRequest::AcceptLoss { sets } => (self.accept_loss(&sets), false),

@@ -29,12 +29,16 @@ pub(super) fn is_routine(input: &MetaInput) -> bool {
     match input {
         MetaInput::Tick | MetaInput::Persisted { .. } | MetaInput::Request { .. } => true,
         MetaInput::FromServer { message, .. } => {
-            matches!(message, ToMeta::Heartbeat { .. } | ToMeta::Space(_) | ToMeta::Aged { .. })
+            matches!(
+                message,
+                ToMeta::Heartbeat { .. } | ToMeta::Load(_) | ToMeta::Space(_) | ToMeta::Aged { .. }
+            )
         }
         MetaInput::ServerUp { .. }
         | MetaInput::ServerDown { .. }
         | MetaInput::DiskFull { .. }
         | MetaInput::DiskRoomy
+        | MetaInput::Elastic(_)
         | MetaInput::Listed { .. }
         | MetaInput::Refused { .. }
         | MetaInput::ProcessExited { .. }

@@ -53,6 +53,11 @@ impl Shares {
         self.servers.get(self.servers.binary_search_by_key(&server, |it| it.server).ok()?)
     }
 
+    /// Whether a server has room for a key set that does not have to move.
+    pub(super) fn takes_more(&self, share: &Share) -> bool {
+        !share.was_full && share.fits(self.set_bytes, self.thresholds, Level::Soft)
+    }
+
     /// The server with the fewest places among the `wanted` ones that stay below a level with one
     /// more key set. Servers that are `preferred` come first.
     pub(super) fn receiver(

@@ -48,7 +48,7 @@ impl MetaServer {
     /// sets are left to change.
     pub(super) fn set_copies(&mut self, copies: u16) -> MetaAnswer {
         let listed = self.settings.servers.iter();
-        let servers = listed.filter(|(id, _)| self.may_hold(*id)).count();
+        let servers = listed.filter(|(id, _)| self.may_be_used(*id)).count();
         let (servers, floor) =
             (u16::try_from(servers).unwrap_or(u16::MAX), self.settings.min_write_copies);
         if self.settings.everywhere {
@@ -78,7 +78,7 @@ impl MetaServer {
             return MetaAnswer::Refused(MetaRefusal::UnknownServer(server));
         }
         let others = self.settings.servers.iter().filter(|(id, _)| *id != server);
-        let others = others.filter(|(id, _)| self.may_hold(*id)).count();
+        let others = others.filter(|(id, _)| self.may_be_used(*id)).count();
         let needed = match self.settings.everywhere {
             true => self.settings.min_write_copies.max(1),
             false => self.ledger.cluster().copies,

@@ -16,7 +16,7 @@ use crate::protocol::message::{
     Registration, ReplicaStateReport, SetReport, StateReport, ToMeta, ToServer,
 };
 use crate::protocol::meta::durable::{MetaRecord, Recovery, Step};
-use crate::protocol::meta::{MetaServer, MetaSettings, Status};
+use crate::protocol::meta::{Elastic, MetaServer, MetaSettings, Status};
 use crate::protocol::space::Thresholds;
 use crate::protocol::time::{Span, Time};
 use crate::protocol::timing::Timing;
@@ -90,6 +90,7 @@ pub fn settings(servers: u16, key_sets: u16, copies: u16) -> MetaSettings {
         servers: (1..=servers).map(|id| (ServerId(id), false)).collect(),
         zones: BTreeMap::new(),
         everywhere: false,
+        elastic: Elastic::default(),
         key_sets,
         copies,
         min_write_copies: 1,

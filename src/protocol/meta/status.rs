@@ -119,7 +119,7 @@ impl MetaServer {
             ServerState::Dead
         } else if self.is_suspected(member) {
             ServerState::Suspected
-        } else if row.leaving || !self.may_hold(id) {
+        } else if row.leaving || !self.may_be_used(id) {
             ServerState::Leaving
         } else {
             ServerState::Up

@@ -7,7 +7,8 @@
 //! | is away for `replace_after`, or replaced by an administrator | the others, evenly |
 //! | is not in `cluster.toml` any more, or is drained | the others, evenly, at once |
 //! | is nearly full | see `moves` |
-//! | has more than its share | those that have less, a few at a time |
+//! | has more than its share | see `balance` |
+//! | is a spare | the others, evenly: see `scaling` |
 //! | is in the zone of another copy | see `zones` |
 //!
 //! A key set whose members are all down keeps its places: it can only come back with one of them.
@@ -28,6 +29,17 @@ impl MetaServer {
         if now < self.settled_at() || self.most_vanished(now) {
             return;
         }
+        self.elastic.forget_loads(now);
+        self.scale(now);
+        self.choose_needed_targets(now);
+        self.note_changes();
+        self.part_zones(now);
+        self.note_changes();
+        self.balance(now);
+    }
+
+    /// The changes of targets that do not wait for others.
+    pub(super) fn choose_needed_targets(&mut self, now: Time) {
         if self.settings.everywhere {
             self.follow_servers(now);
         }
@@ -35,10 +47,6 @@ impl MetaServer {
         self.shrink_targets(now);
         self.choose_moves(now);
         self.replace_gone(now);
-        self.note_changes();
-        self.part_zones(now);
-        self.note_changes();
-        self.even_out(now);
     }
 
     /// Has as many copies as there are servers that may hold some and are not gone.
@@ -50,50 +58,61 @@ impl MetaServer {
         let copies = u16::try_from(count).unwrap_or(u16::MAX).max(fewest);
         if self.ledger.cluster().copies != copies {
             self.ledger.cluster_mut().copies = copies;
-            self.agenda.add_all();
-            self.open_agenda(now);
+            self.sweep(now);
         }
     }
 
     /// Gives key sets that are placed on too few servers to the least loaded one.
     fn grow_targets(&mut self) {
         let copies = usize::from(self.ledger.cluster().copies);
-        let short: Vec<_> = self
-            .rows_due()
-            .filter(|row| row.target.len() < copies)
-            .map(|row| (row.set, row.target.clone()))
-            .collect();
-        for (set, target) in short {
-            let fresh = self
-                .ledger
-                .servers()
-                .map(|row| row.entry.id)
-                .filter(|&id| self.roomy(id).is_some() && !target.contains(&id))
-                .min_by_key(|&id| (self.shares_zone(id, &target), self.load(id), id));
-            let Some(server) = fresh else { continue };
-            if let Some(row) = self.ledger.set_mut(set) {
-                row.target.push(server);
+        let short = self.rows_due().filter(|row| row.target.len() < copies);
+        let short: Vec<_> = short.map(|row| (row.set, row.target.clone())).collect();
+        let mut places = if short.is_empty() { return } else { self.places() };
+        places.retain(|&id, _| self.roomy(id).is_some());
+        for (set, mut target) in short {
+            while target.len() < copies {
+                let fresh = places.iter_mut().filter(|(id, _)| !target.contains(id));
+                let fresh =
+                    fresh.min_by_key(|(id, held)| (self.shares_zone(**id, &target), **held));
+                let Some((&server, held)) = fresh else { break };
+                *held += 1;
+                target.push(server);
+                if let Some(row) = self.ledger.set_mut(set) {
+                    row.target.push(server);
+                }
             }
         }
     }
 
-    /// Takes a place away where there are more than copies: from a server whose zone has another
+    /// Takes places away where there are more than copies: from a server whose zone has another
     /// copy, or else from the one that has most. All copies must be there.
     fn shrink_targets(&mut self, now: Time) {
         let copies = usize::from(self.ledger.cluster().copies);
         let long = self.rows_due().filter(|row| row.target.len() > copies).map(|row| row.set);
         let long: Vec<_> = long.filter(|&set| self.is_settled(now, set)).collect();
+        let mut places = if long.is_empty() { return } else { self.places() };
         for set in long {
-            let Some(row) = self.ledger.set(set) else { continue };
-            let weight = |&place: &usize| {
-                let server = row.target[place];
-                (self.shares_zone(server, &row.target), self.load(server))
-            };
-            let Some(place) = (1..row.target.len()).max_by_key(weight) else { continue };
-            if let Some(row) = self.ledger.set_mut(set) {
-                row.target.remove(place);
+            while let Some(row) = self.ledger.set(set).filter(|row| row.target.len() > copies) {
+                let weight = |&place: &usize| {
+                    let server = row.target[place];
+                    (self.shares_zone(server, &row.target), places.get(&server).copied())
+                };
+                let Some(place) = (1..row.target.len()).max_by_key(weight) else { break };
+                if let Some(row) = self.ledger.set_mut(set) {
+                    places.entry(row.target.remove(place)).and_modify(|held| *held -= 1);
+                }
             }
         }
+    }
+
+    /// How many places each server has.
+    fn places(&self) -> BTreeMap<ServerId, usize> {
+        let mut places: BTreeMap<_, _> =
+            self.ledger.servers().map(|row| (row.entry.id, 0)).collect();
+        for &server in self.ledger.sets().flat_map(|row| &row.target) {
+            *places.entry(server).or_default() += 1;
+        }
+        places
     }
 
     /// Whether others should take the places of `server`.
@@ -191,40 +210,11 @@ impl MetaServer {
         replaced
     }
 
-    /// Whether it is worth looking for further moves: few are under way, and this pass is a sweep or
-    /// has a key set that has just settled.
+    /// Whether it is worth looking for further moves: few are under way, and this pass is a sweep
+    /// or has a key set that has just settled.
     pub(super) fn may_begin_moves(&self, now: Time) -> bool {
         let under_way = self.unsettled(now).take(self.moves_max()).count();
         under_way < self.moves_max() && self.rows_due().nth(under_way).is_some()
-    }
-
-    /// Moves places to servers that have less than their share, a few at a time, while nothing else
-    /// is wrong.
-    fn even_out(&mut self, now: Time) {
-        let is_placed_well =
-            |row: &SetRow| row.target.iter().all(|&server| self.available(server).is_some());
-        if !self.may_begin_moves(now) || !self.rows_due().all(is_placed_well) {
-            return;
-        }
-        let mut shares = self.shares(now);
-        let (places, roles) = shares.spread();
-        if places.max(roles) <= 1 {
-            return;
-        }
-        let under_way: Vec<_> = self.unsettled(now).collect();
-        let sets = self.ledger.sets().map(|row| row.set);
-        let mut settled: Vec<_> = sets.filter(|it| under_way.binary_search(it).is_err()).collect();
-        let cluster = self.ledger.cluster();
-        let (copies, zones) = (usize::from(cluster.copies), &self.settings.zones);
-        let usual = shares.spread_at_birth(cluster.sets, copies, zones).max(1);
-        for _ in under_way.len()..self.moves_max() {
-            let uneven = shares.spread().0 > usual;
-            let moved = uneven.then(|| self.even_places(&settled, &mut shares)).flatten();
-            match moved.or_else(|| self.even_roles(&settled, &mut shares)) {
-                Some(set) => settled.retain(|&it| it != set),
-                None => break,
-            }
-        }
     }
 
     /// Whether nothing is under way in `set`: exactly the servers of its target are members, in
@@ -235,56 +225,5 @@ impl MetaServer {
         self.may_move(now, set)
             && row.target.first() == Some(&configuration.primary.server)
             && configuration.members().all(|it| row.target.contains(&it.server))
-    }
-
-    /// Moves one place from the server that has most to the one that has least.
-    fn even_places(&mut self, settled: &[KeySet], shares: &mut Shares) -> Option<KeySet> {
-        let to = *shares.of(shares.receiver(Level::Soft, |it| !it.was_full, |_| false)?)?;
-        let mut givers: Vec<Share> = shares.all().to_vec();
-        givers.retain(|it| it.held >= to.held + 2);
-        givers.sort_by_key(|it| (usize::MAX - it.held, usize::MAX - it.led, it.server));
-        // The one that has most may be the only one of its zone.
-        let (from, set) = givers
-            .into_iter()
-            .find_map(|from| self.place_to_give(settled, from, to).map(|set| (from, set)))?;
-        let is_led =
-            self.ledger.set(set).is_some_and(|row| row.target.first() == Some(&from.server));
-        shares.give(from.server, to.server, true);
-        if is_led {
-            shares.lead(from.server, to.server);
-        }
-        self.place(set, from.server, to.server);
-        Some(set)
-    }
-
-    /// A key set whose place `from` can give to `to`.
-    fn place_to_give(&self, settled: &[KeySet], from: Share, to: Share) -> Option<KeySet> {
-        let leads = from.led > to.led;
-        let may_go = |&&set: &&KeySet| {
-            let target = self.ledger.set(set).map(|row| &row.target);
-            target.is_some_and(|it| it.contains(&from.server) && !it.contains(&to.server))
-                && !self.shares_zone(to.server, &self.others_in(set, from.server))
-        };
-        let is_led = |set: KeySet| {
-            self.ledger.set(set).is_some_and(|row| row.target.first() == Some(&from.server))
-        };
-        settled.iter().filter(may_go).min_by_key(|&&set| (is_led(set) != leads, set)).copied()
-    }
-
-    /// Gives the first place of one key set to another server of its target, which leads fewer.
-    fn even_roles(&mut self, settled: &[KeySet], shares: &mut Shares) -> Option<KeySet> {
-        let led = |server: ServerId| shares.of(server).map_or(0, |share| share.led);
-        let free = settled.iter().filter(|&set| !self.led_by_choice.contains(set));
-        let better = free.into_iter().find_map(|&set| {
-            let target = &self.ledger.set(set)?.target;
-            let first = *target.first()?;
-            let place = (1..target.len()).min_by_key(|&place| led(target[place]))?;
-            (led(first) >= led(target[place]) + 2).then_some((set, first, place))
-        });
-        let (set, first, place) = better?;
-        let row = self.ledger.set_mut(set)?;
-        row.target.swap(0, place);
-        shares.lead(first, row.target[0]);
-        Some(set)
     }
 }

@@ -51,7 +51,7 @@ use crate::client::{
 use crate::config::ClusterConfig;
 use crate::process::{inherited, memory, open_files};
 use crate::protocol::limits::Limits;
-use crate::protocol::message::Expect;
+use crate::protocol::message::{Expect, MoveCommand};
 use crate::protocol::types::{Key, KeySet, Member, ServerId};
 use crate::roles::{Exit, say};
 
@@ -212,6 +212,12 @@ pub enum Action {
     SetCopies {
         copies: u16,
     },
+    /// Evens out shares and load, and waits until that is done; or cancels that.
+    Rebalance {
+        cancel: bool,
+    },
+    /// Prints what a command would move.
+    Plan(MoveCommand),
     /// Restarts these servers; without any, all processes of the cluster.
     Restart {
         servers: Vec<ServerId>,
@@ -367,7 +373,10 @@ fn run_with(
     let timeout = request.timeout.unwrap_or(match request.action {
         Action::WaitReady { .. } => WAIT_TIMEOUT,
         Action::StopCluster { .. } => STOP_TIMEOUT,
-        Action::Drain { .. } | Action::SetCopies { .. } | Action::Restart { .. } => MOVE_TIMEOUT,
+        Action::Rebalance { cancel: false }
+        | Action::Drain { .. }
+        | Action::SetCopies { .. }
+        | Action::Restart { .. } => MOVE_TIMEOUT,
         _ => TIMEOUT + Duration::from(limits.standstill()),
     });
     // Those that wait say what for by themselves.
@@ -413,6 +422,8 @@ fn name_for(config: &ClusterConfig, request: &ClientRequest) -> String {
         | Action::Replace { .. }
         | Action::Drain { .. }
         | Action::Undrain { .. }
+        | Action::Rebalance { .. }
+        | Action::Plan(_)
         | Action::MovePrimary { .. }
         | Action::SetCopies { .. }
         | Action::Restart { .. }
@@ -474,6 +485,8 @@ fn is_brief(action: &Action) -> bool {
         | Action::Replace { .. }
         | Action::Drain { .. }
         | Action::Undrain { .. }
+        | Action::Rebalance { .. }
+        | Action::Plan(_)
         | Action::MovePrimary { .. }
         | Action::SetCopies { .. }
         | Action::Restart { .. }
@@ -522,6 +535,9 @@ fn perform(context: &Context, action: Action) -> Result<Exit, Failure> {
         Action::AcceptLoss { sets } => losses::accept(context, sets),
         Action::Replace { server } => shortages::replace(context, server),
         Action::Drain { server } => moves::drain(context, server),
+        Action::Rebalance { cancel: false } => moves::rebalance(context),
+        Action::Rebalance { cancel: true } => moves::cancel(context),
+        Action::Plan(command) => moves::plan(context, command),
         Action::Undrain { server } => moves::undrain(context, server),
         Action::MovePrimary { set, server } => moves::move_primary(context, set, server),
         Action::SetCopies { copies } => moves::set_copies(context, copies),

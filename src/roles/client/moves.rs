@@ -1,5 +1,5 @@
-//! `admin drain`, `undrain`, `move-primary` and `set`: the metaserver moves or copies key sets
-//! until they are as an administrator wants them.
+//! `admin drain`, `undrain`, `move-primary`, `set` and `rebalance`: the metaserver moves or copies
+//! key sets until they are as an administrator wants them.
 
 use std::thread;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::operate::{ask, misfit};
 use super::{Context, Failure, Format, report};
 use crate::client::block_on;
 use crate::clock;
-use crate::protocol::message::{MetaAnswer, MetaRequest};
+use crate::protocol::message::{ElasticRequest, MetaAnswer, MetaRequest, Move, MoveCommand};
 use crate::protocol::time::Span;
 use crate::protocol::types::{KeySet, ServerId};
 use crate::roles::Exit;
@@ -70,6 +70,50 @@ pub(super) fn set_copies(context: &Context, copies: u16) -> Result<Exit, Failure
              into cluster.toml as well"
         ))?,
     }
+    Ok(Exit::Done)
+}
+
+pub(super) fn rebalance(context: &Context) -> Result<Exit, Failure> {
+    let moved = finish(context, &MetaRequest::Elastic(ElasticRequest::Rebalance))?;
+    match context.format {
+        Format::Json => report::print(&json!({ "moved": moved }))?,
+        Format::People => {
+            report::line(format_args!("the servers are even: {moved} key sets moved"))?
+        }
+    }
+    Ok(Exit::Done)
+}
+
+pub(super) fn cancel(context: &Context) -> Result<Exit, Failure> {
+    block_on(ask(context, MetaRequest::Elastic(ElasticRequest::Cancel), context.timeout))?;
+    match context.format {
+        Format::Json => report::print(&json!({ "cancelled": true }))?,
+        Format::People => report::line(format_args!("cancelled; moves under way are finished"))?,
+    }
+    Ok(Exit::Done)
+}
+
+/// Prints what `command` would move.
+pub(super) fn plan(context: &Context, command: MoveCommand) -> Result<Exit, Failure> {
+    let request = MetaRequest::Elastic(ElasticRequest::Plan(command));
+    let MetaAnswer::Plan(moves) = block_on(ask(context, request, context.timeout))? else {
+        return misfit();
+    };
+    let ids = |servers: &[ServerId]| servers.iter().map(|it| it.0).collect::<Vec<_>>();
+    let new = |it: &Move| it.to.iter().filter(|server| !it.from.contains(server)).count();
+    let copies: usize = moves.iter().map(new).sum();
+    if context.format == Format::Json {
+        let told =
+            |it: &Move| json!({ "key_set": it.set.0, "from": ids(&it.from), "to": ids(&it.to) });
+        let moves: Vec<_> = moves.iter().map(told).collect();
+        report::print(&json!({ "dry_run": true, "copies": copies, "moves": moves }))?;
+        return Ok(Exit::Done);
+    }
+    for Move { set, from, to } in &moves {
+        report::line(format_args!("key set {}: servers {:?} -> {:?}", set.0, ids(from), ids(to)))?;
+    }
+    let count = moves.len();
+    report::line(format_args!("dry run: {count} key sets would change, with {copies} new copies"))?;
     Ok(Exit::Done)
 }
 

@@ -9,7 +9,9 @@ use super::certificates::Certificates;
 use super::{Context, Failure, Format, ReviveSets, losses, report, shortages, status as words};
 use crate::client::{AskError, block_on};
 use crate::clock;
-use crate::protocol::message::{MetaAnswer, MetaRefusal, MetaRequest};
+use crate::protocol::message::{
+    ElasticReport, ElasticRequest, MetaAnswer, MetaRefusal, MetaRequest,
+};
 use crate::protocol::meta::Status;
 use crate::protocol::time::Span;
 use crate::protocol::types::{KeySet, Member};
@@ -177,7 +179,21 @@ pub(super) async fn ask_overview(
         Ok(MetaAnswer::Patience(patience)) => patience,
         Ok(_) | Err(_) => Vec::new(),
     };
-    Ok(words::Overview { status, spaces, own, certificates, losses, shortages, endings, patience })
+    let elastic = match ask(context, MetaRequest::Elastic(ElasticRequest::Report), within).await {
+        Ok(MetaAnswer::Elastic(report)) => report,
+        Ok(_) | Err(_) => ElasticReport::default(),
+    };
+    Ok(words::Overview {
+        status,
+        spaces,
+        own,
+        certificates,
+        losses,
+        shortages,
+        endings,
+        patience,
+        elastic,
+    })
 }
 
 /// With `judge` the exit code tells the health.

@@ -1,12 +1,13 @@
 //! The status of a cluster in words, and as JSON.
 
 use std::fmt::Write;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use super::certificates::Certificates;
 use super::{losses, report, shortages};
-use crate::protocol::message::{Ending, OwnSpace, SetLoss, Shortage};
+use crate::protocol::message::{ElasticReport, Ending, OwnSpace, SetLoss, Shortage};
 use crate::protocol::meta::durable::{Recovery, Step};
 use crate::protocol::meta::{ServerState, SetStatus, Status};
 use crate::protocol::space::{Level, Resource, Space};
@@ -33,9 +34,15 @@ pub(super) struct Overview {
     pub endings: Vec<Ending>,
     /// How long each server may be silent before it is suspected.
     pub patience: Vec<(ServerId, Span)>,
+    /// Loads, spares, and what the metaserver decided by itself.
+    pub elastic: ElasticReport,
 }
 
 impl Overview {
+    fn load(&self, server: ServerId) -> u64 {
+        self.elastic.loads.iter().find(|(id, _)| *id == server).map_or(0, |(_, load)| *load)
+    }
+
     fn space(&self, server: ServerId) -> Option<&Space> {
         self.spaces.iter().find(|(id, _)| *id == server).map(|(_, space)| space)
     }
@@ -111,6 +118,7 @@ pub(super) fn table(overview: &Overview, all_sets: bool) -> String {
     }
     let _ = write!(text, "\n{}\n", summary(status));
     late_lines(&mut text, &overview.patience);
+    elastic_lines(&mut text, &overview.elastic);
     overview.endings.iter().for_each(|it| ending_line(&mut text, it));
     text.push_str(&shortages::words(&overview.shortages));
     text.push_str(&losses::words(&overview.losses));
@@ -126,6 +134,22 @@ pub(super) fn table(overview: &Overview, all_sets: bool) -> String {
         status.recoveries.iter().for_each(|it| recovery_line(&mut text, it));
     }
     text
+}
+
+/// Loads, spares and decisions, where there are some.
+fn elastic_lines(text: &mut String, report: &ElasticReport) {
+    let loads = report.loads.iter().map(|(server, load)| format!("{server} {load}")).collect();
+    let spares: Vec<String> = report.spares.iter().map(ToString::to_string).collect();
+    // Writing to a string does not fail.
+    for (name, parts) in [("load a second", loads), ("spares", spares)] {
+        if !parts.is_empty() {
+            let _ = writeln!(text, "{name}: {}", parts.join(", "));
+        }
+    }
+    for (age, decision) in &report.decisions {
+        let age = Duration::from_secs(age.as_millis() / 1_000);
+        let _ = writeln!(text, "{} ago: {decision}", humantime::format_duration(age));
+    }
 }
 
 /// Who is given more time than others, because its heartbeats were late.
@@ -270,6 +294,8 @@ pub(super) fn json(overview: &Overview) -> Value {
                 "process": it.process,
                 "space": overview.space(it.id).map(space_json),
                 "suspected_after_ms": overview.patience(it.id).map(Span::as_millis),
+                "load": overview.load(it.id),
+                "spare": overview.elastic.spares.contains(&it.id),
                 "ended": ended(it.id),
                 "certificate": certificates.and_then(|all| all.server(it.id)),
             })
@@ -294,6 +320,11 @@ pub(super) fn json(overview: &Overview) -> Value {
         "view": status.version.0,
         "ready": is_ready(status),
         "servers": servers,
+        "decisions": overview.elastic.decisions.iter().map(|(age, decision)| json!({
+            "age_ms": age.as_millis(),
+            "dry_run": decision.is_dry,
+            "decision": decision.to_string(),
+        })).collect::<Vec<_>>(),
         "metaserver": overview.own.as_ref().map(|own| json!({
             "space": space_json(&own.space),
             "directory": own.directory,
@@ -443,8 +474,17 @@ mod tests {
         }];
         let patience =
             vec![(ServerId(3), Span::from_millis(250)), (ServerId(2), Span::from_millis(1_200))];
-        let overview =
-            Overview { status, spaces, own, certificates, losses, shortages, endings, patience };
+        let overview = Overview {
+            status,
+            spaces,
+            own,
+            certificates,
+            losses,
+            shortages,
+            endings,
+            patience,
+            elastic: ElasticReport::default(),
+        };
         let table = table(&overview, true);
         for part in [
             "s3 ",

@@ -142,6 +142,7 @@ impl Hearing {
             | ToMeta::Halted
             | ToMeta::Credentials(_)
             | ToMeta::Stored(_)
+            | ToMeta::Load(_)
             | ToMeta::Takes { .. } => return Ok(()),
         }
         self.changed.notify_one();

@@ -77,6 +77,9 @@ impl Listing {
                 let access = config.access().clone();
                 self.driver.with(|_, shell| shell.change_access(access));
             }
+            if config.elastic() != known.config.elastic() {
+                self.driver.submit(MetaInput::Elastic(config.elastic()));
+            }
             known.config = config;
             if before == after && zones == zones_before {
                 return;

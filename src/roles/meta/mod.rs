@@ -215,6 +215,7 @@ fn settings(config: &ClusterConfig, new_cluster: ClusterId) -> MetaSettings {
         servers: listing::listed(config),
         zones: config.zones(),
         everywhere: config.is_everywhere(),
+        elastic: config.elastic(),
         key_sets: config.key_sets(),
         copies: small(config.replicas()),
         min_write_copies: small(config.min_write_copies()),

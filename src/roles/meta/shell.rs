@@ -190,6 +190,7 @@ fn log_note(note: MetaNote) {
             "ACKNOWLEDGED WRITES ARE GONE: the copies that had them are no more, and a disk that \
              is left was older than it said; `status` says so until `admin accept-loss`"
         ),
+        MetaNote::Decided { decision } => tracing::info!("{decision}"),
         MetaNote::Born { sets } => tracing::info!(sets, "key sets created"),
         MetaNote::RecoveryStarted { recovery, failed } => {
             tracing::warn!(%recovery, %failed, "recovery starts");

@@ -13,6 +13,7 @@ mod export;
 mod figures;
 mod files;
 mod links;
+mod load;
 mod plan;
 mod quotas;
 mod shell;

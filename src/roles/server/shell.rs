@@ -13,6 +13,7 @@ use tokio::task::spawn_local;
 use super::figures::Figures;
 use super::links::bulk::{Bulk, keep_bulk_link};
 use super::links::dial;
+use super::load::Counts;
 use super::plan::Plan;
 use super::storage::engine::WorkerStorage;
 use super::storage::usage::Usage;
@@ -50,6 +51,7 @@ pub struct ServerShell {
     /// The driver of this shell, for the tasks that it starts; set by `begin`.
     driver: Option<Driver>,
     engine: WorkerStorage,
+    pub load: Counts,
     pub usage: Usage,
     pub member: Option<Member>,
     pub view: Rc<View>,
@@ -80,6 +82,7 @@ impl ServerShell {
     ) -> ServerShell {
         ServerShell {
             figures: plan.figures[usize::from(worker.0)].clone(),
+            load: Counts::new(plan.key_sets),
             plan,
             worker,
             endpoint,
@@ -333,6 +336,9 @@ impl Shell<Worker> for ServerShell {
             WorkerEffect::Read(read) => {
                 if let Err(error) = self.engine.read(read, inputs) {
                     self.fail(error);
+                }
+                if let Some(WorkerInput::ReadDone { set, found: Some(found), .. }) = inputs.back() {
+                    self.load.add(*set, 0, found.0.len());
                 }
             }
             WorkerEffect::Store(effect) => {

@@ -90,6 +90,9 @@ impl Turn {
         let mut last = begun;
         for place in self.places.drain(..) {
             if let Some(input) = self.inputs[place.index()].take() {
+                if let (Some(set), WorkerInput::Request { request, .. }) = (place.set(), &input) {
+                    driver.with(|_, shell| shell.load.add(set, 1, request.operation.bytes()));
+                }
                 driver.input(input);
             }
             let now = driver.now();

@@ -1,4 +1,4 @@
-//! An administrator who drains servers and changes the number of copies, while faults strike.
+//! An administrator who drains servers, scales, and changes the number of copies, among faults.
 //!
 //! All draws come from a generator of their own, so that other runs do not depend on this file. In
 //! the end all servers have their share again, and there are as many copies as at the beginning.
@@ -44,9 +44,10 @@ impl Driver<'_> {
             return;
         }
         moving.next = now + moving.rng.span(Span::ZERO, moving.gap_max);
-        let fault = match (moving.rng.below(5), moving.rng.pick(&servers)) {
+        let fault = match (moving.rng.below(6), moving.rng.pick(&servers)) {
             (0 | 1, Some(&server)) => Fault::Drain(server, true),
             (2 | 3, Some(&server)) => Fault::Drain(server, false),
+            (4, _) => Fault::Scale(Some(1 + moving.rng.below(servers.len() as u64) as u16)),
             // Never fewer than at the beginning: `is_whole` demands that many.
             _ => Fault::Copies(copies + moving.rng.below(2) as u16),
         };
@@ -58,6 +59,7 @@ impl Driver<'_> {
         if !self.options.moves {
             return;
         }
+        self.world.scale_to(None);
         let servers = self.world.servers.keys().copied();
         let undrain = servers.map(|server| MetaRequest::Drain { server, drained: false });
         let copies = self.world.settings.copies;

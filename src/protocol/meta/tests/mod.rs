@@ -8,6 +8,7 @@ use super::stage as cluster;
 mod copies;
 mod disks;
 mod durability;
+mod elastic;
 mod failures;
 mod full;
 mod halting;

@@ -13,7 +13,7 @@ use crate::protocol::time::Span;
 use crate::protocol::types::{KeySet, ServerId};
 
 /// Key sets that a server leads, and those that it holds.
-fn share(cluster: &mut Cluster, server: u16) -> (usize, usize) {
+pub(super) fn share(cluster: &mut Cluster, server: u16) -> (usize, usize) {
     let status = cluster.status();
     let configurations = status.sets.iter().filter_map(|it| it.configuration.as_ref());
     let is_on = |it: ServerId| it == ServerId(server);
@@ -24,7 +24,7 @@ fn share(cluster: &mut Cluster, server: u16) -> (usize, usize) {
 }
 
 /// Every key set serves, with as many copies as it should have and no more.
-fn is_whole(cluster: &mut Cluster) -> bool {
+pub(super) fn is_whole(cluster: &mut Cluster) -> bool {
     let copies = usize::from(cluster.settings.copies);
     let whole = |it: &SetStatus| {
         let members = it.configuration.as_ref().map(|it| it.copies());
@@ -33,13 +33,13 @@ fn is_whole(cluster: &mut Cluster) -> bool {
     cluster.status().sets.iter().all(whole)
 }
 
-fn kill(cluster: &mut Cluster, server: u16) {
+pub(super) fn kill(cluster: &mut Cluster, server: u16) {
     let member = cluster.member(server);
     cluster.fake(server).up = false;
     cluster.ask(MetaRequest::FenceAlive { member });
 }
 
-fn assert_even(cluster: &mut Cluster, servers: &[u16]) {
+pub(super) fn assert_even(cluster: &mut Cluster, servers: &[u16]) {
     let shares: Vec<_> = servers.iter().map(|&server| share(cluster, server)).collect();
     let spread = |of: fn(&(usize, usize)) -> usize| {
         let (least, most) = (shares.iter().map(of).min(), shares.iter().map(of).max());

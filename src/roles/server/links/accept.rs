@@ -253,6 +253,7 @@ impl ClientReader {
             | MetaRequest::Endings
             | MetaRequest::BackedUp { .. }
             | MetaRequest::Restart { .. }
+            | MetaRequest::Elastic(_)
             | MetaRequest::RestartSelf { .. }
             | MetaRequest::Patience
             | MetaRequest::Replace { .. } => MetaAnswer::Refused(MetaRefusal::NotMetaserver),

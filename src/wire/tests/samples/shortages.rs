@@ -28,6 +28,38 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ("meta_answer.no_program", refused(MetaRefusal::NoProgram)),
         ("meta_request.restart", request(MetaRequest::Restart { member: member(3) })),
         ("meta_request.restart_self", request(MetaRequest::RestartSelf { run: Some(7_000) })),
+        (
+            "to_meta.load",
+            Message::ToMeta(ToMeta::Load(vec![(SET, Load { requests: 300, bytes: 9 })])),
+        ),
+        (
+            "meta_request.elastic",
+            request(MetaRequest::Elastic(ElasticRequest::Plan(MoveCommand::SetCopies {
+                copies: 3,
+            }))),
+        ),
+        (
+            "meta_answer.plan",
+            answer(MetaAnswer::Plan(vec![Move {
+                set: SET,
+                from: vec![ServerId(1)],
+                to: vec![ServerId(2)],
+            }])),
+        ),
+        (
+            "meta_answer.elastic",
+            answer(MetaAnswer::Elastic(ElasticReport {
+                loads: vec![(ServerId(1), 300)],
+                spares: vec![ServerId(4)],
+                decisions: vec![(
+                    Span(300),
+                    Decision {
+                        choice: Choice::Retire(ServerId(4), Pressure::Load(7)),
+                        is_dry: false,
+                    },
+                )],
+            })),
+        ),
         ("meta_answer.runs", answer(MetaAnswer::Runs { run: 7_001 })),
         ("meta_request.drain", request(MetaRequest::Drain { server: ServerId(3), drained: true })),
         ("meta_answer.moving", answer(MetaAnswer::Moving { left: 300 })),

@@ -21,6 +21,7 @@ mod scale;
 mod shrink;
 mod stop;
 mod throughput;
+mod tide;
 mod upgrade;
 mod watch;
 
@@ -95,6 +96,9 @@ enum Drill {
     /// Idle clusters of up to 4,096 key sets lose a server: no other is suspected; measures the
     /// processor time of rest, and the time until all copies are back.
     KeySets(key_sets::Options),
+    /// Let the load rise tenfold and fall again: the number of servers follows it without
+    /// oscillation, and no request fails.
+    Tide(tide::Options),
     /// Measure reads and writes a second.
     Load(throughput::Options),
 }
@@ -118,6 +122,7 @@ impl Drill {
             Drill::Watch(_) => "watch",
             Drill::Churn(_) => "churn",
             Drill::KeySets(_) => "key-sets",
+            Drill::Tide(_) => "tide",
             Drill::Load(_) => "load",
         }
     }
@@ -141,6 +146,7 @@ impl Drill {
             | Drill::Watch(_)
             | Drill::Churn(_)
             | Drill::KeySets(_)
+            | Drill::Tide(_)
             | Drill::Load(_) => None,
         }
     }
@@ -165,6 +171,7 @@ impl Drill {
             Drill::Merges(options) => MINUTE * 5 + options.length(),
             Drill::Churn(options) => MINUTE + options.time_max(),
             Drill::KeySets(options) => MINUTE + options.time_max(),
+            Drill::Tide(options) => MINUTE + options.time_max(),
             Drill::Load(options) => MINUTE * 2 + options.length() * 2,
         }
     }
@@ -187,6 +194,7 @@ impl Drill {
             Drill::Watch(options) => watch::run(place, options),
             Drill::Churn(options) => churn::run(place, options),
             Drill::KeySets(options) => key_sets::run(place, options),
+            Drill::Tide(options) => tide::run(place, options),
             Drill::Load(options) => throughput::run(place, options),
         }
     }

@@ -15,7 +15,7 @@ use tandem::protocol::Machine;
 use tandem::protocol::effect::{MetaEffect, MetaInput, MetaNote, WorkerInput};
 use tandem::protocol::message::{Registration, ToMeta};
 use tandem::protocol::meta::durable::MetaRecord;
-use tandem::protocol::meta::{MetaServer, MetaSettings};
+use tandem::protocol::meta::{Elastic, MetaServer, MetaSettings};
 use tandem::protocol::space::Thresholds;
 use tandem::protocol::time::{Span, Time};
 use tandem::protocol::types::{ClusterId, Epoch, LinkId, Member, WorkerId};
@@ -52,6 +52,7 @@ fn settings(plan: &Plan) -> MetaSettings {
         servers: (0..plan.servers).map(|server| (server_id(server), false)).collect(),
         zones: BTreeMap::new(),
         everywhere: false,
+        elastic: Elastic::default(),
         key_sets: 1,
         copies: plan.members as u16,
         min_write_copies: 1,

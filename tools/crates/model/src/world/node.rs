@@ -326,6 +326,7 @@ impl World {
             | ToMeta::Halted
             | ToMeta::Credentials(_)
             | ToMeta::Stored(_)
+            | ToMeta::Load(_)
             | ToMeta::Takes { .. } => {}
         }
     }

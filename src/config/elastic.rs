@@ -1,0 +1,97 @@
+//! `[elastic]`: whether key sets and the number of servers follow the load.
+
+use std::time::Duration;
+
+use toml::Spanned;
+
+use super::error::ConfigError;
+use super::section::Section;
+use crate::protocol::meta::{Elastic, Scaling};
+
+pub(super) const ELASTIC: &[&str] = &["balance", "high", "low", "min", "max", "hold", "dry_run"];
+
+const LOAD_MAX: u64 = 1_000_000_000;
+const HOLD_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
+
+/// The section, or its defaults.
+pub(super) fn elastic(root: &Section<'_>, is_everywhere: bool) -> Result<Elastic, ConfigError> {
+    let usual = Elastic::default();
+    let Some((table, span)) = root.table("elastic")? else { return Ok(usual) };
+    let section = Section::new(root.source, "elastic", ELASTIC, table, span)?;
+    let is_manual = section.is_word("balance", "manual");
+    if let Some(word) = section.text("balance")?
+        && !is_manual
+        && !section.is_word("balance", "auto")
+    {
+        let remedy = "write \"auto\" or \"manual\"";
+        return Err(section.error("balance", &word.span(), "no such way to balance", remedy));
+    }
+    let scaling = scaling(&section)?;
+    if scaling.is_some() && is_everywhere {
+        let problem = "with replicas = \"all\" there are no spares";
+        let remedy = "write a number of replicas, or leave scaling out";
+        return Err(section.error("high", &section.span_of("high"), problem, remedy));
+    }
+    Ok(Elastic {
+        is_automatic: !is_manual,
+        scaling,
+        hold: section.duration_within("hold", HOLD_MAX)?.map_or(usual.hold, Spanned::into_inner),
+        is_dry: section.flag("dry_run")?.unwrap_or(false),
+    })
+}
+
+fn scaling(section: &Section<'_>) -> Result<Option<Scaling>, ConfigError> {
+    let number = |key, min, max| -> Result<Option<u64>, ConfigError> {
+        Ok(section.number(key, min, max)?.map(Spanned::into_inner))
+    };
+    let (high, low) = (number("high", 1, LOAD_MAX)?, number("low", 0, LOAD_MAX)?);
+    let min = number("min", 1, u16::MAX.into())?;
+    let max = number("max", min.unwrap_or(1), u16::MAX.into())?;
+    if [high, low, min, max] == [None; 4] {
+        return Ok(None);
+    }
+    let high = section.required("high", high)?;
+    let low = low.unwrap_or(high / 3);
+    if low > high / 2 {
+        let problem = "so near to `high`, servers would come and go in turn";
+        let remedy = format!("write at most {}", high / 2);
+        return Err(section.error("low", &section.span_of("low"), problem, remedy));
+    }
+    let (min, max) = (min.map_or(1, |it| it as u16), max.map_or(u16::MAX, |it| it as u16));
+    Ok(Some(Scaling { min, max, low, high }))
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: the section has its defaults, and mistakes are named.
+    //! Method: the shipped file with one more section.
+
+    use super::*;
+    use crate::config::ClusterConfig;
+
+    fn parse(lines: &str) -> Result<Elastic, String> {
+        let text = format!("{}\n[elastic]\n{lines}", include_str!("../../cluster.toml"));
+        let config = ClusterConfig::parse(&text, "cluster.toml");
+        config.map(|it| it.elastic()).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn high_alone_switches_scaling_on() {
+        assert_eq!(parse("balance = \"Auto\""), Ok(Elastic::default()));
+        let scaling = Scaling { min: 1, max: u16::MAX, low: 300, high: 900 };
+        assert_eq!(parse("high = 900").map(|it| it.scaling), Ok(Some(scaling)));
+    }
+
+    #[test]
+    fn mistakes_are_named() {
+        for (lines, words) in [
+            ("balance = \"off\"", "\"manual\""),
+            ("min = 3", "high"),
+            ("high = 900\nlow = 500", "at most 450"),
+            ("high = 900\nmin = 4\nmax = 3", "from 4"),
+        ] {
+            let error = parse(lines).expect_err("it is wrong");
+            assert!(error.contains(words), "{lines}: {error}");
+        }
+    }
+}

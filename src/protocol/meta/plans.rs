@@ -1,0 +1,70 @@
+//! Plans: what a command would move. The real choices run on the real ledger, and all their changes
+//! are taken back before the handler ends.
+
+use super::MetaServer;
+use crate::protocol::message::{ElasticRequest, MetaAnswer, Move, MoveCommand};
+use crate::protocol::time::Time;
+
+impl MetaServer {
+    pub(super) fn on_elastic(&mut self, now: Time, request: ElasticRequest) -> MetaAnswer {
+        match request {
+            ElasticRequest::Report => MetaAnswer::Elastic(self.elastic_report(now)),
+            ElasticRequest::Plan(command) => self.plan(now, command),
+            ElasticRequest::Rebalance => {
+                let MetaAnswer::Plan(moves) = self.plan(now, MoveCommand::Rebalance) else {
+                    unreachable!("a rebalancing is never refused");
+                };
+                let rows = self.ledger.sets().filter(|row| !self.is_settled(now, row.set));
+                let others =
+                    rows.filter(|row| moves.binary_search_by_key(&row.set, |it| it.set).is_err());
+                let left = u16::try_from(moves.len() + others.count()).unwrap_or(u16::MAX);
+                self.elastic.rebalances = left > 0;
+                MetaAnswer::Moving { left }
+            }
+            ElasticRequest::Cancel => {
+                self.elastic.rebalances = false;
+                MetaAnswer::Noted
+            }
+        }
+    }
+
+    /// The moves of `command`, or its refusal.
+    fn plan(&mut self, now: Time, command: MoveCommand) -> MetaAnswer {
+        let (ledger, outbox) = (self.ledger.clone(), std::mem::take(&mut self.outbox));
+        let kept = (self.agenda.clone(), self.elastic.clone(), self.led_by_choice.clone());
+        let answer = self.carry_out(now, command);
+        (self.agenda, self.elastic, self.led_by_choice) = kept;
+        self.outbox = outbox;
+        let planned = std::mem::replace(&mut self.ledger, ledger);
+        if let MetaAnswer::Refused(_) = answer {
+            return answer;
+        }
+        let rows = self.ledger.sets().zip(planned.sets());
+        let moves = rows.filter(|(old, new)| old.target != new.target).map(|(old, new)| Move {
+            set: old.set,
+            from: old.target.clone(),
+            to: new.target.clone(),
+        });
+        MetaAnswer::Plan(moves.collect())
+    }
+
+    /// Changes all targets at once that `command` changes over time.
+    fn carry_out(&mut self, now: Time, command: MoveCommand) -> MetaAnswer {
+        let answer = match command {
+            MoveCommand::Rebalance => MetaAnswer::Noted,
+            MoveCommand::Drain { server, drained } => self.drain(server, drained),
+            MoveCommand::SetCopies { copies } => self.set_copies(copies),
+            MoveCommand::ChoosePrimary { set, server } => self.choose_primary(set, server),
+        };
+        self.sweep(now);
+        self.scale(now);
+        self.choose_needed_targets(now);
+        let by_load = command == MoveCommand::Rebalance;
+        if (by_load || self.settings.elastic.is_automatic) && self.is_placed_well() {
+            let sets = self.agenda.sets();
+            let most = sets.len();
+            self.even_out(now, sets, &mut self.shares(now), most, by_load);
+        }
+        answer
+    }
+}

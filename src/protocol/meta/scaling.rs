@@ -1,0 +1,102 @@
+//! Scaling: how many servers hold key sets follows load and space (rule 26).
+//!
+//! The other servers are **spares**: they run and hold nothing, like drained ones. One server comes
+//! or goes at a time. The time until the next step counts from the end of all moves.
+
+use std::collections::BTreeSet;
+
+use super::MetaServer;
+use crate::protocol::message::{Choice, Pressure};
+use crate::protocol::space::Level;
+use crate::protocol::time::Time;
+use crate::protocol::types::ServerId;
+
+impl MetaServer {
+    /// The fewest servers that hold key sets; none if there is no scaling.
+    pub(super) fn servers_min(&self) -> Option<usize> {
+        let scaling = self.settings.elastic.scaling?;
+        Some(scaling.min.max(self.ledger.cluster().copies).into())
+    }
+
+    /// With scaling, every listed server without a place is a spare.
+    pub(super) fn find_spares(&mut self) {
+        let has_spares = self.settings.elastic.scaling.is_some() && self.ledger.cluster().born;
+        let placed: BTreeSet<_> = self.ledger.sets().flat_map(|row| &row.target).collect();
+        let listed = self.settings.servers.iter().map(|&(id, _)| id);
+        let is_spare = |id: &ServerId| !placed.contains(id) && !self.ledger.is_drained(*id);
+        self.elastic.spares = listed.filter(|id| has_spares && is_spare(id)).collect();
+    }
+
+    /// Takes the next step, if one is due.
+    pub(super) fn scale(&mut self, now: Time) {
+        let Some(choice) = self.next_step(now) else { return };
+        // Copies may be missing for lack of this server, so a dry run does not hold it back.
+        let is_needed = matches!(choice, Choice::Activate(_, Pressure::Count(_)));
+        let is_dry = self.settings.elastic.is_dry && !is_needed;
+        self.record(now, choice, is_dry);
+        match choice {
+            Choice::Activate(server, _) if !is_dry => self.elastic.spares.remove(&server),
+            Choice::Retire(server, _) if !is_dry => self.elastic.spares.insert(server),
+            Choice::Activate(..) | Choice::Retire(..) | Choice::Relieve { .. } => return,
+        };
+        self.elastic.rebalances = true;
+        self.sweep(now);
+    }
+
+    fn next_step(&mut self, now: Time) -> Option<Choice> {
+        let (scaling, min) = (self.settings.elastic.scaling?, self.servers_min()?);
+        let max = usize::from(scaling.max).max(min);
+        let listed = self.settings.servers.iter().map(|&(id, _)| id);
+        let active: Vec<_> = listed.filter(|&id| !self.is_replaced(now, id)).collect();
+        let count = Pressure::Count(u16::try_from(active.len()).unwrap_or(u16::MAX));
+        if active.len() < min {
+            return Some(Choice::Activate(self.next_spare(&active)?, count));
+        }
+        let is_calm = self.unsettled(now).next().is_none();
+        if active.len() > max && is_calm {
+            return Some(Choice::Retire(self.dispensable(&active)?, count));
+        }
+        let load = self.loads().values().sum::<u64>() / active.len() as u64;
+        let is_high = load > scaling.high || self.is_filling(&active, None);
+        let hold = self.settings.elastic.hold;
+        let grows = self.elastic.high.is_due(now, is_calm && is_high, hold);
+        let shrinks = self.elastic.low.is_due(now, is_calm && load < scaling.low, hold);
+        if grows && active.len() < max {
+            let why = if load > scaling.high { Pressure::Load(load) } else { Pressure::Space };
+            Some(Choice::Activate(self.next_spare(&active)?, why))
+        } else if shrinks && active.len() > min {
+            Some(Choice::Retire(self.dispensable(&active)?, Pressure::Load(load)))
+        } else {
+            None
+        }
+    }
+
+    /// A spare that is up and has room, preferably of another zone.
+    fn next_spare(&self, active: &[ServerId]) -> Option<ServerId> {
+        let is_fit = |&id: &ServerId| {
+            self.available(id).is_some() && self.may_be_used(id) && self.level(id) == Level::Ok
+        };
+        let spares = self.elastic.spares.iter().copied().filter(is_fit);
+        spares.min_by_key(|&id| (self.shares_zone(id, active), id))
+    }
+
+    /// A server whose key sets fit on the others, and that is not the last one of its zone.
+    fn dispensable(&self, active: &[ServerId]) -> Option<ServerId> {
+        let may_go = |&id: &ServerId| {
+            (!self.settings.zones.contains_key(&id) || self.shares_zone(id, active))
+                && !self.is_filling(active, Some(id))
+        };
+        active.iter().copied().filter(may_go).max()
+    }
+
+    /// Whether the servers' data is beyond `space_soft` of their capacity, `without` that of one.
+    fn is_filling(&self, active: &[ServerId], without: Option<ServerId>) -> bool {
+        let spaces = || active.iter().filter_map(|&id| Some((id, self.space(id)?)));
+        let used = spaces().map(|it| it.1.used).fold(0, u64::saturating_add);
+        let left = spaces().filter(|it| Some(it.0) != without);
+        let capacity = left.map(|it| it.1.capacity).fold(0, u64::saturating_add);
+        // A level ends below its threshold: that margin keeps a retired server from coming back.
+        let before = if without.is_some() { Level::Soft } else { Level::Ok };
+        capacity > 0 && self.settings.thresholds.level(used, capacity, before) > Level::Ok
+    }
+}

@@ -1,0 +1,141 @@
+//! Goal: the number of servers and the primaries follow a load that lasts, and come to rest; a plan
+//! changes nothing, and tells what its command does.
+//! Method: fake servers report a load for each key set, second by second.
+
+use super::cluster::{Cluster, settings};
+use super::targets::{assert_even, is_whole, kill, share};
+use crate::protocol::effect::MetaInput;
+use crate::protocol::message::{
+    ElasticReport, ElasticRequest, Load, MetaAnswer, MetaRefusal, MetaRequest, MoveCommand, ToMeta,
+};
+use crate::protocol::meta::{Elastic, MetaSettings, Scaling};
+use crate::protocol::space::{Level, Resource, Space};
+use crate::protocol::time::Span;
+use crate::protocol::types::{KeySet, ServerId};
+
+const SETS: u16 = 24;
+
+const SCALING: Elastic = Elastic {
+    is_automatic: true,
+    scaling: Some(Scaling { min: 3, max: 5, low: 1_000, high: 3_000 }),
+    hold: Span::from_millis(5_000),
+    is_dry: false,
+};
+
+fn born(servers: u16, elastic: Elastic) -> Cluster {
+    Cluster::born(MetaSettings { elastic, ..settings(servers, SETS, 2) })
+}
+
+/// Lets time pass while each key set has the load that `requests` gives it.
+fn serve(cluster: &mut Cluster, seconds: u32, requests: impl Fn(u16) -> u64) {
+    for _ in 0..seconds {
+        for set in 0..SETS {
+            let primary = cluster.configuration(set).primary.server.0;
+            let load = Load { requests: requests(set), bytes: 0 };
+            cluster.say(primary, ToMeta::Load(vec![(KeySet(set), load)]));
+        }
+        cluster.run(Span::from_millis(1_000));
+    }
+}
+
+fn report(cluster: &mut Cluster) -> ElasticReport {
+    match cluster.ask(MetaRequest::Elastic(ElasticRequest::Report)) {
+        MetaAnswer::Elastic(report) => report,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// The servers that hold key sets.
+fn in_use(cluster: &mut Cluster) -> Vec<u16> {
+    (1..=6).filter(|&server| share(cluster, server).1 > 0).collect()
+}
+
+#[test]
+fn servers_follow_a_load_that_lasts() {
+    let mut cluster = born(6, SCALING);
+    serve(&mut cluster, 3, |_| 1_000);
+    serve(&mut cluster, 10, |_| 100);
+    assert_eq!(report(&mut cluster).decisions, [], "a short peak changes nothing");
+    serve(&mut cluster, 40, |_| 1_000);
+    assert_eq!(in_use(&mut cluster), [1, 2, 3, 4, 5]);
+    assert_eq!(report(&mut cluster).decisions.len(), 2);
+    cluster.restart_meta();
+    serve(&mut cluster, 20, |_| 400);
+    assert_eq!(in_use(&mut cluster), [1, 2, 3, 4, 5], "between low and high");
+    serve(&mut cluster, 40, |_| 100);
+    assert_eq!(in_use(&mut cluster), [1, 2, 3]);
+    assert_eq!(report(&mut cluster).decisions.len(), 2);
+    assert!(is_whole(&mut cluster));
+}
+
+#[test]
+fn a_spare_takes_the_place_of_a_dead_server_also_in_a_dry_run() {
+    let mut cluster = born(5, Elastic { is_dry: true, ..SCALING });
+    kill(&mut cluster, 2);
+    cluster.run(Span::from_millis(30_000));
+    assert_eq!(in_use(&mut cluster), [1, 3, 4]);
+    assert!(is_whole(&mut cluster));
+}
+
+#[test]
+fn servers_that_fill_up_get_help_and_keep_it() {
+    let mut cluster = born(4, SCALING);
+    let space =
+        |level, used| ToMeta::Space(Space { level, of: Resource::Disk, used, capacity: 100 });
+    (1..=3).for_each(|server| cluster.say(server, space(Level::Soft, 88)));
+    cluster.until("a fourth one is used", |it| in_use(it).len() == 4);
+    (1..=4).for_each(|server| cluster.say(server, space(Level::Ok, 66)));
+    cluster.run(Span::from_millis(30_000));
+    assert_eq!(report(&mut cluster).spares, [], "without load, but three would be too full");
+}
+
+#[test]
+fn a_dry_run_tells_decisions_and_moves_nothing() {
+    let mut cluster = born(5, Elastic { is_dry: true, ..SCALING });
+    let before = cluster.status().sets;
+    serve(&mut cluster, 20, |_| 1_000);
+    let told: Vec<_> = report(&mut cluster).decisions.iter().map(|it| it.1.to_string()).collect();
+    assert_eq!(told, ["dry run: server 4 gets key sets: a load of 8000 a server is above `high`"]);
+    assert_eq!(cluster.status().sets, before);
+}
+
+#[test]
+fn hot_key_sets_spread_over_the_servers_and_stay_there() {
+    let mut cluster = born(4, Elastic { scaling: None, ..SCALING });
+    let led = (0..SETS).filter(|&set| cluster.configuration(set).primary.server == ServerId(1));
+    let hot: Vec<u16> = led.take(4).collect();
+    let requests = |set| if hot.contains(&set) { 10_000 } else { 10 };
+    serve(&mut cluster, 30, requests);
+    let loads = report(&mut cluster).loads;
+    assert!(loads.iter().all(|it| (10_000..11_000).contains(&it.1)), "{loads:?}");
+    let before = cluster.status().sets;
+    serve(&mut cluster, 30, requests);
+    assert_eq!(cluster.status().sets, before);
+}
+
+#[test]
+fn with_manual_balance_key_sets_move_by_command_and_as_planned() {
+    let mut cluster = born(3, Elastic { is_automatic: false, ..Elastic::default() });
+    let (servers, zones) = (settings(4, SETS, 2).servers, Default::default());
+    cluster.input(MetaInput::Listed { servers, zones });
+    cluster.start(ServerId(4));
+    cluster.run(Span::from_millis(5_000));
+    let written = cluster.disk.len();
+    let mut plan = |command| cluster.ask(MetaRequest::Elastic(ElasticRequest::Plan(command)));
+    let too_many = MetaAnswer::Refused(MetaRefusal::TooFewServers { servers: 4 });
+    assert_eq!(plan(MoveCommand::SetCopies { copies: 5 }), too_many);
+    for (command, count) in [
+        (MoveCommand::Drain { server: ServerId(1), drained: true }, 16),
+        (MoveCommand::SetCopies { copies: 4 }, 24),
+    ] {
+        assert!(matches!(plan(command), MetaAnswer::Plan(moves) if moves.len() == count));
+    }
+    let MetaAnswer::Plan(moves) = plan(MoveCommand::Rebalance) else { panic!("it is refused") };
+    cluster.run(Span::from_millis(5_000));
+    assert_eq!(cluster.disk.len(), written, "nothing has changed");
+    let rebalance = MetaRequest::Elastic(ElasticRequest::Rebalance);
+    cluster.until("it is done", |it| it.ask(rebalance.clone()) == MetaAnswer::Moving { left: 0 });
+    assert_even(&mut cluster, &[1, 2, 3, 4]);
+    let planned = moves.iter().filter(|it| it.to.contains(&ServerId(4))).count();
+    assert_eq!((planned, share(&mut cluster, 4).1), (12, 12));
+}
