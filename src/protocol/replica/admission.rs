@@ -492,6 +492,8 @@ impl Replica {
                 }
                 through => {
                     position.op = at;
+                    let bytes = records.iter().map(|it| it.key.len() + it.value.len());
+                    ctx.pending_work.pages.sent(bytes.sum());
                     let answer = Answer::Page { position, records, more: through.is_some() };
                     ctx.effect(WorkerEffect::Reply { ticket: waiting.ticket, answer });
                 }

@@ -28,6 +28,10 @@ const OTHERS_TIMES: u64 = 8;
 /// A page counts for no longer than this: the process may have been stopped meanwhile.
 const PAGE_MAX: Span = Span::from_millis(5);
 
+/// What it takes to encrypt and send one byte of a page. A large value is read in no time, because
+/// it is not copied.
+const BYTE: Span = Span(2);
+
 /// A timer may be this late on a machine with time to spare.
 const TIMER: Span = Span::from_micros(1_200);
 
@@ -68,6 +72,11 @@ impl Pages {
     pub fn begin(&mut self, now: Time) {
         self.begun = Some(now);
         self.alone = (self.alone + 1).min(ALONE);
+    }
+
+    /// Notes that a page of so many bytes is sent.
+    pub fn sent(&mut self, bytes: usize) {
+        self.spent = (self.spent + BYTE.scaled(bytes as u64, 1)).min(PAGE_MAX);
     }
 
     /// Notes a request for something else.
@@ -184,5 +193,15 @@ mod tests {
         let due = pages.deadline().expect("a page waits");
         assert_eq!(due, Time(10_000 * MS) + PAGE_MAX.scaled(OTHERS_TIMES, 1));
         assert_eq!(pages.next(due), Some(KeySet(3)));
+    }
+
+    #[test]
+    fn a_large_page_counts_although_it_is_read_at_once() {
+        let mut pages = Pages::default();
+        pages.begin(Time(0));
+        pages.sent(1_000_000);
+        pages.wait(KeySet(3));
+        assert_eq!(pages.next(Time(0)), None);
+        assert_eq!(pages.deadline(), Some(Time(16 * MS)));
     }
 }
