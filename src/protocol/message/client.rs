@@ -70,14 +70,24 @@ impl Operation {
     /// Its name in logs and metrics.
     #[must_use]
     pub fn name(&self) -> &'static str {
+        Self::NAMES[self.name_index()]
+    }
+
+    /// All names.
+    pub const NAMES: [&'static str; 7] = ["get", "put", "delete", "cas", "incr", "scan", "changes"];
+
+    /// Where its name stands in `NAMES`.
+    #[must_use]
+    #[inline]
+    pub fn name_index(&self) -> usize {
         match self {
-            Operation::Get { .. } => "get",
-            Operation::Put { .. } | Operation::PutFor { .. } => "put",
-            Operation::Delete { .. } => "delete",
-            Operation::Cas { .. } | Operation::CasFor { .. } => "cas",
-            Operation::Incr { .. } => "incr",
-            Operation::Scan { .. } => "scan",
-            Operation::Changes { .. } => "changes",
+            Operation::Get { .. } => 0,
+            Operation::Put { .. } | Operation::PutFor { .. } => 1,
+            Operation::Delete { .. } => 2,
+            Operation::Cas { .. } | Operation::CasFor { .. } => 3,
+            Operation::Incr { .. } => 4,
+            Operation::Scan { .. } => 5,
+            Operation::Changes { .. } => 6,
         }
     }
 
@@ -346,16 +356,27 @@ impl Answer {
     /// The name of its outcome in logs and metrics.
     #[must_use]
     pub fn name(&self) -> &'static str {
+        Self::NAMES[self.name_index()]
+    }
+
+    /// All names.
+    pub const NAMES: [&'static str; 6] =
+        ["done", "absent", "mismatch", "refused", "moved", "forgotten"];
+
+    /// Where its name stands in `NAMES`.
+    #[must_use]
+    #[inline]
+    pub fn name_index(&self) -> usize {
         match self {
             Answer::Found { .. }
             | Answer::Written { .. }
             | Answer::Page { .. }
-            | Answer::Changes { .. } => "done",
-            Answer::Absent { .. } => "absent",
-            Answer::Mismatch { .. } | Answer::Rejected { .. } => "mismatch",
-            Answer::Refused(_) => "refused",
-            Answer::Moved { .. } => "moved",
-            Answer::Forgotten { .. } => "forgotten",
+            | Answer::Changes { .. } => 0,
+            Answer::Absent { .. } => 1,
+            Answer::Mismatch { .. } | Answer::Rejected { .. } => 2,
+            Answer::Refused(_) => 3,
+            Answer::Moved { .. } => 4,
+            Answer::Forgotten { .. } => 5,
         }
     }
 

@@ -28,13 +28,10 @@ const GIVEN_UP: Span = Span::from_millis(30_000);
 /// Between two looks at what a worker holds.
 const EVERY: Duration = Duration::from_secs(1);
 
-const OPERATIONS: [&str; 7] = ["get", "put", "delete", "cas", "incr", "scan", "changes"];
-const ANSWERS: [&str; 6] = ["done", "absent", "mismatch", "refused", "moved", "forgotten"];
-
 /// What all workers of a server note together.
 #[derive(Debug, Default)]
 pub struct Shared {
-    requests: [Waits; OPERATIONS.len()],
+    requests: [Waits; Operation::NAMES.len()],
     /// From the first batch that waits for the disk until it is durable.
     pub syncs: Waits,
 }
@@ -42,8 +39,8 @@ pub struct Shared {
 /// The figures of one worker.
 #[derive(Debug, Default)]
 pub struct Figures {
-    requests: [AtomicU64; OPERATIONS.len()],
-    answers: [AtomicU64; ANSWERS.len()],
+    requests: [AtomicU64; Operation::NAMES.len()],
+    answers: [AtomicU64; Answer::NAMES.len()],
     /// The request that is being timed, since when, and its operation; 0 if there is none.
     timed: [AtomicU64; 4],
     waits: Arc<Shared>,
@@ -59,11 +56,6 @@ pub struct Figures {
     has_metaserver: AtomicU64,
     used: AtomicU64,
     capacity: AtomicU64,
-}
-
-/// Where a name stands among those that are counted.
-fn place(names: &[&str], name: &str) -> usize {
-    names.iter().position(|it| *it == name).expect("every name is counted")
 }
 
 /// Adds to a figure that only this thread writes.
@@ -91,7 +83,7 @@ impl Figures {
 
     /// A client's request has come.
     pub fn on_request(&self, ticket: Ticket, operation: &Operation) {
-        let kind = place(&OPERATIONS, operation.name());
+        let kind = operation.name_index();
         add(&self.requests[kind], 1);
         if self.requests[kind].load(Relaxed).is_multiple_of(TIMED) {
             let [link, request, since, operation] = &self.timed;
@@ -107,7 +99,7 @@ impl Figures {
 
     /// A request is answered.
     pub fn on_answer(&self, ticket: Ticket, answer: &Answer) {
-        let kind = place(&ANSWERS, answer.name());
+        let kind = answer.name_index();
         add(&self.answers[kind], 1);
         let [link, request, since, operation] = &self.timed;
         let begun = since.load(Relaxed);
@@ -179,13 +171,14 @@ impl Source for Server {
                 |(index, name): (usize, &&str)| (vec![(label, (*name).to_owned())], of(index));
             names.iter().enumerate().map(row).collect::<Vec<_>>()
         };
-        let requests = rows(&OPERATIONS, "operation", &|kind| self.sum(|it| &it.requests[kind]));
+        let requests =
+            rows(&Operation::NAMES, "operation", &|kind| self.sum(|it| &it.requests[kind]));
         sheet.counters("requests", "Clients' requests by operation", requests);
-        let answers = rows(&ANSWERS, "outcome", &|kind| self.sum(|it| &it.answers[kind]));
+        let answers = rows(&Answer::NAMES, "outcome", &|kind| self.sum(|it| &it.answers[kind]));
         sheet.counters("answers", "Answers to clients by outcome", answers);
         let help = "From a request's arrival to its answer; one request in 64 is timed";
         let waits = &self.0.figures[0].waits;
-        let by_operation = OPERATIONS.iter().zip(&waits.requests);
+        let by_operation = Operation::NAMES.iter().zip(&waits.requests);
         sheet.waits("request_seconds", help, "operation", by_operation);
         let help = "From the first write that waits for the disk until it is there";
         sheet.waits("sync_seconds", help, "of", [(&"log", &waits.syncs)]);
