@@ -6,8 +6,13 @@ use anyhow::Result;
 use clap::Args;
 use tandem_local::figures::{median, thousandth};
 use tandem_local::throughput::{Choice, Pace, Work};
+use tandem_local::{Place, Plan};
 
-use crate::scene::{Scene, Shape, System};
+use crate::Setup;
+use crate::scene::{Peers, Scene, Shape, System};
+
+const KEYS: u64 = 100_000;
+const VALUE_BYTES: usize = 100;
 
 /// Of each run: the part that does not count, and the part that does.
 const WARM_UP: Duration = Duration::from_millis(300);
@@ -52,6 +57,22 @@ impl Rounds {
     ) -> Result<f64> {
         ratio(self.rounds, with, without)
     }
+}
+
+/// Starts a cluster, and stores the keys of the load.
+///
+/// # Errors
+/// It does not come up, or a write failed.
+pub fn start(setup: &Setup, plan: &Plan) -> Result<Scene> {
+    let scene = Scene::start(setup, plan, KEYS, VALUE_BYTES, Peers::None)?;
+    scene.fill()?;
+    Ok(scene)
+}
+
+/// Where the second cluster is, if each side has its own.
+#[must_use]
+pub fn other(place: &Place) -> Place {
+    Place { binary: place.binary.clone(), folder: place.folder.with_extension("other") }
 }
 
 fn ratio(

@@ -3,6 +3,7 @@
 //! One load loop (`tandem_local::throughput`) drives every system in the same way. The processes
 //! that a run starts always end with it.
 
+mod against;
 mod bulk;
 mod busy;
 mod compare;
@@ -63,6 +64,8 @@ enum Task {
     Run(run::Options),
     /// Measure Tandem, Redis, etcd and a bare QUIC echo under the same load, in turn.
     Compare(compare::Options),
+    /// Measure gets and puts beside another build of Tandem, in turn.
+    Against(against::Options),
     /// Kill servers under load and measure the pause that clients see.
     Failover(failover::Options),
     /// Stop servers in order and measure the pause of each key set.
@@ -110,6 +113,7 @@ fn main() -> ExitCode {
     let name = match &task {
         Task::Run(_) => "run",
         Task::Compare(_) => "compare",
+        Task::Against(_) => "against",
         Task::Failover(_) => "failover",
         Task::Handover(_) => "handover",
         Task::Bulk(_) => "bulk",
@@ -132,7 +136,7 @@ fn main() -> ExitCode {
     let setup = Setup { place, children: Children::default(), output };
     let held = setup.clone();
     let clear = move || {
-        let other = watchers::other(&held.place);
+        let other = in_turn::other(&held.place);
         held.children.end().and(held.place.clear()).and(other.clear())
     };
     let ended = match task {
@@ -141,6 +145,9 @@ fn main() -> ExitCode {
         }
         Task::Compare(options) => {
             supervise(options.time_max(), clear, move || compare::run(&setup, &options))
+        }
+        Task::Against(options) => {
+            supervise(options.time_max(), clear, move || against::run(&setup, &options))
         }
         Task::Failover(options) => {
             supervise(options.time_max(), clear, move || failover::run(&setup, &options))

@@ -14,11 +14,8 @@ use tandem_local::throughput::Work;
 use tandem_local::{CLIENT, Output, Plan};
 
 use crate::Setup;
-use crate::in_turn::Rounds;
-use crate::scene::{Peers, Scene};
-
-const KEYS: u64 = 100_000;
-const VALUE_BYTES: usize = 100;
+use crate::in_turn::{self, Rounds};
+use crate::scene::Scene;
 
 /// Keys that the measured client may not read. There are enough to ask every server.
 const OTHERS: usize = 64;
@@ -88,8 +85,7 @@ impl Ruled {
 /// The cluster does not come up, an operation failed, or a server does not learn the rules.
 pub fn run(setup: &Setup, options: &Options) -> Result<()> {
     let plan = Plan { durable: false, ..Plan::default() };
-    let scene = Scene::start(setup, &plan, KEYS, VALUE_BYTES, Peers::None)?;
-    scene.fill()?;
+    let scene = in_turn::start(setup, &plan)?;
     let before = std::fs::read_to_string(scene.stage.cluster.config().path())?;
     let ruled = Ruled { client: scene.stage.connect()?, before, scene };
     let mut others = String::new();

@@ -13,11 +13,7 @@ use tandem_local::throughput::Work;
 use tandem_local::{Output, Plan, ports};
 
 use crate::Setup;
-use crate::in_turn::Rounds;
-use crate::scene::{Peers, Scene};
-
-const KEYS: u64 = 100_000;
-const VALUE_BYTES: usize = 100;
+use crate::in_turn::{self, Rounds};
 
 /// Measures gets and puts while Prometheus's requests come every second, and without them.
 ///
@@ -54,8 +50,7 @@ pub fn run(setup: &Setup, options: &Options) -> Result<()> {
     let first = ports::row(4)?;
     let section = format!("\n[metrics]\nlisten = \"127.0.0.1:{first}\"");
     let plan = Plan { durable: false, settings: vec![section], ..Plan::default() };
-    let scene = Scene::start(setup, &plan, KEYS, VALUE_BYTES, Peers::None)?;
-    scene.fill()?;
+    let scene = in_turn::start(setup, &plan)?;
     for (name, work) in [("get", Work::Get), ("put", Work::Put)] {
         let once = |seed| options.rounds.measure(&scene, work, seed);
         let with = |round| {

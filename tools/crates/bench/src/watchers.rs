@@ -8,16 +8,12 @@ use clap::Args;
 use serde_json::json;
 use tandem::client::{Client, WatchEvent, WatchFrom};
 use tandem_local::throughput::Work;
-use tandem_local::{Output, Place, Plan};
+use tandem_local::{Output, Plan};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
 use crate::Setup;
-use crate::in_turn::Rounds;
-use crate::scene::{Peers, Scene};
-
-const KEYS: u64 = 100_000;
-const VALUE_BYTES: usize = 100;
+use crate::in_turn::{self, Rounds};
 
 /// How long all watches may take to begin.
 const BEGIN_MAX: Duration = Duration::from_secs(120);
@@ -48,8 +44,11 @@ impl Options {
 /// # Errors
 /// A cluster does not come up, or an operation failed.
 pub fn run(setup: &Setup, options: &Options) -> Result<()> {
-    let watched = start(setup)?;
-    let other = start(&Setup { place: other(&setup.place), ..setup.clone() })?;
+    let watched = in_turn::start(setup, &Plan::default())?;
+    let other = in_turn::start(
+        &Setup { place: in_turn::other(&setup.place), ..setup.clone() },
+        &Plan::default(),
+    )?;
     let client = watched.stage.connect()?;
     let (over, is_over) = oneshot::channel();
     let (ready, begun) = oneshot::channel();
@@ -71,19 +70,6 @@ pub fn run(setup: &Setup, options: &Options) -> Result<()> {
     }
     watched.end(setup)?;
     other.end(setup)
-}
-
-/// Where the cluster without watches is.
-#[must_use]
-pub fn other(place: &Place) -> Place {
-    Place { binary: place.binary.clone(), folder: place.folder.with_extension("other") }
-}
-
-fn start(setup: &Setup) -> Result<Scene> {
-    let plan = Plan { durable: false, ..Plan::default() };
-    let scene = Scene::start(setup, &plan, KEYS, VALUE_BYTES, Peers::None)?;
-    scene.fill()?;
-    Ok(scene)
 }
 
 /// Keeps `count` watches until it is over. Tells once each of them was told a change.
