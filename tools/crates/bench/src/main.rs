@@ -22,6 +22,7 @@ mod scene;
 mod scraped;
 mod series;
 mod side_car;
+mod streams;
 mod systems;
 mod told;
 mod watchers;
@@ -66,6 +67,8 @@ enum Task {
     Compare(compare::Options),
     /// Measure gets and puts beside another build of Tandem, in turn.
     Against(against::Options),
+    /// Measure what a stream for each key set saves under loss and beside a blocked key set.
+    Streams(streams::Options),
     /// Kill servers under load and measure the pause that clients see.
     Failover(failover::Options),
     /// Stop servers in order and measure the pause of each key set.
@@ -114,6 +117,7 @@ fn main() -> ExitCode {
         Task::Run(_) => "run",
         Task::Compare(_) => "compare",
         Task::Against(_) => "against",
+        Task::Streams(_) => "streams",
         Task::Failover(_) => "failover",
         Task::Handover(_) => "handover",
         Task::Bulk(_) => "bulk",
@@ -148,6 +152,9 @@ fn main() -> ExitCode {
         }
         Task::Against(options) => {
             supervise(options.time_max(), clear, move || against::run(&setup, &options))
+        }
+        Task::Streams(options) => {
+            supervise(options.time_max(), clear, move || streams::run(&setup, &options))
         }
         Task::Failover(options) => {
             supervise(options.time_max(), clear, move || failover::run(&setup, &options))
