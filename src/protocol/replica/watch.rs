@@ -303,7 +303,13 @@ impl Watchers {
 
     /// Notes that `key` changes; true if a watch is due.
     fn on_change(&mut self, key: &Key, op: Op) -> bool {
-        let lengths = self.lengths.range(..=key.len()).map(|it| *it.0);
+        // Each watched prefix of the key is also a prefix of the last one that sorts before it.
+        // So one search rules out most lengths.
+        let Some((nearest, _)) = self.waiting.range::<Key, _>(..=key).next_back() else {
+            return !self.due.is_empty();
+        };
+        let common = nearest.iter().zip(key).take_while(|(one, other)| one == other).count();
+        let lengths = self.lengths.range(..=common).map(|it| *it.0);
         let lengths: Vec<usize> =
             lengths.filter(|it| self.waiting.contains_key(&key[..*it])).collect();
         for length in lengths {
@@ -648,5 +654,23 @@ mod tests {
             assert_eq!((through, recent.bytes <= 10_000), (Op(op), true));
         }
         assert!(recent.after > Op(2_000), "the oldest are dropped");
+    }
+
+    #[test]
+    fn a_change_finds_each_of_its_prefixes_among_others() {
+        let prefixes = ["", "a", "aa", "ab", "aba", "abc", "b"];
+        for key in ["0", "a", "ab", "abb", "abcd", "ac", "ba", "c"] {
+            let mut watchers = Watchers::default();
+            for prefix in prefixes {
+                let ticket = Ticket { link: LinkId(1), request: 1 };
+                let watching = Watching { ticket, bytes_max: 1, after: Op(0), until: Time(0) };
+                watchers.add(prefix.into(), watching);
+            }
+            watchers.on_change(&key.into(), Op(1));
+            let due: Vec<Key> = watchers.due.into_iter().map(|it| it.0).collect();
+            let expected: Vec<&str> =
+                prefixes.into_iter().filter(|it| key.starts_with(it)).collect();
+            assert_eq!(due, expected, "{key}");
+        }
     }
 }
