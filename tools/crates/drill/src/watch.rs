@@ -28,6 +28,9 @@ use crate::scale::Scale;
 /// Keys in which the writer counts. Each has one write under way at most.
 const KEYS: usize = 20_000;
 
+/// Writes under way at a time: fewer than a session takes. The writer catches up after a pause.
+const IN_FLIGHT_MAX: usize = 4_000;
+
 /// How long a write may take.
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -93,6 +96,7 @@ pub fn run(place: &Place, options: &Options) -> Result<Report> {
         }
         stage.kill(victim)?;
         started.insert(victim.id, clock::now());
+        stage.until_back(victim, WHOLE)?;
         if round % 5 == 0 {
             let word = if round % 10 == 5 { "drain" } else { "undrain" };
             take(&mut stage, &[word.to_owned(), "1".to_owned()], None)?;
@@ -147,7 +151,7 @@ fn write(client: Client, rate: u64, shared: &Arc<Shared>) -> Counting {
                 let done = shared.written.load(Ordering::Relaxed);
                 let more = due.saturating_sub(done + pipeline.in_flight() as u64) as usize;
                 if !is_over {
-                    for key in idle.drain(..more.min(idle.len())) {
+                    for key in idle.drain(..more.min(IN_FLIGHT_MAX - pipeline.in_flight())) {
                         counts[key] += 1;
                         let value = counts[key].to_string().into();
                         let operation = Operation::Put { key: name(key).into(), value };
