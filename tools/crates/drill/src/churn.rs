@@ -27,7 +27,7 @@ const GROWTH_MAX: f64 = 1.05;
 
 #[derive(Args, Debug)]
 pub struct Options {
-    /// Memory grows until the tables of duplicates are full: some ten minutes at the default rate.
+    /// A short run fails: memory grows while tables of duplicates and caches fill.
     #[arg(long, default_value = "2h", value_parser = humantime::parse_duration)]
     length: Duration,
     /// New clients a second. Each connects, does 240 operations, and ends.
