@@ -1,13 +1,18 @@
 //! The UDP socket under an endpoint; in test builds also a port of a network in memory.
 
+use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, ready};
 
-use quinn::udp::{RecvMeta, Transmit};
+use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
+use tokio::io::Interest;
+use tokio::net::UdpSocket;
 
 use super::{backlog, transport};
 
@@ -28,32 +33,73 @@ pub(super) fn bind(address: SocketAddr, packet_bytes_max: u16) -> io::Result<Bou
     if let Some(bound) = super::memory::bind(address) {
         return bound;
     }
-    let runtime = Arc::new(TokioRuntime);
-    let socket = runtime.wrap_udp_socket(transport::bind(address)?)?;
-    let socket = Arc::new(CappedSocket { socket, packet_bytes_max });
-    Ok(BoundSocket { socket, runtime, seed: None })
+    let io = transport::bind(address)?;
+    let state = UdpSocketState::new((&io).into())?;
+    let (io, sent) = (UdpSocket::from_std(io)?, AtomicUsize::new(0));
+    let socket = Arc::new(Socket { io, state, packet_bytes_max, sent });
+    Ok(BoundSocket { socket, runtime: Arc::new(TokioRuntime), seed: None })
 }
 
 /// The most bytes that the system joins into one received datagram (`GRO_LEGACY_MAX_SIZE`).
 const JOINED_BYTES_MAX: usize = 64 << 10;
 
-/// Limits a socket's receive buffers to what the system joins into one. `quinn` makes a buffer of
-/// the largest packet size times the largest number of joined packets. That number, 64, is only
-/// reached with the smallest packets. Each of the 32 buffers would be six times as large as needed,
-/// and a burst, which fills them all, would touch 13 MB of fresh memory.
+/// After so many bytes in large sends, the thread reads what has arrived. Otherwise small requests
+/// would wait until a large value is sent completely.
+const BURST_BYTES_MAX: usize = 96 << 10;
+const LARGE_SEND_BYTES: usize = 12_000;
+
+/// The system's socket, as `quinn` uses it.
 #[derive(Debug)]
-struct CappedSocket {
-    socket: Arc<dyn AsyncUdpSocket>,
+struct Socket {
+    io: UdpSocket,
+    state: UdpSocketState,
     packet_bytes_max: u16,
+    /// Bytes of large sends since a sender last yielded.
+    sent: AtomicUsize,
 }
 
-impl AsyncUdpSocket for CappedSocket {
+/// Tells one connection when it may send.
+struct Sender {
+    socket: Arc<Socket>,
+    /// Waits while the socket is full. `poll_send_ready` would wake only one of many connections.
+    room: Option<Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>>,
+}
+
+impl fmt::Debug for Sender {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sender").finish_non_exhaustive()
+    }
+}
+
+impl UdpPoller for Sender {
+    fn poll_writable(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Sender { socket, room } = self.get_mut();
+        if socket.sent.load(Relaxed) >= BURST_BYTES_MAX {
+            socket.sent.store(0, Relaxed);
+            // The runtime wakes this task after it has polled its sockets.
+            ready!(pin!(tokio::task::yield_now()).poll(cx));
+        }
+        if room.is_none() && socket.io.try_io(Interest::WRITABLE, || Ok(())).is_ok() {
+            return Poll::Ready(Ok(()));
+        }
+        let socket = socket.clone();
+        let wait = room.get_or_insert_with(|| Box::pin(async move { socket.io.writable().await }));
+        let outcome = ready!(wait.as_mut().poll(cx));
+        *room = None;
+        Poll::Ready(outcome)
+    }
+}
+
+impl AsyncUdpSocket for Socket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        self.socket.clone().create_io_poller()
+        Box::pin(Sender { socket: self, room: None })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.socket.try_send(transmit)
+        if transmit.contents.len() >= LARGE_SEND_BYTES {
+            self.sent.fetch_add(transmit.contents.len(), Relaxed);
+        }
+        self.io.try_io(Interest::WRITABLE, || self.state.send((&self.io).into(), transmit))
     }
 
     fn poll_recv(
@@ -62,26 +108,39 @@ impl AsyncUdpSocket for CappedSocket {
         bufs: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let received = self.socket.poll_recv(cx, bufs, meta);
-        backlog::note(received.is_ready());
-        received
+        backlog::note(false);
+        let mut count = 0;
+        while count == 0 {
+            ready!(self.io.poll_recv_ready(cx))?;
+            // Other errors concern one packet, which QUIC repeats.
+            let _ = self.io.try_io(Interest::READABLE, || {
+                count = self.state.recv((&self.io).into(), bufs, meta)?;
+                // With buffers to spare the socket is empty. That saves the call that would say so.
+                if count < bufs.len() { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
+            });
+        }
+        backlog::note(count > 1);
+        Poll::Ready(Ok(count))
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.socket.local_addr()
+        self.io.local_addr()
     }
 
     fn max_transmit_segments(&self) -> usize {
-        self.socket.max_transmit_segments()
+        self.state.max_gso_segments()
     }
 
+    /// `quinn` makes a buffer of the largest packet size times this number. The system's own, 64,
+    /// is only reached with the smallest packets. Each of the 32 buffers would be six times as
+    /// large as needed, and a burst, which fills them all, would touch 13 MB of fresh memory.
     fn max_receive_segments(&self) -> usize {
         let largest = usize::from(self.packet_bytes_max);
-        self.socket.max_receive_segments().min(JOINED_BYTES_MAX.div_ceil(largest))
+        self.state.gro_segments().min(JOINED_BYTES_MAX.div_ceil(largest))
     }
 
     fn may_fragment(&self) -> bool {
-        self.socket.may_fragment()
+        self.state.may_fragment()
     }
 }
 

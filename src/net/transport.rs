@@ -5,6 +5,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quinn::congestion::CubicConfig;
 use quinn::crypto::HmacKey;
 use quinn::{
     AckFrequencyConfig, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt,
@@ -47,6 +48,13 @@ const ACK_DELAY_MAX: Duration = Duration::from_millis(2);
 /// This many packets are acknowledged together, if none was lost. An acknowledgement that waits a
 /// little is sent with the answers to the packets, instead of in a packet of its own.
 const ACK_EVERY: VarInt = VarInt::from_u32(10);
+
+/// The same two for a client. It sends to each server only now and then, so a short delay would
+/// cost a third packet for each request. A lost packet is repeated that much later. Large values do
+/// not wait for the delay while the congestion window has room for `ACK_EVERY_CLIENT` and one more.
+const ACK_DELAY_MAX_CLIENT: Duration = Duration::from_millis(25);
+const ACK_EVERY_CLIENT: VarInt = VarInt::from_u32(3);
+const FIRST_WINDOW_BYTES_CLIENT: u64 = 6 * PACKET_BYTES_MAX as u64;
 
 /// Flow control window of a stream: above the product of delay and bandwidth. If every second one
 /// of the smallest packets is missing, a window has `STREAM_SPANS_MAX` separate spans.
@@ -131,9 +139,16 @@ impl Path {
             Patience::Long => INITIAL_RTT_PATIENT,
         };
         let mut acks = AckFrequencyConfig::default();
-        acks.max_ack_delay(Some(ACK_DELAY_MAX));
-        acks.ack_eliciting_threshold(ACK_EVERY);
         let mut config = TransportConfig::default();
+        if self.client {
+            acks.max_ack_delay(Some(ACK_DELAY_MAX_CLIENT));
+            acks.ack_eliciting_threshold(ACK_EVERY_CLIENT);
+            let mut congestion = CubicConfig::default();
+            congestion.initial_window(FIRST_WINDOW_BYTES_CLIENT);
+            config.congestion_controller_factory(Arc::new(congestion));
+        } else {
+            acks.max_ack_delay(Some(ACK_DELAY_MAX)).ack_eliciting_threshold(ACK_EVERY);
+        }
         config
             .max_concurrent_bidi_streams(VarInt::from_u32(self.streams))
             .max_concurrent_uni_streams(VarInt::from_u32(0))

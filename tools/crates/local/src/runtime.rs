@@ -1,7 +1,7 @@
 //! A runtime for the tasks of one thread.
 
 use anyhow::{Context, Result};
-use tokio::task::LocalSet;
+use tokio::runtime::LocalOptions;
 
 /// Runs `work` on a runtime of its own on this thread.
 ///
@@ -10,7 +10,7 @@ use tokio::task::LocalSet;
 pub fn on_this_thread<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .build()
+        .build_local(LocalOptions::default())
         .context("starting a runtime")?;
-    LocalSet::new().block_on(&runtime, work)
+    runtime.block_on(work)
 }
