@@ -29,6 +29,9 @@ use crate::protocol::message::{Hello, HelloAck};
 use crate::protocol::types::KeySet;
 use crate::wire::{DATAGRAM_BYTES_MAX, Frame, Limits, WireError};
 
+/// More than this would take too long if it left a little at a time.
+const SLOW_BYTES_MAX: usize = 24 << 20;
+
 /// A stream of a connection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub enum Lane {
@@ -138,6 +141,8 @@ struct State {
     writer: Option<Waker>,
     /// Bytes queued on all lanes.
     queued_bytes: usize,
+    /// All that is queued has time: see `Connection::take_time`.
+    has_time: bool,
     /// The task that waits until at most this many bytes are queued.
     drain: Option<(usize, Waker)>,
     /// Lanes with queued bytes and without a stream. The dialling side opens their streams.
@@ -158,6 +163,7 @@ impl Connection {
             filled: Vec::new(),
             writer: None,
             queued_bytes: 0,
+            has_time: false,
             drain: None,
             unopened: VecDeque::new(),
             opener: None,
@@ -294,6 +300,15 @@ impl Connection {
         self.queue(lane, |outgoing, limits| Ok(outgoing.append_pieces(encode(limits)?)))
     }
 
+    /// Queues what `send` does, and lets it leave a little at a time, so that this machine and the
+    /// other one stay responsive. Any other message in the queue ends that.
+    pub fn take_time<T>(&self, send: impl FnOnce() -> T) -> T {
+        let has_time = self.queued_bytes() == 0 || self.shared.has_time();
+        let sent = send();
+        self.shared.state.borrow_mut().has_time = has_time;
+        sent
+    }
+
     fn queue(
         &self,
         lane: Lane,
@@ -322,6 +337,7 @@ impl Connection {
                 state.lanes.entry(lane).or_default()
             }
         };
+        state.has_time = false;
         let was_empty = outgoing.is_empty();
         let queued = append(outgoing, &self.shared.limits);
         state.queued_bytes += queued.map_err(SendError::Frame)?;
@@ -409,6 +425,11 @@ impl Shared {
     /// QUIC's.
     pub(super) fn reason_of(&self, error: quinn::ConnectionError) -> CloseReason {
         self.state.borrow().closed.clone().unwrap_or_else(|| CloseReason::from(error))
+    }
+
+    pub(super) fn has_time(&self) -> bool {
+        let state = self.state.borrow();
+        state.has_time && state.queued_bytes <= SLOW_BYTES_MAX
     }
 
     /// The next lane that needs a stream.

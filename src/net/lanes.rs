@@ -7,6 +7,7 @@
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use quinn::{ReadError, RecvStream, SendStream, WriteError};
@@ -24,6 +25,10 @@ const TURN_FRAMES_MAX: usize = 256;
 /// Pieces read from a stream in one turn, and their total size with the largest packets.
 const TURN_PIECES_MAX: usize = 10;
 const TURN_BYTES_MAX: usize = 64 << 10;
+
+/// What has time leaves in slices, one at each tick of the runtime's timer: up to 60 MB a second.
+const SLICE_BYTES: usize = 60_000;
+const SLICE_PAUSE: Duration = Duration::from_micros(100);
 
 /// How a lane's task ended.
 pub(super) enum Ended {
@@ -143,12 +148,30 @@ async fn write(shared: Rc<Shared>, mut send: SendStream) -> Ended {
         backlog::gather().await;
         shared.take_queued(Lane::Control, &mut pieces);
         let bytes = pieces.iter().map(Bytes::len).sum();
-        if let Err(error) = send.write_all_chunks(&mut pieces).await {
+        if let Err(error) = write_pieces(&shared, &mut send, &mut pieces).await {
             return Ended::Failed(write_reason(&shared, error));
         }
         pieces.clear();
         shared.on_taken(bytes);
     }
+}
+
+async fn write_pieces(
+    shared: &Shared,
+    send: &mut SendStream,
+    pieces: &mut [Bytes],
+) -> Result<(), WriteError> {
+    if !shared.has_time() {
+        return send.write_all_chunks(pieces).await;
+    }
+    for piece in pieces {
+        while shared.has_time() && piece.len() > SLICE_BYTES {
+            send.write_chunk(piece.split_to(SLICE_BYTES)).await?;
+            tokio::time::sleep(SLICE_PAUSE).await;
+        }
+        send.write_chunk(std::mem::take(piece)).await?;
+    }
+    Ok(())
 }
 
 /// Reads a lane's frames in turns. The frames of a `batch` are passed on together with other

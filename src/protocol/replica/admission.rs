@@ -239,9 +239,10 @@ impl Requests {
 
     /// Adds a waiter for an op that is not committed yet.
     pub fn wait_for(&mut self, op: Op, waiter: Waiter) {
-        let newest = self.waiters.back().is_none_or(|&(it, _)| it <= op);
-        let behind = |waiters: &VecDeque<_>| waiters.partition_point(|&(it, _)| it <= op);
-        let place = if newest { self.waiters.len() } else { behind(&self.waiters) };
+        if self.waiters.back().is_none_or(|&(it, _)| it <= op) {
+            return self.waiters.push_back((op, waiter));
+        }
+        let place = self.waiters.partition_point(|&(it, _)| it <= op);
         self.waiters.insert(place, (op, waiter));
     }
 
@@ -373,6 +374,7 @@ impl Replica {
             primary.requests.begin_read(token, Read::Get { ticket, until, at, mark });
             return ctx.effect(StoreRead::Get { set, token, key });
         }
+        let page_bytes_max = ctx.pending_work.pages.bytes_max(ctx.limits.page_bytes_max);
         let effect = match &waiting.request.operation {
             Operation::Scan { prefix, after, items_max, bytes_max, .. } => StoreRead::Range {
                 set,
@@ -381,7 +383,7 @@ impl Replica {
                 after: after.clone(),
                 size: PageSize {
                     items_max: (*items_max).clamp(1, ctx.limits.page_items_max),
-                    bytes_max: (*bytes_max).clamp(1, ctx.limits.page_bytes_max),
+                    bytes_max: (*bytes_max).clamp(1, page_bytes_max),
                     keys_alone: *bytes_max == KEYS_ALONE,
                 },
             },

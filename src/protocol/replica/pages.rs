@@ -19,7 +19,7 @@ use crate::protocol::types::KeySet;
 
 /// Pages may take this long before others have their turn. Timers are no more exact than 1 ms, so a
 /// shorter turn would leave the others more than their share.
-const TURN: Span = Span::from_micros(500);
+const TURN: Span = Span::from_micros(200);
 
 /// Others have this many times the time that the pages took. With 1, other reads wait up to four
 /// times as long beside a scan on two cores.
@@ -30,7 +30,7 @@ const PAGE_MAX: Span = Span::from_millis(5);
 
 /// What it takes to encrypt and send one byte of a page. A large value is read in no time, because
 /// it is not copied.
-const BYTE: Span = Span(2);
+const BYTE: Span = Span(3);
 
 /// A timer may be this late on a machine with time to spare.
 const TIMER: Span = Span::from_micros(1_200);
@@ -41,6 +41,9 @@ const PAUSE_MAX: Span = Span::from_millis(50);
 
 /// After this many pages without another request, pages have all the time.
 const ALONE: u32 = 64;
+
+/// The size of a page while other requests come, which wait until it is read and sent.
+const SHARED_BYTES_MAX: u32 = 48 << 10;
 
 /// The pages that a worker has to read.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
@@ -66,6 +69,12 @@ impl Pages {
     #[must_use]
     pub fn may_begin(&self, now: Time) -> bool {
         self.waiting.is_empty() && self.begun.is_none() && self.due <= now
+    }
+
+    /// The most bytes of the next page, where `limit` is that of all pages.
+    #[must_use]
+    pub fn bytes_max(&self, limit: u32) -> u32 {
+        if self.alone < ALONE { limit.min(SHARED_BYTES_MAX) } else { limit }
     }
 
     /// Notes that a page begins.
@@ -202,6 +211,14 @@ mod tests {
         pages.sent(1_000_000);
         pages.wait(KeySet(3));
         assert_eq!(pages.next(Time(0)), None);
-        assert_eq!(pages.deadline(), Some(Time(16 * MS)));
+        assert_eq!(pages.deadline(), Some(Time(24 * MS)));
+    }
+
+    #[test]
+    fn pages_are_small_while_others_come() {
+        let mut pages = Pages { alone: ALONE, ..Pages::default() };
+        assert_eq!(pages.bytes_max(1 << 20), 1 << 20);
+        pages.other_came();
+        assert_eq!((pages.bytes_max(1 << 20), pages.bytes_max(9)), (SHARED_BYTES_MAX, 9));
     }
 }

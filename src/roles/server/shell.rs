@@ -24,7 +24,7 @@ use super::{Report, Reports};
 use crate::driver::Shell;
 use crate::net::{self, CloseReason, Connection, Endpoint};
 use crate::process;
-use crate::protocol::effect::{Copied, Lane, Note, Ticket, WorkerEffect, WorkerInput};
+use crate::protocol::effect::{Copied, Lane, Note, StoreRead, Ticket, WorkerEffect, WorkerInput};
 use crate::protocol::message::{Answer, Delay, PeerMessage, Refusal, ToMeta};
 use crate::protocol::types::{Epoch, KeySet, LinkId, Member, WorkerId};
 use crate::protocol::view::View;
@@ -39,6 +39,9 @@ const SHARED_LANES: u16 = 2;
 /// Bytes of answers that may be queued for a client. Beyond them its reads are refused as busy, and
 /// its connection stays open.
 pub const ANSWERS_BYTES_MAX: usize = 32 << 20;
+
+/// After any other answer, pages of scans leave a little at a time until so many were sent.
+const SLOW_PAGES: u8 = 16;
 
 /// What a worker's effects need.
 pub struct ServerShell {
@@ -66,6 +69,10 @@ pub struct ServerShell {
     pub wanted: BTreeMap<Member, Rc<dial::Wanted>>,
     /// Key sets that paused in this turn. They are logged in one line.
     paused: Vec<KeySet>,
+    /// The last read was of a range, so a page that follows is a scan's and not a watch's.
+    read_range: bool,
+    /// What is left of `SLOW_PAGES`.
+    slow_pages: u8,
     knows_epoch: bool,
     /// The process is about to end: no more effects are performed.
     failed: bool,
@@ -100,6 +107,8 @@ impl ServerShell {
             meta: None,
             wanted: BTreeMap::new(),
             paused: Vec::new(),
+            read_range: false,
+            slow_pages: 0,
             knows_epoch: false,
             failed: false,
         }
@@ -188,11 +197,17 @@ impl ServerShell {
             outcome = answer.name(),
             "answers"
         );
-        let sent = if wire::is_large_answer(answer) {
-            connection.send_pieces(lane, |limits| wire::answer_pieces(limits, request, answer))
-        } else {
-            connection.send(lane, |out, limits| wire::encode_answer(out, limits, request, answer))
+        let send = || {
+            if wire::is_large_answer(answer) {
+                connection.send_pieces(lane, |limits| wire::answer_pieces(limits, request, answer))
+            } else {
+                connection
+                    .send(lane, |out, limits| wire::encode_answer(out, limits, request, answer))
+            }
         };
+        let is_scan = std::mem::take(&mut self.read_range) && matches!(answer, Answer::Page { .. });
+        self.slow_pages = if is_scan { self.slow_pages.saturating_sub(1) } else { SLOW_PAGES };
+        let sent = if is_scan && self.slow_pages > 0 { connection.take_time(send) } else { send() };
         if let Err(error) = sent {
             tracing::debug!("an answer was not sent: {error}");
         }
@@ -334,6 +349,7 @@ impl Shell<Worker> for ServerShell {
         }
         match effect {
             WorkerEffect::Read(read) => {
+                self.read_range = matches!(read, StoreRead::Range { .. });
                 if let Err(error) = self.engine.read(read, inputs) {
                     self.fail(error);
                 }
