@@ -761,6 +761,10 @@ pub(super) enum Admin {
         /// 15m. Without it the newest one.
         #[arg(long, value_name = "TIME", value_parser = moment)]
         at: Option<u64>,
+        /// Write at most SIZE a second, such as 100MiB; 0 = no limit. A write counts for at least
+        /// 1KiB. The default is no limit for an empty cluster, and 16MiB for one that holds keys.
+        #[arg(long, value_name = "SIZE", value_parser = rate)]
+        rate: Option<u64>,
     },
     /// Read all of a backup, and tell what it holds; needs no cluster.
     VerifyBackup {
@@ -815,4 +819,11 @@ impl Sets {
     pub fn chosen(&self) -> ReviveSets {
         self.set.map_or(ReviveSets::AllLost, |set| ReviveSets::One(KeySet(set)))
     }
+}
+
+/// Bytes a second.
+fn rate(text: &str) -> Result<u64, String> {
+    let size = text.trim().trim_end_matches("/s");
+    let bytes = size.parse().ok().or_else(|| crate::config::bytes_of(size));
+    bytes.ok_or_else(|| "it is no size such as 500KiB or 100MiB".to_owned())
 }

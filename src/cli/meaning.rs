@@ -365,7 +365,7 @@ fn administer(admin: Admin) -> Action {
         Admin::Archive { folder, keep, full_every } => {
             Action::Archive { folder, keeping: Keeping { keep, full_every } }
         }
-        Admin::Restore { folder, over, at } => Action::Restore { folder, over, at },
+        Admin::Restore { folder, over, at, rate } => Action::Restore { folder, over, at, rate },
         Admin::VerifyBackup { folder } => Action::VerifyBackup { folder },
         Admin::DebugBundle { folder } => Action::DebugBundle { folder },
         Admin::Meta(Metaserver::Migrate { to, state }) => {

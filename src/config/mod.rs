@@ -30,6 +30,7 @@ pub use book::{AddressBook, Party};
 pub use error::ConfigError;
 pub use etcd::{Etcd, Standby};
 pub use example::loopback_example;
+pub(crate) use section::bytes_of;
 
 use crate::identity::{Identity, META_ID, PartyRole};
 use crate::protocol::limits;

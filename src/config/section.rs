@@ -400,7 +400,7 @@ impl<'a> Section<'a> {
 }
 
 /// The bytes that a text such as "1KiB" stands for.
-fn bytes_of(text: &str) -> Option<u64> {
+pub(crate) fn bytes_of(text: &str) -> Option<u64> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let unit = match text[digits..].trim() {
         "B" => 1,

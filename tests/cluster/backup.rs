@@ -140,7 +140,7 @@ fn a_damaged_or_unfinished_backup_is_refused() {
     assert!(code == 2 && errors.contains("not empty"), "{code}: {errors}");
     let (code, _, errors) = run(&made, &["admin", "restore", text(&folder)]);
     assert!(code == 5 && errors.contains("--over"), "{code}: {errors}");
-    done(&made, &["admin", "restore", "--over", text(&folder)]);
+    done(&made, &["admin", "restore", "--over", "--rate", "100 MiB/s", text(&folder)]);
     let file = folder.join("set-00002.tandem");
     flip(&file);
     for words in [&["admin", "verify-backup"][..], &["admin", "restore", "--over"][..]] {

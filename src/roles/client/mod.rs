@@ -240,6 +240,8 @@ pub enum Action {
         over: bool,
         /// The moment of an archive, in milliseconds since 1970; none = the newest one.
         at: Option<u64>,
+        /// Bytes a second; 0 = no limit, none = the default.
+        rate: Option<u64>,
     },
     /// Needs no cluster.
     VerifyBackup {
@@ -545,7 +547,9 @@ fn perform(context: &Context, action: Action) -> Result<Exit, Failure> {
         Action::StopCluster { accept_loss } => stop::stop_cluster(context, accept_loss),
         Action::Backup { folder } => backup::take(context, &folder),
         Action::Archive { folder, keeping } => backup::archive(context, &folder, keeping),
-        Action::Restore { folder, over, at } => backup::restore(context, &folder, over, at),
+        Action::Restore { folder, over, at, rate } => {
+            backup::restore(context, &folder, over, at, rate)
+        }
         Action::VerifyBackup { folder } => backup::verify(&folder, context.format),
         Action::DebugBundle { .. } | Action::MigrateMeta { .. } => {
             Err(Failure::usage("this needs no cluster".to_owned()))

@@ -15,6 +15,7 @@ mod lifetimes;
 mod log;
 mod manifest;
 mod moment;
+mod pace;
 mod restore;
 mod segments;
 mod take;

@@ -19,11 +19,13 @@ use super::super::{Context, Failure, Format, report};
 use super::file::Stored;
 use super::manifest::SetFile;
 use super::moment::{Opened, Source};
+use super::pace::Pace;
 use super::verify::check;
 use super::{bar, threads};
 use crate::client::{
     Answer, Error, Operation, Result as ClientResult, ScanOptions, Session, block_on,
 };
+use crate::clock;
 use crate::protocol::types::{Key, Record};
 use crate::roles::Exit;
 
@@ -33,6 +35,8 @@ const OUTSTANDING_MAX: usize = 64;
 const BYTES_MAX: usize = 1 << 20;
 /// What may or may not have been done is done again so often: it is harmless here.
 const ATTEMPTS_MAX: u32 = 10;
+/// Bytes a second into a cluster that holds keys, and so has other clients.
+const RATE_BESIDE_OTHERS: u64 = 16 << 20;
 
 /// What was restored.
 #[derive(Default)]
@@ -43,20 +47,26 @@ struct Tally {
     writes: AtomicU64,
 }
 
-/// Restores a backup, or an archive as it was `at` so many milliseconds after 1970.
+/// Restores a backup, or an archive as it was `at` so many milliseconds after 1970. `rate` is in
+/// bytes a second.
 pub(in super::super) fn run(
     context: &Context,
     folder: &Path,
     over: bool,
     at: Option<u64>,
+    rate: Option<u64>,
 ) -> Result<Exit, Failure> {
     let opened = Opened::new(folder, at)?;
     let manifest = &opened.manifest;
     check(&opened.folder, manifest)?;
     let session = context.client.session().with_timeout(context.timeout);
-    if !over {
-        demand_empty(&session)?;
+    let is_used = holds_keys(&session)?;
+    if is_used && !over {
+        let words = "the cluster holds keys: restore into an empty one, or say --over, which \
+                     replaces the keys that the backup has and leaves all others";
+        return Err(Failure { exit: Exit::Refused, words: words.to_owned() });
     }
+    let pace = Pace::new(rate.unwrap_or(if is_used { RATE_BESIDE_OTHERS } else { 0 }));
     let progress = bar(BAR, manifest.bytes());
     let next = AtomicUsize::new(0);
     let tally = Tally::default();
@@ -71,7 +81,7 @@ pub(in super::super) fn run(
                         return;
                     }
                     drop(failed);
-                    let outcome = restore_set(&session, &opened, file, &tally, &progress);
+                    let outcome = restore_set(&session, &pace, &opened, file, &tally, &progress);
                     failed = failure.lock().unwrap_or_else(|poison| poison.into_inner());
                     if let Err(error) = outcome {
                         failed.get_or_insert(error);
@@ -103,15 +113,9 @@ pub(in super::super) fn run(
     Ok(Exit::Done)
 }
 
-/// Nothing may be lost by mistake.
-fn demand_empty(session: &Session) -> Result<(), Failure> {
+fn holds_keys(session: &Session) -> Result<bool, Failure> {
     let options = ScanOptions { page_items_max: 1, ..ScanOptions::default() };
-    if block_on(session.scan(Key::new(), options).next())?.is_some() {
-        let words = "the cluster holds keys: restore into an empty one, or say --over, which \
-                     replaces the keys that the backup has and leaves all others";
-        return Err(Failure { exit: Exit::Refused, words: words.to_owned() });
-    }
-    Ok(())
+    Ok(block_on(session.scan_keys(Key::new(), options).next())?.is_some())
 }
 
 type Flight = Pin<Box<dyn Future<Output = ClientResult<Answer>> + Send>>;
@@ -119,6 +123,7 @@ type Flight = Pin<Box<dyn Future<Output = ClientResult<Answer>> + Send>>;
 /// Writes on their way, each as often as it takes.
 struct Flying<'a> {
     session: &'a Session,
+    pace: &'a Pace,
     flights: VecDeque<(Operation, Flight)>,
     bytes: usize,
     landed: u64,
@@ -135,6 +140,7 @@ impl Flying<'_> {
             }
             self.land()?;
         }
+        thread::sleep(self.pace.take(clock::now(), bytes).into());
         self.bytes += bytes;
         let flight = Box::pin(self.session.begin(operation.clone()));
         self.flights.push_back((operation, flight));
@@ -227,6 +233,7 @@ impl Words {
 
 fn restore_set(
     session: &Session,
+    pace: &Pace,
     opened: &Opened,
     file: &SetFile,
     tally: &Tally,
@@ -234,7 +241,8 @@ fn restore_set(
 ) -> Result<(), Failure> {
     let words = Words::read(opened.source(file)?)?;
     let mut source = opened.source(file)?;
-    let mut flying = Flying { session, flights: VecDeque::new(), bytes: 0, landed: 0, length: 0 };
+    let mut flying =
+        Flying { session, pace, flights: VecDeque::new(), bytes: 0, landed: 0, length: 0 };
     for number in 0.. {
         let (piece, bytes) = source.next()?;
         let records = match piece {
