@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 
 use crate::clock;
 use crate::net::{Connection, HandshakeError, Patience};
-use crate::protocol::time::{Span, backoff};
+use crate::protocol::time::{Span, Time, backoff};
 
 /// Dials that may be under way to one address.
 const AT_ONCE: usize = 16;
@@ -24,6 +24,9 @@ const WAITS: (Span, Span) = (Span::from_millis(100), Span::from_millis(2_000));
 /// How long a dial that is turned away is retried.
 const PATIENCE: Span = Span::from_millis(30_000);
 
+/// How long a client counts as part of a crowd after a dial was turned away.
+const CROWDED: Span = Span::from_millis(15_000);
+
 /// All dials of a client. Clones share them.
 #[derive(Clone)]
 pub(super) struct Dials {
@@ -31,11 +34,17 @@ pub(super) struct Dials {
     places: Rc<RefCell<BTreeMap<SocketAddr, Rc<Semaphore>>>>,
     /// The state of random pauses, so that clients do not retry at the same time.
     jitter: Rc<Cell<u64>>,
+    /// Until when dials are patient from their first attempt: a crowd dials all servers alike.
+    crowded_until: Rc<Cell<Time>>,
 }
 
 impl Dials {
     pub(super) fn new(random: u64) -> Dials {
-        Dials { places: Rc::default(), jitter: Rc::new(Cell::new(random)) }
+        Dials {
+            places: Rc::default(),
+            jitter: Rc::new(Cell::new(random)),
+            crowded_until: Rc::default(),
+        }
     }
 
     fn places(&self, address: SocketAddr) -> Rc<Semaphore> {
@@ -60,12 +69,14 @@ impl Dials {
             // The semaphore is never closed.
             let place = places.acquire().await;
             // A server that has refused a dial runs, and will have time.
-            let patience = if turned_away == 0 { Patience::Brief } else { Patience::Long };
+            let is_crowded = clock::now() < self.crowded_until.get() || turned_away > 0;
+            let patience = if is_crowded { Patience::Long } else { Patience::Brief };
             let dialled = dial(patience).await;
             drop(place);
             match dialled {
                 Err(error @ HandshakeError::TurnedAway) if clock::now() < until => {
                     on_delay(&error);
+                    self.crowded_until.set(clock::now() + CROWDED);
                     tokio::time::sleep(self.wait(turned_away)).await;
                     turned_away += 1;
                 }

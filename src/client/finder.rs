@@ -2,6 +2,10 @@
 //!
 //! Endpoints are asked one at a time. If one does not answer within the hedge, the next is asked as
 //! well. The first view ends the search.
+//!
+//! In a crowd every waiting client would ask five times a second, and dial all endpoints for it.
+//! That is more work than the handshakes that they wait for. So a client that a server turns away,
+//! or whose own timer is late, asks less often, and where it has a link anyway.
 
 use std::collections::BTreeSet;
 
@@ -25,6 +29,26 @@ const PERSISTENCE: Span = Span::from_millis(5_000);
 /// After a failure the next endpoint is asked sooner.
 const AFTER_FAILURE: Span = Span::from_millis(10);
 
+/// A client whose timer is this late shares its machine with a crowd.
+const LATE: Span = Span::from_millis(30);
+
+/// How long a client holds back after a sign of a crowd. It dials for a view once in that time.
+const CROWDED: Span = Span::from_millis(8_000);
+
+/// The time between its questions: so many times its lateness, or the longest if it is turned away.
+const LATE_TIMES: u64 = 8;
+const PAUSE_MAX: Span = Span::from_millis(1_000);
+
+/// How a client holds back in a crowd.
+#[derive(Clone, Copy, Debug)]
+struct Restraint {
+    until: Time,
+    /// The last dial for a view.
+    dialled: Time,
+    /// Between two questions.
+    pause: Span,
+}
+
 /// A search for the view.
 #[derive(Debug)]
 pub(super) struct Finder {
@@ -40,6 +64,9 @@ pub(super) struct Finder {
     /// Links that were dialled for, or carry, a question.
     asked: BTreeSet<LinkId>,
     failure: Option<String>,
+    restraint: Option<Restraint>,
+    /// The next question is asked no sooner.
+    quiet_until: Time,
 }
 
 impl Finder {
@@ -55,11 +82,13 @@ impl Finder {
             until: Time(0),
             asked: BTreeSet::new(),
             failure: None,
+            restraint: None,
+            quiet_until: Time(0),
         }
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.due
+        self.due.map(|due| due.max(self.quiet_until))
     }
 
     /// Why the last endpoint did not answer.
@@ -84,7 +113,7 @@ impl Finder {
 
     /// Asks the next endpoint if it is time.
     pub(super) fn step(&mut self, now: Time, pool: &mut Pool, transport: &mut impl Transport) {
-        if self.due.is_none_or(|due| due > now) {
+        if self.deadline().is_none_or(|due| due > now) {
             return;
         }
         if self.until < now {
@@ -92,6 +121,7 @@ impl Finder {
             return;
         }
         self.due = Some(now + self.hedge());
+        self.hold_back(now, pool);
         self.asked_count += 1;
         let endpoint = &self.endpoints[self.turn % self.endpoints.len()];
         self.turn = self.turn.wrapping_add(1);
@@ -106,7 +136,48 @@ impl Finder {
         }
     }
 
+    /// In a crowd, skips endpoints that would need a dial, unless one is due.
+    fn hold_back(&mut self, now: Time, pool: &Pool) {
+        let Some(restraint) = self.restraint.as_mut().filter(|it| now < it.until) else { return };
+        self.quiet_until = now + restraint.pause;
+        // One late timer slows only the next few questions.
+        restraint.pause = restraint.pause.scaled(3, 4);
+        let will_answer = |turn: &usize| {
+            let link = pool.any_link(&self.endpoints[turn % self.endpoints.len()]);
+            link.is_some_and(|it| !(pool.is_up(it) && self.asked.contains(&it)))
+        };
+        match (0..self.endpoints.len()).map(|it| self.turn.wrapping_add(it)).find(will_answer) {
+            Some(turn) if turn == self.turn || now < restraint.dialled + CROWDED => {
+                self.turn = turn
+            }
+            Some(_) | None => restraint.dialled = now,
+        }
+    }
+
+    /// A server has no room for a dial of this client yet.
+    pub(super) fn on_turned_away(&mut self, now: Time) {
+        self.restrain(now, PAUSE_MAX);
+    }
+
+    /// The client's timer fired, so much too late.
+    pub(super) fn on_timer(&mut self, now: Time, late: Span) {
+        if late >= LATE {
+            self.restrain(now, late.scaled(LATE_TIMES, 1).min(PAUSE_MAX));
+        }
+    }
+
+    fn restrain(&mut self, now: Time, pause: Span) {
+        let dialled = self.restraint.filter(|it| now < it.until).map_or(now, |it| it.dialled);
+        self.restraint = Some(Restraint { until: now + CROWDED, dialled, pause });
+    }
+
+    /// A dial has failed: that server is not busy but gone, and another one knows its successor.
+    pub(super) fn on_dial_failed(&mut self) {
+        (self.restraint, self.quiet_until) = (None, Time(0));
+    }
+
     pub(super) fn on_up(&mut self, link: LinkId, transport: &mut impl Transport) {
+        self.quiet_until = Time(0);
         if self.due.is_some() && self.asked.contains(&link) {
             transport.ask(link, VIEW_QUESTION, &MetaRequest::View);
         }
@@ -134,5 +205,52 @@ impl Finder {
         if !self.endpoints.contains(&endpoint) {
             self.endpoints.push(endpoint);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a client in a crowd dials no further endpoint, unless the first one is of no use.
+    //! Method: a search among four endpoints, on a transport that only counts dials.
+
+    use super::*;
+    use crate::client::pool::tests::Dials;
+    use crate::protocol::types::ServerId;
+
+    /// The dials of a search of `ms` milliseconds, where `event` follows the first dial.
+    fn dials(ms: u64, event: impl FnOnce(&mut Finder, &mut Pool)) -> u32 {
+        let endpoint = |id| Endpoint::server("demo", ServerId(id), ([127, 0, 0, 1], id).into());
+        let mut finder = Finder::new((1..=4).map(endpoint).collect(), 0);
+        let (mut pool, mut dials, mut event) = (Pool::new(1), Dials::default(), Some(event));
+        for now in (0..ms).map(|it| Time(0) + Span::from_millis(it)) {
+            finder.begin(now);
+            finder.step(now, &mut pool, &mut dials);
+            if let Some(event) = event.take() {
+                event(&mut finder, &mut pool);
+            }
+        }
+        dials.0
+    }
+
+    #[test]
+    fn a_client_in_a_crowd_waits_for_its_dial() {
+        assert_eq!(dials(100, |it, _| it.on_timer(Time(0), Span::from_millis(2))), 4);
+        assert_eq!(dials(7_000, |it, _| it.on_timer(Time(0), LATE)), 1);
+        assert_eq!(dials(7_000, |it, _| it.on_turned_away(Time(0))), 1);
+        assert_eq!(dials(10_000, |it, _| it.on_turned_away(Time(0))), 4);
+    }
+
+    #[test]
+    fn a_client_in_a_crowd_does_not_wait_for_a_dead_server() {
+        let is_silent = |finder: &mut Finder, pool: &mut Pool| {
+            finder.on_timer(Time(0), LATE);
+            pool.up(LinkId(1), None, Vec::new());
+        };
+        assert_eq!(dials(100, is_silent), 2);
+        let is_gone = |finder: &mut Finder, _: &mut Pool| {
+            finder.on_timer(Time(0), LATE);
+            finder.on_dial_failed();
+        };
+        assert_eq!(dials(100, is_gone), 4);
     }
 }

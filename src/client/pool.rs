@@ -135,6 +135,13 @@ impl Pool {
         self.links.get(&link).is_some_and(|it| matches!(it.state, State::Up { .. }))
     }
 
+    /// The link that `want_any` finds without a dial.
+    pub(super) fn any_link(&self, endpoint: &Endpoint) -> Option<LinkId> {
+        let fits =
+            |it: &PooledLink| it.address == endpoint.address && it.number == LinkNumber::FIRST;
+        self.links.iter().rev().find(|(_, it)| fits(it)).map(|(&id, _)| id)
+    }
+
     /// The bases that came with a link that is up.
     pub(super) fn bases(&self, link: LinkId) -> Vec<(KeySet, Revision)> {
         match self.links.get(&link).map(|it| &it.state) {
@@ -175,7 +182,7 @@ impl Pool {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     //! Goal: a dial that reaches a server that was started again is not lost.
     //! Method: a transport that only counts dials.
 
@@ -184,7 +191,7 @@ mod tests {
     use crate::protocol::types::{Incarnation, ServerId};
 
     #[derive(Default)]
-    struct Dials(u32);
+    pub struct Dials(pub u32);
 
     impl Transport for Dials {
         fn dial(&mut self, _: LinkId, _: &Endpoint, _: Option<Member>) {

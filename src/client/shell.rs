@@ -12,7 +12,11 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::time::sleep;
 
 use super::answers::result_of;
 use super::asks::{AskError, Asks};
@@ -28,7 +32,7 @@ use crate::protocol::message::{MetaAnswer, Operation, Request};
 use crate::protocol::session::{
     AttemptId, CallId, Outcome, SessionHost, SessionInput, SessionMachine, SessionSettings,
 };
-use crate::protocol::time::{Span, Time};
+use crate::protocol::time::Time;
 use crate::protocol::types::{KeySet, LinkId, Member, WorkerId};
 use crate::protocol::view::View;
 
@@ -115,14 +119,20 @@ impl<T: Transport> Shell<T> {
     pub(super) async fn run(mut self, mailbox: &Mailbox, events: &Events, now: fn() -> Time) {
         let (mut posted, mut reported) = (Vec::new(), Vec::new());
         let mut commands = VecDeque::new();
+        // Most turns leave the deadline as it is, and setting a timer may cost a system call.
+        let (mut timer, mut set_for) = (pin!(sleep(Duration::ZERO)), None);
         loop {
             mailbox.take(&mut posted);
             commands.extend(posted.drain(..));
             events.take(&mut reported);
+            let turn = now();
+            if let Some(due) = set_for.take_if(|due| timer.is_elapsed() || *due <= turn) {
+                self.finder.on_timer(turn, turn.since(due));
+            }
             if let Some(reason) = events.take_delay() {
                 mailbox.set_failure(Some(reason));
+                self.finder.on_turned_away(turn);
             }
-            let turn = now();
             for event in reported.drain(..) {
                 self.note_failure(mailbox, &event);
                 self.on_event(turn, event);
@@ -146,11 +156,16 @@ impl<T: Transport> Shell<T> {
                 tokio::task::yield_now().await;
                 continue;
             }
+            let deadline = self.deadline();
+            if let Some(due) = deadline.filter(|_| deadline != set_for) {
+                timer.set(sleep(due.since(now()).into()));
+            }
+            set_for = deadline;
             tokio::select! {
                 biased;
                 () = mailbox.notify.notified() => {}
                 () = events.wait() => {}
-                () = rest(self.deadline(), now()) => {}
+                () = &mut timer, if set_for.is_some() => {}
             }
         }
     }
@@ -275,6 +290,9 @@ impl<T: Transport> Shell<T> {
                         SessionInput::ConnectFailed { peer, worker }
                     };
                     self.feed(now, slot, input);
+                }
+                if !was_up {
+                    self.finder.on_dial_failed();
                 }
                 self.finder.on_down(now, link, &reason);
                 self.asks.on_down(now, link, &reason);
@@ -467,16 +485,5 @@ impl<T: Transport> SessionHost for Host<'_, T> {
             Some(ReplyTo::Piped { pipe, .. }) => self.pipes.is_wanted(*pipe),
             None => false,
         }
-    }
-}
-
-/// Waits until `deadline`, for ever if there is none.
-async fn rest(deadline: Option<Time>, now: Time) {
-    match deadline {
-        Some(deadline) => {
-            let span: Span = deadline.since(now);
-            tokio::time::sleep(span.into()).await;
-        }
-        None => std::future::pending().await,
     }
 }

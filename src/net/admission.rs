@@ -37,6 +37,9 @@ const WAIT_MAX: [Span; LINES] =
 /// Brief diallers that may wait: about as many as a server admits in 0.7 s.
 const BRIEF_MAX: usize = 128;
 
+/// More handshakes under way than this are a crowd.
+const CROWDED: usize = 32;
+
 /// The length of the first connection id of a patient dialler. Others, also those of earlier
 /// versions, use 20 bytes.
 const PATIENT_ID_BYTES: usize = 16;
@@ -56,6 +59,13 @@ pub(super) struct Places {
 
 /// One of the handshakes under way; it ends when this is dropped.
 pub(super) struct Place(Rc<Places>);
+
+impl Place {
+    /// Whether so many handshakes are under way that answers are late rather than lost.
+    pub(super) fn is_crowded(&self) -> bool {
+        self.0.taken.get() > CROWDED
+    }
+}
 
 impl Drop for Place {
     fn drop(&mut self) {

@@ -279,6 +279,7 @@ impl Endpoint {
                 let mut config = self.accepted.clone();
                 config.crypto = Arc::new(tls);
                 let client = acceptor.may_be_client(remote);
+                let patience = if client && place.is_crowded() { Patience::Long } else { patience };
                 // Of a client's connection, only the client knows whether it should last.
                 let path = Path { remote, client, patience, streams: 1, lasting: !client };
                 config.transport_config(path.settings(&self.options));

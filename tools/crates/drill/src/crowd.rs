@@ -1,5 +1,6 @@
-//! A crowd of clients, each with connections of its own, while all servers restart.
+//! A crowd of clients, each with connections of its own, while all servers restart or a cut heals.
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -15,10 +16,14 @@ use tandem_local::{CLIENT, Place, Plan, Role, Stage, wait};
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::task::{JoinSet, spawn_local};
 
+use crate::cut::Network;
 use crate::report::Report;
 
 /// Deadline for all clients to have a connection, at first and after the restarts.
 const ALL_BACK: Duration = Duration::from_secs(120);
+
+/// Longer than a client's connection survives without packets.
+const CUT: Duration = Duration::from_secs(12);
 
 #[derive(Args, Debug)]
 pub struct Options {
@@ -40,6 +45,9 @@ pub struct Options {
     patience: Duration,
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..))]
     key_sets: u16,
+    /// Restart nothing: cut all clients off until their connections have timed out.
+    #[arg(long)]
+    cut: bool,
 }
 
 impl Options {
@@ -94,6 +102,7 @@ impl Crowd {
 /// # Errors
 /// The cluster does not come up, or a client does not return.
 pub fn run(place: &Place, options: &Options) -> Result<Report> {
+    let network = options.cut.then(Network::enter).transpose()?;
     open_files::raise();
     let plan = Plan { key_sets: options.key_sets, spawn: false, durable: true, ..Plan::default() };
     let mut stage = Stage::start(place, &plan)?;
@@ -107,7 +116,8 @@ pub fn run(place: &Place, options: &Options) -> Result<Report> {
             let (crowd, settings) = (&crowd, &settings);
             scope.spawn(move || clients(crowd, settings, options, thread));
         }
-        let outcome = restart(&mut stage, &settings, options, &crowd, &mut report);
+        let outcome =
+            interrupt(&mut stage, network.as_ref(), &settings, options, &crowd, &mut report);
         crowd.is_over.store(true, Ordering::Relaxed);
         outcome
     })?;
@@ -119,8 +129,10 @@ pub fn run(place: &Place, options: &Options) -> Result<Report> {
     Ok(report)
 }
 
-fn restart(
+/// Interrupts all connections, and measures the crowd's return.
+fn interrupt(
     stage: &mut Stage,
+    network: Option<&Network>,
     settings: &ClientOptions,
     options: &Options,
     crowd: &Crowd,
@@ -130,11 +142,20 @@ fn restart(
     let gathered = crowd.all_back()?;
     report.figure("gathered_after_ms", ms(gathered.since(begun)));
     let before = stage.until_whole()?;
-    let newest = before.servers.iter().map(|it| it.incarnation).max();
-    stage.cluster.kill_those(|it| matches!(it, Role::Server(_)))?;
+    let config = stage.cluster.config().clone();
+    // Processes after this one have not failed.
+    let mut newest = None;
+    if let Some(network) = network {
+        let servers = config.servers().iter().flat_map(|it| &it.workers).map(SocketAddr::port);
+        let ports: Vec<u16> = servers.chain([config.meta().listen.port()]).collect();
+        network.cut(&ports, || std::thread::sleep(CUT))?;
+    } else {
+        newest = before.servers.iter().map(|it| it.incarnation).max();
+        stage.cluster.kill_those(|it| matches!(it, Role::Server(_)))?;
+    }
     let restarted = clock::now();
     crowd.since.store(restarted.0, Ordering::Release);
-    for server in stage.cluster.config().clone().servers() {
+    for server in config.servers().iter().filter(|_| network.is_none()) {
         stage.cluster.start_server(server.id)?;
     }
     let is_over = AtomicBool::new(false);

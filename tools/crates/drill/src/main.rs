@@ -8,6 +8,7 @@ mod absence;
 mod attack;
 mod churn;
 mod crowd;
+mod cut;
 mod elastic;
 mod flood;
 mod grow;
