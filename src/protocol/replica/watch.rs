@@ -10,6 +10,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use super::admission::refuse;
 use super::{Context, Replica, Role};
 use crate::protocol::effect::{Lane, Ticket, WorkerEffect};
@@ -31,9 +33,15 @@ const TOLD: Span = Span::from_millis(500);
 /// A watch without changes is answered after this, so that the client's position moves on.
 const HELD: Span = Span::from_millis(50_000);
 
+/// How often a primary looks for such watches. It answers them up to this much earlier.
+const SWEPT: Span = Span::from_millis(10_000);
+
 /// The changes that a worker keeps, in bytes, over all key sets; and the fewest of a key set.
 const WORKER_BYTES_MAX: usize = 64 << 20;
 const SET_BYTES_MIN: usize = 64 << 10;
+
+/// What a full key set drops at once, for each `SET_BYTES_MIN` that it may keep.
+const DROPPED_BYTES: usize = 2 << 10;
 
 /// The bytes of the last changes that a learner gets. They delay the writes behind them.
 const SHARED_BYTES_MAX: usize = 4 << 20;
@@ -84,7 +92,7 @@ enum RecordedValue {
     /// This many bytes of the text.
     Text(usize),
     /// Too large to copy.
-    Shared(Value),
+    Shared(Box<Value>),
 }
 
 impl Recorded {
@@ -124,14 +132,24 @@ impl Recent {
         for change in entry.changes() {
             self.push((entry.op, at), change);
         }
+        if self.bytes > bytes_max {
+            // Old changes are not in the processor's cache, so many are dropped at once.
+            self.drop_to(bytes_max - bytes_max / SET_BYTES_MIN * DROPPED_BYTES);
+        }
+    }
+
+    /// Drops the oldest changes until `bytes_max` are left. Those of the last op stay.
+    fn drop_to(&mut self, bytes_max: usize) {
+        let mut text_bytes = 0;
         while self.bytes > bytes_max
-            && let Some(change) = self.changes.pop_front_if(|it| it.op < entry.op)
+            && let Some(change) = self.changes.pop_front_if(|it| it.op < self.last)
         {
             self.bytes -= change.bytes();
-            self.text.drain(..change.text_bytes());
-            self.dropped += change.text_bytes() as u64;
+            text_bytes += change.text_bytes();
             self.after = change.op;
         }
+        self.text.drain(..text_bytes);
+        self.dropped += text_bytes as u64;
     }
 
     fn push(&mut self, (op, at): (Op, Time), change: KeyChange<'_>) {
@@ -140,7 +158,9 @@ impl Recent {
         self.text.extend(&change.key[..]);
         let value = match change.value {
             None => RecordedValue::Deleted,
-            Some(value) if value.len() > LARGE_BYTES => RecordedValue::Shared(value.clone()),
+            Some(value) if value.len() > LARGE_BYTES => {
+                RecordedValue::Shared(Box::new(value.clone()))
+            }
             Some(value) => {
                 self.text.extend(&value[..]);
                 RecordedValue::Text(value.len())
@@ -180,7 +200,7 @@ impl Recent {
         let key = self.copied(change.begin, change.key_bytes);
         let value = match &change.value {
             RecordedValue::Deleted => None,
-            RecordedValue::Shared(value) => Some(value.clone()),
+            RecordedValue::Shared(value) => Some(Value::clone(value)),
             RecordedValue::Text(length) => {
                 Some(self.copied(change.begin + key.len() as u64, *length))
             }
@@ -281,12 +301,56 @@ pub struct Watchers {
     count: usize,
     /// Those that a change concerns, with their prefixes.
     due: Vec<(Key, Watching)>,
+    filter: Filter,
+    /// When watches without changes were last answered.
+    swept: Time,
+}
+
+/// Rules out most keys that no watch concerns, with one access to memory: a Bloom filter of the
+/// first bytes of all prefixes.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
+struct Filter {
+    /// No prefix is shorter.
+    length: usize,
+    /// Empty until the first watch.
+    words: Vec<u64>,
+}
+
+impl Filter {
+    const WORDS: usize = 128;
+
+    fn of<'a>(prefixes: impl Iterator<Item = &'a Key> + Clone) -> Filter {
+        let Some(length) = prefixes.clone().map(Key::len).min() else { return Filter::default() };
+        let mut filter = Filter { length, words: vec![0; Filter::WORDS] };
+        for prefix in prefixes {
+            filter.add(prefix);
+        }
+        filter
+    }
+
+    /// The word and the bit of `key`; none if it is too short.
+    fn place(&self, key: &[u8]) -> Option<(usize, u64)> {
+        let hash = xxh3_64(key.get(..self.length).filter(|_| !self.words.is_empty())?);
+        Some(((hash / 64) as usize % Filter::WORDS, 1 << (hash % 64)))
+    }
+
+    /// False if the filter has to be made again for this prefix.
+    fn add(&mut self, prefix: &[u8]) -> bool {
+        self.place(prefix).map(|(word, bit)| self.words[word] |= bit).is_some()
+    }
+
+    fn may_concern(&self, key: &[u8]) -> bool {
+        self.place(key).is_some_and(|(word, bit)| self.words[word] & bit != 0)
+    }
 }
 
 impl Watchers {
     fn add(&mut self, prefix: Key, watching: Watching) {
         self.count += 1;
         let length = prefix.len();
+        if !self.filter.add(&prefix) {
+            self.filter = Filter::of(self.waiting.keys().chain([&prefix]));
+        }
         let others = self.waiting.entry(prefix).or_default();
         if others.is_empty() {
             *self.lengths.entry(length).or_default() += 1;
@@ -303,6 +367,9 @@ impl Watchers {
 
     /// Notes that `key` changes; true if a watch is due.
     fn on_change(&mut self, key: &Key, op: Op) -> bool {
+        if !self.filter.may_concern(key) {
+            return !self.due.is_empty();
+        }
         // Each watched prefix of the key is also a prefix of the last one that sorts before it.
         // So one search rules out most lengths.
         let Some((nearest, _)) = self.waiting.range::<Key, _>(..=key).next_back() else {
@@ -520,12 +587,17 @@ impl Replica {
         self.tell_of_watches(ctx);
         let Role::Primary(primary) = &mut self.role else { return };
         let watchers = &mut primary.requests.watchers;
-        let is_over = |it: &Watching| it.until <= ctx.now;
+        let now = ctx.now;
+        if watchers.count == 0 || now.since(watchers.swept) < SWEPT {
+            return;
+        }
+        (watchers.swept, watchers.filter) = (now, Filter::of(watchers.waiting.keys()));
+        let is_over = |it: &Watching| it.until <= now + SWEPT;
         let late = watchers.waiting.iter().filter(|(_, all)| all.iter().any(is_over));
         let late: Vec<Key> = late.map(|(prefix, _)| prefix.clone()).collect();
         for prefix in late {
             for watching in watchers.take(&prefix) {
-                if watching.until <= ctx.now {
+                if is_over(&watching) {
                     let op = position.op.max(watching.after);
                     reply(ctx, watching.ticket, Position { op, ..position }, Vec::new());
                 } else {
@@ -658,18 +730,20 @@ mod tests {
 
     #[test]
     fn a_change_finds_each_of_its_prefixes_among_others() {
-        let prefixes = ["", "a", "aa", "ab", "aba", "abc", "b"];
-        for key in ["0", "a", "ab", "abb", "abcd", "ac", "ba", "c"] {
+        let all = ["abc", "aba", "ab", "aa", "b", "a", ""];
+        let keys = ["0", "a", "ab", "abb", "abcd", "ac", "ba", "c"];
+        // Each shorter prefix changes the filter.
+        for (count, key) in (0..=all.len()).flat_map(|count| keys.map(|key| (count, key))) {
+            let prefixes = all[..count].iter().copied();
             let mut watchers = Watchers::default();
-            for prefix in prefixes {
+            for prefix in prefixes.clone() {
                 let ticket = Ticket { link: LinkId(1), request: 1 };
                 let watching = Watching { ticket, bytes_max: 1, after: Op(0), until: Time(0) };
                 watchers.add(prefix.into(), watching);
             }
             watchers.on_change(&key.into(), Op(1));
             let due: Vec<Key> = watchers.due.into_iter().map(|it| it.0).collect();
-            let expected: Vec<&str> =
-                prefixes.into_iter().filter(|it| key.starts_with(it)).collect();
+            let expected: Vec<&str> = prefixes.rev().filter(|it| key.starts_with(it)).collect();
             assert_eq!(due, expected, "{key}");
         }
     }
