@@ -14,7 +14,9 @@ use super::types::{KeySet, ServerId, WorkerId};
 #[must_use]
 pub fn key_set(key: &[u8], count: u16) -> KeySet {
     assert!(count > 0, "a cluster has at least one key set");
-    KeySet((xxh3_64(key) % u64::from(count)) as u16)
+    let (hash, count) = (xxh3_64(key), u64::from(count));
+    // A division takes longer than the hash of a short key.
+    KeySet(if count.is_power_of_two() { hash & (count - 1) } else { hash % count } as u16)
 }
 
 /// How a cluster spreads its keys over its key sets; fixed when it is made.

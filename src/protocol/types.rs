@@ -319,19 +319,24 @@ pub struct Entry {
 
 impl Entry {
     /// What it does to each key that it changes.
+    #[inline]
     pub fn changes(&self) -> impl Iterator<Item = KeyChange<'_>> + Clone {
-        let (value, expiry) = (self.change.value(), self.change.expiry());
-        let (one, several) = match &self.change {
-            Change::Several(parts) => (None, &parts[..]),
-            Change::Put(_) | Change::Delete | Change::Expiring(..) => {
-                (Some(KeyChange { key: &self.key, value, expiry }), &[][..])
+        let count = if let Change::Several(parts) = &self.change { parts.len() } else { 1 };
+        (0..count).map(|index| self.change_at(index))
+    }
+
+    #[inline]
+    fn change_at(&self, index: usize) -> KeyChange<'_> {
+        let (key, value, expiry) = match &self.change {
+            Change::Put(value) => (&self.key, Some(value), None),
+            Change::Delete => (&self.key, None, None),
+            Change::Expiring(value, expiry) => (&self.key, Some(value), Some(*expiry)),
+            Change::Several(parts) => {
+                let Part { key, value, expiry } = &parts[index];
+                (key, value.as_ref(), *expiry)
             }
         };
-        one.into_iter().chain(several.iter().map(|it| KeyChange {
-            key: &it.key,
-            value: it.value.as_ref(),
-            expiry: it.expiry,
-        }))
+        KeyChange { key, value, expiry }
     }
 
     /// What it does to `key`; none if it leaves that as it is.

@@ -298,9 +298,10 @@ pub(super) fn encode<T: Serialize>(
 ) -> Result<(), WireError> {
     let start = buffer.len();
     buffer.reserve(HEAD_BYTES + expected + tail.len());
-    buffer.put_u32_le(0);
-    buffer.put_u8(kind as u8);
-    buffer.put_u64_le(request);
+    let mut head = [0; HEAD_BYTES];
+    head[LENGTH_BYTES] = kind as u8;
+    head[LENGTH_BYTES + 1..].copy_from_slice(&request.to_le_bytes());
+    buffer.extend_from_slice(&head);
     let written = append(buffer, header, expected);
     let length = buffer.len() - start - LENGTH_BYTES + tail.len();
     let length_max = FIXED_BYTES + limits.body_bytes_max(kind);
@@ -403,6 +404,7 @@ struct Filler<'a> {
 impl postcard::ser_flavors::Flavor for Filler<'_> {
     type Output = usize;
 
+    #[inline]
     fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
         let end = self.at + data.len();
         let place = self.place.get_mut(self.at..end);
@@ -411,6 +413,7 @@ impl postcard::ser_flavors::Flavor for Filler<'_> {
         Ok(())
     }
 
+    #[inline]
     fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
         self.try_extend(&[byte])
     }
@@ -422,6 +425,7 @@ impl postcard::ser_flavors::Flavor for Filler<'_> {
 
 /// Copies `data` into a slice of the same length. Most data are numbers of a few bytes, for which a
 /// call of `memcpy` takes longer than the copy itself.
+#[inline]
 fn fill(place: &mut [u8], data: &[u8]) {
     fn short<const N: usize>(place: &mut [u8], data: &[u8]) {
         if let (Some(place), Some(data)) = (place.first_chunk_mut::<N>(), data.first_chunk::<N>()) {

@@ -66,6 +66,9 @@ impl EarlyWrites {
 
     /// Takes in that `entry` commits. Returns its ticket if it is not answered.
     pub fn committed(&mut self, entry: &Entry) -> Option<Ticket> {
+        if self.visible.is_empty() && self.unanswered.is_empty() {
+            return None;
+        }
         for KeyChange { key, .. } in entry.changes() {
             if self.visible.get(key) == Some(&entry.op) {
                 self.visible.remove(key);

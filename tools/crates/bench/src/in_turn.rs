@@ -14,10 +14,6 @@ use crate::scene::{Peers, Scene, Shape, System};
 const KEYS: u64 = 100_000;
 const VALUE_BYTES: usize = 100;
 
-/// Of each run: the part that does not count, and the part that does.
-const WARM_UP: Duration = Duration::from_millis(300);
-const LENGTH: Duration = Duration::from_secs(2);
-
 /// What both sides do.
 #[derive(Clone, Debug, Args)]
 pub struct Rounds {
@@ -26,13 +22,16 @@ pub struct Rounds {
     load: Shape,
     #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
+    /// The length of each run. On a machine whose speed drifts, many short rounds are more exact.
+    #[arg(long, default_value = "2s", value_parser = humantime::parse_duration)]
+    length: Duration,
 }
 
 impl Rounds {
     /// How long all rounds of one kind of work may take.
     #[must_use]
     pub fn time_max(&self) -> Duration {
-        4 * u32::from(self.rounds) * (WARM_UP + LENGTH)
+        4 * u32::from(self.rounds) * (self.length + Duration::from_millis(500))
     }
 
     /// The operations a second of one run.
@@ -41,7 +40,7 @@ impl Rounds {
     /// An operation failed.
     pub fn measure(&self, scene: &Scene, work: Work, seed: u64) -> Result<f64> {
         let outstanding = self.load.outstanding;
-        let pace = Pace { outstanding, rate: None, warm_up: WARM_UP, length: LENGTH };
+        let pace = Pace { outstanding, rate: None, warm_up: self.length / 6, length: self.length };
         let load = (work, Choice::Uniform);
         Ok(scene.measure(System::Tandem, self.load, load, pace, seed)?.per_second())
     }
