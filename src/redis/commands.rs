@@ -1,9 +1,11 @@
 //! The commands: what each is called, how many words it has, and what it asks for.
 
 use std::collections::HashMap;
-use std::sync::OnceLock;
+use std::sync::LazyLock;
 
 use bytes::Bytes;
+use hashbrown::HashTable;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::number::integer;
 use super::plan::{Join, Keys, Own, Plan, Together};
@@ -183,14 +185,19 @@ const OTHERS: &[(&str, &str)] = &[
 /// The command of this name, in capitals or not.
 #[must_use]
 pub fn find(name: &[u8]) -> Option<&'static Command> {
-    static BY_NAME: OnceLock<HashMap<&[u8], &Command>> = OnceLock::new();
-    let table =
-        BY_NAME.get_or_init(|| COMMANDS.iter().map(|it| (it.name.as_bytes(), it)).collect());
+    static BY_NAME: LazyLock<HashTable<&Command>> = LazyLock::new(|| {
+        let hash = |it: &&Command| xxh3_64(it.name.as_bytes());
+        let mut table = HashTable::new();
+        for command in COMMANDS {
+            table.insert_unique(hash(&command), command, hash);
+        }
+        table
+    });
     let mut lower = [0; 16];
     let lower = lower.get_mut(..name.len())?;
     lower.copy_from_slice(name);
     lower.make_ascii_lowercase();
-    table.get(&*lower).copied()
+    BY_NAME.find(xxh3_64(lower), |it| it.name.as_bytes() == lower).copied()
 }
 
 impl Command {

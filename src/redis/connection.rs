@@ -141,22 +141,23 @@ impl Connection {
             if !is_idle {
                 continue;
             }
+            // Thousands of clients may rest here.
             if requests.received.is_empty() {
-                // Thousands of clients may rest here.
-                (requests.received, out) = (BytesMut::new(), BytesMut::new());
-                self.wave.rest();
+                requests.received = BytesMut::new();
             }
-            tokio::select! {
+            self.port.keep_spare(std::mem::take(&mut self.wave), out);
+            let told = tokio::select! {
                 biased;
-                read = self.port.read(&mut stream, &mut requests.received) => if read? == 0 {
-                    return Ok(());
+                read = self.port.read(&mut stream, &mut requests.received) => match read? {
+                    0 => return Ok(()),
+                    _ => Ok(Vec::new()),
                 },
-                told = self.subscriptions.next() => {
-                    self.closes = told.is_err();
-                    let replies = told.unwrap_or_else(|error| vec![error]);
-                    replies.iter().for_each(|it| it.write(self.version, &mut out));
-                }
-            }
+                told = self.subscriptions.next() => told,
+            };
+            (self.wave, out) = self.port.take_spare();
+            self.closes = told.is_err();
+            let replies = told.unwrap_or_else(|error| vec![error]);
+            replies.iter().for_each(|it| it.write(self.version, &mut out));
             if !held.hold(requests.received.len()) {
                 let words = "ERR too many unfinished commands are held; try again later";
                 Reply::error(words).write(self.version, &mut out);
@@ -232,7 +233,7 @@ impl Connection {
 
     /// Runs what has gathered, and writes the answers.
     async fn flush(&mut self, out: &mut BytesMut) {
-        let mut replies = Vec::new();
+        let mut replies = Vec::with_capacity(self.due.len());
         if !self.wave.is_empty() {
             self.wave.run(&mut self.pipeline, |reply| replies.push(reply)).await;
         }

@@ -17,6 +17,7 @@ use super::connection::Connection;
 use super::keyspace::Notes;
 use super::reply::{Reply, Version};
 use super::request::Sizes;
+use super::wave::Wave;
 use crate::client::{Client, Session};
 use crate::clock;
 use crate::protocol::time::Time;
@@ -55,6 +56,10 @@ const HELD_BYTES_FREE: usize = 64 << 10;
 /// Bytes that are read at once.
 const READ_BYTES: usize = 64 << 10;
 
+/// How many spare waves are kept, and the most steps of one.
+const SPARES_MAX: usize = 128;
+const SPARE_STEPS_MAX: usize = 256;
+
 /// How long a port that cannot accept rests.
 const REST: Duration = Duration::from_millis(100);
 
@@ -72,6 +77,8 @@ pub struct Port {
     last_id: Cell<u64>,
     held: Cell<usize>,
     buffer: RefCell<Box<[u8]>>,
+    /// Empty waves and buffers for answers, of connections that rest.
+    spares: RefCell<Vec<(Wave, BytesMut)>>,
 }
 
 /// A socket that clients connect to.
@@ -135,6 +142,7 @@ impl Port {
             subscriptions: Cell::new(0),
             last_id: Cell::new(0),
             held: Cell::new(0),
+            spares: RefCell::default(),
             buffer: RefCell::new(vec![0; READ_BYTES].into()),
         })
     }
@@ -197,6 +205,20 @@ impl Port {
             Poll::Ready(Ok(read.filled().len()))
         })
         .await
+    }
+
+    /// Keeps the memory of a connection that rests for the next one with work, unless it is large.
+    pub(super) fn keep_spare(&self, wave: Wave, answers: BytesMut) {
+        assert!(wave.is_empty() && answers.is_empty(), "no client gets another one's answers");
+        let mut spares = self.spares.borrow_mut();
+        let is_small = wave.capacity() <= SPARE_STEPS_MAX && answers.capacity() <= READ_BYTES;
+        if is_small && spares.len() < SPARES_MAX {
+            spares.push((wave, answers));
+        }
+    }
+
+    pub(super) fn take_spare(&self) -> (Wave, BytesMut) {
+        self.spares.borrow_mut().pop().unwrap_or_default()
     }
 
     #[must_use]

@@ -1,6 +1,6 @@
 //! What clients are answered, in either version of the protocol.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 
 /// Which version of the protocol a client speaks.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -62,12 +62,12 @@ impl Reply {
             (Reply::Text(text), _) => {
                 out.reserve(text.len() + 32);
                 head(out, b'$', text.len() as i64);
-                out.put_slice(text);
-                out.put_slice(b"\r\n");
+                out.extend_from_slice(text);
+                out.extend_from_slice(b"\r\n");
             }
-            (Reply::Null, Version::Two) => out.put_slice(b"$-1\r\n"),
-            (Reply::NullList, Version::Two) => out.put_slice(b"*-1\r\n"),
-            (Reply::Null | Reply::NullList, Version::Three) => out.put_slice(b"_\r\n"),
+            (Reply::Null, Version::Two) => out.extend_from_slice(b"$-1\r\n"),
+            (Reply::NullList, Version::Two) => out.extend_from_slice(b"*-1\r\n"),
+            (Reply::Null | Reply::NullList, Version::Three) => out.extend_from_slice(b"_\r\n"),
             (Reply::Push(replies), Version::Three) => {
                 head(out, b'>', replies.len() as i64);
                 replies.iter().for_each(|it| it.write(version, out));
@@ -92,9 +92,9 @@ impl Reply {
 
 fn line(out: &mut BytesMut, kind: u8, text: &[u8]) {
     out.reserve(text.len() + 3);
-    out.put_u8(kind);
-    out.put_slice(text);
-    out.put_slice(b"\r\n");
+    out.extend_from_slice(&[kind]);
+    out.extend_from_slice(text);
+    out.extend_from_slice(b"\r\n");
 }
 
 fn head(out: &mut BytesMut, kind: u8, number: i64) {

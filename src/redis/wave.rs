@@ -5,22 +5,23 @@
 //! share a read. Of several values that are stored the last one is, and sums are added at once, as
 //! if nothing had come between them.
 
-use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::LazyLock;
 
 use bytes::Bytes;
+use hashbrown::HashTable;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::reply::Reply;
 use super::step::{Deed, Outcome, Step, Tell};
 use crate::client::{Ended, Pipeline};
 
-/// Room for so many steps is kept while a client rests.
-const STEPS_USUAL: usize = 16;
-
 /// Steps that are to run, or run.
 #[derive(Default)]
 pub struct Wave {
     operations: Vec<Operation>,
-    by_key: HashMap<Bytes, usize>,
+    /// The hash of each operation's key, and its index.
+    by_key: HashTable<(u64, usize)>,
     steps: Vec<Told>,
     ended: Vec<Ended>,
 }
@@ -52,38 +53,49 @@ fn shared(first: &Deed, next: &Deed) -> Option<Deed> {
     }
 }
 
+fn hash(key: &[u8]) -> u64 {
+    // Clients choose the keys, so they must not know the seed.
+    static SEED: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(0));
+    xxh3_64_with_seed(key, *SEED)
+}
+
 impl Wave {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.steps.is_empty()
     }
 
-    /// Returns memory that only a client with much to do needs.
-    pub fn rest(&mut self) {
-        if self.operations.capacity() > STEPS_USUAL {
-            *self = Wave::default();
-        }
+    /// The steps for which it has memory.
+    #[must_use]
+    pub fn capacity(&self) -> usize {
+        self.steps.capacity()
+    }
+
+    /// The index of the operation on `key`.
+    fn find(&self, hash: u64, key: &Bytes) -> Option<usize> {
+        self.by_key.find(hash, |it| self.operations[it.1].key == key).map(|it| it.1)
     }
 
     /// Whether a step can run at the same time as all others.
     #[must_use]
     pub fn takes(&self, step: &Step) -> bool {
-        let known = self.by_key.get(&step.key).map(|&index| &self.operations[index]);
+        let known = self.find(hash(&step.key), &step.key).map(|index| &self.operations[index]);
         known.is_none_or(|it| shared(&it.deed, &step.deed).is_some())
     }
 
     /// Adds a step, which `takes` has allowed.
     pub fn add(&mut self, step: Step) {
         let Step { key, deed, tell } = step;
-        let operation = match self.by_key.get(&key) {
-            Some(&index) => {
+        let hash = hash(&key);
+        let operation = match self.find(hash, &key) {
+            Some(index) => {
                 let known = &mut self.operations[index];
                 known.deed = shared(&known.deed, &deed).unwrap_or(deed);
                 known.steps += 1;
                 index
             }
             None => {
-                self.by_key.insert(key.clone(), self.operations.len());
+                self.by_key.insert_unique(hash, (hash, self.operations.len()), |it| it.0);
                 self.operations.push(Operation { key, deed, steps: 1, outcome: None });
                 self.operations.len() - 1
             }
@@ -111,12 +123,13 @@ impl Wave {
                 self.operations[operation].deed = Deed::Add(added);
                 self.wait(pipeline).await;
             }
-            let operation = &self.operations[operation];
-            let outcome = match (&operation.outcome, &operation.deed) {
+            let Operation { deed, steps, outcome, .. } = &mut self.operations[operation];
+            let outcome = if *steps == 1 { outcome.take() } else { outcome.clone() };
+            let outcome = match (outcome, &*deed) {
                 (Some(Ok(Outcome::Done(sum))), Deed::Add(all)) => {
                     Ok(Outcome::Done(sum - all + added))
                 }
-                (Some(outcome), _) => outcome.clone(),
+                (Some(outcome), _) => outcome,
                 (None, _) => Err(Reply::error("UNCERTAIN the operation has no outcome")),
             };
             reply(outcome.map_or_else(|error| error, |it| tell.reply(it)));
