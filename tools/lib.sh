@@ -13,5 +13,9 @@ need() {
 # need_compilers: fails if there is no Rust or no C, which the cryptography library needs.
 need_compilers() { need cargo "$rustup and $compiler" && need cc "$rustup and $compiler"; }
 
-# build ARGUMENT...: builds as cargo does, with the profile of every tool but the benchmark.
+# build ARGUMENT...: builds as cargo does, for tools that need speed, into proof/.
 build() { cargo build --locked --profile proof --quiet "$@"; }
+
+# build_lightly ARGUMENT...: the same for all other tools, into debug/. It has the features of
+# tools/test, so that both share all dependencies.
+build_lightly() { cargo build --locked --features tandem/hooks,tandem/mutants -p tandem "$@"; }
