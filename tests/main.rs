@@ -3,6 +3,8 @@
 #[cfg(feature = "net")]
 mod cluster;
 mod pauses;
+#[cfg(feature = "net")]
+mod released;
 mod scenarios;
 mod simulation;
 #[cfg(feature = "net")]

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use super::pool::{Pool, Wish};
 use super::transport::{Endpoint, Transport};
-use crate::protocol::message::{MetaAnswer, MetaRequest};
+use crate::protocol::message::{ClusterAnswer, ClusterRequest};
 use crate::protocol::time::{Span, Time};
 use crate::protocol::types::LinkId;
 
@@ -44,11 +44,11 @@ impl fmt::Display for AskError {
 }
 
 /// Where the answer goes.
-pub(super) type AskReply = oneshot::Sender<Result<MetaAnswer, AskError>>;
+pub(super) type AskReply = oneshot::Sender<Result<ClusterAnswer, AskError>>;
 
 #[derive(Debug)]
 struct Ask {
-    request: MetaRequest,
+    request: ClusterRequest,
     whom: Endpoint,
     deadline: Time,
     reply: AskReply,
@@ -83,7 +83,7 @@ impl Asks {
     pub(super) fn add(
         &mut self,
         now: Time,
-        (request, whom): (MetaRequest, Option<Endpoint>),
+        (request, whom): (ClusterRequest, Option<Endpoint>),
         by: Time,
         reply: AskReply,
     ) {
@@ -117,7 +117,7 @@ impl Asks {
             match pool.want_any(transport, &ask.whom) {
                 Wish::Up(link) => {
                     ask.state = State::Sent(link);
-                    transport.ask(link, id, &ask.request);
+                    transport.request(link, id, &ask.request);
                 }
                 Wish::Dialling(link) => ask.state = State::Dialling(link),
             }
@@ -128,7 +128,7 @@ impl Asks {
         for (&id, ask) in &mut self.asks {
             if ask.state == State::Dialling(link) {
                 ask.state = State::Sent(link);
-                transport.ask(link, id, &ask.request);
+                transport.request(link, id, &ask.request);
             }
         }
     }
@@ -146,7 +146,7 @@ impl Asks {
         }
     }
 
-    pub(super) fn on_answer(&mut self, id: u64, answer: MetaAnswer) {
+    pub(super) fn on_answer(&mut self, id: u64, answer: ClusterAnswer) {
         if let Some(ask) = self.asks.remove(&id) {
             // The caller may have dropped its future.
             let _ = ask.reply.send(Ok(answer));
@@ -157,36 +157,36 @@ impl Asks {
 impl Ask {
     fn changes_the_cluster(&self) -> bool {
         match self.request {
-            MetaRequest::View | MetaRequest::Status | MetaRequest::Space => false,
+            ClusterRequest::View | ClusterRequest::Status | ClusterRequest::Space => false,
             // Repeating these has no further effect.
-            MetaRequest::StopCluster { .. }
-            | MetaRequest::OwnSpace
-            | MetaRequest::Credentials
-            | MetaRequest::Losses
-            | MetaRequest::TakeBack { .. }
-            | MetaRequest::AcceptLoss { .. }
-            | MetaRequest::Shortages
-            | MetaRequest::Replace { .. }
-            | MetaRequest::Drain { .. }
-            | MetaRequest::SetCopies { .. }
-            | MetaRequest::ChoosePrimary { .. }
-            | MetaRequest::Endings
-            | MetaRequest::BackedUp { .. }
-            | MetaRequest::Restart { .. }
-            | MetaRequest::Elastic(_)
-            | MetaRequest::RestartSelf { .. }
-            | MetaRequest::Lifetimes { .. }
-            | MetaRequest::Fate { .. }
-            | MetaRequest::Patience => false,
-            MetaRequest::Revive { .. }
-            | MetaRequest::Fence { .. }
-            | MetaRequest::FenceAlive { .. } => true,
+            ClusterRequest::StopCluster { .. }
+            | ClusterRequest::OwnSpace
+            | ClusterRequest::Credentials
+            | ClusterRequest::Losses
+            | ClusterRequest::TakeBack { .. }
+            | ClusterRequest::AcceptLoss { .. }
+            | ClusterRequest::Shortages
+            | ClusterRequest::Replace { .. }
+            | ClusterRequest::Drain { .. }
+            | ClusterRequest::SetCopies { .. }
+            | ClusterRequest::ChoosePrimary { .. }
+            | ClusterRequest::Endings
+            | ClusterRequest::BackedUp { .. }
+            | ClusterRequest::Restart { .. }
+            | ClusterRequest::Elastic(_)
+            | ClusterRequest::RestartSelf { .. }
+            | ClusterRequest::Lifetimes { .. }
+            | ClusterRequest::Fate { .. }
+            | ClusterRequest::Patience => false,
+            ClusterRequest::Revive { .. }
+            | ClusterRequest::Fence { .. }
+            | ClusterRequest::FenceAlive { .. } => true,
         }
     }
 
     fn is_sent_once(&self) -> bool {
         // A metaserver that does not know this question closes the link each time.
-        self.changes_the_cluster() || self.request == MetaRequest::Credentials
+        self.changes_the_cluster() || self.request == ClusterRequest::Credentials
     }
 
     fn fail(self, reason: String) {

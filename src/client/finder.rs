@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use super::pool::{Pool, Wish};
 use super::transport::{Endpoint, Transport};
-use crate::protocol::message::MetaRequest;
+use crate::protocol::message::ClusterRequest;
 use crate::protocol::time::{Span, Time};
 use crate::protocol::types::LinkId;
 
@@ -128,7 +128,7 @@ impl Finder {
         match pool.want_any(transport, endpoint) {
             Wish::Up(link) => {
                 self.asked.insert(link);
-                transport.ask(link, VIEW_QUESTION, &MetaRequest::View);
+                transport.request(link, VIEW_QUESTION, &ClusterRequest::View);
             }
             Wish::Dialling(link) => {
                 self.asked.insert(link);
@@ -179,7 +179,7 @@ impl Finder {
     pub(super) fn on_up(&mut self, link: LinkId, transport: &mut impl Transport) {
         self.quiet_until = Time(0);
         if self.due.is_some() && self.asked.contains(&link) {
-            transport.ask(link, VIEW_QUESTION, &MetaRequest::View);
+            transport.request(link, VIEW_QUESTION, &ClusterRequest::View);
         }
     }
 

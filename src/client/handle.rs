@@ -21,7 +21,9 @@ use super::scan::{Scan, ScanOptions};
 use super::shell::SLOTS_MAX;
 use super::snapshot::Snapshot;
 use crate::clock;
-use crate::protocol::message::{Answer, Expect, Fate, MetaAnswer, MetaRequest, Operation};
+use crate::protocol::message::{
+    Answer, ClusterAnswer, ClusterRequest, Expect, Fate, MetaAnswer, MetaRequest, Operation,
+};
 use crate::protocol::placement::Spread;
 use crate::protocol::session::{NotDone, Outcome, SessionSettings};
 use crate::protocol::time::{Span, Time};
@@ -89,6 +91,19 @@ impl Client {
         request: MetaRequest,
         timeout: Duration,
     ) -> std::result::Result<MetaAnswer, AskError> {
+        let answer = MetaAnswer::of(self.request(request.into(), timeout).await?);
+        answer.ok_or_else(|| AskError::Unknown { reason: "its answer does not fit".to_owned() })
+    }
+
+    /// Like `ask`, for all requests. Later versions add variants, so a `match` needs a wildcard.
+    ///
+    /// # Errors
+    /// As for `ask`.
+    pub async fn request(
+        &self,
+        request: ClusterRequest,
+        timeout: Duration,
+    ) -> std::result::Result<ClusterAnswer, AskError> {
         self.ask_somebody(request, None, timeout).await
     }
 
@@ -97,17 +112,17 @@ impl Client {
         &self,
         set: KeySet,
         timeout: Duration,
-    ) -> std::result::Result<MetaAnswer, AskError> {
-        self.ask_somebody(MetaRequest::Lifetimes { set }, Some(set), timeout).await
+    ) -> std::result::Result<ClusterAnswer, AskError> {
+        self.ask_somebody(ClusterRequest::Lifetimes { set }, Some(set), timeout).await
     }
 
     /// Asks the primary of `set`, or the metaserver.
     async fn ask_somebody(
         &self,
-        request: MetaRequest,
+        request: ClusterRequest,
         set: Option<KeySet>,
         timeout: Duration,
-    ) -> std::result::Result<MetaAnswer, AskError> {
+    ) -> std::result::Result<ClusterAnswer, AskError> {
         let (reply, answer) = oneshot::channel();
         self.shared.mailbox.post(Command::Ask { request, set, by: by(timeout.into()), reply });
         let closed = || Err(AskError::Unknown { reason: "the client was closed".to_owned() });
@@ -247,8 +262,8 @@ impl Session {
         session.get(key.clone()).await.map_err(|error| unanswered(error.to_string()))?;
         let view = client.view(timeout).await.map_err(unanswered)?;
         let set = view.spread().key_set(&key);
-        match client.ask_somebody(MetaRequest::Fate { set, write }, Some(set), timeout).await? {
-            MetaAnswer::Fate(fate) => Ok(fate),
+        match client.ask_somebody(ClusterRequest::Fate { set, write }, Some(set), timeout).await? {
+            ClusterAnswer::Fate(fate) => Ok(fate),
             _ => Err(unanswered("the key set changes its primary: ask again".to_owned())),
         }
     }

@@ -7,7 +7,7 @@ use tokio::sync::{Notify, oneshot};
 use super::asks::AskReply;
 use super::pipeline::Batch;
 use super::pool::SessionSlot;
-use crate::protocol::message::{MetaRequest, Operation};
+use crate::protocol::message::{ClusterRequest, Operation};
 use crate::protocol::session::{CallId, Outcome, SessionInput, SessionSettings};
 use crate::protocol::time::{Span, Time};
 use crate::protocol::types::KeySet;
@@ -67,7 +67,7 @@ pub(super) enum Command {
     },
     /// Asks the primary of `set`; without one, the metaserver.
     Ask {
-        request: MetaRequest,
+        request: ClusterRequest,
         set: Option<KeySet>,
         by: Time,
         reply: AskReply,

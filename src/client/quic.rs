@@ -18,7 +18,9 @@ use crate::clock;
 use crate::net::{
     self, CloseReason, Connection, EndpointOptions, FrameHandler, Lane, LiveCredentials, SendError,
 };
-use crate::protocol::message::{Answer, MetaAnswer, MetaRefusal, MetaRequest, Refusal, Request};
+use crate::protocol::message::{
+    Answer, ClusterAnswer, ClusterRefusal, ClusterRequest, MetaRequest, Refusal, Request,
+};
 use crate::protocol::time::{Span, Time};
 use crate::protocol::types::{LinkId, Member};
 use crate::wire::{self, Frame, HelloRefusal, Kind, Limits};
@@ -193,24 +195,25 @@ impl Transport for QuicTransport {
     }
 
     fn ask(&mut self, link: LinkId, id: u64, request: &MetaRequest) {
+        self.request(link, id, &request.clone().into());
+    }
+
+    fn request(&mut self, link: LinkId, id: u64, request: &ClusterRequest) {
         let links = self.links.borrow();
         let Some(connection) = connection(&links, link) else { return };
-        let refused = |refusal| {
-            let answer = MetaAnswer::Refused(refusal);
-            self.events.push(Event::MetaAnswer { link, id, answer });
-        };
+        let refused = |refusal| self.events.answer(link, id, ClusterAnswer::Refused(refusal));
         let Some(request) = wire::request_for(connection.ack().features, request) else {
-            return refused(MetaRefusal::Older);
+            return refused(ClusterRefusal::Older);
         };
         self.questions.borrow_mut().entry(link).or_insert_with(clock::now);
         let sent = connection.send(Lane::Control, |buffer, limits| {
-            wire::encode_meta_request(buffer, limits, id, &request)
+            wire::encode_cluster_request(buffer, limits, id, &request)
         });
         match sent {
             Ok(()) | Err(SendError::Closed(_)) => {}
             Err(SendError::Frame(_) | SendError::DatagramTooLarge { .. }) => {
                 // Only a request with absurdly many key sets is that large.
-                refused(MetaRefusal::NotMetaserver);
+                refused(ClusterRefusal::NotMetaserver);
             }
         }
     }
@@ -256,7 +259,7 @@ struct Handler {
 impl FrameHandler for Handler {
     fn on_frame(&mut self, _: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let (link, id) = (self.link, frame.request);
-        let event = match frame.kind {
+        match frame.kind {
             Kind::Answer => {
                 let answer = wire::decode_answer(frame).map_err(CloseReason::Wire)?;
                 tracing::debug!(
@@ -264,12 +267,12 @@ impl FrameHandler for Handler {
                     outcome = answer.name(),
                     "answered"
                 );
-                Event::Answer { link, id, answer }
+                self.events.push(Event::Answer { link, id, answer });
             }
-            Kind::MetaAnswer => {
-                let answer = wire::decode_meta_answer(frame).map_err(CloseReason::Wire)?;
+            Kind::ClusterAnswer => {
+                let answer = wire::decode_cluster_answer(frame).map_err(CloseReason::Wire)?;
                 self.questions.borrow_mut().remove(&link);
-                Event::MetaAnswer { link, id, answer }
+                self.events.answer(link, id, answer);
             }
             Kind::Hello
             | Kind::HelloAck
@@ -279,11 +282,10 @@ impl FrameHandler for Handler {
             | Kind::ToMeta
             | Kind::ToServer
             | Kind::Request
-            | Kind::MetaRequest => {
+            | Kind::ClusterRequest => {
                 return Err(CloseReason::Misbehaved("a client is sent answers only"));
             }
-        };
-        self.events.push(event);
+        }
         Ok(())
     }
 

@@ -28,7 +28,7 @@ use super::pipeline::{Pipes, Submitted};
 use super::pool::{Asker, Pool, SessionSlot, Wish};
 use super::transport::{Endpoint, Event, Events, Transport};
 use crate::protocol::Machine;
-use crate::protocol::message::{MetaAnswer, Operation, Request};
+use crate::protocol::message::{ClusterAnswer, Operation, Request};
 use crate::protocol::session::{
     AttemptId, CallId, Outcome, SessionHost, SessionInput, SessionMachine, SessionSettings,
 };
@@ -132,6 +132,10 @@ impl<T: Transport> Shell<T> {
             if let Some(reason) = events.take_delay() {
                 mailbox.set_failure(Some(reason));
                 self.finder.on_turned_away(turn);
+            }
+            // Before the events, because one of them may be the end of the answer's link.
+            for (link, id, answer) in events.take_answers() {
+                self.on_answer(turn, link, id, answer);
             }
             for event in reported.drain(..) {
                 self.note_failure(mailbox, &event);
@@ -302,36 +306,16 @@ impl<T: Transport> Shell<T> {
                 let attempt = AttemptId(id & ((1 << ATTEMPT_BITS) - 1));
                 self.feed(now, slot, SessionInput::Answer { link, attempt, answer });
             }
-            Event::MetaAnswer { link, id: VIEW_QUESTION, answer } => match answer {
-                MetaAnswer::View(view) if !view.sets.is_empty() => self.on_view(now, view),
-                // This endpoint knows no view yet. The next one may.
-                MetaAnswer::View(_)
-                | MetaAnswer::Refused(_)
-                | MetaAnswer::Status(_)
-                | MetaAnswer::Revived { .. }
-                | MetaAnswer::Fenced
-                | MetaAnswer::Space(_)
-                | MetaAnswer::Stopping(_)
-                | MetaAnswer::OwnSpace(_)
-                | MetaAnswer::Credentials(_)
-                | MetaAnswer::Losses(_)
-                | MetaAnswer::TakingBack { .. }
-                | MetaAnswer::LossAccepted
-                | MetaAnswer::Shortages(_)
-                | MetaAnswer::Replaced
-                | MetaAnswer::Endings(_)
-                | MetaAnswer::Lifetimes(_)
-                | MetaAnswer::Elastic(_)
-                | MetaAnswer::Plan(_)
-                | MetaAnswer::Noted
-                | MetaAnswer::Runs { .. }
-                | MetaAnswer::Fate(_)
-                | MetaAnswer::Moving { .. }
-                | MetaAnswer::Patience(_) => {
-                    self.finder.on_down(now, link, "the cluster is not created yet");
-                }
-            },
-            Event::MetaAnswer { id, answer, .. } => self.asks.on_answer(id, answer),
+            Event::MetaAnswer { link, id, answer } => self.on_answer(now, link, id, answer.into()),
+        }
+    }
+
+    fn on_answer(&mut self, now: Time, link: LinkId, id: u64, answer: ClusterAnswer) {
+        match answer {
+            answer if id != VIEW_QUESTION => self.asks.on_answer(id, answer),
+            ClusterAnswer::View(view) if !view.sets.is_empty() => self.on_view(now, view),
+            // This endpoint knows no view yet. The next one may.
+            _ => self.finder.on_down(now, link, "the cluster is not created yet"),
         }
     }
 

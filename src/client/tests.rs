@@ -198,26 +198,8 @@ impl Transport for TinyTransport {
             MetaRequest::Space => MetaAnswer::Space(Vec::new()),
             MetaRequest::Revive { .. }
             | MetaRequest::Fence { .. }
-            | MetaRequest::FenceAlive { .. }
-            | MetaRequest::Losses
-            | MetaRequest::TakeBack { .. }
-            | MetaRequest::AcceptLoss { .. }
-            | MetaRequest::Shortages
-            | MetaRequest::Endings
-            | MetaRequest::BackedUp { .. }
-            | MetaRequest::Restart { .. }
-            | MetaRequest::Elastic(_)
-            | MetaRequest::RestartSelf { .. }
-            | MetaRequest::Patience
-            | MetaRequest::Lifetimes { .. }
-            | MetaRequest::Fate { .. }
-            | MetaRequest::Drain { .. }
-            | MetaRequest::SetCopies { .. }
-            | MetaRequest::ChoosePrimary { .. }
-            | MetaRequest::Replace { .. }
             | MetaRequest::StopCluster { .. }
-            | MetaRequest::OwnSpace
-            | MetaRequest::Credentials => {
+            | MetaRequest::OwnSpace => {
                 self.events.push(Event::Down { link, reason: "cut".to_owned() });
                 return;
             }

@@ -10,7 +10,9 @@ use std::rc::Rc;
 use tokio::sync::Notify;
 
 use crate::identity::{Identity, PartyRole};
-use crate::protocol::message::{Answer, MetaAnswer, MetaRequest, Request};
+use crate::protocol::message::{
+    Answer, ClusterAnswer, ClusterRequest, MetaAnswer, MetaRequest, Request,
+};
 use crate::protocol::types::{KeySet, LinkId, Member, Revision, ServerId};
 
 /// An address to dial, and the identity that must answer there.
@@ -43,6 +45,13 @@ pub trait Transport {
 
     /// Like `send`, for a question to the metaserver, or for a question for the view to any server.
     fn ask(&mut self, link: LinkId, id: u64, request: &MetaRequest);
+
+    /// Like `ask`, for any request. By default, one that `ask` cannot carry stays unanswered.
+    fn request(&mut self, link: LinkId, id: u64, request: &ClusterRequest) {
+        if let Some(request) = MetaRequest::of(request.clone()) {
+            self.ask(link, id, &request);
+        }
+    }
 
     /// Closes all links, and waits a short time for the other sides to learn of it.
     fn shutdown(&mut self) -> impl Future<Output = ()>;
@@ -80,6 +89,7 @@ pub enum Event {
 pub struct Events {
     queue: Rc<(RefCell<Vec<Event>>, Notify)>,
     delay: Rc<RefCell<Option<String>>>,
+    answers: Rc<RefCell<Vec<(LinkId, u64, ClusterAnswer)>>>,
 }
 
 impl Events {
@@ -91,6 +101,16 @@ impl Events {
             notify.notify_one();
         }
         queue.push(event);
+    }
+
+    /// Reports the answer to a `Transport::request`, and wakes the client's loop.
+    pub fn answer(&self, link: LinkId, id: u64, answer: ClusterAnswer) {
+        self.answers.borrow_mut().push((link, id, answer));
+        self.queue.1.notify_one();
+    }
+
+    pub(super) fn take_answers(&self) -> Vec<(LinkId, u64, ClusterAnswer)> {
+        self.answers.take()
     }
 
     /// Reports why a dial takes longer. `Client::last_failure` shows the reason.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use super::message::{
-    Answer, Decision, DedupSnapshot, Delay, LogEnd, MetaAnswer, MetaRequest, PeerMessage,
+    Answer, ClusterAnswer, ClusterRequest, Decision, DedupSnapshot, Delay, LogEnd, PeerMessage,
     RegistrationRefusal, Request, StopPhase, ToMeta, ToServer,
 };
 use super::meta::Elastic;
@@ -405,7 +405,7 @@ pub enum MetaInput {
     /// A client's or an administrator's request; `admin` by certificate.
     Request {
         ticket: Ticket,
-        request: MetaRequest,
+        request: ClusterRequest,
         admin: bool,
     },
     /// All records of `Persist` effects up to this number are durable.
@@ -465,7 +465,7 @@ pub enum MetaEffect {
     },
     Reply {
         ticket: Ticket,
-        answer: MetaAnswer,
+        answer: ClusterAnswer,
     },
     /// Start a process for `server`; only where `spawn = true`.
     Spawn {

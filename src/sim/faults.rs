@@ -10,7 +10,7 @@ use super::node::Input;
 use super::world::{Event, World};
 use super::{Node, Process};
 use crate::protocol::effect::{MetaInput, Ticket, WorkerInput};
-use crate::protocol::message::MetaRequest;
+use crate::protocol::message::ClusterRequest;
 use crate::protocol::meta::durable::Step;
 use crate::protocol::meta::{Elastic, Scaling};
 use crate::protocol::space::{Level, Space};
@@ -253,11 +253,11 @@ impl World {
                 self.measure(server);
             }
             Fault::Drain(server, drained) => {
-                self.ask_metaserver(MetaRequest::Drain { server, drained });
+                self.ask_metaserver(ClusterRequest::Drain { server, drained });
             }
             Fault::Scale(servers) => self.scale_to(servers),
             Fault::Copies(copies) => {
-                self.ask_metaserver(MetaRequest::SetCopies { copies });
+                self.ask_metaserver(ClusterRequest::SetCopies { copies });
             }
         }
     }
@@ -270,7 +270,7 @@ impl World {
 
     /// An administrator's request. The answer comes into `meta.answers` under the returned number,
     /// unless the metaserver is away.
-    pub fn ask_metaserver(&mut self, request: MetaRequest) -> u64 {
+    pub fn ask_metaserver(&mut self, request: ClusterRequest) -> u64 {
         self.asked_last += 1;
         let ticket = Ticket { link: LinkId(u64::MAX), request: self.asked_last };
         self.hand_to_meta(MetaInput::Request { ticket, request, admin: true });

@@ -12,7 +12,7 @@ use super::disk::{MetaDisk, StateDirectory};
 use super::server_disk::ServerDisk;
 use super::{Process, ServerId};
 use crate::protocol::effect::{MetaInput, Ticket, WorkerInput};
-use crate::protocol::message::{MetaAnswer, Request};
+use crate::protocol::message::{ClusterAnswer, Request};
 use crate::protocol::meta::MetaServer;
 use crate::protocol::session::SessionInput;
 use crate::protocol::time::Time;
@@ -129,7 +129,7 @@ pub struct MetaNode {
     pub disk: MetaDisk,
     pub running: Option<MetaProcess>,
     /// Answers to the questions that the world itself asked, by number.
-    pub answers: BTreeMap<u64, MetaAnswer>,
+    pub answers: BTreeMap<u64, ClusterAnswer>,
 }
 
 /// The node of a client. Clients live as long as the run.

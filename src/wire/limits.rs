@@ -21,8 +21,8 @@ pub enum Kind {
     ToServer = 7,
     Request = 8,
     Answer = 9,
-    MetaRequest = 10,
-    MetaAnswer = 11,
+    ClusterRequest = 10,
+    ClusterAnswer = 11,
 }
 
 impl Kind {
@@ -36,8 +36,8 @@ impl Kind {
         Kind::ToServer,
         Kind::Request,
         Kind::Answer,
-        Kind::MetaRequest,
-        Kind::MetaAnswer,
+        Kind::ClusterRequest,
+        Kind::ClusterAnswer,
     ];
 
     /// The kind with this number on the wire.
@@ -64,8 +64,8 @@ impl Kind {
             Kind::ToServer => "ToServer",
             Kind::Request => "Request",
             Kind::Answer => "Answer",
-            Kind::MetaRequest => "MetaRequest",
-            Kind::MetaAnswer => "MetaAnswer",
+            Kind::ClusterRequest => "ClusterRequest",
+            Kind::ClusterAnswer => "ClusterAnswer",
         }
     }
 }
@@ -118,11 +118,11 @@ impl Limits {
             Kind::Lane => 16,
             Kind::Peer => key + value + BATCH_SLACK_BYTES,
             Kind::ToMeta => 4 * MIB,
-            Kind::ToServer | Kind::MetaAnswer => 16 * MIB,
+            Kind::ToServer | Kind::ClusterAnswer => 16 * MIB,
             // A `cas` has two values.
             Kind::Request => key + 2 * value + HEADER_SLACK_BYTES,
             Kind::Answer => key + value + BATCH_SLACK_BYTES,
-            Kind::MetaRequest => 256 * KIB,
+            Kind::ClusterRequest => 256 * KIB,
         }
     }
 

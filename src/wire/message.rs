@@ -5,7 +5,7 @@ use bytes::BytesMut;
 use super::frame::{Frame, HEADER_BYTES_USUAL, WireError, decode, encode};
 use super::hello::HelloRefusal;
 use super::limits::{Kind, Limits};
-use crate::protocol::message::{Hello, HelloAck, MetaAnswer, MetaRequest, ToMeta, ToServer};
+use crate::protocol::message::{ClusterAnswer, ClusterRequest, Hello, HelloAck, ToMeta, ToServer};
 use crate::protocol::types::KeySet;
 
 /// Defines the two functions for a kind without request ids.
@@ -65,5 +65,5 @@ plain!(HelloRefused, HelloRefusal, encode_hello_refused, decode_hello_refused);
 plain!(Lane, KeySet, encode_lane, decode_lane);
 plain!(ToMeta, ToMeta, encode_to_meta, decode_to_meta);
 plain!(ToServer, ToServer, encode_to_server, decode_to_server);
-numbered!(MetaRequest, MetaRequest, encode_meta_request, decode_meta_request);
-numbered!(MetaAnswer, MetaAnswer, encode_meta_answer, decode_meta_answer);
+numbered!(ClusterRequest, ClusterRequest, encode_cluster_request, decode_cluster_request);
+numbered!(ClusterAnswer, ClusterAnswer, encode_cluster_answer, decode_cluster_answer);

@@ -25,10 +25,10 @@ pub use frame::{Decoder, Frame, FrameBuf, Frames, HEAD_BYTES, WireError, frame_b
 pub use hello::{HelloRefusal, Local, VERSION_MAX, VERSION_MIN, check_party, client_hello};
 pub use limits::{DATAGRAM_BYTES_MAX, Kind, Limits};
 pub use message::{
-    decode_hello, decode_hello_ack, decode_hello_refused, decode_lane, decode_meta_answer,
-    decode_meta_request, decode_to_meta, decode_to_server, encode_hello, encode_hello_ack,
-    encode_hello_refused, encode_lane, encode_meta_answer, encode_meta_request, encode_to_meta,
-    encode_to_server,
+    decode_cluster_answer, decode_cluster_request, decode_hello, decode_hello_ack,
+    decode_hello_refused, decode_lane, decode_to_meta, decode_to_server, encode_cluster_answer,
+    encode_cluster_request, encode_hello, encode_hello_ack, encode_hello_refused, encode_lane,
+    encode_to_meta, encode_to_server,
 };
 pub use peer::{decode_peer, encode_peer, is_large_peer, peer_pieces};
 pub use pieces::{Pieces, find};

@@ -4,11 +4,11 @@
 use std::borrow::Cow;
 
 use crate::protocol::message::{
-    FEATURE_ACCESS, FEATURE_CLOCK, FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN,
-    FEATURE_EARLY, FEATURE_ELASTIC, FEATURE_HISTORIES, FEATURE_LIFETIMES, FEATURE_LOSSES,
-    FEATURE_PATIENCE, FEATURE_POINTS, FEATURE_RESTART, FEATURE_SHORTAGES, FEATURE_SIZES,
-    FEATURE_STORED_SETS, FEATURE_TRANSACTIONS, FEATURE_WATCHES, MetaAnswer, MetaRefusal,
-    MetaRequest, PeerMessage, ToMeta,
+    ClusterAnswer, ClusterRequest, FEATURE_ACCESS, FEATURE_CLOCK, FEATURE_CREDENTIALS,
+    FEATURE_DISKS, FEATURE_DRAIN, FEATURE_EARLY, FEATURE_ELASTIC, FEATURE_HISTORIES,
+    FEATURE_LIFETIMES, FEATURE_LOSSES, FEATURE_PATIENCE, FEATURE_POINTS, FEATURE_RESTART,
+    FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_TRANSACTIONS, FEATURE_WATCHES,
+    MetaRefusal, PeerMessage, ToMeta,
 };
 
 /// The features that this build has beyond the oldest version.
@@ -73,41 +73,43 @@ pub fn is_for_peer(features: u64, message: &PeerMessage) -> bool {
 
 /// The form of `request` for a metaserver with these features; none if it has no answer.
 #[must_use]
-pub fn request_for(features: u64, request: &MetaRequest) -> Option<Cow<'_, MetaRequest>> {
+pub fn request_for(features: u64, request: &ClusterRequest) -> Option<Cow<'_, ClusterRequest>> {
     match request {
-        MetaRequest::Credentials if features & FEATURE_CREDENTIALS == 0 => None,
-        MetaRequest::Patience if features & FEATURE_PATIENCE == 0 => None,
-        MetaRequest::Drain { .. } | MetaRequest::SetCopies { .. }
+        ClusterRequest::Credentials if features & FEATURE_CREDENTIALS == 0 => None,
+        ClusterRequest::Patience if features & FEATURE_PATIENCE == 0 => None,
+        ClusterRequest::Drain { .. } | ClusterRequest::SetCopies { .. }
             if features & FEATURE_DRAIN == 0 =>
         {
             None
         }
-        MetaRequest::Elastic(_) if features & FEATURE_ELASTIC == 0 => None,
-        MetaRequest::BackedUp { .. } if features & FEATURE_ACCESS == 0 => None,
-        MetaRequest::Restart { .. } | MetaRequest::RestartSelf { .. }
+        ClusterRequest::Elastic(_) if features & FEATURE_ELASTIC == 0 => None,
+        ClusterRequest::BackedUp { .. } if features & FEATURE_ACCESS == 0 => None,
+        ClusterRequest::Restart { .. } | ClusterRequest::RestartSelf { .. }
             if features & FEATURE_RESTART == 0 =>
         {
             None
         }
-        MetaRequest::Lifetimes { .. } if features & FEATURE_LIFETIMES == 0 => None,
-        MetaRequest::Fate { .. } | MetaRequest::ChoosePrimary { .. }
+        ClusterRequest::Lifetimes { .. } if features & FEATURE_LIFETIMES == 0 => None,
+        ClusterRequest::Fate { .. } | ClusterRequest::ChoosePrimary { .. }
             if features & FEATURE_EARLY == 0 =>
         {
             None
         }
-        MetaRequest::Losses | MetaRequest::TakeBack { .. } | MetaRequest::AcceptLoss { .. }
+        ClusterRequest::Losses
+        | ClusterRequest::TakeBack { .. }
+        | ClusterRequest::AcceptLoss { .. }
             if features & FEATURE_LOSSES == 0 =>
         {
             None
         }
-        MetaRequest::Shortages | MetaRequest::Replace { .. } | MetaRequest::Endings
+        ClusterRequest::Shortages | ClusterRequest::Replace { .. } | ClusterRequest::Endings
             if features & FEATURE_SHORTAGES == 0 =>
         {
             None
         }
         // An older metaserver also fences members that it hears.
-        MetaRequest::FenceAlive { member } if features & FEATURE_DISKS == 0 => {
-            Some(Cow::Owned(MetaRequest::Fence { member: *member }))
+        ClusterRequest::FenceAlive { member } if features & FEATURE_DISKS == 0 => {
+            Some(Cow::Owned(ClusterRequest::Fence { member: *member }))
         }
         request => Some(Cow::Borrowed(request)),
     }
@@ -115,15 +117,10 @@ pub fn request_for(features: u64, request: &MetaRequest) -> Option<Cow<'_, MetaR
 
 /// The form of `answer` for a client with these features.
 #[must_use]
-pub fn answer_for(features: u64, answer: MetaAnswer) -> MetaAnswer {
+pub fn answer_for(features: u64, answer: ClusterAnswer) -> ClusterAnswer {
     match answer {
-        MetaAnswer::Refused(refusal) if features & FEATURE_DISKS == 0 => {
-            MetaAnswer::Refused(match refusal {
-                // Its text points to the status, which shows the running servers.
-                MetaRefusal::Alive(member) => MetaRefusal::UnknownMember(member),
-                MetaRefusal::Outdated => MetaRefusal::NotMetaserver,
-                refusal => refusal,
-            })
+        ClusterAnswer::Refused(refusal) if features & FEATURE_DISKS == 0 => {
+            ClusterAnswer::Refused(MetaRefusal::from(refusal).into())
         }
         answer => answer,
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tandem::client::{Client, Error, Session, block_on};
-use tandem::protocol::message::{MetaAnswer, MetaRequest, Refusal};
+use tandem::protocol::message::{ClusterAnswer, ClusterRequest, Refusal};
 use tandem::protocol::meta::Status;
 use tandem::protocol::session::NotDone;
 use tandem::protocol::space::{Level, Space};
@@ -47,8 +47,8 @@ fn value(seed: u32) -> Bytes {
 }
 
 fn spaces(client: &Client) -> Vec<(ServerId, Space)> {
-    match block_on(client.ask(MetaRequest::Space, WHOLE)) {
-        Ok(MetaAnswer::Space(spaces)) => spaces,
+    match block_on(client.request(ClusterRequest::Space, WHOLE)) {
+        Ok(ClusterAnswer::Space(spaces)) => spaces,
         other => panic!("no spaces: {other:?}"),
     }
 }

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use tandem::client::{Client, ClientOptions, Error, block_on};
-use tandem::protocol::message::{CredentialFacts, MetaAnswer, MetaRequest};
+use tandem::protocol::message::{ClusterAnswer, ClusterRequest, CredentialFacts};
 use tandem::protocol::types::ServerId;
 use tandem_local::{CLIENT, Load, Plan, Role};
 
@@ -26,8 +26,8 @@ fn until_all(
     wanted: impl Fn(&CredentialFacts) -> bool,
 ) -> Vec<CredentialFacts> {
     wait::until("all processes' new certificates", WHOLE, || {
-        let report = match block_on(client.ask(MetaRequest::Credentials, WHOLE)) {
-            Ok(MetaAnswer::Credentials(report)) => report,
+        let report = match block_on(client.request(ClusterRequest::Credentials, WHOLE)) {
+            Ok(ClusterAnswer::Credentials(report)) => report,
             other => return Err(format!("{other:?}")),
         };
         let servers = report.servers.iter().map(|(_, facts)| *facts);

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tandem::client::{Client, Error, Session, block_on};
-use tandem::protocol::message::{MetaAnswer, MetaRequest, Refusal};
+use tandem::protocol::message::{ClusterAnswer, ClusterRequest, Refusal};
 use tandem::protocol::session::NotDone;
 use tandem::protocol::space::{Level, Space};
 use tandem::protocol::types::{Incarnation, ServerId};
@@ -103,8 +103,8 @@ fn value(seed: u32, bytes: usize) -> Bytes {
 }
 
 fn space(client: &Client) -> Option<Space> {
-    match block_on(client.ask(MetaRequest::Space, SOON)) {
-        Ok(MetaAnswer::Space(spaces)) => {
+    match block_on(client.request(ClusterRequest::Space, SOON)) {
+        Ok(ClusterAnswer::Space(spaces)) => {
             spaces.into_iter().find(|it| it.0 == SMALL).map(|(_, space)| space)
         }
         _ => None,

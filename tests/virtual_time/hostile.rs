@@ -141,8 +141,8 @@ async fn hostile_client(world: &World, to: SocketAddr, how: Break) {
     let answered = recv.read_chunk(usize::MAX, true).await.expect("the server answers");
     assert!(answered.is_some(), "the server refused the hello");
     let half = half_a_frame(|out, limits| {
-        let request = tandem::protocol::message::MetaRequest::View;
-        wire::encode_meta_request(out, limits, 1, &request).expect("a small message");
+        let request = tandem::protocol::message::ClusterRequest::View;
+        wire::encode_cluster_request(out, limits, 1, &request).expect("a small message");
     });
     send.write_all(&half).await.expect("the server listens");
     // The server must receive the half frame before the link ends.

@@ -56,8 +56,9 @@ pub const FEATURE_DRAIN: u64 = 1_024;
 /// It knows `AskPoint` and `Point`.
 pub const FEATURE_POINTS: u64 = 2_048;
 
-/// A server that answers writes early, and tells what became of them (`MetaRequest::Fate`); a
-/// metaserver that takes `MetaRequest::ChoosePrimary`. Servers with it know `PeerMessage::History`.
+/// A server that answers writes early, and tells what became of them (`ClusterRequest::Fate`); a
+/// metaserver that takes `ClusterRequest::ChoosePrimary`. Servers with it know
+/// `PeerMessage::History`.
 pub const FEATURE_EARLY: u64 = 4_096;
 
 /// A server with this feature takes entries that change several keys (`Change::Several`).
@@ -68,13 +69,13 @@ pub const FEATURE_TRANSACTIONS: u64 = 8_192;
 pub const FEATURE_WATCHES: u64 = 16_384;
 
 /// A server that keeps clients to the rules of `ToServer::Access`; a metaserver that takes
-/// `MetaRequest::BackedUp`.
+/// `ClusterRequest::BackedUp`.
 pub const FEATURE_ACCESS: u64 = 32_768;
 
 /// It starts over when it is asked to: `StartOver`, `Restart` and `RestartSelf`.
 pub const FEATURE_RESTART: u64 = 65_536;
 
-/// A metaserver that takes `ToMeta::Load` and `MetaRequest::Elastic`.
+/// A metaserver that takes `ToMeta::Load` and `ClusterRequest::Elastic`.
 pub const FEATURE_ELASTIC: u64 = 131_072;
 
 /// The first frame on every connection, from the side that dialled. The other side answers with

@@ -11,7 +11,8 @@ use crate::protocol::view::View;
 
 /// Client or administrator to the metaserver; `View` also to any server.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub enum MetaRequest {
+#[non_exhaustive]
+pub enum ClusterRequest {
     /// The newest view.
     View,
     /// Everything that `status` shows. Metaserver only.
@@ -71,16 +72,17 @@ pub enum MetaRequest {
     Elastic(ElasticRequest),
 }
 
-/// The answer to a `MetaRequest`.
+/// The answer to a `ClusterRequest`.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub enum MetaAnswer {
+#[non_exhaustive]
+pub enum ClusterAnswer {
     View(View),
     Status(Box<crate::protocol::meta::Status>),
     Revived {
         sets: Vec<KeySet>,
     },
     Fenced,
-    Refused(MetaRefusal),
+    Refused(ClusterRefusal),
     Space(Vec<(ServerId, Space)>),
     Stopping(StopReport),
     OwnSpace(OwnSpace),
@@ -132,9 +134,10 @@ pub struct Lifetimes {
     pub keys: Vec<(Key, u64)>,
 }
 
-/// Why a `MetaRequest` is refused.
+/// Why a `ClusterRequest` is refused.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub enum MetaRefusal {
+#[non_exhaustive]
+pub enum ClusterRefusal {
     /// The certificate is not an administrator's.
     NotAdministrator,
     /// This set is not lost.

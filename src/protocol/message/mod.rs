@@ -6,7 +6,7 @@
 //!   server  <-- ToServer ------  metaserver
 //!   client  --- Request ------>  server       one stream, answers in any order
 //!   client  <-- Answer --------  server
-//!   client  --- MetaRequest -->  metaserver or any server (views, status, administration)
+//!   client  - ClusterRequest ->  metaserver or any server (views, status, administration)
 //! ```
 //!
 //! Enums are append-only: postcard encodes a variant by its place. A new field is a new variant.
@@ -18,6 +18,7 @@ mod elastic;
 mod hello;
 mod meta;
 mod peer;
+mod released;
 mod state_report;
 mod update;
 mod watch;
@@ -40,10 +41,11 @@ pub use hello::{
     FEATURE_STORED_SETS, FEATURE_TRANSACTIONS, FEATURE_WATCHES, Hello, HelloAck, Purpose,
 };
 pub use meta::{
-    CredentialFacts, CredentialsReport, Ending, Fate, Lifetimes, MetaAnswer, MetaRefusal,
-    MetaRequest, Next, OwnSpace, SetLoss, Shortage, StopPhase, StopReport, StopState,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, CredentialFacts, CredentialsReport, Ending,
+    Fate, Lifetimes, Next, OwnSpace, SetLoss, Shortage, StopPhase, StopReport, StopState,
 };
 pub use peer::{DedupRecord, DedupSnapshot, LeaseAsk, PeerMessage};
+pub use released::{MetaAnswer, MetaRefusal, MetaRequest};
 pub use state_report::{ReplicaStateReport, StateReport, StoredSet};
 pub use update::{
     Action, KeyUpdate, Lifetime, Only, Present, TRANSACTION, UPDATE, Update, Updated,

@@ -6,7 +6,7 @@
 use super::MetaServer;
 use super::durable::SetRow;
 use crate::protocol::effect::MetaNote;
-use crate::protocol::message::{MetaAnswer, MetaRefusal};
+use crate::protocol::message::{ClusterAnswer, ClusterRefusal};
 use crate::protocol::placement;
 use crate::protocol::time::{Span, Time};
 use crate::protocol::types::{Configuration, Epoch, KeySet, LossEpoch, Member, ServerId};
@@ -73,14 +73,14 @@ impl MetaServer {
     }
 
     /// Reopens lost sets, empty, under a new loss epoch; no sets named means all that are lost.
-    pub(super) fn revive(&mut self, sets: Vec<KeySet>) -> MetaAnswer {
+    pub(super) fn revive(&mut self, sets: Vec<KeySet>) -> ClusterAnswer {
         if !self.ledger.cluster().born {
-            return MetaAnswer::Refused(MetaRefusal::Unborn);
+            return ClusterAnswer::Refused(ClusterRefusal::Unborn);
         }
         let is_lost =
             |set: KeySet| self.ledger.set(set).is_some_and(|row| row.state == SetState::Lost);
         if let Some(&set) = sets.iter().find(|&&set| !is_lost(set)) {
-            return MetaAnswer::Refused(MetaRefusal::NotLost(set));
+            return ClusterAnswer::Refused(ClusterRefusal::NotLost(set));
         }
         let mut revived = sets;
         if revived.is_empty() {
@@ -91,12 +91,12 @@ impl MetaServer {
         revived.dedup();
         let holders: Vec<_> = revived.iter().map(|&set| (set, self.holders(set))).collect();
         if holders.iter().any(|(_, members)| members.is_empty()) {
-            return MetaAnswer::Refused(MetaRefusal::NoServers);
+            return ClusterAnswer::Refused(ClusterRefusal::NoServers);
         }
         for (set, members) in holders {
             self.reopen(set, self.loss_epoch_next(set), members);
         }
-        MetaAnswer::Revived { sets: revived }
+        ClusterAnswer::Revived { sets: revived }
     }
 
     /// The members of a set that starts empty: its target servers that are up, or else any.

@@ -7,7 +7,7 @@
 use super::MetaServer;
 use super::ledger::Ledger;
 use crate::protocol::effect::{MetaEffect, Ticket};
-use crate::protocol::message::{MetaAnswer, MetaRefusal, MetaRequest};
+use crate::protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest};
 use crate::protocol::meta::durable::MetaRecord;
 use crate::protocol::time::Time;
 
@@ -23,37 +23,42 @@ impl MetaServer {
     }
 
     /// Answers from what is durable.
-    pub(super) fn answer_while_full(&mut self, now: Time, ticket: Ticket, request: &MetaRequest) {
+    pub(super) fn answer_while_full(
+        &mut self,
+        now: Time,
+        ticket: Ticket,
+        request: &ClusterRequest,
+    ) {
         let answer = match request {
-            MetaRequest::View => MetaAnswer::View(self.as_durable(|it| it.ledger.view())),
-            MetaRequest::Status => {
-                MetaAnswer::Status(Box::new(self.as_durable(|it| it.status(now))))
+            ClusterRequest::View => ClusterAnswer::View(self.as_durable(|it| it.ledger.view())),
+            ClusterRequest::Status => {
+                ClusterAnswer::Status(Box::new(self.as_durable(|it| it.status(now))))
             }
-            MetaRequest::Space => MetaAnswer::Space(self.spaces()),
-            MetaRequest::Patience => MetaAnswer::Patience(self.all_patience(now)),
-            MetaRequest::Losses => MetaAnswer::Losses(self.as_durable(|it| it.losses())),
-            MetaRequest::Shortages => {
-                MetaAnswer::Shortages(self.as_durable(|it| it.shortages(now)))
+            ClusterRequest::Space => ClusterAnswer::Space(self.spaces()),
+            ClusterRequest::Patience => ClusterAnswer::Patience(self.all_patience(now)),
+            ClusterRequest::Losses => ClusterAnswer::Losses(self.as_durable(|it| it.losses())),
+            ClusterRequest::Shortages => {
+                ClusterAnswer::Shortages(self.as_durable(|it| it.shortages(now)))
             }
-            MetaRequest::Revive { .. }
-            | MetaRequest::Fence { .. }
-            | MetaRequest::FenceAlive { .. }
-            | MetaRequest::TakeBack { .. }
-            | MetaRequest::AcceptLoss { .. }
-            | MetaRequest::Replace { .. }
-            | MetaRequest::Drain { .. }
-            | MetaRequest::SetCopies { .. }
-            | MetaRequest::ChoosePrimary { .. }
-            | MetaRequest::StopCluster { .. }
-            | MetaRequest::OwnSpace
-            | MetaRequest::Credentials
-            | MetaRequest::Lifetimes { .. }
-            | MetaRequest::Fate { .. }
-            | MetaRequest::BackedUp { .. }
-            | MetaRequest::Restart { .. }
-            | MetaRequest::Elastic(_)
-            | MetaRequest::RestartSelf { .. }
-            | MetaRequest::Endings => MetaAnswer::Refused(MetaRefusal::DiskFull),
+            ClusterRequest::Revive { .. }
+            | ClusterRequest::Fence { .. }
+            | ClusterRequest::FenceAlive { .. }
+            | ClusterRequest::TakeBack { .. }
+            | ClusterRequest::AcceptLoss { .. }
+            | ClusterRequest::Replace { .. }
+            | ClusterRequest::Drain { .. }
+            | ClusterRequest::SetCopies { .. }
+            | ClusterRequest::ChoosePrimary { .. }
+            | ClusterRequest::StopCluster { .. }
+            | ClusterRequest::OwnSpace
+            | ClusterRequest::Credentials
+            | ClusterRequest::Lifetimes { .. }
+            | ClusterRequest::Fate { .. }
+            | ClusterRequest::BackedUp { .. }
+            | ClusterRequest::Restart { .. }
+            | ClusterRequest::Elastic(_)
+            | ClusterRequest::RestartSelf { .. }
+            | ClusterRequest::Endings => ClusterAnswer::Refused(ClusterRefusal::DiskFull),
         };
         self.outbox.push_urgent(MetaEffect::Reply { ticket, answer });
     }

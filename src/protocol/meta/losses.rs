@@ -17,7 +17,7 @@ use super::durable::{Gone, LossRow, SetRow};
 use super::watch::due;
 use crate::protocol::effect::MetaNote;
 use crate::protocol::message::{
-    Activity, MetaAnswer, MetaRefusal, OldCopy, SetLoss, SetReport, ToServer,
+    Activity, ClusterAnswer, ClusterRefusal, OldCopy, SetLoss, SetReport, ToServer,
 };
 use crate::protocol::time::Time;
 use crate::protocol::types::{KeySet, LossEpoch, Member, Op, ServerId};
@@ -76,17 +76,17 @@ impl MetaServer {
 
     /// An administrator asks to reopen a lost set with the old copy of `from`, or whether that is
     /// done.
-    pub(super) fn take_set_back(&mut self, set: KeySet, from: ServerId) -> MetaAnswer {
+    pub(super) fn take_set_back(&mut self, set: KeySet, from: ServerId) -> ClusterAnswer {
         let loss = self.ledger.loss(set);
         if !self.is_lost(set) {
             let current = self.ledger.configuration(set).map(|it| (from, it.loss_epoch));
             if current.is_some() && current == loss.offered {
-                return MetaAnswer::TakingBack { done: true };
+                return ClusterAnswer::TakingBack { done: true };
             }
-            return MetaAnswer::Refused(MetaRefusal::NotLost(set));
+            return ClusterAnswer::Refused(ClusterRefusal::NotLost(set));
         }
         let Some((member, _)) = self.old_copy(set, from) else {
-            return MetaAnswer::Refused(MetaRefusal::NoOldCopy { set, server: from });
+            return ClusterAnswer::Refused(ClusterRefusal::NoOldCopy { set, server: from });
         };
         let asked = self.watches[usize::from(set.0)].round.taking_back;
         if asked.is_none_or(|(asked, _)| asked != member) {
@@ -94,7 +94,7 @@ impl MetaServer {
             self.ledger.put_loss(LossRow { offered, ..loss });
             self.watches[usize::from(set.0)].round.taking_back = Some((member, None));
         }
-        MetaAnswer::TakingBack { done: false }
+        ClusterAnswer::TakingBack { done: false }
     }
 
     /// Asks a server to keep its old copy, until it confirms that.
@@ -169,11 +169,11 @@ impl MetaServer {
     }
 
     /// An administrator took note of writes that are gone; no sets named means all.
-    pub(super) fn accept_loss(&mut self, sets: &[KeySet]) -> MetaAnswer {
+    pub(super) fn accept_loss(&mut self, sets: &[KeySet]) -> ClusterAnswer {
         let all: Vec<KeySet> = self.ledger.sets().map(|row| row.set).collect();
         for set in all.into_iter().filter(|set| sets.is_empty() || sets.contains(set)) {
             self.ledger.put_loss(LossRow { gone: None, ..self.ledger.loss(set) });
         }
-        MetaAnswer::LossAccepted
+        ClusterAnswer::LossAccepted
     }
 }

@@ -2,16 +2,16 @@
 //! are taken back before the handler ends.
 
 use super::MetaServer;
-use crate::protocol::message::{ElasticRequest, MetaAnswer, Move, MoveCommand};
+use crate::protocol::message::{ClusterAnswer, ElasticRequest, Move, MoveCommand};
 use crate::protocol::time::Time;
 
 impl MetaServer {
-    pub(super) fn on_elastic(&mut self, now: Time, request: ElasticRequest) -> MetaAnswer {
+    pub(super) fn on_elastic(&mut self, now: Time, request: ElasticRequest) -> ClusterAnswer {
         match request {
-            ElasticRequest::Report => MetaAnswer::Elastic(self.elastic_report(now)),
+            ElasticRequest::Report => ClusterAnswer::Elastic(self.elastic_report(now)),
             ElasticRequest::Plan(command) => self.plan(now, command),
             ElasticRequest::Rebalance => {
-                let MetaAnswer::Plan(moves) = self.plan(now, MoveCommand::Rebalance) else {
+                let ClusterAnswer::Plan(moves) = self.plan(now, MoveCommand::Rebalance) else {
                     unreachable!("a rebalancing is never refused");
                 };
                 let rows = self.ledger.sets().filter(|row| !self.is_settled(now, row.set));
@@ -19,24 +19,24 @@ impl MetaServer {
                     rows.filter(|row| moves.binary_search_by_key(&row.set, |it| it.set).is_err());
                 let left = u16::try_from(moves.len() + others.count()).unwrap_or(u16::MAX);
                 self.elastic.rebalances = left > 0;
-                MetaAnswer::Moving { left }
+                ClusterAnswer::Moving { left }
             }
             ElasticRequest::Cancel => {
                 self.elastic.rebalances = false;
-                MetaAnswer::Noted
+                ClusterAnswer::Noted
             }
         }
     }
 
     /// The moves of `command`, or its refusal.
-    fn plan(&mut self, now: Time, command: MoveCommand) -> MetaAnswer {
+    fn plan(&mut self, now: Time, command: MoveCommand) -> ClusterAnswer {
         let (ledger, outbox) = (self.ledger.clone(), std::mem::take(&mut self.outbox));
         let kept = (self.agenda.clone(), self.elastic.clone(), self.led_by_choice.clone());
         let answer = self.carry_out(now, command);
         (self.agenda, self.elastic, self.led_by_choice) = kept;
         self.outbox = outbox;
         let planned = std::mem::replace(&mut self.ledger, ledger);
-        if let MetaAnswer::Refused(_) = answer {
+        if let ClusterAnswer::Refused(_) = answer {
             return answer;
         }
         let rows = self.ledger.sets().zip(planned.sets());
@@ -45,13 +45,13 @@ impl MetaServer {
             from: old.target.clone(),
             to: new.target.clone(),
         });
-        MetaAnswer::Plan(moves.collect())
+        ClusterAnswer::Plan(moves.collect())
     }
 
     /// Changes all targets at once that `command` changes over time.
-    fn carry_out(&mut self, now: Time, command: MoveCommand) -> MetaAnswer {
+    fn carry_out(&mut self, now: Time, command: MoveCommand) -> ClusterAnswer {
         let answer = match command {
-            MoveCommand::Rebalance => MetaAnswer::Noted,
+            MoveCommand::Rebalance => ClusterAnswer::Noted,
             MoveCommand::Drain { server, drained } => self.drain(server, drained),
             MoveCommand::SetCopies { copies } => self.set_copies(copies),
             MoveCommand::ChoosePrimary { set, server } => self.choose_primary(set, server),

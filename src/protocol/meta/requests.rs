@@ -5,7 +5,7 @@
 
 use super::MetaServer;
 use crate::protocol::effect::{MetaEffect, Ticket};
-use crate::protocol::message::{ElasticRequest, MetaAnswer, MetaRefusal, MetaRequest};
+use crate::protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest};
 use crate::protocol::time::Time;
 use crate::protocol::types::{Incarnation, Member};
 
@@ -14,10 +14,10 @@ impl MetaServer {
         &mut self,
         now: Time,
         ticket: Ticket,
-        request: MetaRequest,
+        request: ClusterRequest,
         admin: bool,
     ) -> bool {
-        if let MetaRequest::StopCluster { accept_loss } = request
+        if let ClusterRequest::StopCluster { accept_loss } = request
             && admin
         {
             // It tells nothing of the durable state, and waits for no disk.
@@ -34,74 +34,78 @@ impl MetaServer {
             self.outbox.push_urgent(MetaEffect::CloseLink { link: ticket.link, reason });
             return false;
         }
-        if self.outdated && !matches!(request, MetaRequest::View) {
-            let answer = MetaAnswer::Refused(MetaRefusal::Outdated);
+        if self.outdated && !matches!(request, ClusterRequest::View) {
+            let answer = ClusterAnswer::Refused(ClusterRefusal::Outdated);
             self.outbox.push_urgent(MetaEffect::Reply { ticket, answer });
             return false;
         }
         let (answer, acts) = match request {
-            MetaRequest::View => (MetaAnswer::View(self.ledger.view()), false),
-            MetaRequest::Status => (MetaAnswer::Status(Box::new(self.status(now))), false),
-            MetaRequest::Space => (MetaAnswer::Space(self.spaces()), false),
-            MetaRequest::Losses => (MetaAnswer::Losses(self.losses()), false),
-            MetaRequest::Shortages => (MetaAnswer::Shortages(self.shortages(now)), false),
-            MetaRequest::Patience => (MetaAnswer::Patience(self.all_patience(now)), false),
-            MetaRequest::Elastic(ElasticRequest::Report) => {
+            ClusterRequest::View => (ClusterAnswer::View(self.ledger.view()), false),
+            ClusterRequest::Status => (ClusterAnswer::Status(Box::new(self.status(now))), false),
+            ClusterRequest::Space => (ClusterAnswer::Space(self.spaces()), false),
+            ClusterRequest::Losses => (ClusterAnswer::Losses(self.losses()), false),
+            ClusterRequest::Shortages => (ClusterAnswer::Shortages(self.shortages(now)), false),
+            ClusterRequest::Patience => (ClusterAnswer::Patience(self.all_patience(now)), false),
+            ClusterRequest::Elastic(ElasticRequest::Report) => {
                 (self.on_elastic(now, ElasticRequest::Report), false)
             }
             // The process around this machine knows its disk, its certificates and its children.
             // Servers know their keys.
-            MetaRequest::OwnSpace
-            | MetaRequest::Credentials
-            | MetaRequest::Endings
-            | MetaRequest::BackedUp { .. }
-            | MetaRequest::Restart { .. }
-            | MetaRequest::RestartSelf { .. }
-            | MetaRequest::Lifetimes { .. }
-            | MetaRequest::Fate { .. } => (MetaAnswer::Refused(MetaRefusal::NotMetaserver), false),
-            MetaRequest::Revive { .. }
-            | MetaRequest::Fence { .. }
-            | MetaRequest::FenceAlive { .. }
-            | MetaRequest::TakeBack { .. }
-            | MetaRequest::AcceptLoss { .. }
-            | MetaRequest::Replace { .. }
-            | MetaRequest::Drain { .. }
-            | MetaRequest::SetCopies { .. }
-            | MetaRequest::Elastic(_)
-            | MetaRequest::ChoosePrimary { .. }
+            ClusterRequest::OwnSpace
+            | ClusterRequest::Credentials
+            | ClusterRequest::Endings
+            | ClusterRequest::BackedUp { .. }
+            | ClusterRequest::Restart { .. }
+            | ClusterRequest::RestartSelf { .. }
+            | ClusterRequest::Lifetimes { .. }
+            | ClusterRequest::Fate { .. } => {
+                (ClusterAnswer::Refused(ClusterRefusal::NotMetaserver), false)
+            }
+            ClusterRequest::Revive { .. }
+            | ClusterRequest::Fence { .. }
+            | ClusterRequest::FenceAlive { .. }
+            | ClusterRequest::TakeBack { .. }
+            | ClusterRequest::AcceptLoss { .. }
+            | ClusterRequest::Replace { .. }
+            | ClusterRequest::Drain { .. }
+            | ClusterRequest::SetCopies { .. }
+            | ClusterRequest::Elastic(_)
+            | ClusterRequest::ChoosePrimary { .. }
                 if !admin =>
             {
-                (MetaAnswer::Refused(MetaRefusal::NotAdministrator), false)
+                (ClusterAnswer::Refused(ClusterRefusal::NotAdministrator), false)
             }
-            MetaRequest::StopCluster { .. } => {
-                (MetaAnswer::Refused(MetaRefusal::NotAdministrator), false)
+            ClusterRequest::StopCluster { .. } => {
+                (ClusterAnswer::Refused(ClusterRefusal::NotAdministrator), false)
             }
-            MetaRequest::Revive { .. }
-            | MetaRequest::Fence { .. }
-            | MetaRequest::FenceAlive { .. }
-            | MetaRequest::TakeBack { .. }
-            | MetaRequest::AcceptLoss { .. }
-            | MetaRequest::Replace { .. }
-            | MetaRequest::Drain { .. }
-            | MetaRequest::SetCopies { .. }
-            | MetaRequest::Elastic(_)
-            | MetaRequest::ChoosePrimary { .. }
+            ClusterRequest::Revive { .. }
+            | ClusterRequest::Fence { .. }
+            | ClusterRequest::FenceAlive { .. }
+            | ClusterRequest::TakeBack { .. }
+            | ClusterRequest::AcceptLoss { .. }
+            | ClusterRequest::Replace { .. }
+            | ClusterRequest::Drain { .. }
+            | ClusterRequest::SetCopies { .. }
+            | ClusterRequest::Elastic(_)
+            | ClusterRequest::ChoosePrimary { .. }
                 if self.stop.is_some() =>
             {
-                (MetaAnswer::Refused(MetaRefusal::Stopping), false)
+                (ClusterAnswer::Refused(ClusterRefusal::Stopping), false)
             }
-            MetaRequest::Elastic(request) => (self.on_elastic(now, request), true),
-            MetaRequest::Revive { sets } => (self.revive(sets), true),
-            MetaRequest::TakeBack { set, from } => (self.take_set_back(set, from), true),
-            MetaRequest::AcceptLoss { sets } => (self.accept_loss(&sets), false),
-            MetaRequest::Replace { server } => (self.replace(now, server), true),
-            MetaRequest::Drain { server, drained } => (self.drain(server, drained), true),
-            MetaRequest::SetCopies { copies } => (self.set_copies(copies), true),
-            MetaRequest::ChoosePrimary { set, server } => (self.choose_primary(set, server), true),
-            MetaRequest::Fence { member } if self.depends_on(member) => {
-                (MetaAnswer::Refused(MetaRefusal::Alive(member)), false)
+            ClusterRequest::Elastic(request) => (self.on_elastic(now, request), true),
+            ClusterRequest::Revive { sets } => (self.revive(sets), true),
+            ClusterRequest::TakeBack { set, from } => (self.take_set_back(set, from), true),
+            ClusterRequest::AcceptLoss { sets } => (self.accept_loss(&sets), false),
+            ClusterRequest::Replace { server } => (self.replace(now, server), true),
+            ClusterRequest::Drain { server, drained } => (self.drain(server, drained), true),
+            ClusterRequest::SetCopies { copies } => (self.set_copies(copies), true),
+            ClusterRequest::ChoosePrimary { set, server } => {
+                (self.choose_primary(set, server), true)
             }
-            MetaRequest::Fence { member } | MetaRequest::FenceAlive { member } => {
+            ClusterRequest::Fence { member } if self.depends_on(member) => {
+                (ClusterAnswer::Refused(ClusterRefusal::Alive(member)), false)
+            }
+            ClusterRequest::Fence { member } | ClusterRequest::FenceAlive { member } => {
                 (self.fence(member), true)
             }
         };
@@ -115,7 +119,7 @@ impl MetaServer {
     }
 
     /// An administrator's word that an incarnation is dead.
-    fn fence(&mut self, member: Member) -> MetaAnswer {
+    fn fence(&mut self, member: Member) -> ClusterAnswer {
         let latest = self.ledger.server(member.server).map(|row| row.entry.member());
         match latest {
             Some(latest) if latest == member => self.mark_dead(member, true),
@@ -123,8 +127,8 @@ impl MetaServer {
             Some(latest)
                 if member.incarnation < latest.incarnation
                     && member.incarnation > Incarnation(0) => {}
-            Some(_) | None => return MetaAnswer::Refused(MetaRefusal::UnknownMember(member)),
+            Some(_) | None => return ClusterAnswer::Refused(ClusterRefusal::UnknownMember(member)),
         }
-        MetaAnswer::Fenced
+        ClusterAnswer::Fenced
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::MetaServer;
 use super::durable::SetRow;
 use super::liveness::ServerHealth;
-use crate::protocol::message::{MetaAnswer, MetaRefusal, Next, Shortage};
+use crate::protocol::message::{ClusterAnswer, ClusterRefusal, Next, Shortage};
 use crate::protocol::time::{Span, Time};
 use crate::protocol::types::{KeySet, ServerId};
 use crate::protocol::view::SetState;
@@ -46,19 +46,19 @@ impl MetaServer {
 
     /// An administrator wants so many copies of each key set. Asked again it tells how many key
     /// sets are left to change.
-    pub(super) fn set_copies(&mut self, copies: u16) -> MetaAnswer {
+    pub(super) fn set_copies(&mut self, copies: u16) -> ClusterAnswer {
         let listed = self.settings.servers.iter();
         let servers = listed.filter(|(id, _)| self.may_be_used(*id)).count();
         let (servers, floor) =
             (u16::try_from(servers).unwrap_or(u16::MAX), self.settings.min_write_copies);
         if self.settings.everywhere {
-            return MetaAnswer::Refused(MetaRefusal::Everywhere);
+            return ClusterAnswer::Refused(ClusterRefusal::Everywhere);
         }
         if copies > servers {
-            return MetaAnswer::Refused(MetaRefusal::TooFewServers { servers });
+            return ClusterAnswer::Refused(ClusterRefusal::TooFewServers { servers });
         }
         if copies < floor.max(1) {
-            return MetaAnswer::Refused(MetaRefusal::BelowFloor { floor: floor.max(1) });
+            return ClusterAnswer::Refused(ClusterRefusal::BelowFloor { floor: floor.max(1) });
         }
         if self.ledger.cluster().copies != copies {
             self.ledger.cluster_mut().copies = copies;
@@ -68,14 +68,14 @@ impl MetaServer {
             row.target.len() == usize::from(copies) && members == Some(usize::from(copies))
         };
         let left = self.ledger.sets().filter(|row| !is_as_wished(row)).count();
-        MetaAnswer::Moving { left: u16::try_from(left).unwrap_or(u16::MAX) }
+        ClusterAnswer::Moving { left: u16::try_from(left).unwrap_or(u16::MAX) }
     }
 
     /// An administrator wants `server` to hold nothing, or takes that back. Asked again it tells
     /// how many key sets are left.
-    pub(super) fn drain(&mut self, server: ServerId, drained: bool) -> MetaAnswer {
+    pub(super) fn drain(&mut self, server: ServerId, drained: bool) -> ClusterAnswer {
         if !self.is_listed(server) {
-            return MetaAnswer::Refused(MetaRefusal::UnknownServer(server));
+            return ClusterAnswer::Refused(ClusterRefusal::UnknownServer(server));
         }
         let others = self.settings.servers.iter().filter(|(id, _)| *id != server);
         let others = others.filter(|(id, _)| self.may_be_used(*id)).count();
@@ -84,19 +84,19 @@ impl MetaServer {
             false => self.ledger.cluster().copies,
         };
         if drained && others < usize::from(needed) {
-            return MetaAnswer::Refused(MetaRefusal::Needed(server));
+            return ClusterAnswer::Refused(ClusterRefusal::Needed(server));
         }
         self.ledger.drain(server, drained);
         let left = u16::try_from(self.load(server)).unwrap_or(u16::MAX);
-        MetaAnswer::Moving { left }
+        ClusterAnswer::Moving { left }
     }
 
     /// An administrator wants `server` to be the primary of `set`. Asked again it tells whether
     /// that is left to do.
-    pub(super) fn choose_primary(&mut self, set: KeySet, server: ServerId) -> MetaAnswer {
+    pub(super) fn choose_primary(&mut self, set: KeySet, server: ServerId) -> ClusterAnswer {
         let target = self.ledger.set(set).map(|row| row.target.as_slice()).unwrap_or_default();
         let Some(place) = target.iter().position(|&it| it == server) else {
-            return MetaAnswer::Refused(MetaRefusal::NoCopy { set, server });
+            return ClusterAnswer::Refused(ClusterRefusal::NoCopy { set, server });
         };
         if place > 0
             && let Some(row) = self.ledger.set_mut(set)
@@ -105,17 +105,17 @@ impl MetaServer {
         }
         self.led_by_choice.insert(set);
         let leads = self.ledger.configuration(set).is_some_and(|it| it.primary.server == server);
-        MetaAnswer::Moving { left: u16::from(!leads) }
+        ClusterAnswer::Moving { left: u16::from(!leads) }
     }
 
     /// An administrator wants others to take the places of `server` now.
-    pub(super) fn replace(&mut self, now: Time, server: ServerId) -> MetaAnswer {
+    pub(super) fn replace(&mut self, now: Time, server: ServerId) -> ClusterAnswer {
         let is_placed = self.ledger.sets().any(|row| row.target.contains(&server));
         if self.available(server).is_some() || !is_placed {
-            return MetaAnswer::Refused(MetaRefusal::NotAway(server));
+            return ClusterAnswer::Refused(ClusterRefusal::NotAway(server));
         }
         self.server_health.entry(server).or_insert_with(|| ServerHealth::since(now)).replaced =
             true;
-        MetaAnswer::Replaced
+        ClusterAnswer::Replaced
     }
 }

@@ -12,7 +12,7 @@ use crate::protocol::Machine;
 use crate::protocol::effect::{MetaEffect, MetaInput, MetaNote, Ticket};
 use crate::protocol::limits::COPIES_MAX;
 use crate::protocol::message::{
-    Activity, ChangeId, ChangeKind, ChangeRefusal, MetaAnswer, MetaRequest, ProbeReport,
+    Activity, ChangeId, ChangeKind, ChangeRefusal, ClusterAnswer, ClusterRequest, ProbeReport,
     Registration, ReplicaStateReport, SetReport, StateReport, ToMeta, ToServer,
 };
 use crate::protocol::meta::durable::{MetaRecord, Recovery, Step};
@@ -70,7 +70,7 @@ pub struct Cluster {
     pub sent: Vec<(LinkId, ToServer)>,
     pub notes: Vec<MetaNote>,
     pub spawned: Vec<ServerId>,
-    pub replies: Vec<MetaAnswer>,
+    pub replies: Vec<ClusterAnswer>,
     /// The servers that may still run when the metaserver may end.
     pub ended: Option<Vec<ServerId>>,
     pub link_last: u64,
@@ -311,15 +311,15 @@ impl Cluster {
         panic!("waited in vain until {what}: {:#?}", self.status());
     }
 
-    pub fn ask(&mut self, request: MetaRequest) -> MetaAnswer {
+    pub fn ask(&mut self, request: ClusterRequest) -> ClusterAnswer {
         let ticket = Ticket { link: LinkId(9_999), request: 1 };
         self.input(MetaInput::Request { ticket, request, admin: true });
         self.replies.pop().expect("a request is answered at once while nothing is being written")
     }
 
     pub fn status(&mut self) -> Status {
-        match self.ask(MetaRequest::Status) {
-            MetaAnswer::Status(status) => *status,
+        match self.ask(ClusterRequest::Status) {
+            ClusterAnswer::Status(status) => *status,
             other => panic!("a status was asked for, this came: {other:?}"),
         }
     }

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use super::MetaServer;
 use crate::protocol::effect::{MetaEffect, MetaInput, MetaNote};
 use crate::protocol::message::{
-    MetaAnswer, MetaRefusal, StopPhase, StopReport, StopState, ToMeta, ToServer,
+    ClusterAnswer, ClusterRefusal, StopPhase, StopReport, StopState, ToMeta, ToServer,
 };
 use crate::protocol::time::{Span, Time};
 use crate::protocol::types::{LinkId, ServerId, WorkerId};
@@ -56,9 +56,9 @@ impl MetaServer {
     }
 
     /// An administrator asks to stop the whole cluster, or how far that is.
-    pub(super) fn stop_cluster(&mut self, now: Time, accept_loss: bool) -> MetaAnswer {
+    pub(super) fn stop_cluster(&mut self, now: Time, accept_loss: bool) -> ClusterAnswer {
         if !self.settings.durable && !accept_loss {
-            return MetaAnswer::Refused(MetaRefusal::WouldLoseAll);
+            return ClusterAnswer::Refused(ClusterRefusal::WouldLoseAll);
         }
         if self.stop.is_none() {
             self.stop = Some(Stop {
@@ -73,7 +73,7 @@ impl MetaServer {
             self.outbox.push_urgent(MetaEffect::Note { note });
             self.tell_all_to_stop();
         }
-        MetaAnswer::Stopping(self.stop_report())
+        ClusterAnswer::Stopping(self.stop_report())
     }
 
     /// Takes in one input while the cluster stops: no input leads to a durable change.

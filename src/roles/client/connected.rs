@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::{Action, ClientRequest, name_for, run_with, status};
 use crate::client::{Client, ClientOptions, ScanOptions, block_on};
 use crate::config::ClusterConfig;
-use crate::protocol::message::{MetaAnswer, MetaRequest};
+use crate::protocol::message::{ClusterAnswer, ClusterRequest};
 use crate::roles::Exit;
 use crate::text;
 
@@ -65,8 +65,8 @@ impl<'a> Connected<'a> {
     #[must_use]
     pub fn trouble(&self) -> Option<String> {
         let Some(client) = self.reader() else { return Some("no client".to_owned()) };
-        match block_on(client.ask(MetaRequest::Status, PATIENCE)) {
-            Ok(MetaAnswer::Status(it)) => match status::health(&it) {
+        match block_on(client.request(ClusterRequest::Status, PATIENCE)) {
+            Ok(ClusterAnswer::Status(it)) => match status::health(&it) {
                 Exit::Done => None,
                 Exit::Incomplete => Some("copies are missing".to_owned()),
                 _ => Some("key sets are not served".to_owned()),

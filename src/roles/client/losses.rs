@@ -12,7 +12,7 @@ use super::watch::stamp;
 use super::{Context, Failure, Format, ReviveSets, report};
 use crate::client::block_on;
 use crate::clock;
-use crate::protocol::message::{MetaAnswer, MetaRefusal, MetaRequest, OldCopy, SetLoss};
+use crate::protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, OldCopy, SetLoss};
 use crate::protocol::meta::rebuild::sets_in_words;
 use crate::protocol::time::Span;
 use crate::protocol::types::{KeySet, Op, ServerId};
@@ -63,8 +63,8 @@ pub(super) fn words(losses: &[SetLoss]) -> String {
 
 /// Says what `status` says, where everything is served: acknowledged writes may be gone.
 pub(super) fn warn(context: &Context) {
-    if let Ok(MetaAnswer::Losses(losses)) =
-        block_on(ask(context, MetaRequest::Losses, context.timeout))
+    if let Ok(ClusterAnswer::Losses(losses)) =
+        block_on(ask(context, ClusterRequest::Losses, context.timeout))
         && !losses.is_empty()
     {
         say(format_args!("tandem: {}", words(&losses).trim()));
@@ -114,7 +114,8 @@ pub(super) fn recover(
     from: ServerId,
     accept_loss: bool,
 ) -> Result<Exit, Failure> {
-    let MetaAnswer::Losses(losses) = block_on(ask(context, MetaRequest::Losses, context.timeout))?
+    let ClusterAnswer::Losses(losses) =
+        block_on(ask(context, ClusterRequest::Losses, context.timeout))?
     else {
         return misfit();
     };
@@ -131,9 +132,9 @@ pub(super) fn recover(
     if found.is_empty() {
         let refusal = match sets {
             ReviveSets::One(set) if losses.iter().any(|it| it.set == set && it.lost) => {
-                MetaRefusal::NoOldCopy { set, server: from }
+                ClusterRefusal::NoOldCopy { set, server: from }
             }
-            ReviveSets::One(set) => MetaRefusal::NotLost(set),
+            ReviveSets::One(set) => ClusterRefusal::NotLost(set),
             ReviveSets::AllLost => {
                 let words = format!("server {} holds no copy of a lost key set", from.0);
                 return Err(Failure { exit: Exit::Refused, words });
@@ -177,9 +178,9 @@ fn take_back(context: &Context, from: ServerId, sets: Vec<KeySet>) -> Result<(),
         let mut waiting = Vec::new();
         for set in left {
             let within = until.since(clock::now()).into();
-            match block_on(ask(context, MetaRequest::TakeBack { set, from }, within))? {
-                MetaAnswer::TakingBack { done: true } => {}
-                MetaAnswer::TakingBack { done: false } => waiting.push(set),
+            match block_on(ask(context, ClusterRequest::TakeBack { set, from }, within))? {
+                ClusterAnswer::TakingBack { done: true } => {}
+                ClusterAnswer::TakingBack { done: false } => waiting.push(set),
                 _ => return misfit(),
             }
         }
@@ -206,8 +207,8 @@ pub(super) fn accept(context: &Context, sets: ReviveSets) -> Result<Exit, Failur
         ReviveSets::One(set) => vec![set],
         ReviveSets::AllLost => Vec::new(),
     };
-    match block_on(ask(context, MetaRequest::AcceptLoss { sets }, context.timeout))? {
-        MetaAnswer::LossAccepted => {}
+    match block_on(ask(context, ClusterRequest::AcceptLoss { sets }, context.timeout))? {
+        ClusterAnswer::LossAccepted => {}
         _ => return misfit(),
     }
     match context.format {

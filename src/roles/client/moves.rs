@@ -11,7 +11,7 @@ use super::operate::{ask, misfit};
 use super::{Context, Failure, Format, report};
 use crate::client::block_on;
 use crate::clock;
-use crate::protocol::message::{ElasticRequest, MetaAnswer, MetaRequest, Move, MoveCommand};
+use crate::protocol::message::{ClusterAnswer, ClusterRequest, ElasticRequest, Move, MoveCommand};
 use crate::protocol::time::Span;
 use crate::protocol::types::{KeySet, ServerId};
 use crate::roles::Exit;
@@ -23,7 +23,7 @@ const POLL: Duration = Duration::from_millis(200);
 const ANSWER: Duration = Duration::from_secs(5);
 
 pub(super) fn drain(context: &Context, server: ServerId) -> Result<Exit, Failure> {
-    let moved = finish(context, &MetaRequest::Drain { server, drained: true })?;
+    let moved = finish(context, &ClusterRequest::Drain { server, drained: true })?;
     let server = server.0;
     match context.format {
         Format::Json => report::print(&json!({ "drained": server, "moved": moved }))?,
@@ -36,7 +36,7 @@ pub(super) fn drain(context: &Context, server: ServerId) -> Result<Exit, Failure
 }
 
 pub(super) fn undrain(context: &Context, server: ServerId) -> Result<Exit, Failure> {
-    tell(context, &MetaRequest::Drain { server, drained: false }, context.timeout)?;
+    tell(context, &ClusterRequest::Drain { server, drained: false }, context.timeout)?;
     let server = server.0;
     match context.format {
         Format::Json => report::print(&json!({ "undrained": server }))?,
@@ -52,7 +52,7 @@ pub(super) fn move_primary(
     set: KeySet,
     server: ServerId,
 ) -> Result<Exit, Failure> {
-    finish(context, &MetaRequest::ChoosePrimary { set, server })?;
+    finish(context, &ClusterRequest::ChoosePrimary { set, server })?;
     let (set, server) = (set.0, server.0);
     match context.format {
         Format::Json => report::print(&json!({ "key_set": set, "primary": server }))?,
@@ -62,7 +62,7 @@ pub(super) fn move_primary(
 }
 
 pub(super) fn set_copies(context: &Context, copies: u16) -> Result<Exit, Failure> {
-    let changed = finish(context, &MetaRequest::SetCopies { copies })?;
+    let changed = finish(context, &ClusterRequest::SetCopies { copies })?;
     match context.format {
         Format::Json => report::print(&json!({ "replicas": copies, "changed": changed }))?,
         Format::People => report::line(format_args!(
@@ -74,7 +74,7 @@ pub(super) fn set_copies(context: &Context, copies: u16) -> Result<Exit, Failure
 }
 
 pub(super) fn rebalance(context: &Context) -> Result<Exit, Failure> {
-    let moved = finish(context, &MetaRequest::Elastic(ElasticRequest::Rebalance))?;
+    let moved = finish(context, &ClusterRequest::Elastic(ElasticRequest::Rebalance))?;
     match context.format {
         Format::Json => report::print(&json!({ "moved": moved }))?,
         Format::People => {
@@ -85,7 +85,7 @@ pub(super) fn rebalance(context: &Context) -> Result<Exit, Failure> {
 }
 
 pub(super) fn cancel(context: &Context) -> Result<Exit, Failure> {
-    block_on(ask(context, MetaRequest::Elastic(ElasticRequest::Cancel), context.timeout))?;
+    block_on(ask(context, ClusterRequest::Elastic(ElasticRequest::Cancel), context.timeout))?;
     match context.format {
         Format::Json => report::print(&json!({ "cancelled": true }))?,
         Format::People => report::line(format_args!("cancelled; moves under way are finished"))?,
@@ -95,8 +95,8 @@ pub(super) fn cancel(context: &Context) -> Result<Exit, Failure> {
 
 /// Prints what `command` would move.
 pub(super) fn plan(context: &Context, command: MoveCommand) -> Result<Exit, Failure> {
-    let request = MetaRequest::Elastic(ElasticRequest::Plan(command));
-    let MetaAnswer::Plan(moves) = block_on(ask(context, request, context.timeout))? else {
+    let request = ClusterRequest::Elastic(ElasticRequest::Plan(command));
+    let ClusterAnswer::Plan(moves) = block_on(ask(context, request, context.timeout))? else {
         return misfit();
     };
     let ids = |servers: &[ServerId]| servers.iter().map(|it| it.0).collect::<Vec<_>>();
@@ -121,7 +121,7 @@ pub(super) fn plan(context: &Context, command: MoveCommand) -> Result<Exit, Fail
 ///
 /// Each question repeats the wish: so it also reaches a metaserver that failed before it had
 /// written it down.
-fn finish(context: &Context, wish: &MetaRequest) -> Result<u16, Failure> {
+fn finish(context: &Context, wish: &ClusterRequest) -> Result<u16, Failure> {
     let until = clock::now() + Span::from(context.timeout);
     let all = tell(context, wish, context.timeout.min(ANSWER))?;
     let progress = ProgressBar::new(u64::from(all));
@@ -153,9 +153,9 @@ fn finish(context: &Context, wish: &MetaRequest) -> Result<u16, Failure> {
 }
 
 /// Tells a wish once. Answers how many key sets are not yet so.
-fn tell(context: &Context, wish: &MetaRequest, within: Duration) -> Result<u16, Failure> {
+fn tell(context: &Context, wish: &ClusterRequest, within: Duration) -> Result<u16, Failure> {
     match block_on(ask(context, wish.clone(), within))? {
-        MetaAnswer::Moving { left } => Ok(left),
+        ClusterAnswer::Moving { left } => Ok(left),
         _ => misfit(),
     }
 }

@@ -10,7 +10,7 @@ use super::{Context, Failure, Format, ReviveSets, losses, report, shortages, sta
 use crate::client::{AskError, block_on};
 use crate::clock;
 use crate::protocol::message::{
-    ElasticReport, ElasticRequest, MetaAnswer, MetaRefusal, MetaRequest,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticReport, ElasticRequest,
 };
 use crate::protocol::meta::Status;
 use crate::protocol::time::Span;
@@ -23,10 +23,10 @@ pub(super) const POLL: Duration = Duration::from_millis(50);
 
 pub(super) async fn ask(
     context: &Context,
-    request: MetaRequest,
+    request: ClusterRequest,
     within: Duration,
-) -> Result<MetaAnswer, Failure> {
-    let answer = context.client.ask(request, within).await.map_err(|error| {
+) -> Result<ClusterAnswer, Failure> {
+    let answer = context.client.request(request, within).await.map_err(|error| {
         let exit = match error {
             AskError::Unanswered { .. } => Exit::Unavailable,
             AskError::Unknown { .. } => Exit::Unknown,
@@ -34,96 +34,96 @@ pub(super) async fn ask(
         Failure { exit, words: error.to_string() }
     })?;
     match answer {
-        MetaAnswer::Refused(refused) => Err(refusal(refused)),
+        ClusterAnswer::Refused(refused) => Err(refusal(refused)),
         answer => Ok(answer),
     }
 }
 
-pub(super) fn refusal(refusal: MetaRefusal) -> Failure {
+pub(super) fn refusal(refusal: ClusterRefusal) -> Failure {
     let words = format!("the metaserver refuses: {}", refused(refusal));
     Failure { exit: Exit::Refused, words }
 }
 
-fn refused(refusal: MetaRefusal) -> String {
+fn refused(refusal: ClusterRefusal) -> String {
     match refusal {
-        MetaRefusal::NotAdministrator => {
+        ClusterRefusal::NotAdministrator => {
             "only an administrator may change the cluster; use --as with an admin's name".to_owned()
         }
-        MetaRefusal::NotLost(set) => {
+        ClusterRefusal::NotLost(set) => {
             format!("key set {set} is not lost; there is nothing to revive")
         }
-        MetaRefusal::NoServers => {
+        ClusterRefusal::NoServers => {
             "no server is registered that could hold it; start one first".to_owned()
         }
-        MetaRefusal::UnknownMember(member) => {
+        ClusterRefusal::UnknownMember(member) => {
             format!("it knows no incarnation {member}; `status` lists those that it knows")
         }
-        MetaRefusal::NotMetaserver => {
+        ClusterRefusal::NotMetaserver => {
             "the one that was asked is not the metaserver; check client_advertise".to_owned()
         }
-        MetaRefusal::Unborn => {
+        ClusterRefusal::Unborn => {
             "the cluster is not created yet; it waits for its servers to register".to_owned()
         }
-        MetaRefusal::Busy => "too many ask it at once; try again".to_owned(),
-        MetaRefusal::WouldLoseAll => {
+        ClusterRefusal::Busy => "too many ask it at once; try again".to_owned(),
+        ClusterRefusal::WouldLoseAll => {
             "with engine = \"memory\" a cluster that is stopped has lost everything that it holds; \
              take a backup first, or say --accept-loss"
                 .to_owned()
         }
-        MetaRefusal::DiskFull => {
+        ClusterRefusal::DiskFull => {
             "the disk of its state is full, so that nothing can be changed; make room (`status` \
              names the folder)"
                 .to_owned()
         }
-        MetaRefusal::Stopping => "the whole cluster is being stopped".to_owned(),
-        MetaRefusal::Outdated => {
+        ClusterRefusal::Stopping => "the whole cluster is being stopped".to_owned(),
+        ClusterRefusal::Outdated => {
             "its state is older than the cluster, and it decides nothing until all servers have \
              told it theirs; its log names what is missing. Better start the one with the newest \
              state, if there is one"
                 .to_owned()
         }
-        MetaRefusal::NoOldCopy { set, server } => format!(
+        ClusterRefusal::NoOldCopy { set, server } => format!(
             "server {} is not up, or has no whole copy of key set {set}; `status` names those that \
              have",
             server.0
         ),
-        MetaRefusal::Older => {
+        ClusterRefusal::Older => {
             "it is of an older version, which does not know this; restart it with this one"
                 .to_owned()
         }
-        MetaRefusal::NotAway(server) => format!(
+        ClusterRefusal::NotAway(server) => format!(
             "server {} is up, or has no place to give away; `status` lists those that are away",
             server.0
         ),
-        MetaRefusal::UnknownServer(server) => {
+        ClusterRefusal::UnknownServer(server) => {
             format!("cluster.toml lists no server {}; `status` shows those that it lists", server.0)
         }
-        MetaRefusal::TooFewServers { servers } => {
+        ClusterRefusal::TooFewServers { servers } => {
             format!("only {servers} servers may hold key sets; add a server first")
         }
-        MetaRefusal::BelowFloor { floor } => format!(
+        ClusterRefusal::BelowFloor { floor } => format!(
             "key sets with fewer than {floor} copies refuse writes (min_write_copies); lower that \
              first"
         ),
-        MetaRefusal::Needed(server) => format!(
+        ClusterRefusal::Needed(server) => format!(
             "without server {} there are fewer servers than copies of each key set; add a server \
              first",
             server.0
         ),
-        MetaRefusal::Everywhere => {
+        ClusterRefusal::Everywhere => {
             "cluster.toml says `replicas = \"all\"`: write a number there, restart the metaserver, \
              and try again"
                 .to_owned()
         }
-        MetaRefusal::NoCopy { set, server } => format!(
+        ClusterRefusal::NoCopy { set, server } => format!(
             "server {} has no copy of key set {}; `status --sets` shows who has",
             server.0, set.0
         ),
-        MetaRefusal::NoProgram => {
+        ClusterRefusal::NoProgram => {
             "the program file in its place does not run; it goes on as it is, and its log says more"
                 .to_owned()
         }
-        MetaRefusal::Alive(member) => format!(
+        ClusterRefusal::Alive(member) => format!(
             "{member} is running, and key sets depend on it: check the number in `tandem status`; \
              --accept-loss fences it all the same, and what only it holds is lost"
         ),
@@ -136,8 +136,8 @@ pub(super) fn misfit<T>() -> Result<T, Failure> {
 }
 
 pub(super) async fn ask_status(context: &Context, within: Duration) -> Result<Status, Failure> {
-    match ask(context, MetaRequest::Status, within).await? {
-        MetaAnswer::Status(status) => Ok(*status),
+    match ask(context, ClusterRequest::Status, within).await? {
+        ClusterAnswer::Status(status) => Ok(*status),
         _ => misfit(),
     }
 }
@@ -151,36 +151,37 @@ pub(super) async fn ask_overview(
     within: Duration,
 ) -> Result<words::Overview, Failure> {
     let status = ask_status(context, within).await?;
-    let spaces = match ask(context, MetaRequest::Space, within).await {
-        Ok(MetaAnswer::Space(spaces)) => spaces,
+    let spaces = match ask(context, ClusterRequest::Space, within).await {
+        Ok(ClusterAnswer::Space(spaces)) => spaces,
         Ok(_) => return misfit(),
         Err(_) => Vec::new(),
     };
-    let own = match ask(context, MetaRequest::OwnSpace, within.min(NEWER)).await {
-        Ok(MetaAnswer::OwnSpace(own)) => Some(own),
+    let own = match ask(context, ClusterRequest::OwnSpace, within.min(NEWER)).await {
+        Ok(ClusterAnswer::OwnSpace(own)) => Some(own),
         Ok(_) | Err(_) => None,
     };
-    let certificates = match ask(context, MetaRequest::Credentials, within).await {
-        Ok(MetaAnswer::Credentials(report)) => {
+    let certificates = match ask(context, ClusterRequest::Credentials, within).await {
+        Ok(ClusterAnswer::Credentials(report)) => {
             Some(Certificates { report, now: clock::wall_clock().unix_timestamp() })
         }
         Ok(_) | Err(_) => None,
     };
-    let losses = match ask(context, MetaRequest::Losses, within).await {
-        Ok(MetaAnswer::Losses(losses)) => losses,
+    let losses = match ask(context, ClusterRequest::Losses, within).await {
+        Ok(ClusterAnswer::Losses(losses)) => losses,
         Ok(_) | Err(_) => Vec::new(),
     };
     let shortages = shortages::look(context, within).await;
-    let endings = match ask(context, MetaRequest::Endings, within).await {
-        Ok(MetaAnswer::Endings(endings)) => endings,
+    let endings = match ask(context, ClusterRequest::Endings, within).await {
+        Ok(ClusterAnswer::Endings(endings)) => endings,
         Ok(_) | Err(_) => Vec::new(),
     };
-    let patience = match ask(context, MetaRequest::Patience, within).await {
-        Ok(MetaAnswer::Patience(patience)) => patience,
+    let patience = match ask(context, ClusterRequest::Patience, within).await {
+        Ok(ClusterAnswer::Patience(patience)) => patience,
         Ok(_) | Err(_) => Vec::new(),
     };
-    let elastic = match ask(context, MetaRequest::Elastic(ElasticRequest::Report), within).await {
-        Ok(MetaAnswer::Elastic(report)) => report,
+    let elastic = match ask(context, ClusterRequest::Elastic(ElasticRequest::Report), within).await
+    {
+        Ok(ClusterAnswer::Elastic(report)) => report,
         Ok(_) | Err(_) => ElasticReport::default(),
     };
     Ok(words::Overview {
@@ -259,8 +260,8 @@ pub(super) fn revive(context: &Context, sets: ReviveSets) -> Result<Exit, Failur
     let revived = if sets.is_empty() {
         Vec::new()
     } else {
-        match block_on(ask(context, MetaRequest::Revive { sets }, context.timeout))? {
-            MetaAnswer::Revived { sets } => sets,
+        match block_on(ask(context, ClusterRequest::Revive { sets }, context.timeout))? {
+            ClusterAnswer::Revived { sets } => sets,
             _ => return misfit(),
         }
     };
@@ -277,12 +278,12 @@ pub(super) fn revive(context: &Context, sets: ReviveSets) -> Result<Exit, Failur
 
 pub(super) fn fence(context: &Context, member: Member, accept_loss: bool) -> Result<Exit, Failure> {
     let request = if accept_loss {
-        MetaRequest::FenceAlive { member }
+        ClusterRequest::FenceAlive { member }
     } else {
-        MetaRequest::Fence { member }
+        ClusterRequest::Fence { member }
     };
     match block_on(ask(context, request, context.timeout))? {
-        MetaAnswer::Fenced => {}
+        ClusterAnswer::Fenced => {}
         _ => return misfit(),
     }
     match context.format {

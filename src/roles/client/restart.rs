@@ -11,7 +11,7 @@ use super::status::is_ready;
 use super::{Context, Failure, Format, report};
 use crate::client::block_on;
 use crate::clock;
-use crate::protocol::message::{MetaAnswer, MetaRequest};
+use crate::protocol::message::{ClusterAnswer, ClusterRequest};
 use crate::protocol::meta::{ServerState, ServerStatus, Status};
 use crate::protocol::time::{Span, Time};
 use crate::protocol::types::{Member, ServerId};
@@ -33,8 +33,8 @@ pub(super) fn run(context: &Context, servers: &[ServerId], dry_run: bool) -> Res
         return conclude(context, &chosen, has_meta, true);
     }
     // A metaserver that cannot do this refuses before anything has happened.
-    let run = match block_on(ask(context, MetaRequest::RestartSelf { run: None }, ANSWER))? {
-        MetaAnswer::Runs { run } => run,
+    let run = match block_on(ask(context, ClusterRequest::RestartSelf { run: None }, ANSWER))? {
+        ClusterAnswer::Runs { run } => run,
         _ => return misfit(),
     };
     for (index, &server) in chosen.iter().enumerate() {
@@ -117,8 +117,8 @@ fn restart_server(context: &Context, member: Member, until: Time) -> Result<(), 
     let mut is_asked = false;
     poll(begins, stays, || {
         if !is_asked {
-            match block_on(ask(context, MetaRequest::Restart { member }, ANSWER))? {
-                MetaAnswer::Noted => is_asked = true,
+            match block_on(ask(context, ClusterRequest::Restart { member }, ANSWER))? {
+                ClusterAnswer::Noted => is_asked = true,
                 _ => return misfit(),
             }
         }
@@ -132,8 +132,8 @@ fn restart_server(context: &Context, member: Member, until: Time) -> Result<(), 
 fn restart_metaserver(context: &Context, run: u64, until: Time) -> Result<(), Failure> {
     let late = || "the metaserver is not back; its log says why".to_owned();
     poll(until, late, || {
-        match block_on(ask(context, MetaRequest::RestartSelf { run: Some(run) }, ANSWER))? {
-            MetaAnswer::Runs { run: now } => Ok((now != run).then_some(())),
+        match block_on(ask(context, ClusterRequest::RestartSelf { run: Some(run) }, ANSWER))? {
+            ClusterAnswer::Runs { run: now } => Ok((now != run).then_some(())),
             _ => misfit(),
         }
     })

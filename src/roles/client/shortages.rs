@@ -8,14 +8,14 @@ use serde_json::{Value, json};
 use super::operate::{ask, misfit};
 use super::{Context, Failure, Format, report};
 use crate::client::block_on;
-use crate::protocol::message::{MetaAnswer, MetaRequest, Next, Shortage};
+use crate::protocol::message::{ClusterAnswer, ClusterRequest, Next, Shortage};
 use crate::protocol::types::{KeySet, ServerId};
 use crate::roles::Exit;
 
 /// What is missing; nothing if the metaserver does not tell.
 pub(super) async fn look(context: &Context, within: Duration) -> Vec<Shortage> {
-    match ask(context, MetaRequest::Shortages, within).await {
-        Ok(MetaAnswer::Shortages(shortages)) => shortages,
+    match ask(context, ClusterRequest::Shortages, within).await {
+        Ok(ClusterAnswer::Shortages(shortages)) => shortages,
         Ok(_) | Err(_) => Vec::new(),
     }
 }
@@ -75,8 +75,8 @@ pub(super) fn json(shortage: &Shortage) -> Value {
 }
 
 pub(super) fn replace(context: &Context, server: ServerId) -> Result<Exit, Failure> {
-    match block_on(ask(context, MetaRequest::Replace { server }, context.timeout))? {
-        MetaAnswer::Replaced => {}
+    match block_on(ask(context, ClusterRequest::Replace { server }, context.timeout))? {
+        ClusterAnswer::Replaced => {}
         _ => return misfit(),
     }
     match context.format {

@@ -12,7 +12,7 @@ use super::operate::{POLL, ask, misfit};
 use super::{Context, Failure, Format, report};
 use crate::client::block_on;
 use crate::clock;
-use crate::protocol::message::{MetaAnswer, MetaRequest, StopPhase, StopReport, StopState};
+use crate::protocol::message::{ClusterAnswer, ClusterRequest, StopPhase, StopReport, StopState};
 use crate::protocol::time::{Span, Time};
 use crate::roles::{Exit, say};
 
@@ -26,10 +26,10 @@ pub(super) fn stop_cluster(context: &Context, accept_loss: bool) -> Result<Exit,
     let until = clock::now() + Span::from(context.timeout);
     let (mut last, mut shown) = (None, String::new());
     let ended = loop {
-        let asked = MetaRequest::StopCluster { accept_loss };
+        let asked = ClusterRequest::StopCluster { accept_loss };
         let left = Duration::from(until.since(clock::now()));
         let report = match block_on(ask(context, asked, ANSWER.min(left))) {
-            Ok(MetaAnswer::Stopping(report)) => report,
+            Ok(ClusterAnswer::Stopping(report)) => report,
             Ok(_) => return misfit(),
             Err(failure) if failure.exit == Exit::Refused || clock::now() >= until => {
                 return Err(in_the_midst(failure, last.as_ref()));
@@ -75,7 +75,7 @@ fn out_of_time(shown: &str) -> String {
 /// A metaserver that answers has not ended; a question that changes nothing tells.
 fn until_metaserver_ends(context: &Context, until: Time) -> Result<(), Failure> {
     const SILENT: Duration = Duration::from_millis(300);
-    while block_on(ask(context, MetaRequest::Space, SILENT)).is_ok() {
+    while block_on(ask(context, ClusterRequest::Space, SILENT)).is_ok() {
         if clock::now() >= until {
             let words = "the servers have ended, but a metaserver still answers: something may \
                          have started it again"

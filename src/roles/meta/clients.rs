@@ -23,7 +23,7 @@ use crate::net::{
 };
 use crate::process::notify::Watchdog;
 use crate::protocol::message::{
-    Hello, HelloAck, MetaAnswer, MetaRefusal, MetaRequest, OwnSpace, Purpose,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, Hello, HelloAck, OwnSpace, Purpose,
 };
 use crate::protocol::space::{Level, Resource, Space, Thresholds};
 use crate::protocol::view::View;
@@ -37,11 +37,11 @@ pub const REQUESTS_WAITING_MAX: usize = 64;
 const HANDSHAKES_MAX: usize = 64;
 
 /// Takes the answer to a request.
-pub type Reply = oneshot::Sender<MetaAnswer>;
+pub type Reply = oneshot::Sender<ClusterAnswer>;
 
 /// A request that the machine answers.
 pub struct Asked {
-    pub request: MetaRequest,
+    pub request: ClusterRequest,
     pub admin: bool,
     pub reply: Reply,
 }
@@ -152,10 +152,10 @@ struct ClientReader {
     backups: Backups,
 }
 
-fn answer(connection: &Connection, id: u64, answer: MetaAnswer) {
+fn answer(connection: &Connection, id: u64, answer: ClusterAnswer) {
     let answer = wire::answer_for(connection.hello().features, answer);
     let sent = connection.send(Lane::Control, |buffer, limits| {
-        wire::encode_meta_answer(buffer, limits, id, &answer)
+        wire::encode_cluster_answer(buffer, limits, id, &answer)
     });
     if let Err(error) = sent {
         tracing::debug!("an answer was not sent: {error}");
@@ -165,37 +165,37 @@ fn answer(connection: &Connection, id: u64, answer: MetaAnswer) {
 impl FrameHandler for ClientReader {
     fn on_frame(&mut self, _: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let id = frame.request;
-        let request = wire::decode_meta_request(frame).map_err(CloseReason::Wire)?;
-        if request == MetaRequest::View {
+        let request = wire::decode_cluster_request(frame).map_err(CloseReason::Wire)?;
+        if request == ClusterRequest::View {
             let view = View::clone(&self.view.load());
-            answer(&self.connection, id, MetaAnswer::View(view));
+            answer(&self.connection, id, ClusterAnswer::View(view));
             return Ok(());
         }
-        if request == MetaRequest::OwnSpace {
+        if request == ClusterRequest::OwnSpace {
             let measured = self.own_space.measure();
-            answer(&self.connection, id, MetaAnswer::OwnSpace(measured));
+            answer(&self.connection, id, ClusterAnswer::OwnSpace(measured));
             return Ok(());
         }
-        if request == MetaRequest::Credentials {
+        if request == ClusterRequest::Credentials {
             let report = self.certified.report();
-            answer(&self.connection, id, MetaAnswer::Credentials(report));
+            answer(&self.connection, id, ClusterAnswer::Credentials(report));
             return Ok(());
         }
-        if let MetaRequest::BackedUp { at } = request
+        if let ClusterRequest::BackedUp { at } = request
             && self.admin
         {
             self.backups.note(at);
-            answer(&self.connection, id, MetaAnswer::Noted);
+            answer(&self.connection, id, ClusterAnswer::Noted);
             return Ok(());
         }
-        if request == MetaRequest::Endings {
-            answer(&self.connection, id, MetaAnswer::Endings(self.endings.report()));
+        if request == ClusterRequest::Endings {
+            answer(&self.connection, id, ClusterAnswer::Endings(self.endings.report()));
             return Ok(());
         }
         let (reply, answered) = oneshot::channel();
         let asked = Asked { request, admin: self.admin, reply };
         if self.requests.try_send(asked).is_err() {
-            answer(&self.connection, id, MetaAnswer::Refused(MetaRefusal::Busy));
+            answer(&self.connection, id, ClusterAnswer::Refused(ClusterRefusal::Busy));
             return Ok(());
         }
         let connection = self.connection.clone();

@@ -10,7 +10,7 @@ use super::backups::Backups;
 use super::certified::Certified;
 use super::clients::Asked;
 use crate::metrics::{Sheet, Source};
-use crate::protocol::message::{MetaAnswer, MetaRequest};
+use crate::protocol::message::{ClusterAnswer, ClusterRequest};
 use crate::protocol::meta::{ServerState, SetStatus, Status};
 use crate::protocol::view::SetState;
 use crate::roles::client;
@@ -29,15 +29,15 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    async fn ask(&self, request: MetaRequest) -> Option<MetaAnswer> {
+    async fn ask(&self, request: ClusterRequest) -> Option<ClusterAnswer> {
         let (reply, answer) = oneshot::channel();
         self.requests.try_send(Asked { request, admin: false, reply }).ok()?;
         tokio::time::timeout(PATIENCE, answer).await.ok()?.ok()
     }
 
     async fn status(&self) -> Option<Status> {
-        match self.ask(MetaRequest::Status).await {
-            Some(MetaAnswer::Status(status)) => Some(*status),
+        match self.ask(ClusterRequest::Status).await {
+            Some(ClusterAnswer::Status(status)) => Some(*status),
             _ => None,
         }
     }
@@ -104,13 +104,13 @@ impl Source for Cluster {
         let help = "When each step of the last recovery was done, from its start";
         sheet.gauges("last_recovery_seconds", help, took);
 
-        if let Some(MetaAnswer::Space(spaces)) = self.ask(MetaRequest::Space).await {
+        if let Some(ClusterAnswer::Space(spaces)) = self.ask(ClusterRequest::Space).await {
             let used = spaces
                 .iter()
                 .map(|(id, space)| (label("server", id.0), space.per_mille() as f64 / 1e3));
             sheet.gauges("server_space_used_ratio", "How full a server is", used);
         }
-        if let Some(MetaAnswer::Losses(losses)) = self.ask(MetaRequest::Losses).await {
+        if let Some(ClusterAnswer::Losses(losses)) = self.ask(ClusterRequest::Losses).await {
             let gone = losses.iter().filter(|it| it.gone.is_some()).count() as f64;
             let help = "Key sets of which acknowledged writes are gone";
             sheet.gauge("key_sets_with_lost_writes", help, gone);
@@ -122,8 +122,8 @@ impl Source for Cluster {
 
     async fn overview(&self) -> Option<String> {
         let status = self.status().await?;
-        let spaces = match self.ask(MetaRequest::Space).await {
-            Some(MetaAnswer::Space(spaces)) => spaces,
+        let spaces = match self.ask(ClusterRequest::Space).await {
+            Some(ClusterAnswer::Space(spaces)) => spaces,
             _ => Vec::new(),
         };
         let mut shown = client::overview(status, spaces);

@@ -8,7 +8,9 @@ use super::control::Driver;
 use super::shell::MetaShell;
 use crate::clock;
 use crate::process;
-use crate::protocol::message::{FEATURE_RESTART, MetaAnswer, MetaRefusal, MetaRequest, ToServer};
+use crate::protocol::message::{
+    ClusterAnswer, ClusterRefusal, ClusterRequest, FEATURE_RESTART, ToServer,
+};
 use crate::protocol::types::{Member, WorkerId};
 
 /// What became of a request.
@@ -34,22 +36,22 @@ impl Restarts {
 
     pub fn take(&self, driver: &Driver, asked: Asked) -> Taken {
         let (answer, starts_over) = match asked.request {
-            MetaRequest::Restart { .. } | MetaRequest::RestartSelf { .. } if !asked.admin => {
-                (MetaAnswer::Refused(MetaRefusal::NotAdministrator), false)
+            ClusterRequest::Restart { .. } | ClusterRequest::RestartSelf { .. } if !asked.admin => {
+                (ClusterAnswer::Refused(ClusterRefusal::NotAdministrator), false)
             }
-            MetaRequest::Restart { .. } | MetaRequest::RestartSelf { run: Some(_) }
+            ClusterRequest::Restart { .. } | ClusterRequest::RestartSelf { run: Some(_) }
                 if driver.with(|machine, _| machine.is_stopping()) =>
             {
-                (MetaAnswer::Refused(MetaRefusal::Stopping), false)
+                (ClusterAnswer::Refused(ClusterRefusal::Stopping), false)
             }
-            MetaRequest::Restart { member } => (restart(driver, member), false),
-            MetaRequest::RestartSelf { run } if run != Some(self.run) => {
-                (MetaAnswer::Runs { run: self.run }, false)
+            ClusterRequest::Restart { member } => (restart(driver, member), false),
+            ClusterRequest::RestartSelf { run } if run != Some(self.run) => {
+                (ClusterAnswer::Runs { run: self.run }, false)
             }
-            MetaRequest::RestartSelf { .. } if !has_program() => {
-                (MetaAnswer::Refused(MetaRefusal::NoProgram), false)
+            ClusterRequest::RestartSelf { .. } if !has_program() => {
+                (ClusterAnswer::Refused(ClusterRefusal::NoProgram), false)
             }
-            MetaRequest::RestartSelf { .. } => (MetaAnswer::Runs { run: self.run }, true),
+            ClusterRequest::RestartSelf { .. } => (ClusterAnswer::Runs { run: self.run }, true),
             _ => return Taken::Other(asked),
         };
         // The client may be gone.
@@ -76,10 +78,10 @@ fn has_program() -> bool {
 }
 
 /// Has `member` start over, if it is still the latest incarnation of its server.
-fn restart(driver: &Driver, member: Member) -> MetaAnswer {
+fn restart(driver: &Driver, member: Member) -> ClusterAnswer {
     driver.with(|machine, shell: &mut MetaShell| {
         if machine.registered(member.server).is_none_or(|(latest, _)| latest != member) {
-            return MetaAnswer::Noted;
+            return ClusterAnswer::Noted;
         }
         let mut links = shell.servers.iter().rev();
         let link = links.find(|(_, connection)| {
@@ -88,14 +90,14 @@ fn restart(driver: &Driver, member: Member) -> MetaAnswer {
                 && hello.from_worker == WorkerId(0)
         });
         match link {
-            None => MetaAnswer::Refused(MetaRefusal::UnknownMember(member)),
+            None => ClusterAnswer::Refused(ClusterRefusal::UnknownMember(member)),
             Some((_, connection)) if connection.hello().features & FEATURE_RESTART == 0 => {
-                MetaAnswer::Refused(MetaRefusal::Older)
+                ClusterAnswer::Refused(ClusterRefusal::Older)
             }
             Some((&link, _)) => {
                 tracing::info!(%member, "is to start over");
                 shell.send(link, &ToServer::StartOver, false);
-                MetaAnswer::Noted
+                ClusterAnswer::Noted
             }
         }
     })

@@ -4,7 +4,7 @@
 //! the end all servers have their share again, and there are as many copies as at the beginning.
 
 use super::driver::Driver;
-use crate::protocol::message::{MetaAnswer, MetaRequest};
+use crate::protocol::message::{ClusterAnswer, ClusterRequest};
 use crate::protocol::time::{Span, Time};
 use crate::protocol::types::ServerId;
 use crate::sim::faults::Fault;
@@ -61,14 +61,14 @@ impl Driver<'_> {
         }
         self.world.scale_to(None);
         let servers = self.world.servers.keys().copied();
-        let undrain = servers.map(|server| MetaRequest::Drain { server, drained: false });
+        let undrain = servers.map(|server| ClusterRequest::Drain { server, drained: false });
         let copies = self.world.settings.copies;
-        for request in undrain.chain([MetaRequest::SetCopies { copies }]).collect::<Vec<_>>() {
+        for request in undrain.chain([ClusterRequest::SetCopies { copies }]).collect::<Vec<_>>() {
             for _ in 0..ASKED_MAX {
                 let number = self.world.ask_metaserver(request.clone());
                 self.wait_for(ANSWER);
                 let answer = self.world.meta.answers.get(&number);
-                if matches!(answer, Some(MetaAnswer::Moving { .. })) {
+                if matches!(answer, Some(ClusterAnswer::Moving { .. })) {
                     break;
                 }
             }

@@ -58,8 +58,8 @@ fn every_variant_of_every_message_has_a_sample() {
         Kind::ToServer,
         Kind::Request,
         Kind::Answer,
-        Kind::MetaRequest,
-        Kind::MetaAnswer,
+        Kind::ClusterRequest,
+        Kind::ClusterAnswer,
     ];
     for kind in kinds {
         let numbers: BTreeSet<u8> = sampled()

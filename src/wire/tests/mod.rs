@@ -6,7 +6,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::*;
 use crate::protocol::message::{
-    AckLevel, Answer, Hello, MetaAnswer, MetaRefusal, MetaRequest, Operation, ReadLevel, Request,
+    AckLevel, Answer, ClusterAnswer, ClusterRefusal, ClusterRequest, Hello, Operation, ReadLevel,
+    Request,
 };
 use crate::protocol::types::{Incarnation, Member, Position, Revision, ServerId};
 use samples::Message;
@@ -184,20 +185,20 @@ fn an_empty_value_is_not_an_absent_one() {
 #[test]
 fn a_client_of_the_first_version_gets_only_answers_that_it_knows() {
     let member = Member { server: ServerId(2), incarnation: Incarnation(7) };
-    let known = |refusal: MetaRefusal| {
+    let known = |refusal: ClusterRefusal| {
         let number = postcard::to_allocvec(&refusal).expect("it encodes")[0];
-        let last = postcard::to_allocvec(&MetaRefusal::DiskFull).expect("it encodes")[0];
+        let last = postcard::to_allocvec(&ClusterRefusal::DiskFull).expect("it encodes")[0];
         number <= last
     };
-    for refusal in [MetaRefusal::Alive(member), MetaRefusal::Outdated, MetaRefusal::Busy] {
-        let answer = MetaAnswer::Refused(refusal);
+    for refusal in [ClusterRefusal::Alive(member), ClusterRefusal::Outdated, ClusterRefusal::Busy] {
+        let answer = ClusterAnswer::Refused(refusal);
         assert_eq!(answer_for(FEATURES, answer.clone()), answer);
-        let MetaAnswer::Refused(told) = answer_for(0, answer) else { panic!("no refusal") };
+        let ClusterAnswer::Refused(told) = answer_for(0, answer) else { panic!("no refusal") };
         assert!(known(told), "{refusal:?} became {told:?}");
     }
-    let fence = MetaRequest::FenceAlive { member };
-    assert_eq!(request_for(0, &fence).as_deref(), Some(&MetaRequest::Fence { member }));
-    assert_eq!(request_for(0, &MetaRequest::Credentials), None);
+    let fence = ClusterRequest::FenceAlive { member };
+    assert_eq!(request_for(0, &fence).as_deref(), Some(&ClusterRequest::Fence { member }));
+    assert_eq!(request_for(0, &ClusterRequest::Credentials), None);
 }
 
 #[test]

@@ -32,8 +32,8 @@ pub(super) enum Message {
     ToServer(ToServer),
     Request(Request),
     Answer(Answer),
-    MetaRequest(MetaRequest),
-    MetaAnswer(MetaAnswer),
+    ClusterRequest(ClusterRequest),
+    ClusterAnswer(ClusterAnswer),
 }
 
 impl Message {
@@ -49,8 +49,8 @@ impl Message {
             Message::ToServer(it) => encode_to_server(out, limits, it),
             Message::Request(it) => encode_request(out, limits, id, it),
             Message::Answer(it) => encode_answer(out, limits, id, it),
-            Message::MetaRequest(it) => encode_meta_request(out, limits, id, it),
-            Message::MetaAnswer(it) => encode_meta_answer(out, limits, id, it),
+            Message::ClusterRequest(it) => encode_cluster_request(out, limits, id, it),
+            Message::ClusterAnswer(it) => encode_cluster_answer(out, limits, id, it),
         }
     }
 
@@ -65,8 +65,8 @@ impl Message {
             Kind::ToServer => Message::ToServer(decode_to_server(frame)?),
             Kind::Request => Message::Request(decode_request(frame)?),
             Kind::Answer => Message::Answer(decode_answer(frame)?),
-            Kind::MetaRequest => Message::MetaRequest(decode_meta_request(frame)?),
-            Kind::MetaAnswer => Message::MetaAnswer(decode_meta_answer(frame)?),
+            Kind::ClusterRequest => Message::ClusterRequest(decode_cluster_request(frame)?),
+            Kind::ClusterAnswer => Message::ClusterAnswer(decode_cluster_answer(frame)?),
         })
     }
 }
@@ -180,8 +180,10 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     samples.extend(to_servers().into_iter().map(|(name, it)| (name, Message::ToServer(it))));
     samples.extend(data::requests().into_iter().map(|(name, it)| (name, Message::Request(it))));
     samples.extend(data::answers().into_iter().map(|(name, it)| (name, Message::Answer(it))));
-    samples.extend(meta::requests().into_iter().map(|(name, it)| (name, Message::MetaRequest(it))));
-    samples.extend(meta::answers().into_iter().map(|(name, it)| (name, Message::MetaAnswer(it))));
+    samples
+        .extend(meta::requests().into_iter().map(|(name, it)| (name, Message::ClusterRequest(it))));
+    samples
+        .extend(meta::answers().into_iter().map(|(name, it)| (name, Message::ClusterAnswer(it))));
     samples.extend(disks::all());
     samples.extend(losses::all());
     samples.extend(shortages::all());

@@ -99,7 +99,9 @@ fn judge(frame: &FrameBuf) {
         Kind::ToServer => round_trip!(encode_to_server, decode_to_server),
         Kind::Request => round_trip!(numbered!(encode_request), decode_request),
         Kind::Answer => round_trip!(numbered!(encode_answer), decode_answer),
-        Kind::MetaRequest => round_trip!(numbered!(encode_meta_request), decode_meta_request),
-        Kind::MetaAnswer => round_trip!(numbered!(encode_meta_answer), decode_meta_answer),
+        Kind::ClusterRequest => {
+            round_trip!(numbered!(encode_cluster_request), decode_cluster_request)
+        }
+        Kind::ClusterAnswer => round_trip!(numbered!(encode_cluster_answer), decode_cluster_answer),
     }
 }

@@ -3,7 +3,7 @@
 //! Method: servers die and return once or twice, or never obey orders.
 
 use super::cluster::{Cluster, settings};
-use crate::protocol::message::{ChangeKind, ChangeRefusal, MetaRequest, ToServer};
+use crate::protocol::message::{ChangeKind, ChangeRefusal, ClusterRequest, ToServer};
 use crate::protocol::meta::durable::Step;
 use crate::protocol::time::Span;
 use crate::protocol::types::{KeySet, Member, ServerId};
@@ -19,7 +19,7 @@ fn all_done(cluster: &mut Cluster) -> bool {
 fn kill(cluster: &mut Cluster, server: u16) -> Member {
     let member = cluster.member(server);
     cluster.fake(server).up = false;
-    cluster.ask(MetaRequest::FenceAlive { member });
+    cluster.ask(ClusterRequest::FenceAlive { member });
     member
 }
 

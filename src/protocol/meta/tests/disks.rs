@@ -5,8 +5,8 @@
 use super::cluster::{CLUSTER, Cluster, settings};
 use crate::protocol::effect::{MetaInput, MetaNote};
 use crate::protocol::message::{
-    Delay, Disk, LogEnd, MetaAnswer, MetaRefusal, MetaRequest, Registration, StoredSet, ToMeta,
-    ToServer,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, Delay, Disk, LogEnd, Registration, StoredSet,
+    ToMeta, ToServer,
 };
 use crate::protocol::meta::MetaSettings;
 use crate::protocol::meta::rebuild::JUMP;
@@ -178,7 +178,7 @@ fn an_empty_disk_does_not_take_the_place_of_the_only_copy() {
     cluster.run(Span::from_millis(5_000));
     assert!(!is_registered(&cluster, 1));
     // When an administrator fences the member, the wait ends, and the key set is lost.
-    assert_eq!(cluster.ask(MetaRequest::Fence { member: only }), MetaAnswer::Fenced);
+    assert_eq!(cluster.ask(ClusterRequest::Fence { member: only }), ClusterAnswer::Fenced);
     cluster.until("the empty server is taken", |it| is_registered(it, 1));
     assert!(cluster.notes.iter().any(|it| matches!(it, MetaNote::Lost { .. })));
 }
@@ -197,14 +197,14 @@ fn a_metaserver_with_an_old_state_decides_nothing() {
     let mut older = Cluster::empty(cluster.settings.clone());
     older.disk = cluster.disk.clone();
     let dead = cluster.member(2);
-    cluster.ask(MetaRequest::FenceAlive { member: dead });
+    cluster.ask(ClusterRequest::FenceAlive { member: dead });
     cluster.until("server 2 is removed", |it| it.configuration(0).copies() == 1);
     older.servers = std::mem::take(&mut cluster.servers);
     older.restart_meta();
     older.run(Span::from_millis(2_000));
     assert!(older.notes.iter().any(|it| matches!(it, MetaNote::Outdated { .. })));
-    let status = older.ask(MetaRequest::Status);
-    assert_eq!(status, MetaAnswer::Refused(MetaRefusal::Outdated));
+    let status = older.ask(ClusterRequest::Status);
+    assert_eq!(status, ClusterAnswer::Refused(ClusterRefusal::Outdated));
     let epochs = older.sent.iter().filter(|(_, it)| matches!(it, ToServer::Update(_))).count();
     assert_eq!(epochs, 0, "it says nothing of configurations");
 }
@@ -299,8 +299,8 @@ fn a_server_with_a_number_that_was_never_given_proves_the_state_old() {
 fn a_member_that_is_needed_is_not_fenced_by_a_wrong_number() {
     let mut cluster = pair();
     let member = cluster.member(1);
-    let refused = cluster.ask(MetaRequest::Fence { member });
-    assert_eq!(refused, MetaAnswer::Refused(MetaRefusal::Alive(member)));
+    let refused = cluster.ask(ClusterRequest::Fence { member });
+    assert_eq!(refused, ClusterAnswer::Refused(ClusterRefusal::Alive(member)));
     assert!(cluster.status().sets[0].open);
-    assert_eq!(cluster.ask(MetaRequest::FenceAlive { member }), MetaAnswer::Fenced);
+    assert_eq!(cluster.ask(ClusterRequest::FenceAlive { member }), ClusterAnswer::Fenced);
 }

@@ -4,7 +4,7 @@
 
 use super::cluster::{Cluster, settings};
 use crate::protocol::effect::{MetaInput, Ticket};
-use crate::protocol::message::{ChangeKind, ChangeRefusal, MetaRequest, ToServer};
+use crate::protocol::message::{ChangeKind, ChangeRefusal, ClusterRequest, ToServer};
 use crate::protocol::meta::durable::{MetaRecord, Step};
 use crate::protocol::time::Span;
 use crate::protocol::types::{Epoch, KeySet, LinkId, RecoveryId, ServerId};
@@ -17,11 +17,11 @@ fn nothing_is_announced_before_it_is_durable() {
     cluster.slow_disk = true;
     cluster.sent.clear();
     let ticket = Ticket { link: LinkId(9_999), request: 1 };
-    let request = MetaRequest::FenceAlive { member: dead };
+    let request = ClusterRequest::FenceAlive { member: dead };
     cluster.input(MetaInput::Request { ticket, request, admin: true });
     assert!(!cluster.writing.is_empty(), "a proof of death is written down");
     let ticket = Ticket { link: LinkId(9_998), request: 1 };
-    cluster.input(MetaInput::Request { ticket, request: MetaRequest::View, admin: false });
+    cluster.input(MetaInput::Request { ticket, request: ClusterRequest::View, admin: false });
     for _ in 0..10 {
         cluster.step();
         assert!(cluster.sent.is_empty() && cluster.replies.is_empty());

@@ -6,7 +6,8 @@ use super::cluster::{Cluster, settings};
 use super::targets::{assert_even, is_whole, kill, share};
 use crate::protocol::effect::MetaInput;
 use crate::protocol::message::{
-    ElasticReport, ElasticRequest, Load, MetaAnswer, MetaRefusal, MetaRequest, MoveCommand, ToMeta,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticReport, ElasticRequest, Load,
+    MoveCommand, ToMeta,
 };
 use crate::protocol::meta::{Elastic, MetaSettings, Scaling};
 use crate::protocol::space::{Level, Resource, Space};
@@ -39,8 +40,8 @@ fn serve(cluster: &mut Cluster, seconds: u32, requests: impl Fn(u16) -> u64) {
 }
 
 fn report(cluster: &mut Cluster) -> ElasticReport {
-    match cluster.ask(MetaRequest::Elastic(ElasticRequest::Report)) {
-        MetaAnswer::Elastic(report) => report,
+    match cluster.ask(ClusterRequest::Elastic(ElasticRequest::Report)) {
+        ClusterAnswer::Elastic(report) => report,
         other => panic!("{other:?}"),
     }
 }
@@ -121,20 +122,21 @@ fn with_manual_balance_key_sets_move_by_command_and_as_planned() {
     cluster.start(ServerId(4));
     cluster.run(Span::from_millis(5_000));
     let written = cluster.disk.len();
-    let mut plan = |command| cluster.ask(MetaRequest::Elastic(ElasticRequest::Plan(command)));
-    let too_many = MetaAnswer::Refused(MetaRefusal::TooFewServers { servers: 4 });
+    let mut plan = |command| cluster.ask(ClusterRequest::Elastic(ElasticRequest::Plan(command)));
+    let too_many = ClusterAnswer::Refused(ClusterRefusal::TooFewServers { servers: 4 });
     assert_eq!(plan(MoveCommand::SetCopies { copies: 5 }), too_many);
     for (command, count) in [
         (MoveCommand::Drain { server: ServerId(1), drained: true }, 16),
         (MoveCommand::SetCopies { copies: 4 }, 24),
     ] {
-        assert!(matches!(plan(command), MetaAnswer::Plan(moves) if moves.len() == count));
+        assert!(matches!(plan(command), ClusterAnswer::Plan(moves) if moves.len() == count));
     }
-    let MetaAnswer::Plan(moves) = plan(MoveCommand::Rebalance) else { panic!("it is refused") };
+    let ClusterAnswer::Plan(moves) = plan(MoveCommand::Rebalance) else { panic!("it is refused") };
     cluster.run(Span::from_millis(5_000));
     assert_eq!(cluster.disk.len(), written, "nothing has changed");
-    let rebalance = MetaRequest::Elastic(ElasticRequest::Rebalance);
-    cluster.until("it is done", |it| it.ask(rebalance.clone()) == MetaAnswer::Moving { left: 0 });
+    let rebalance = ClusterRequest::Elastic(ElasticRequest::Rebalance);
+    cluster
+        .until("it is done", |it| it.ask(rebalance.clone()) == ClusterAnswer::Moving { left: 0 });
     assert_even(&mut cluster, &[1, 2, 3, 4]);
     let planned = moves.iter().filter(|it| it.to.contains(&ServerId(4))).count();
     assert_eq!((planned, share(&mut cluster, 4).1), (12, 12));

@@ -5,7 +5,7 @@
 
 use super::cluster::{Cluster, settings};
 use crate::protocol::effect::{MetaInput, MetaNote};
-use crate::protocol::message::{MetaAnswer, MetaRequest, ToMeta, ToServer};
+use crate::protocol::message::{ClusterAnswer, ClusterRequest, ToMeta, ToServer};
 use crate::protocol::meta::durable::Step;
 use crate::protocol::meta::{MetaSettings, ServerState};
 use crate::protocol::time::Span;
@@ -83,7 +83,7 @@ fn a_proof_of_death_promotes_at_once() {
     let dead = cluster.member(1);
     cluster.fake(1).up = false;
     cluster.fake(2).hears.insert(ServerId(1));
-    assert_eq!(cluster.ask(MetaRequest::FenceAlive { member: dead }), MetaAnswer::Fenced);
+    assert_eq!(cluster.ask(ClusterRequest::FenceAlive { member: dead }), ClusterAnswer::Fenced);
     cluster.run(Span::from_millis(100));
     assert_eq!(cluster.configuration(0).primary, cluster.member(2));
     // As a secondary it is removed without a question.
@@ -242,17 +242,17 @@ fn a_set_whose_members_are_all_dead_is_lost_until_it_is_revived() {
     for server in 1..=2 {
         cluster.fake(server).up = false;
         let member = cluster.member(server);
-        cluster.ask(MetaRequest::FenceAlive { member });
+        cluster.ask(ClusterRequest::FenceAlive { member });
     }
     cluster.run(Span::from_millis(1_000));
     assert_eq!(cluster.status().sets[0].state, SetState::Lost);
     assert_eq!(cluster.configuration(1).members().count(), 1);
     assert!(matches!(
-        cluster.ask(MetaRequest::Revive { sets: vec![KeySet(1)] }),
-        MetaAnswer::Refused(_)
+        cluster.ask(ClusterRequest::Revive { sets: vec![KeySet(1)] }),
+        ClusterAnswer::Refused(_)
     ));
-    let revived = cluster.ask(MetaRequest::Revive { sets: Vec::new() });
-    assert_eq!(revived, MetaAnswer::Revived { sets: vec![KeySet(0)] });
+    let revived = cluster.ask(ClusterRequest::Revive { sets: Vec::new() });
+    assert_eq!(revived, ClusterAnswer::Revived { sets: vec![KeySet(0)] });
     let configuration = cluster.configuration(0);
     assert_eq!(configuration.loss_epoch.0, 1);
     assert_eq!(configuration.primary, cluster.member(3));
@@ -271,7 +271,7 @@ fn below_the_floor_an_ex_member_that_holds_everything_saves_the_set() {
     let survivor = cluster.member(1);
     cluster.fake(1).up = false;
     cluster.fake(2).last_op = Op(8);
-    cluster.ask(MetaRequest::FenceAlive { member: survivor });
+    cluster.ask(ClusterRequest::FenceAlive { member: survivor });
     cluster.run(Span::from_millis(1_000));
     assert_eq!(cluster.configuration(0).primary, survivor);
     cluster.fake(2).last_op = Op(9);

@@ -4,7 +4,7 @@
 
 use super::cluster::{Cluster, settings};
 use crate::protocol::effect::MetaInput;
-use crate::protocol::message::{MetaAnswer, MetaRefusal, MetaRequest, ToMeta};
+use crate::protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, ToMeta};
 use crate::protocol::meta::{MetaSettings, ServerState};
 use crate::protocol::time::Span;
 use crate::protocol::types::ServerId;
@@ -39,9 +39,9 @@ fn on_a_full_disk_nothing_is_decided_and_what_is_durable_is_told() {
     });
     assert!(others.clone().count() > 0 && others.clone().all(|set| set.open), "{status:?}");
     let member = cluster.member(2);
-    let fenced = cluster.ask(MetaRequest::Fence { member });
-    assert_eq!(fenced, MetaAnswer::Refused(MetaRefusal::DiskFull));
-    assert!(matches!(cluster.ask(MetaRequest::View), MetaAnswer::View(_)));
+    let fenced = cluster.ask(ClusterRequest::Fence { member });
+    assert_eq!(fenced, ClusterAnswer::Refused(ClusterRefusal::DiskFull));
+    assert!(matches!(cluster.ask(ClusterRequest::View), ClusterAnswer::View(_)));
 }
 
 #[test]

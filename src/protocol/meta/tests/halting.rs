@@ -5,7 +5,7 @@
 use super::cluster::{Cluster, settings};
 use crate::protocol::effect::{MetaInput, MetaNote, Ticket};
 use crate::protocol::message::{
-    ChangeId, ChangeKind, MetaAnswer, MetaRefusal, MetaRequest, Registration, StopPhase,
+    ChangeId, ChangeKind, ClusterAnswer, ClusterRefusal, ClusterRequest, Registration, StopPhase,
     StopReport, StopState, ToMeta, ToServer,
 };
 use crate::protocol::meta::MetaSettings;
@@ -13,7 +13,7 @@ use crate::protocol::meta::durable::MetaRecord;
 use crate::protocol::time::Span;
 use crate::protocol::types::{Incarnation, KeySet, LinkId, Member, ServerId, WorkerId};
 
-const STOP: MetaRequest = MetaRequest::StopCluster { accept_loss: false };
+const STOP: ClusterRequest = ClusterRequest::StopCluster { accept_loss: false };
 
 fn durable(servers: u16) -> MetaSettings {
     MetaSettings { durable: true, ..settings(servers, 6, 2) }
@@ -21,7 +21,7 @@ fn durable(servers: u16) -> MetaSettings {
 
 fn report(cluster: &mut Cluster) -> StopReport {
     match cluster.ask(STOP) {
-        MetaAnswer::Stopping(report) => report,
+        ClusterAnswer::Stopping(report) => report,
         other => panic!("{other:?} is no report of a stop"),
     }
 }
@@ -191,17 +191,20 @@ fn who_starts_meanwhile_is_told_as_well_and_not_registered() {
 #[test]
 fn only_with_consent_or_durable_servers_and_only_an_administrator_stops_a_cluster() {
     let mut cluster = Cluster::born(settings(2, 2, 2));
-    assert_eq!(cluster.ask(STOP), MetaAnswer::Refused(MetaRefusal::WouldLoseAll));
+    assert_eq!(cluster.ask(STOP), ClusterAnswer::Refused(ClusterRefusal::WouldLoseAll));
     let ticket = Ticket { link: LinkId(9_999), request: 2 };
-    let request = MetaRequest::StopCluster { accept_loss: true };
+    let request = ClusterRequest::StopCluster { accept_loss: true };
     let asked = MetaInput::Request { ticket, request: request.clone(), admin: false };
     cluster.input(asked);
-    assert_eq!(cluster.replies.pop(), Some(MetaAnswer::Refused(MetaRefusal::NotAdministrator)));
+    assert_eq!(
+        cluster.replies.pop(),
+        Some(ClusterAnswer::Refused(ClusterRefusal::NotAdministrator))
+    );
     assert!(!was_told(&cluster, 1, &ToServer::Quiesce));
-    assert!(matches!(cluster.ask(request), MetaAnswer::Stopping(_)));
+    assert!(matches!(cluster.ask(request), ClusterAnswer::Stopping(_)));
     assert!(was_told(&cluster, 1, &ToServer::Quiesce));
-    let fenced = cluster.ask(MetaRequest::Fence { member: cluster.member(1) });
-    assert_eq!(fenced, MetaAnswer::Refused(MetaRefusal::Stopping));
+    let fenced = cluster.ask(ClusterRequest::Fence { member: cluster.member(1) });
+    assert_eq!(fenced, ClusterAnswer::Refused(ClusterRefusal::Stopping));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use super::cluster::Cluster;
 use super::disks::{ELSEWHERE, HERE, enroll, is_registered, pair};
 use crate::protocol::effect::MetaNote;
 use crate::protocol::message::{
-    LogEnd, MetaAnswer, MetaRefusal, MetaRequest, OldCopy, SetLoss, ToMeta, ToServer,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, LogEnd, OldCopy, SetLoss, ToMeta, ToServer,
 };
 use crate::protocol::meta::ServerState;
 use crate::protocol::meta::durable::Gone;
@@ -20,14 +20,14 @@ const COPY: OldCopy =
     OldCopy { end: LogEnd { set: SET, epoch: Epoch(1), op: Op(7) }, written: None };
 
 fn losses(cluster: &mut Cluster) -> Vec<SetLoss> {
-    match cluster.ask(MetaRequest::Losses) {
-        MetaAnswer::Losses(losses) => losses,
+    match cluster.ask(ClusterRequest::Losses) {
+        ClusterAnswer::Losses(losses) => losses,
         other => panic!("losses were asked for, this came: {other:?}"),
     }
 }
 
-fn take_back(cluster: &mut Cluster, server: u16) -> MetaAnswer {
-    cluster.ask(MetaRequest::TakeBack { set: SET, from: ServerId(server) })
+fn take_back(cluster: &mut Cluster, server: u16) -> ClusterAnswer {
+    cluster.ask(ClusterRequest::TakeBack { set: SET, from: ServerId(server) })
 }
 
 /// The set was committed up to op 9 when both its members went down.
@@ -48,7 +48,7 @@ fn down() -> (Cluster, [Member; 2]) {
 fn lost() -> Cluster {
     let (mut cluster, members) = down();
     for member in members {
-        cluster.ask(MetaRequest::FenceAlive { member });
+        cluster.ask(ClusterRequest::FenceAlive { member });
     }
     cluster.until("the set is lost", |it| it.status().sets[0].state == SetState::Lost);
     enroll(&mut cluster, 1, Some(members[0]), (ELSEWHERE, 4), 7);
@@ -79,9 +79,9 @@ fn a_lost_set_goes_on_from_an_old_copy_once_that_is_kept() {
     let copies = vec![(ServerId(1), COPY)];
     let loss = SetLoss { set: SET, lost: true, committed: Op(9), copies, gone: None };
     assert_eq!(losses(&mut cluster), [loss]);
-    let none = MetaRefusal::NoOldCopy { set: SET, server: ServerId(2) };
-    assert_eq!(take_back(&mut cluster, 2), MetaAnswer::Refused(none));
-    assert_eq!(take_back(&mut cluster, 1), MetaAnswer::TakingBack { done: false });
+    let none = ClusterRefusal::NoOldCopy { set: SET, server: ServerId(2) };
+    assert_eq!(take_back(&mut cluster, 2), ClusterAnswer::Refused(none));
+    assert_eq!(take_back(&mut cluster, 1), ClusterAnswer::TakingBack { done: false });
     let loss_epoch = offered(&mut cluster);
     cluster.say(1, ToMeta::Kept { set: SET, loss_epoch: LossEpoch(loss_epoch.0 + 1) });
     cluster.run(Span::from_millis(1_000));
@@ -90,7 +90,7 @@ fn a_lost_set_goes_on_from_an_old_copy_once_that_is_kept() {
     cluster.say(1, ToMeta::Kept { set: SET, loss_epoch });
     let (configuration, member) = (cluster.configuration(0), cluster.member(1));
     assert_eq!((configuration.loss_epoch, configuration.primary), (loss_epoch, member));
-    assert_eq!(take_back(&mut cluster, 1), MetaAnswer::TakingBack { done: true });
+    assert_eq!(take_back(&mut cluster, 1), ClusterAnswer::TakingBack { done: true });
     cluster.until("it is served", |it| it.status().sets[0].open);
     assert!(losses(&mut cluster).is_empty(), "an administrator knows of it");
     assert!(cluster.notes.iter().any(|it| matches!(it, MetaNote::TakenBack { .. })));
@@ -107,8 +107,8 @@ fn a_copy_that_was_kept_in_vain_is_in_no_later_configuration() {
     cluster.say(1, ToMeta::OldCopies { copies: vec![COPY] });
     cluster.say(1, ToMeta::Kept { set: SET, loss_epoch: in_vain });
     assert_eq!(cluster.status().sets[0].state, SetState::Lost);
-    let revived = cluster.ask(MetaRequest::Revive { sets: vec![SET] });
-    assert_eq!(revived, MetaAnswer::Revived { sets: vec![SET] });
+    let revived = cluster.ask(ClusterRequest::Revive { sets: vec![SET] });
+    assert_eq!(revived, ClusterAnswer::Revived { sets: vec![SET] });
     assert!(cluster.configuration(0).loss_epoch > in_vain);
 }
 
@@ -118,14 +118,17 @@ fn acknowledged_writes_that_are_gone_are_named_until_somebody_takes_note() {
     // The disk was put back by less than a second, which its age does not show.
     enroll(&mut cluster, 1, Some(members[0]), (HERE, 5), 7);
     cluster.fake(1).last_op = Op(7);
-    cluster.ask(MetaRequest::FenceAlive { member: members[1] });
+    cluster.ask(ClusterRequest::FenceAlive { member: members[1] });
     cluster.until("it is served", |it| it.status().sets[0].open);
     let gone = Gone { after: Op(7), through: Op(9) };
     cluster
         .until("the loss is known", |it| losses(it).first().and_then(|it| it.gone) == Some(gone));
     cluster.restart_meta();
     assert_eq!(losses(&mut cluster)[0].gone, Some(gone));
-    assert_eq!(cluster.ask(MetaRequest::AcceptLoss { sets: vec![SET] }), MetaAnswer::LossAccepted);
+    assert_eq!(
+        cluster.ask(ClusterRequest::AcceptLoss { sets: vec![SET] }),
+        ClusterAnswer::LossAccepted
+    );
     cluster.run(Span::from_millis(1_000));
     assert!(losses(&mut cluster).is_empty());
 }

@@ -3,7 +3,9 @@
 
 use super::cluster::{CLUSTER, Cluster, settings};
 use crate::protocol::effect::{MetaInput, MetaNote};
-use crate::protocol::message::{MetaRequest, Registration, RegistrationRefusal, ToMeta, ToServer};
+use crate::protocol::message::{
+    ClusterRequest, Registration, RegistrationRefusal, ToMeta, ToServer,
+};
 use crate::protocol::time::Span;
 use crate::protocol::types::{
     ClusterId, Epoch, Incarnation, KeySet, Member, ServerId, ViewVersion, WorkerId,
@@ -178,7 +180,7 @@ fn a_recovered_server_stands_for_its_predecessor_an_epoch_later() {
 fn a_fenced_incarnation_does_not_return() {
     let mut cluster = Cluster::born(settings(2, 2, 2));
     let predecessor = cluster.member(1);
-    cluster.ask(MetaRequest::FenceAlive { member: predecessor });
+    cluster.ask(ClusterRequest::FenceAlive { member: predecessor });
     let mut registration = cluster.registration(ServerId(1), 60);
     registration.inherits = Some(predecessor.incarnation);
     cluster.start_as(ServerId(1), registration);
@@ -187,8 +189,8 @@ fn a_fenced_incarnation_does_not_return() {
         assert!(!cluster.configuration(set).contains(cluster.member(1)));
     }
     assert!(matches!(
-        cluster.ask(MetaRequest::FenceAlive { member: unheard }),
-        crate::protocol::message::MetaAnswer::Refused(_)
+        cluster.ask(ClusterRequest::FenceAlive { member: unheard }),
+        crate::protocol::message::ClusterAnswer::Refused(_)
     ));
 }
 

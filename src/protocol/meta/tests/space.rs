@@ -4,7 +4,7 @@
 //! back.
 
 use super::cluster::{Cluster, settings};
-use crate::protocol::message::{MetaAnswer, MetaRequest, ToMeta};
+use crate::protocol::message::{ClusterAnswer, ClusterRequest, ToMeta};
 use crate::protocol::space::{Level, Space};
 use crate::protocol::time::Span;
 use crate::protocol::types::ServerId;
@@ -24,7 +24,7 @@ fn all_whole(cluster: &mut Cluster) -> bool {
 fn kill(cluster: &mut Cluster, server: u16) {
     let member = cluster.member(server);
     cluster.fake(server).up = false;
-    cluster.ask(MetaRequest::FenceAlive { member });
+    cluster.ask(ClusterRequest::FenceAlive { member });
 }
 
 #[test]
@@ -65,10 +65,10 @@ fn a_full_server_is_sent_no_copies_until_it_has_room() {
 #[test]
 fn the_space_of_a_server_is_what_it_said_last() {
     let mut cluster = Cluster::born(settings(2, 1, 2));
-    assert_eq!(cluster.ask(MetaRequest::Space), MetaAnswer::Space(Vec::new()));
+    assert_eq!(cluster.ask(ClusterRequest::Space), ClusterAnswer::Space(Vec::new()));
     for level in [Level::Hard, Level::Ok] {
         says(&mut cluster, 2, level);
         let expected = vec![(ServerId(2), space(level))];
-        assert_eq!(cluster.ask(MetaRequest::Space), MetaAnswer::Space(expected));
+        assert_eq!(cluster.ask(ClusterRequest::Space), ClusterAnswer::Space(expected));
     }
 }

@@ -3,7 +3,7 @@
 
 use super::cluster::{Cluster, settings};
 use crate::protocol::effect::MetaInput;
-use crate::protocol::message::{MetaRequest, ToMeta};
+use crate::protocol::message::{ClusterRequest, ToMeta};
 use crate::protocol::meta::{MetaSettings, ServerState};
 use crate::protocol::time::Span;
 use crate::protocol::types::ServerId;
@@ -32,7 +32,7 @@ fn the_last_copy_does_not_leave_before_another_holds_it() {
     let mut cluster = Cluster::born(settings(3, 1, 2));
     let dead = cluster.member(2);
     cluster.fake(2).up = false;
-    cluster.ask(MetaRequest::FenceAlive { member: dead });
+    cluster.ask(ClusterRequest::FenceAlive { member: dead });
     cluster.run(Span::from_millis(200));
     assert_eq!(cluster.configuration(0).copies(), 1);
     cluster.fake(1).obeys = false;

@@ -6,7 +6,7 @@
 
 use super::cluster::{Cluster, settings};
 use crate::protocol::effect::MetaNote;
-use crate::protocol::message::{MetaAnswer, MetaRefusal, MetaRequest, Next, ToMeta};
+use crate::protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, Next, ToMeta};
 use crate::protocol::meta::{MetaSettings, ServerState, SetStatus};
 use crate::protocol::space::Space;
 use crate::protocol::time::Span;
@@ -36,7 +36,7 @@ pub(super) fn is_whole(cluster: &mut Cluster) -> bool {
 pub(super) fn kill(cluster: &mut Cluster, server: u16) {
     let member = cluster.member(server);
     cluster.fake(server).up = false;
-    cluster.ask(MetaRequest::FenceAlive { member });
+    cluster.ask(ClusterRequest::FenceAlive { member });
 }
 
 pub(super) fn assert_even(cluster: &mut Cluster, servers: &[u16]) {
@@ -73,8 +73,8 @@ fn servers_that_are_left_take_over_from_each_that_dies_until_there_are_too_few()
 #[test]
 fn shortages_say_what_happens_next_and_an_administrator_need_not_wait() {
     let mut cluster = Cluster::born(settings(3, 18, 2));
-    let shortages = |cluster: &mut Cluster| match cluster.ask(MetaRequest::Shortages) {
-        MetaAnswer::Shortages(found) => found,
+    let shortages = |cluster: &mut Cluster| match cluster.ask(ClusterRequest::Shortages) {
+        ClusterAnswer::Shortages(found) => found,
         other => panic!("{other:?}"),
     };
     assert_eq!(shortages(&mut cluster), []);
@@ -85,10 +85,13 @@ fn shortages_say_what_happens_next_and_an_administrator_need_not_wait() {
     assert!(
         matches!(found[0].next, Next::Replaced { within } if within < Span::from_millis(9_000))
     );
-    let up = cluster.ask(MetaRequest::Replace { server: ServerId(2) });
-    assert_eq!(up, MetaAnswer::Refused(MetaRefusal::NotAway(ServerId(2))));
+    let up = cluster.ask(ClusterRequest::Replace { server: ServerId(2) });
+    assert_eq!(up, ClusterAnswer::Refused(ClusterRefusal::NotAway(ServerId(2))));
     assert_eq!(replaced(&cluster), 0);
-    assert_eq!(cluster.ask(MetaRequest::Replace { server: ServerId(1) }), MetaAnswer::Replaced);
+    assert_eq!(
+        cluster.ask(ClusterRequest::Replace { server: ServerId(1) }),
+        ClusterAnswer::Replaced
+    );
     cluster.run(Span::from_millis(1_000));
     assert_eq!(replaced(&cluster), 1);
     cluster.until("all is whole", is_whole);
@@ -165,33 +168,33 @@ fn a_server_that_the_configuration_has_no_more_serves_until_others_have_its_copi
 fn a_drained_server_is_emptied_and_gets_its_share_again() {
     let mut cluster = Cluster::born(settings(3, 18, 2));
     let drain = |cluster: &mut Cluster, server, drained| {
-        cluster.ask(MetaRequest::Drain { server: ServerId(server), drained })
+        cluster.ask(ClusterRequest::Drain { server: ServerId(server), drained })
     };
-    let unknown = MetaAnswer::Refused(MetaRefusal::UnknownServer(ServerId(9)));
+    let unknown = ClusterAnswer::Refused(ClusterRefusal::UnknownServer(ServerId(9)));
     assert_eq!(drain(&mut cluster, 9, true), unknown);
-    assert_eq!(drain(&mut cluster, 1, true), MetaAnswer::Moving { left: 12 });
-    let needed = MetaAnswer::Refused(MetaRefusal::Needed(ServerId(2)));
+    assert_eq!(drain(&mut cluster, 1, true), ClusterAnswer::Moving { left: 12 });
+    let needed = ClusterAnswer::Refused(ClusterRefusal::Needed(ServerId(2)));
     assert_eq!(drain(&mut cluster, 2, true), needed, "two copies need two servers");
     cluster.restart_meta();
     cluster.until("it is empty", |cluster| share(cluster, 1).1 == 0 && is_whole(cluster));
-    assert_eq!(drain(&mut cluster, 1, true), MetaAnswer::Moving { left: 0 });
-    assert_eq!(drain(&mut cluster, 1, false), MetaAnswer::Moving { left: 0 });
+    assert_eq!(drain(&mut cluster, 1, true), ClusterAnswer::Moving { left: 0 });
+    assert_eq!(drain(&mut cluster, 1, false), ClusterAnswer::Moving { left: 0 });
     cluster.until("it has its share", |cluster| share(cluster, 1).1 == 12 && is_whole(cluster));
 }
 
 #[test]
 fn the_number_of_copies_changes_while_all_is_served() {
     let mut cluster = Cluster::born(settings(4, 20, 2));
-    let set = |cluster: &mut Cluster, copies| cluster.ask(MetaRequest::SetCopies { copies });
-    let too_few = MetaAnswer::Refused(MetaRefusal::TooFewServers { servers: 4 });
+    let set = |cluster: &mut Cluster, copies| cluster.ask(ClusterRequest::SetCopies { copies });
+    let too_few = ClusterAnswer::Refused(ClusterRefusal::TooFewServers { servers: 4 });
     assert_eq!(set(&mut cluster, 5), too_few);
-    let floor = MetaAnswer::Refused(MetaRefusal::BelowFloor { floor: 1 });
+    let floor = ClusterAnswer::Refused(ClusterRefusal::BelowFloor { floor: 1 });
     assert_eq!(set(&mut cluster, 0), floor);
     for copies in [3, 4, 1, 2] {
-        assert_eq!(set(&mut cluster, copies), MetaAnswer::Moving { left: 20 });
+        assert_eq!(set(&mut cluster, copies), ClusterAnswer::Moving { left: 20 });
         cluster.settings.copies = copies;
         cluster.until("all have them", is_whole);
-        assert_eq!(set(&mut cluster, copies), MetaAnswer::Moving { left: 0 });
+        assert_eq!(set(&mut cluster, copies), ClusterAnswer::Moving { left: 0 });
         cluster.run(Span::from_millis(20_000));
         assert_even(&mut cluster, &[1, 2, 3, 4]);
     }
@@ -235,7 +238,7 @@ fn copies_in_a_shared_zone_are_the_first_to_go() {
     cluster.settings = zoned(&[1, 2, 2], 12, 3);
     cluster.restart_meta();
     assert_eq!(crowded(&mut cluster), 12);
-    cluster.ask(MetaRequest::SetCopies { copies: 2 });
+    cluster.ask(ClusterRequest::SetCopies { copies: 2 });
     cluster.until("one copy fewer is left", |it| {
         let two = |set: &u16| it.configuration(*set).copies() == 2;
         let left: Vec<u16> = (0..12).filter(two).collect();
@@ -263,15 +266,15 @@ fn every_server_has_every_key_set_if_that_is_wanted() {
         |cluster: &mut Cluster| cluster.status().sets.iter().all(|it| it.open && it.redundant);
     let mut cluster = Cluster::born(everywhere(3));
     assert_eq!(share(&mut cluster, 3).1, 8);
-    let copies = cluster.ask(MetaRequest::SetCopies { copies: 2 });
-    assert_eq!(copies, MetaAnswer::Refused(MetaRefusal::Everywhere));
+    let copies = cluster.ask(ClusterRequest::SetCopies { copies: 2 });
+    assert_eq!(copies, ClusterAnswer::Refused(ClusterRefusal::Everywhere));
     cluster.settings = everywhere(4);
     cluster.restart_meta();
     cluster.start(ServerId(4));
     cluster.until("the new server has all", |it| share(it, 4).1 == 8 && is_served(it));
     kill(&mut cluster, 1);
     cluster.until("nothing is missing without it", |it| is_served(it) && share(it, 1).1 == 0);
-    assert_eq!(cluster.ask(MetaRequest::Shortages), MetaAnswer::Shortages(Vec::new()));
+    assert_eq!(cluster.ask(ClusterRequest::Shortages), ClusterAnswer::Shortages(Vec::new()));
     cluster.start(ServerId(1));
     cluster.until("it has all again", |it| share(it, 1).1 == 8 && is_served(it));
 }
@@ -283,13 +286,13 @@ fn an_administrator_chooses_a_primary() {
     let (old, new) = (configuration.primary.server, configuration.secondaries[0].server);
     let set = KeySet(0);
     let choose =
-        |cluster: &mut Cluster, server| cluster.ask(MetaRequest::ChoosePrimary { set, server });
+        |cluster: &mut Cluster, server| cluster.ask(ClusterRequest::ChoosePrimary { set, server });
     let other = ServerId(6 - old.0 - new.0);
-    let refused = MetaAnswer::Refused(MetaRefusal::NoCopy { set, server: other });
+    let refused = ClusterAnswer::Refused(ClusterRefusal::NoCopy { set, server: other });
     assert_eq!(choose(&mut cluster, other), refused);
-    assert_eq!(choose(&mut cluster, new), MetaAnswer::Moving { left: 1 });
+    assert_eq!(choose(&mut cluster, new), ClusterAnswer::Moving { left: 1 });
     cluster.until("it leads", |it| it.configuration(0).primary.server == new);
-    assert_eq!(choose(&mut cluster, new), MetaAnswer::Moving { left: 0 });
+    assert_eq!(choose(&mut cluster, new), ClusterAnswer::Moving { left: 0 });
     cluster.run(Span::from_millis(20_000));
     assert_eq!(cluster.configuration(0).primary.server, new, "nothing takes the choice back");
 }

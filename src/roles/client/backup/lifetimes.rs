@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::super::Failure;
 use crate::client::{AskError, Client, Session, block_on};
 use crate::clock;
-use crate::protocol::message::{Lifetimes, MetaAnswer, MetaRefusal};
+use crate::protocol::message::{ClusterAnswer, ClusterRefusal, Lifetimes};
 use crate::protocol::time::Span;
 use crate::protocol::types::{Key, KeySet, Record, Revision};
 use crate::roles::{Exit, say};
@@ -86,8 +86,8 @@ fn ask(client: &Client, set: KeySet, patience: Duration) -> Result<Lifetimes, Fa
     loop {
         let left = Duration::from(until.since(clock::now()));
         let reason = match block_on(client.lifetimes(set, left)) {
-            Ok(MetaAnswer::Lifetimes(lifetimes)) => return Ok(lifetimes),
-            Ok(MetaAnswer::Refused(MetaRefusal::Older)) => {
+            Ok(ClusterAnswer::Lifetimes(lifetimes)) => return Ok(lifetimes),
+            Ok(ClusterAnswer::Refused(ClusterRefusal::Older)) => {
                 TOLD.call_once(|| {
                     say("tandem: a server is of an older version and does not tell which keys \
                          expire: they stay where this backup is restored");

@@ -37,7 +37,7 @@ use super::Failure;
 use crate::client::Client;
 use crate::clock;
 use crate::protocol::limits::Limits;
-use crate::protocol::message::MetaRequest;
+use crate::protocol::message::ClusterRequest;
 use crate::roles::Exit;
 
 /// Key sets that are read or written at a time, and bytes of them in memory where values are large.
@@ -54,7 +54,7 @@ fn threads(limits: &Limits) -> usize {
 
 /// Tells the metaserver, for its metrics, that there is a backup of this time.
 async fn tell(client: Client, at_ms: u64) {
-    let noted = client.ask(MetaRequest::BackedUp { at: at_ms / 1_000 }, TOLD_WITHIN).await;
+    let noted = client.request(ClusterRequest::BackedUp { at: at_ms / 1_000 }, TOLD_WITHIN).await;
     if let Err(error) = noted {
         tracing::debug!("the metaserver was not told of the backup: {error}");
     }

@@ -12,7 +12,8 @@ use crate::identity::Identity;
 use crate::net::{self, Acceptor, CloseReason, Connection, FrameHandler};
 use crate::protocol::effect::{Ticket, WorkerInput};
 use crate::protocol::message::{
-    Answer, Hello, HelloAck, MetaAnswer, MetaRefusal, MetaRequest, PeerMessage, Purpose, Refusal,
+    Answer, ClusterAnswer, ClusterRefusal, ClusterRequest, Hello, HelloAck, PeerMessage, Purpose,
+    Refusal,
 };
 use crate::protocol::types::{LinkId, Member};
 use crate::wire::{self, Frame, HelloRefusal, Kind, Local};
@@ -213,53 +214,55 @@ impl ClientReader {
     /// A server answers requests for the view, and about key sets that it leads. All others need
     /// the metaserver.
     fn answer(&mut self, frame: Frame<'_>) -> Result<(), CloseReason> {
-        let answer = match wire::decode_meta_request(frame).map_err(CloseReason::Wire)? {
-            MetaRequest::View => {
+        let answer = match wire::decode_cluster_request(frame).map_err(CloseReason::Wire)? {
+            ClusterRequest::View => {
                 let view = self.driver.with(|_, shell| shell.view.clone());
-                MetaAnswer::View((*view).clone())
+                ClusterAnswer::View((*view).clone())
             }
-            MetaRequest::Lifetimes { .. } if !self.pass.reads_everything() => {
-                MetaAnswer::Refused(MetaRefusal::NotAdministrator)
+            ClusterRequest::Lifetimes { .. } if !self.pass.reads_everything() => {
+                ClusterAnswer::Refused(ClusterRefusal::NotAdministrator)
             }
-            MetaRequest::Lifetimes { set } => {
+            ClusterRequest::Lifetimes { set } => {
                 let now = clock::now();
                 match self.driver.with(|machine, _| machine.lifetimes(now, set)) {
-                    Some(lifetimes) => MetaAnswer::Lifetimes(lifetimes),
-                    None => MetaAnswer::Refused(MetaRefusal::Busy),
+                    Some(lifetimes) => ClusterAnswer::Lifetimes(lifetimes),
+                    None => ClusterAnswer::Refused(ClusterRefusal::Busy),
                 }
             }
-            MetaRequest::Fate { set, write } => {
+            ClusterRequest::Fate { set, write } => {
                 let now = clock::now();
                 match self.driver.with(|machine, _| machine.fate(now, set, write)) {
-                    Some(fate) => MetaAnswer::Fate(fate),
-                    None => MetaAnswer::Refused(MetaRefusal::Busy),
+                    Some(fate) => ClusterAnswer::Fate(fate),
+                    None => ClusterAnswer::Refused(ClusterRefusal::Busy),
                 }
             }
-            MetaRequest::Status
-            | MetaRequest::Space
-            | MetaRequest::Revive { .. }
-            | MetaRequest::StopCluster { .. }
-            | MetaRequest::OwnSpace
-            | MetaRequest::Credentials
-            | MetaRequest::Fence { .. }
-            | MetaRequest::FenceAlive { .. }
-            | MetaRequest::Losses
-            | MetaRequest::TakeBack { .. }
-            | MetaRequest::AcceptLoss { .. }
-            | MetaRequest::Shortages
-            | MetaRequest::Drain { .. }
-            | MetaRequest::SetCopies { .. }
-            | MetaRequest::ChoosePrimary { .. }
-            | MetaRequest::Endings
-            | MetaRequest::BackedUp { .. }
-            | MetaRequest::Restart { .. }
-            | MetaRequest::Elastic(_)
-            | MetaRequest::RestartSelf { .. }
-            | MetaRequest::Patience
-            | MetaRequest::Replace { .. } => MetaAnswer::Refused(MetaRefusal::NotMetaserver),
+            ClusterRequest::Status
+            | ClusterRequest::Space
+            | ClusterRequest::Revive { .. }
+            | ClusterRequest::StopCluster { .. }
+            | ClusterRequest::OwnSpace
+            | ClusterRequest::Credentials
+            | ClusterRequest::Fence { .. }
+            | ClusterRequest::FenceAlive { .. }
+            | ClusterRequest::Losses
+            | ClusterRequest::TakeBack { .. }
+            | ClusterRequest::AcceptLoss { .. }
+            | ClusterRequest::Shortages
+            | ClusterRequest::Drain { .. }
+            | ClusterRequest::SetCopies { .. }
+            | ClusterRequest::ChoosePrimary { .. }
+            | ClusterRequest::Endings
+            | ClusterRequest::BackedUp { .. }
+            | ClusterRequest::Restart { .. }
+            | ClusterRequest::Elastic(_)
+            | ClusterRequest::RestartSelf { .. }
+            | ClusterRequest::Patience
+            | ClusterRequest::Replace { .. } => {
+                ClusterAnswer::Refused(ClusterRefusal::NotMetaserver)
+            }
         };
         let sent = self.connection.send(net::Lane::Control, |buffer, limits| {
-            wire::encode_meta_answer(buffer, limits, frame.request, &answer)
+            wire::encode_cluster_answer(buffer, limits, frame.request, &answer)
         });
         if let Err(error) = sent {
             tracing::debug!("an answer was not sent: {error}");
@@ -283,7 +286,7 @@ impl FrameHandler for ClientReader {
         if lane != net::Lane::Control {
             return Err(CloseReason::Misbehaved("a client on a key set's lane"));
         }
-        if frame.kind == Kind::MetaRequest {
+        if frame.kind == Kind::ClusterRequest {
             return self.answer(frame);
         }
         let request = wire::decode_request(frame).map_err(CloseReason::Wire)?;

@@ -29,7 +29,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     ];
     let sizes = SizeLimits { key_bytes_max: 1 << 10, value_bytes_max: 1 << 20 };
     let again = registration.clone();
-    let refused = |refusal| Message::MetaAnswer(MetaAnswer::Refused(refusal));
+    let refused = |refusal| Message::ClusterAnswer(ClusterAnswer::Refused(refusal));
     let delayed = |delay| Message::ToServer(ToServer::Delayed(delay));
     vec![
         (
@@ -94,10 +94,10 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ("to_server.delayed.needed", delayed(Delay::Needed { member: member(2) })),
         (
             "meta_request.fence_alive",
-            Message::MetaRequest(MetaRequest::FenceAlive { member: member(2) }),
+            Message::ClusterRequest(ClusterRequest::FenceAlive { member: member(2) }),
         ),
-        ("meta_answer.outdated", refused(MetaRefusal::Outdated)),
-        ("meta_answer.alive", refused(MetaRefusal::Alive(member(2)))),
-        ("meta_answer.older", refused(MetaRefusal::Older)),
+        ("meta_answer.outdated", refused(ClusterRefusal::Outdated)),
+        ("meta_answer.alive", refused(ClusterRefusal::Alive(member(2)))),
+        ("meta_answer.older", refused(ClusterRefusal::Older)),
     ]
 }

@@ -14,9 +14,9 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         copies: vec![(ServerId(1), copy)],
         gone: Some(Gone { after: Op(1_000), through: Op(1_200) }),
     };
-    let request = Message::MetaRequest;
-    let answer = Message::MetaAnswer;
-    let no_copy = MetaRefusal::NoOldCopy { set: SET, server: ServerId(1) };
+    let request = Message::ClusterRequest;
+    let answer = Message::ClusterAnswer;
+    let no_copy = ClusterRefusal::NoOldCopy { set: SET, server: ServerId(1) };
     vec![
         ("to_meta.old_copies", Message::ToMeta(ToMeta::OldCopies { copies: vec![copy] })),
         ("to_meta.kept", Message::ToMeta(ToMeta::Kept { set: SET, loss_epoch })),
@@ -24,12 +24,15 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
             "to_server.take_back",
             Message::ToServer(ToServer::TakeBack { set: SET, epoch: EPOCH, loss_epoch }),
         ),
-        ("meta_request.losses", request(MetaRequest::Losses)),
-        ("meta_request.take_back", request(MetaRequest::TakeBack { set: SET, from: ServerId(1) })),
-        ("meta_request.accept_loss", request(MetaRequest::AcceptLoss { sets: vec![SET] })),
-        ("meta_answer.losses", answer(MetaAnswer::Losses(vec![loss]))),
-        ("meta_answer.taking_back", answer(MetaAnswer::TakingBack { done: true })),
-        ("meta_answer.loss_accepted", answer(MetaAnswer::LossAccepted)),
-        ("meta_answer.no_old_copy", answer(MetaAnswer::Refused(no_copy))),
+        ("meta_request.losses", request(ClusterRequest::Losses)),
+        (
+            "meta_request.take_back",
+            request(ClusterRequest::TakeBack { set: SET, from: ServerId(1) }),
+        ),
+        ("meta_request.accept_loss", request(ClusterRequest::AcceptLoss { sets: vec![SET] })),
+        ("meta_answer.losses", answer(ClusterAnswer::Losses(vec![loss]))),
+        ("meta_answer.taking_back", answer(ClusterAnswer::TakingBack { done: true })),
+        ("meta_answer.loss_accepted", answer(ClusterAnswer::LossAccepted)),
+        ("meta_answer.no_old_copy", answer(ClusterAnswer::Refused(no_copy))),
     ]
 }

@@ -4,20 +4,20 @@ use super::*;
 use crate::protocol::meta::durable::{Recovery, Step};
 use crate::protocol::meta::{ServerState, ServerStatus, SetStatus, Status};
 
-pub(super) fn requests() -> Vec<(&'static str, MetaRequest)> {
+pub(super) fn requests() -> Vec<(&'static str, ClusterRequest)> {
     vec![
-        ("meta_request.view", MetaRequest::View),
-        ("meta_request.status", MetaRequest::Status),
-        ("meta_request.revive", MetaRequest::Revive { sets: vec![SET] }),
-        ("meta_request.fence", MetaRequest::Fence { member: member(2) }),
-        ("meta_request.space", MetaRequest::Space),
-        ("meta_request.stop_cluster", MetaRequest::StopCluster { accept_loss: true }),
-        ("meta_request.own_space", MetaRequest::OwnSpace),
-        ("meta_request.credentials", MetaRequest::Credentials),
+        ("meta_request.view", ClusterRequest::View),
+        ("meta_request.status", ClusterRequest::Status),
+        ("meta_request.revive", ClusterRequest::Revive { sets: vec![SET] }),
+        ("meta_request.fence", ClusterRequest::Fence { member: member(2) }),
+        ("meta_request.space", ClusterRequest::Space),
+        ("meta_request.stop_cluster", ClusterRequest::StopCluster { accept_loss: true }),
+        ("meta_request.own_space", ClusterRequest::OwnSpace),
+        ("meta_request.credentials", ClusterRequest::Credentials),
     ]
 }
 
-pub(super) fn answers() -> Vec<(&'static str, MetaAnswer)> {
+pub(super) fn answers() -> Vec<(&'static str, ClusterAnswer)> {
     use ServerState::{Dead, Expected, Leaving, Suspected, Up};
     use Step::{CopyPrimary, CopySecondary, Done, Invalidate, Resume};
     use StopPhase::{Ending, Over, Quiescing};
@@ -57,38 +57,38 @@ pub(super) fn answers() -> Vec<(&'static str, MetaAnswer)> {
             .map(recovery)
             .collect(),
     };
-    let refused = MetaAnswer::Refused;
+    let refused = ClusterAnswer::Refused;
     let stopping = |phase| {
         let states = [StopState::Busy, Quiet, Ended, Unreached];
         let servers = states.into_iter().map(|state| (ServerId(1), 4_242, state)).collect();
-        MetaAnswer::Stopping(StopReport { phase, servers })
+        ClusterAnswer::Stopping(StopReport { phase, servers })
     };
     vec![
-        ("meta_answer.view", MetaAnswer::View(view())),
-        ("meta_answer.status", MetaAnswer::Status(Box::new(status))),
-        ("meta_answer.revived", MetaAnswer::Revived { sets: vec![SET] }),
-        ("meta_answer.fenced", MetaAnswer::Fenced),
-        ("meta_answer.not_administrator", refused(MetaRefusal::NotAdministrator)),
-        ("meta_answer.not_lost", refused(MetaRefusal::NotLost(SET))),
-        ("meta_answer.no_servers", refused(MetaRefusal::NoServers)),
-        ("meta_answer.unknown_member", refused(MetaRefusal::UnknownMember(member(2)))),
-        ("meta_answer.not_metaserver", refused(MetaRefusal::NotMetaserver)),
-        ("meta_answer.unborn", refused(MetaRefusal::Unborn)),
-        ("meta_answer.busy", refused(MetaRefusal::Busy)),
-        ("meta_answer.space", MetaAnswer::Space(vec![(ServerId(1), SPACE)])),
-        ("meta_answer.would_lose_all", refused(MetaRefusal::WouldLoseAll)),
-        ("meta_answer.refused_stopping", refused(MetaRefusal::Stopping)),
+        ("meta_answer.view", ClusterAnswer::View(view())),
+        ("meta_answer.status", ClusterAnswer::Status(Box::new(status))),
+        ("meta_answer.revived", ClusterAnswer::Revived { sets: vec![SET] }),
+        ("meta_answer.fenced", ClusterAnswer::Fenced),
+        ("meta_answer.not_administrator", refused(ClusterRefusal::NotAdministrator)),
+        ("meta_answer.not_lost", refused(ClusterRefusal::NotLost(SET))),
+        ("meta_answer.no_servers", refused(ClusterRefusal::NoServers)),
+        ("meta_answer.unknown_member", refused(ClusterRefusal::UnknownMember(member(2)))),
+        ("meta_answer.not_metaserver", refused(ClusterRefusal::NotMetaserver)),
+        ("meta_answer.unborn", refused(ClusterRefusal::Unborn)),
+        ("meta_answer.busy", refused(ClusterRefusal::Busy)),
+        ("meta_answer.space", ClusterAnswer::Space(vec![(ServerId(1), SPACE)])),
+        ("meta_answer.would_lose_all", refused(ClusterRefusal::WouldLoseAll)),
+        ("meta_answer.refused_stopping", refused(ClusterRefusal::Stopping)),
         ("meta_answer.quiescing", stopping(Quiescing)),
         ("meta_answer.ending", stopping(Ending)),
         ("meta_answer.over", stopping(Over)),
-        ("meta_answer.disk_full", refused(MetaRefusal::DiskFull)),
+        ("meta_answer.disk_full", refused(ClusterRefusal::DiskFull)),
         ("meta_answer.own_space", {
-            MetaAnswer::OwnSpace(OwnSpace { space: SPACE, directory: "d".into(), waits: true })
+            ClusterAnswer::OwnSpace(OwnSpace { space: SPACE, directory: "d".into(), waits: true })
         }),
         ("meta_answer.credentials", {
             let servers =
                 vec![(ServerId(1), CredentialFacts { authority_ends: None, ..CREDENTIALS })];
-            MetaAnswer::Credentials(CredentialsReport { metaserver: CREDENTIALS, servers })
+            ClusterAnswer::Credentials(CredentialsReport { metaserver: CREDENTIALS, servers })
         }),
     ]
 }

@@ -3,9 +3,9 @@
 use super::*;
 
 pub(super) fn all() -> Vec<(&'static str, Message)> {
-    let request = Message::MetaRequest;
-    let answer = Message::MetaAnswer;
-    let refused = |refusal| answer(MetaAnswer::Refused(refusal));
+    let request = Message::ClusterRequest;
+    let answer = Message::ClusterAnswer;
+    let refused = |refusal| answer(ClusterAnswer::Refused(refusal));
     let within = Span::from_millis(48_000);
     let next = [Next::Copied, Next::Replaced { within }, Next::NoRoom, Next::Waited];
     let shortage = |next| Shortage { server: ServerId(3), sets: vec![SET], next };
@@ -20,27 +20,27 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     let lifetimes = Lifetimes { as_of, keys: vec![("lock".into(), 30_000)] };
     let write = Position { loss_epoch: LossEpoch(1), epoch: Epoch(4), op: Op(9) };
     vec![
-        ("meta_request.shortages", request(MetaRequest::Shortages)),
-        ("meta_request.replace", request(MetaRequest::Replace { server: ServerId(3) })),
-        ("meta_request.endings", request(MetaRequest::Endings)),
-        ("meta_request.backed_up", request(MetaRequest::BackedUp { at: 1_766_500_000 })),
-        ("meta_answer.noted", answer(MetaAnswer::Noted)),
-        ("meta_answer.no_program", refused(MetaRefusal::NoProgram)),
-        ("meta_request.restart", request(MetaRequest::Restart { member: member(3) })),
-        ("meta_request.restart_self", request(MetaRequest::RestartSelf { run: Some(7_000) })),
+        ("meta_request.shortages", request(ClusterRequest::Shortages)),
+        ("meta_request.replace", request(ClusterRequest::Replace { server: ServerId(3) })),
+        ("meta_request.endings", request(ClusterRequest::Endings)),
+        ("meta_request.backed_up", request(ClusterRequest::BackedUp { at: 1_766_500_000 })),
+        ("meta_answer.noted", answer(ClusterAnswer::Noted)),
+        ("meta_answer.no_program", refused(ClusterRefusal::NoProgram)),
+        ("meta_request.restart", request(ClusterRequest::Restart { member: member(3) })),
+        ("meta_request.restart_self", request(ClusterRequest::RestartSelf { run: Some(7_000) })),
         (
             "to_meta.load",
             Message::ToMeta(ToMeta::Load(vec![(SET, Load { requests: 300, bytes: 9 })])),
         ),
         (
             "meta_request.elastic",
-            request(MetaRequest::Elastic(ElasticRequest::Plan(MoveCommand::SetCopies {
+            request(ClusterRequest::Elastic(ElasticRequest::Plan(MoveCommand::SetCopies {
                 copies: 3,
             }))),
         ),
         (
             "meta_answer.plan",
-            answer(MetaAnswer::Plan(vec![Move {
+            answer(ClusterAnswer::Plan(vec![Move {
                 set: SET,
                 from: vec![ServerId(1)],
                 to: vec![ServerId(2)],
@@ -48,7 +48,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ),
         (
             "meta_answer.elastic",
-            answer(MetaAnswer::Elastic(ElasticReport {
+            answer(ClusterAnswer::Elastic(ElasticReport {
                 loads: vec![(ServerId(1), 300)],
                 spares: vec![ServerId(4)],
                 decisions: vec![(
@@ -60,14 +60,17 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
                 )],
             })),
         ),
-        ("meta_answer.runs", answer(MetaAnswer::Runs { run: 7_001 })),
-        ("meta_request.drain", request(MetaRequest::Drain { server: ServerId(3), drained: true })),
-        ("meta_answer.moving", answer(MetaAnswer::Moving { left: 300 })),
-        ("meta_request.set_copies", request(MetaRequest::SetCopies { copies: 3 })),
-        ("meta_answer.too_few_servers", refused(MetaRefusal::TooFewServers { servers: 2 })),
-        ("meta_answer.below_floor", refused(MetaRefusal::BelowFloor { floor: 2 })),
-        ("meta_answer.unknown_server", refused(MetaRefusal::UnknownServer(ServerId(3)))),
-        ("meta_answer.needed", refused(MetaRefusal::Needed(ServerId(3)))),
+        ("meta_answer.runs", answer(ClusterAnswer::Runs { run: 7_001 })),
+        (
+            "meta_request.drain",
+            request(ClusterRequest::Drain { server: ServerId(3), drained: true }),
+        ),
+        ("meta_answer.moving", answer(ClusterAnswer::Moving { left: 300 })),
+        ("meta_request.set_copies", request(ClusterRequest::SetCopies { copies: 3 })),
+        ("meta_answer.too_few_servers", refused(ClusterRefusal::TooFewServers { servers: 2 })),
+        ("meta_answer.below_floor", refused(ClusterRefusal::BelowFloor { floor: 2 })),
+        ("meta_answer.unknown_server", refused(ClusterRefusal::UnknownServer(ServerId(3)))),
+        ("meta_answer.needed", refused(ClusterRefusal::Needed(ServerId(3)))),
         (
             "peer.history",
             Message::Peer(PeerMessage::History {
@@ -76,25 +79,28 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
                 starts: vec![LogId { epoch: Epoch(1), op: Op(1) }],
             }),
         ),
-        ("meta_answer.everywhere", refused(MetaRefusal::Everywhere)),
-        ("meta_answer.no_copy", refused(MetaRefusal::NoCopy { set: SET, server: ServerId(3) })),
+        ("meta_answer.everywhere", refused(ClusterRefusal::Everywhere)),
+        ("meta_answer.no_copy", refused(ClusterRefusal::NoCopy { set: SET, server: ServerId(3) })),
         (
             "meta_request.choose_primary",
-            request(MetaRequest::ChoosePrimary { set: SET, server: ServerId(3) }),
+            request(ClusterRequest::ChoosePrimary { set: SET, server: ServerId(3) }),
         ),
-        ("meta_request.fate", request(MetaRequest::Fate { set: SET, write })),
-        ("meta_answer.fate", answer(MetaAnswer::Fate(Fate::Lost))),
-        ("meta_request.lifetimes", request(MetaRequest::Lifetimes { set: SET })),
-        ("meta_answer.lifetimes", answer(MetaAnswer::Lifetimes(lifetimes))),
-        ("meta_request.patience", request(MetaRequest::Patience)),
+        ("meta_request.fate", request(ClusterRequest::Fate { set: SET, write })),
+        ("meta_answer.fate", answer(ClusterAnswer::Fate(Fate::Lost))),
+        ("meta_request.lifetimes", request(ClusterRequest::Lifetimes { set: SET })),
+        ("meta_answer.lifetimes", answer(ClusterAnswer::Lifetimes(lifetimes))),
+        ("meta_request.patience", request(ClusterRequest::Patience)),
         (
             "meta_answer.patience",
-            answer(MetaAnswer::Patience(vec![(ServerId(1), Span::from_millis(250))])),
+            answer(ClusterAnswer::Patience(vec![(ServerId(1), Span::from_millis(250))])),
         ),
-        ("meta_answer.shortages", answer(MetaAnswer::Shortages(next.map(shortage).to_vec()))),
-        ("meta_answer.replaced", answer(MetaAnswer::Replaced)),
-        ("meta_answer.endings", answer(MetaAnswer::Endings(vec![ending]))),
-        ("meta_answer.not_away", answer(MetaAnswer::Refused(MetaRefusal::NotAway(ServerId(3))))),
+        ("meta_answer.shortages", answer(ClusterAnswer::Shortages(next.map(shortage).to_vec()))),
+        ("meta_answer.replaced", answer(ClusterAnswer::Replaced)),
+        ("meta_answer.endings", answer(ClusterAnswer::Endings(vec![ending]))),
+        (
+            "meta_answer.not_away",
+            answer(ClusterAnswer::Refused(ClusterRefusal::NotAway(ServerId(3)))),
+        ),
         (
             "peer.prepare_several",
             Message::Peer(PeerMessage::Prepare {

@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use tandem::client::{Client, ClientOptions, block_on};
 use tandem::config::ClusterConfig;
-use tandem::protocol::message::MetaRequest;
+use tandem::protocol::message::ClusterRequest;
 use tandem::protocol::types::ServerId;
 use tandem_local::{ADMIN, CLIENT, Cluster, Hosts, Plan, Process, Role, wait};
 
@@ -228,8 +228,8 @@ impl Stage {
         let options = ClientOptions::from_config(&self.config, ADMIN)?;
         let client = self.topology.on(Node::Observer, || Client::connect(options))??;
         wait::until("the metaserver's answer to an administrator", ANSWER, || {
-            let request = MetaRequest::Drain { server, drained };
-            let answer = block_on(client.ask(request, Duration::from_secs(2)));
+            let request = ClusterRequest::Drain { server, drained };
+            let answer = block_on(client.request(request, Duration::from_secs(2)));
             answer.map(drop).map_err(|error| error.to_string())
         })
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 use tandem::client::{Client, block_on};
 use tandem::clock;
-use tandem::protocol::message::{MetaAnswer, MetaRequest};
+use tandem::protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem::protocol::meta::durable::{Recovery, Step};
 use tandem::protocol::meta::{ServerState, SetStatus, Status};
 use tandem::protocol::time::{Span, Time};
@@ -95,8 +95,8 @@ impl Observer {
     /// # Errors
     /// The metaserver does not answer in time.
     pub fn status(&self) -> Result<Status, String> {
-        match block_on(self.client.ask(MetaRequest::Status, PATIENCE)) {
-            Ok(MetaAnswer::Status(status)) => Ok(*status),
+        match block_on(self.client.request(ClusterRequest::Status, PATIENCE)) {
+            Ok(ClusterAnswer::Status(status)) => Ok(*status),
             Ok(other) => Err(format!("the metaserver does not tell its status: {other:?}")),
             Err(error) => Err(format!("the metaserver does not tell its status: {error}")),
         }

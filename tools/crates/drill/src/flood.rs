@@ -16,7 +16,7 @@ use tandem::config::ClusterConfig;
 use tandem::net::{
     CloseReason, Connection, Credentials, Endpoint, EndpointOptions, FrameHandler, Lane,
 };
-use tandem::protocol::message::MetaRequest;
+use tandem::protocol::message::ClusterRequest;
 use tandem::wire::{self, Frame};
 use tandem_local::figures::ms;
 use tandem_local::stage::epochs;
@@ -199,7 +199,7 @@ impl Client {
 fn ask(connection: &Connection, number: u64) {
     // If sending fails, the connection ends.
     let _ = connection.send(Lane::Control, |buffer, limits| {
-        wire::encode_meta_request(buffer, limits, number, &MetaRequest::View)
+        wire::encode_cluster_request(buffer, limits, number, &ClusterRequest::View)
     });
 }
 

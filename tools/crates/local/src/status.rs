@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use tandem::client::Client;
-use tandem::protocol::message::{MetaAnswer, MetaRequest};
+use tandem::protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem::protocol::meta::Status;
 use tandem::protocol::view::SetState;
 
@@ -16,8 +16,8 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// # Errors
 /// The metaserver does not answer, or refuses.
 pub async fn ask(client: &Client) -> Result<Status> {
-    match client.ask(MetaRequest::Status, PATIENCE).await? {
-        MetaAnswer::Status(status) => Ok(*status),
+    match client.request(ClusterRequest::Status, PATIENCE).await? {
+        ClusterAnswer::Status(status) => Ok(*status),
         other => bail!("the metaserver does not tell its status: {other:?}"),
     }
 }

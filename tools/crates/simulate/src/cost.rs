@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use tandem::clock;
-use tandem::protocol::message::MetaRequest;
+use tandem::protocol::message::ClusterRequest;
 use tandem::protocol::meta::stage::{Cluster, settings};
 use tandem::protocol::time::Span;
 use tandem::protocol::types::ServerId;
@@ -32,9 +32,9 @@ pub fn print() {
         cluster.counts_heartbeats = false;
         let member = cluster.member(1);
         cluster.fake(1).up = false;
-        cluster.ask(MetaRequest::FenceAlive { member });
+        cluster.ask(ClusterRequest::FenceAlive { member });
         cluster.step();
-        cluster.ask(MetaRequest::Replace { server: member.server });
+        cluster.ask(ClusterRequest::Replace { server: member.server });
         until_whole(&mut cluster);
         let death = cluster.take_spent();
         cluster.start(ServerId(1));

@@ -101,7 +101,7 @@ fn bytes(kind: Kind, target: &Target) -> Result<BytesMut> {
     let number = match kind {
         Kind::TruncatedHello | Kind::HugeHello => wire::Kind::Hello,
         _ if target.member.is_none() && target.good_hello().from.is_some() => wire::Kind::ToMeta,
-        _ => wire::Kind::MetaRequest,
+        _ => wire::Kind::ClusterRequest,
     };
     let claimed = if matches!(kind, Kind::Huge | Kind::HugeHello) { u32::MAX } else { 200 };
     bytes.put_u32_le(claimed);
