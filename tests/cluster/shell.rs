@@ -60,10 +60,13 @@ fn commands_are_typed_and_completed() {
     type_in("get nothing\r", "code 1)");
     type_in("nonsense\r", "unrecognized subcommand");
     made.cluster.kill(Role::Server(leader)).expect("a running server");
-    type_in("incr visits 7\r", "7");
-    type_in("get visits\r", "7");
+    // A line that is typed ahead is not lost.
+    type_in("incr visits 7000000\rincr visits 1\r", "7000001");
     type_in("exit\r", "exit");
-    assert!(terminal.wait().expect("it ends").success());
+    let ended = wait::until("the end of the shell", PATIENCE, || {
+        terminal.try_wait().expect("it is a child").ok_or_else(|| "it runs".to_owned())
+    });
+    assert!(ended.success());
     reader.join().expect("it reads to the end");
     let history = made.cluster.directory().join("tandem/history");
     let history = std::fs::read_to_string(history).expect("a history");
