@@ -64,7 +64,8 @@ impl MetaServer {
         {
             self.record(now, choice, true);
         }
-        let by_load = self.elastic.rebalances || (is_due && !elastic.is_dry);
+        let by_load =
+            (self.elastic.rebalances && !self.elastic.only_shares) || (is_due && !elastic.is_dry);
         let most = self.moves_max() - under_way.len();
         let moved = self.even_out(now, free, &mut shares, most, by_load);
         self.elastic.rebalances &= moved > 0 || !under_way.is_empty();

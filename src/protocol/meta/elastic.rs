@@ -55,6 +55,9 @@ pub(super) struct ElasticState {
     pub(super) spares: BTreeSet<ServerId>,
     /// Shares and load are evened out now, until nothing is left to move.
     pub(super) rebalances: bool,
+    /// That moves no key set for its load: no administrator has asked, and this is a dry run.
+    pub(super) only_shares: bool,
+    pub(super) no_room: Lasting,
     pub(super) high: Lasting,
     pub(super) low: Lasting,
     pub(super) uneven: Lasting,

@@ -19,6 +19,7 @@ impl MetaServer {
                     rows.filter(|row| moves.binary_search_by_key(&row.set, |it| it.set).is_err());
                 let left = u16::try_from(moves.len() + others.count()).unwrap_or(u16::MAX);
                 self.elastic.rebalances = left > 0;
+                self.elastic.only_shares = false;
                 ClusterAnswer::Moving { left }
             }
             ElasticRequest::Cancel => {
@@ -57,13 +58,21 @@ impl MetaServer {
             MoveCommand::ChoosePrimary { set, server } => self.choose_primary(set, server),
         };
         self.sweep(now);
-        self.scale(now);
+        // Each call activates one spare at most.
+        for _ in 0..=self.elastic.spares.len() {
+            self.scale(now);
+        }
         self.choose_needed_targets(now);
         let by_load = command == MoveCommand::Rebalance;
         if (by_load || self.settings.elastic.is_automatic) && self.is_placed_well() {
             let sets = self.agenda.sets();
             let most = sets.len();
-            self.even_out(now, sets, &mut self.shares(now), most, by_load);
+            // A key set may move once for each copy, and once more for its primary.
+            for _ in 0..=self.ledger.cluster().copies {
+                if self.even_out(now, sets.clone(), &mut self.shares(now), most, by_load) == 0 {
+                    break;
+                }
+            }
         }
         answer
     }

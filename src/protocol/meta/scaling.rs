@@ -8,8 +8,11 @@ use std::collections::BTreeSet;
 use super::MetaServer;
 use crate::protocol::message::{Choice, Pressure};
 use crate::protocol::space::Level;
-use crate::protocol::time::Time;
+use crate::protocol::time::{Span, Time};
 use crate::protocol::types::ServerId;
+
+/// Places of a server that is gone go to others in the same pass, if any of them has room.
+const NO_ROOM: Span = Span::from_millis(1_000);
 
 impl MetaServer {
     /// The fewest servers that hold key sets; none if there is no scaling.
@@ -39,6 +42,7 @@ impl MetaServer {
             Choice::Retire(server, _) if !is_dry => self.elastic.spares.insert(server),
             Choice::Activate(..) | Choice::Retire(..) | Choice::Relieve { .. } => return,
         };
+        self.elastic.only_shares = self.settings.elastic.is_dry;
         self.elastic.rebalances = true;
         self.sweep(now);
     }
@@ -51,6 +55,10 @@ impl MetaServer {
         let count = Pressure::Count(u16::try_from(active.len()).unwrap_or(u16::MAX));
         if active.len() < min {
             return Some(Choice::Activate(self.next_spare(&active)?, count));
+        }
+        let lacks_room = active.len() < max && self.lacks_room(now);
+        if self.elastic.no_room.is_due(now, lacks_room, NO_ROOM) {
+            return Some(Choice::Activate(self.next_spare(&active)?, Pressure::Space));
         }
         let is_calm = self.unsettled(now).next().is_none();
         if active.len() > max && is_calm {
@@ -69,6 +77,12 @@ impl MetaServer {
         } else {
             None
         }
+    }
+
+    /// Whether a key set that could be copied still has a place on a server that is gone.
+    fn lacks_room(&self, now: Time) -> bool {
+        let is_gone = |&id: &ServerId| self.is_replaced(now, id);
+        self.rows_due().any(|row| row.target.iter().any(is_gone) && self.has_member_up(row))
     }
 
     /// A spare that is up and has room, preferably of another zone.

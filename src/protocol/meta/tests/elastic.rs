@@ -141,3 +141,41 @@ fn with_manual_balance_key_sets_move_by_command_and_as_planned() {
     let planned = moves.iter().filter(|it| it.to.contains(&ServerId(4))).count();
     assert_eq!((planned, share(&mut cluster, 4).1), (12, 12));
 }
+
+#[test]
+fn a_spare_takes_the_copies_for_which_others_have_no_room() {
+    let mut cluster = born(5, SCALING);
+    let space =
+        |level, used| ToMeta::Space(Space { level, of: Resource::Disk, used, capacity: 100 });
+    (1..=3).for_each(|server| cluster.say(server, space(Level::Soft, 88)));
+    cluster.until("a fourth one is used", |it| in_use(it).len() == 4);
+    (1..=4).for_each(|server| cluster.say(server, space(Level::Ok, 66)));
+    cluster.run(Span::from_millis(10_000));
+    kill(&mut cluster, 4);
+    (1..=3).for_each(|server| cluster.say(server, space(Level::High, 93)));
+    cluster.run(Span::from_millis(40_000));
+    assert_eq!(in_use(&mut cluster), [1, 2, 3, 5]);
+}
+
+#[test]
+fn a_plan_counts_on_as_many_spares_as_it_needs() {
+    let mut cluster = born(5, SCALING);
+    let plan = ElasticRequest::Plan(MoveCommand::SetCopies { copies: 5 });
+    let ClusterAnswer::Plan(moves) = cluster.ask(ClusterRequest::Elastic(plan)) else {
+        panic!("it is refused")
+    };
+    assert_eq!(moves.iter().filter(|it| it.to.len() == 5).count(), usize::from(SETS));
+}
+
+#[test]
+fn a_dry_run_moves_no_hot_key_set_when_a_spare_steps_in() {
+    let mut cluster = born(4, Elastic { is_dry: true, ..SCALING });
+    let led = (0..SETS).filter(|&set| cluster.configuration(set).primary.server == ServerId(1));
+    let hot: Vec<u16> = led.take(4).collect();
+    kill(&mut cluster, 2);
+    cluster.run(Span::from_millis(1_000));
+    serve(&mut cluster, 30, |set| if hot.contains(&set) { 2_000 } else { 10 });
+    assert_eq!(in_use(&mut cluster), [1, 3, 4]);
+    let decisions = report(&mut cluster).decisions;
+    assert_eq!(decisions.iter().filter(|it| !it.1.is_dry).count(), 1, "{decisions:?}");
+}
