@@ -1,7 +1,6 @@
 //! The control thread: runs the state machine, and handles the servers' links and what the other
 //! threads report.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
@@ -163,7 +162,7 @@ pub async fn serve(control: Control, stop: impl Future<Output = ()>) -> Result<E
                 }
                 None => bail!("the journal's thread ended"),
             },
-            Some(asked) = requests.recv() => match restarts.take(&driver, asked) {
+            Some(asked) = requests.recv() => match restarts.take(&driver, asked).await {
                 Taken::Answered => {}
                 Taken::StartsOver => break End::StartsOver,
                 Taken::Other(asked) => take_request(&driver, asked),
@@ -261,7 +260,7 @@ impl Acceptor for Servers {
             driver.with(|_, shell| {
                 shell.servers.remove(&link);
                 shell.sizes.on_link_end(link);
-                shell.on_stored(link, BTreeMap::new());
+                shell.quotas.on_link_end(clock::now(), link);
             });
             driver.submit(MetaInput::ServerDown { link });
         });

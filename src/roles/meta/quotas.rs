@@ -4,7 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::protocol::message::Access;
+use crate::protocol::time::{Span, Time};
 use crate::protocol::types::LinkId;
+
+/// After a start or the end of a link, sums are too low until the primaries have reported again.
+const SETTLES: Span = Span::from_millis(3_000);
 
 #[derive(Debug, Default)]
 pub struct Quotas {
@@ -12,12 +16,30 @@ pub struct Quotas {
     reports: BTreeMap<LinkId, BTreeMap<String, u64>>,
     /// Their sums, by entry.
     stored: BTreeMap<String, u128>,
-    /// The entries that have stored all that they may.
-    pub over: BTreeSet<String>,
+    /// The entries that have stored all that they may; none until that is known.
+    over: Option<BTreeSet<String>>,
+    /// Until then no entry leaves `over`.
+    settled_at: Time,
 }
 
 impl Quotas {
-    /// Replaces the report of a link. A link that has ended reports nothing.
+    pub fn new(now: Time, access: &Access) -> Quotas {
+        let over = access.quotas().next().is_none().then(BTreeSet::new);
+        Quotas { over, settled_at: now + SETTLES, ..Quotas::default() }
+    }
+
+    pub fn over(&self) -> Option<&BTreeSet<String>> {
+        self.over.as_ref()
+    }
+
+    pub fn on_link_end(&mut self, now: Time, link: LinkId) {
+        if self.reports.contains_key(&link) {
+            self.settled_at = now + SETTLES;
+            self.report(link, BTreeMap::new());
+        }
+    }
+
+    /// Replaces the report of a link.
     pub fn report(&mut self, link: LinkId, report: BTreeMap<String, u64>) {
         for (name, bytes) in self.reports.remove(&link).unwrap_or_default() {
             self.stored.entry(name).and_modify(|sum| *sum -= u128::from(bytes));
@@ -32,18 +54,54 @@ impl Quotas {
     }
 
     /// Brings `over` up to date; true if it has changed.
-    pub fn judge(&mut self, access: &Access) -> bool {
+    pub fn judge(&mut self, now: Time, access: &Access) -> bool {
+        let is_unsure = now < self.settled_at && access.quotas().next().is_some();
+        if is_unsure && self.over.is_none() {
+            // Servers keep what the last metaserver told them.
+            return false;
+        }
+        let before = self.over.clone().unwrap_or_default();
         let over = access.quotas().filter(|(name, grant)| {
             self.stored.get(*name).copied() >= grant.stored.map(u128::from)
+                || is_unsure && before.contains(*name)
         });
         let over: BTreeSet<String> = over.map(|(name, _)| name.clone()).collect();
-        for client in over.difference(&self.over) {
+        for client in over.difference(&before) {
             let bytes = self.stored.get(client);
             tracing::warn!(client, bytes, "has stored all that [access] allows it");
         }
-        for client in self.over.difference(&over) {
+        for client in before.difference(&over) {
             tracing::info!(client, "may store values again");
         }
-        std::mem::replace(&mut self.over, over) != self.over
+        self.over.replace(over) != self.over
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: neither a start nor a failover lets a client store more for a while.
+    //! Method: two links report half of a quota each.
+
+    use super::*;
+    use crate::protocol::message::Grant;
+
+    #[test]
+    fn a_quota_holds_while_reports_are_missing() {
+        let grant = Grant { stored: Some(100), ..Grant::default() };
+        let access = Access { grants: Some([("app".to_owned(), grant)].into()) };
+        let half = || BTreeMap::from([("app".to_owned(), 50)]);
+        let at = |second: u64| Time(second * 1_000_000_000);
+        let over = |quotas: &mut Quotas, second| {
+            quotas.judge(at(second), &access);
+            quotas.over().map(BTreeSet::len)
+        };
+        let mut quotas = Quotas::new(at(0), &access);
+        quotas.report(LinkId(1), half());
+        assert_eq!(over(&mut quotas, 1), None);
+        quotas.report(LinkId(2), half());
+        assert_eq!(over(&mut quotas, 3), Some(1));
+        quotas.on_link_end(at(10), LinkId(2));
+        assert_eq!(over(&mut quotas, 11), Some(1));
+        assert_eq!(over(&mut quotas, 13), Some(0), "no other primary has reported these bytes");
     }
 }

@@ -3,6 +3,12 @@
 //! The command `admin restart` restarts one process after the other. Each request names the process
 //! that it means, so that none restarts twice.
 
+use std::io;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
 use super::clients::Asked;
 use super::control::Driver;
 use super::shell::MetaShell;
@@ -12,6 +18,9 @@ use crate::protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, FEATURE_RESTART, ToServer,
 };
 use crate::protocol::types::{Member, WorkerId};
+
+/// How long the next program may take to tell its version.
+const VERSION_WITHIN: Duration = Duration::from_secs(5);
 
 /// What became of a request.
 pub enum Taken {
@@ -34,7 +43,7 @@ impl Restarts {
         Restarts { run: u64::try_from(since).unwrap_or(0) }
     }
 
-    pub fn take(&self, driver: &Driver, asked: Asked) -> Taken {
+    pub async fn take(&self, driver: &Driver, asked: Asked) -> Taken {
         let (answer, starts_over) = match asked.request {
             ClusterRequest::Restart { .. } | ClusterRequest::RestartSelf { .. } if !asked.admin => {
                 (ClusterAnswer::Refused(ClusterRefusal::NotAdministrator), false)
@@ -48,7 +57,7 @@ impl Restarts {
             ClusterRequest::RestartSelf { run } if run != Some(self.run) => {
                 (ClusterAnswer::Runs { run: self.run }, false)
             }
-            ClusterRequest::RestartSelf { .. } if !has_program() => {
+            ClusterRequest::RestartSelf { .. } if !has_program().await => {
                 (ClusterAnswer::Refused(ClusterRefusal::NoProgram), false)
             }
             ClusterRequest::RestartSelf { .. } => (ClusterAnswer::Runs { run: self.run }, true),
@@ -61,8 +70,12 @@ impl Restarts {
 }
 
 /// Whether the program in this one's place runs. A metaserver that cannot start over stays.
-fn has_program() -> bool {
-    match process::next_version() {
+async fn has_program() -> bool {
+    let (tell, told) = oneshot::channel();
+    // This thread goes on reading heartbeats meanwhile.
+    std::thread::spawn(move || tell.send(process::next_version()));
+    let told = timeout(VERSION_WITHIN, told).await.ok().and_then(Result::ok);
+    match told.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into())) {
         Ok(version) => {
             tracing::info!(%version, "asked to start over");
             true

@@ -11,6 +11,7 @@ use super::clients::Reply;
 use super::journal::Batch;
 use super::quotas::Quotas;
 use super::sizes::Sizes;
+use crate::clock;
 use crate::driver::Shell;
 use crate::net::{CloseReason, Connection, Lane};
 use crate::protocol::effect::{MetaEffect, MetaInput, MetaNote, Ticket};
@@ -33,7 +34,7 @@ pub struct MetaShell {
     pub sizes: Sizes,
     /// What clients may do, as servers are told.
     access: Access,
-    quotas: Quotas,
+    pub quotas: Quotas,
     /// Where the answers to clients go, by ticket.
     pub waiting: BTreeMap<Ticket, Reply>,
     /// Counts how often a server fell silent.
@@ -57,8 +58,8 @@ impl MetaShell {
             ends,
             servers: BTreeMap::new(),
             sizes: Sizes::default(),
+            quotas: Quotas::new(clock::now(), &access),
             access,
-            quotas: Quotas::default(),
             waiting: BTreeMap::new(),
             silences,
             links_last: 0,
@@ -73,24 +74,33 @@ impl MetaShell {
         }
         if hello.features & FEATURE_ACCESS != 0 {
             self.send(link, &ToServer::Access(self.access.clone()), false);
-            self.send(link, &ToServer::OverQuota(self.quotas.over.clone()), false);
+            self.tell_quotas(link);
         } else if let (Some(_), Some(server)) = (&self.access.grants, hello.from) {
             tracing::warn!(%server, "is of an older version, which does not know [access]");
+        }
+    }
+
+    /// Tells a server which clients may store nothing more.
+    fn tell_quotas(&self, link: LinkId) {
+        let Some(hello) = self.servers.get(&link).map(Connection::hello) else { return };
+        let listens = hello.from_worker == WorkerId(0) && hello.features & FEATURE_ACCESS != 0;
+        if let Some(over) = self.quotas.over().filter(|_| listens) {
+            self.send(link, &ToServer::OverQuota(over.clone()), false);
         }
     }
 
     /// Tells all servers the new rules for clients.
     pub fn change_access(&mut self, access: Access) {
         self.access = access;
-        self.quotas.judge(&self.access);
+        self.quotas.judge(clock::now(), &self.access);
         self.servers.keys().for_each(|link| self.tell_access(*link));
     }
 
     /// Takes in what clients have stored at the worker of `link`.
     pub fn on_stored(&mut self, link: LinkId, stored: BTreeMap<String, u64>) {
         self.quotas.report(link, stored);
-        if self.quotas.judge(&self.access) {
-            self.servers.keys().for_each(|link| self.tell_access(*link));
+        if self.quotas.judge(clock::now(), &self.access) {
+            self.servers.keys().for_each(|link| self.tell_quotas(*link));
         }
     }
 
