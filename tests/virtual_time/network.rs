@@ -104,6 +104,9 @@ struct State {
     under_way: BTreeMap<(Time, u64), (SocketAddr, SocketAddr, Bytes)>,
     sent: u64,
     free_port_next: u16,
+    /// What each large packet of a handshake costs a server, and until when each one computes.
+    handshake_cost: Span,
+    busy: BTreeMap<Node, Time>,
     trace: Trace,
 }
 
@@ -118,7 +121,7 @@ pub fn host(node: Node) -> IpAddr {
     let [high, low] = match node {
         Node::Meta | Node::Deposed => [0, 1],
         Node::Server(server) => [1, server.0 as u8],
-        Node::Client(client) => [2, client.0 as u8 + 1],
+        Node::Client(client) => (0x201 + client.0).to_be_bytes(),
     };
     IpAddr::V4(Ipv4Addr::new(10, 0, high, low))
 }
@@ -138,6 +141,8 @@ impl Net {
             under_way: BTreeMap::new(),
             sent: 0,
             free_port_next: FREE_PORT_FIRST,
+            handshake_cost: Span::ZERO,
+            busy: BTreeMap::new(),
             trace,
         };
         Arc::new(Net { state: Mutex::new(state), changed: Notify::new() })
@@ -155,6 +160,17 @@ impl Net {
     /// Closes all ports of `node`, because its process has ended.
     pub fn unplug(&self, node: Node) {
         self.state().ports.retain(|_, bound| bound.node != node);
+    }
+
+    /// Servers and the metaserver do nothing else for `cost` for each large packet of a handshake
+    /// that they send. A handshake has two of them, and more if they are repeated.
+    pub fn charge_handshakes(&self, cost: Span) {
+        self.state().handshake_cost = cost;
+    }
+
+    /// How long `node` still computes.
+    pub fn busy_for(&self, node: Node) -> Span {
+        self.state().busy.get(&node).map_or(Span::ZERO, |until| until.since(clock::now()))
     }
 
     pub fn set_weather(&self, weather: Weather) {
@@ -288,6 +304,12 @@ impl Network for Net {
         let mut state = self.state();
         let Some((from, sender)) = state.seen_at(port) else { return };
         state.trace.record(Sent { at: now, from, to, length: packet.len() });
+        // Only the packets of a handshake have a long header (RFC 9000, section 17.2).
+        if packet[0] & 0x80 != 0 && packet.len() > 500 && !matches!(sender, Node::Client(_)) {
+            let cost = state.handshake_cost;
+            let until = state.busy.entry(sender).or_default();
+            *until = now.max(*until) + cost;
+        }
         let weather = state.weather;
         let copies = match (state.rng.chance(weather.loss_ppm), weather.duplicate_ppm) {
             (true, _) => 0,

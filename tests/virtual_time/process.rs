@@ -8,14 +8,16 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Poll, ready};
 
 use anyhow::Result;
 use tandem::clock;
+use tandem::protocol::time::Span;
 use tandem::sim::Node;
 use tokio::task::{LocalSet, spawn_local};
 
 use super::network::Net;
+use super::wait;
 
 /// A process, running or ended.
 pub struct Process {
@@ -48,7 +50,12 @@ impl Process {
         let (net, held_tasks) = (net.clone(), tasks.clone());
         let process =
             Process { tasks: held_tasks, outcome: outcome.clone(), net: net.clone(), node };
+        let mut computing = None;
         spawn_local(poll_fn(move |cx| {
+            let busy = net.busy_for(node);
+            if busy > Span::ZERO {
+                ready!(computing.insert(Box::pin(wait::pause(busy))).as_mut().poll(cx));
+            }
             let mut held = tasks.borrow_mut();
             let Some(running) = held.as_mut() else { return Poll::Ready(()) };
             net.enter(node);

@@ -1,0 +1,69 @@
+//! A crowd of clients at servers for which each handshake takes time.
+//!
+//! Goal: every client is served, in a time that grows only with their number, and no server is
+//! taken for dead.
+//! Method: all clients write at the same moment: first without any connection, then when a cut
+//! heals. `TANDEM_VIRTUAL_CLIENTS` sets their number.
+
+use std::time::Duration;
+
+use tandem::client::Client;
+use tandem::clock;
+use tandem::protocol::time::Span;
+use tandem::protocol::types::ServerId;
+use tandem::sim::{ClientId, Node};
+use tokio::task::JoinSet;
+
+use super::world::{SERVERS, Settings, run};
+use super::{until_whole, wait};
+
+/// Enough to fill the line of brief diallers at each server.
+const CLIENTS: u16 = 300;
+
+/// Half of a handshake.
+const PACKET: Span = Span::from_millis(1);
+
+/// Lets every client write once, and returns how long after `meanwhile` the last one is done.
+async fn all_write(clients: &[Client], meanwhile: impl Future<Output = ()>) -> Span {
+    let mut writes = JoinSet::new();
+    for (number, client) in clients.iter().enumerate() {
+        let session = client.session().with_timeout(Duration::from_secs(30));
+        writes.spawn_local(async move { session.put(format!("key-{number}"), "value").await });
+    }
+    meanwhile.await;
+    let begun = clock::now();
+    for outcome in writes.join_all().await {
+        outcome.expect("it is done within its time");
+    }
+    clock::now().since(begun)
+}
+
+#[test]
+fn a_crowd_is_served_and_costs_no_failover() {
+    let count = std::env::var("TANDEM_VIRTUAL_CLIENTS");
+    let count = count.map_or(CLIENTS, |it| it.parse().expect("a number of clients"));
+    run(Settings::new(18), async |world| {
+        let observer = world.client(0);
+        until_whole(&observer).await;
+        world.net.charge_handshakes(PACKET);
+        let clients: Vec<Client> = (1..=count).map(|number| world.client(number)).collect();
+        let gathered = all_write(&clients, async {}).await;
+        for node in (1..=SERVERS).map(|id| Node::Server(ServerId(id))).chain([Node::Meta]) {
+            for client in (1..=count).map(|number| Node::Client(ClientId(number))) {
+                world.net.cut(client, node);
+                world.net.cut(node, client);
+            }
+        }
+        // All connections time out.
+        wait::pause(Span::from_millis(13_000)).await;
+        let heal = async {
+            wait::pause(Span::from_millis(500)).await;
+            world.net.mend_all();
+        };
+        let back = all_write(&clients, heal).await;
+        println!("{count} clients: gathered after {gathered:?}, back after {back:?}");
+        let most = Span::from_millis(2_000 + 4 * u64::from(count));
+        assert!(gathered < most && back < most, "more than {most:?}");
+        assert_eq!(until_whole(&observer).await.recoveries, []);
+    });
+}
