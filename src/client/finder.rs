@@ -8,6 +8,7 @@
 //! or whose own timer is late, asks less often, and where it has a link anyway.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use super::pool::{Pool, Wish};
 use super::transport::{Endpoint, Transport};
@@ -39,12 +40,18 @@ const CROWDED: Span = Span::from_millis(8_000);
 const LATE_TIMES: u64 = 8;
 const PAUSE_MAX: Span = Span::from_millis(1_000);
 
+/// In a crowd a link may take this long to answer before another endpoint is dialled.
+const ANSWER_MAX: Span = Span::from_millis(2_000);
+
+/// A session whose call waits asks for a view again within this time, if its timer is not late.
+const WANTED_AGAIN: Span = Span::from_millis(400);
+
 /// How a client holds back in a crowd.
 #[derive(Clone, Copy, Debug)]
 struct Restraint {
     until: Time,
-    /// The last dial for a view.
-    dialled: Time,
+    /// When it may dial for a view again.
+    dials_at: Time,
     /// Between two questions.
     pause: Span,
 }
@@ -67,6 +74,12 @@ pub(super) struct Finder {
     restraint: Option<Restraint>,
     /// The next question is asked no sooner.
     quiet_until: Time,
+    /// When this search began.
+    begun: Time,
+    /// How late the last timers were.
+    late: Span,
+    /// From when to when sessions have wanted a view without a break.
+    wanted: Range<Time>,
 }
 
 impl Finder {
@@ -84,6 +97,9 @@ impl Finder {
             failure: None,
             restraint: None,
             quiet_until: Time(0),
+            begun: Time(0),
+            late: Span::ZERO,
+            wanted: Time(0)..Time(0),
         }
     }
 
@@ -96,12 +112,26 @@ impl Finder {
         self.failure.as_deref()
     }
 
+    /// A session wants a newer view, and says so again while its call waits. Where this client runs
+    /// late, every answer is late, and only a longer wait is a reason to ask.
+    pub(super) fn want(&mut self, now: Time) {
+        let delay = if self.late < LATE { Span::ZERO } else { pause_after(self.late) };
+        if now.since(self.wanted.end) > WANTED_AGAIN + self.late.scaled(2, 1) {
+            self.wanted.start = now;
+        }
+        self.wanted.end = now;
+        if now.since(self.wanted.start) >= delay {
+            self.begin(now);
+        }
+    }
+
     /// Begins a search, or keeps up the one under way.
     pub(super) fn begin(&mut self, now: Time) {
         self.until = now + PERSISTENCE;
         if self.due.is_none() {
             self.due = Some(now);
             self.asked_count = 0;
+            self.begun = now;
         }
     }
 
@@ -121,7 +151,9 @@ impl Finder {
             return;
         }
         self.due = Some(now + self.hedge());
-        self.hold_back(now, pool);
+        if self.holds_back(now, pool) {
+            return;
+        }
         self.asked_count += 1;
         let endpoint = &self.endpoints[self.turn % self.endpoints.len()];
         self.turn = self.turn.wrapping_add(1);
@@ -136,9 +168,11 @@ impl Finder {
         }
     }
 
-    /// In a crowd, skips endpoints that would need a dial, unless one is due.
-    fn hold_back(&mut self, now: Time, pool: &Pool) {
-        let Some(restraint) = self.restraint.as_mut().filter(|it| now < it.until) else { return };
+    /// In a crowd, skips endpoints that would need a dial, unless one is due. True if none is left.
+    fn holds_back(&mut self, now: Time, pool: &Pool) -> bool {
+        let Some(restraint) = self.restraint.as_mut().filter(|it| now < it.until) else {
+            return false;
+        };
         self.quiet_until = now + restraint.pause;
         // One late timer slows only the next few questions.
         restraint.pause = restraint.pause.scaled(3, 4);
@@ -146,12 +180,15 @@ impl Finder {
             let link = pool.any_link(&self.endpoints[turn % self.endpoints.len()]);
             link.is_some_and(|it| !(pool.is_up(it) && self.asked.contains(&it)))
         };
+        let may_dial = now >= restraint.dials_at;
         match (0..self.endpoints.len()).map(|it| self.turn.wrapping_add(it)).find(will_answer) {
-            Some(turn) if turn == self.turn || now < restraint.dialled + CROWDED => {
-                self.turn = turn
+            Some(turn) if turn == self.turn || !may_dial => self.turn = turn,
+            None if !may_dial && !self.asked.is_empty() && now < self.begun + ANSWER_MAX => {
+                return true;
             }
-            Some(_) | None => restraint.dialled = now,
+            Some(_) | None => restraint.dials_at = now + CROWDED,
         }
+        false
     }
 
     /// A server has no room for a dial of this client yet.
@@ -161,19 +198,23 @@ impl Finder {
 
     /// The client's timer fired, so much too late.
     pub(super) fn on_timer(&mut self, now: Time, late: Span) {
+        self.late = late.min(CROWDED).max(self.late.scaled(1, 2));
         if late >= LATE {
-            self.restrain(now, late.scaled(LATE_TIMES, 1).min(PAUSE_MAX));
+            self.restrain(now, pause_after(late));
         }
     }
 
     fn restrain(&mut self, now: Time, pause: Span) {
-        let dialled = self.restraint.filter(|it| now < it.until).map_or(now, |it| it.dialled);
-        self.restraint = Some(Restraint { until: now + CROWDED, dialled, pause });
+        let until = now + CROWDED;
+        let dials_at = self.restraint.filter(|it| now < it.until).map_or(until, |it| it.dials_at);
+        self.restraint = Some(Restraint { until, dials_at, pause });
     }
 
-    /// A dial has failed: that server is not busy but gone, and another one knows its successor.
+    /// A dial has failed: that server may be gone, and another one knows its successor.
     pub(super) fn on_dial_failed(&mut self) {
-        (self.restraint, self.quiet_until) = (None, Time(0));
+        if let Some(restraint) = &mut self.restraint {
+            (restraint.dials_at, self.quiet_until) = (Time(0), Time(0));
+        }
     }
 
     pub(super) fn on_up(&mut self, link: LinkId, transport: &mut impl Transport) {
@@ -206,6 +247,10 @@ impl Finder {
             self.endpoints.push(endpoint);
         }
     }
+}
+
+fn pause_after(late: Span) -> Span {
+    late.scaled(LATE_TIMES, 1).min(PAUSE_MAX)
 }
 
 #[cfg(test)]
@@ -246,11 +291,23 @@ mod tests {
             finder.on_timer(Time(0), LATE);
             pool.up(LinkId(1), None, Vec::new());
         };
-        assert_eq!(dials(100, is_silent), 2);
+        assert_eq!((dials(1_900, is_silent), dials(2_500, is_silent)), (1, 2));
         let is_gone = |finder: &mut Finder, _: &mut Pool| {
             finder.on_timer(Time(0), LATE);
             finder.on_dial_failed();
         };
-        assert_eq!(dials(100, is_gone), 4);
+        assert_eq!(dials(100, is_gone), 2);
+    }
+
+    #[test]
+    fn a_late_client_asks_only_for_a_call_that_goes_on_waiting() {
+        let endpoint = Endpoint::server("demo", ServerId(1), ([127, 0, 0, 1], 1).into());
+        let mut finder = Finder::new(vec![endpoint], 0);
+        for (ms, searches) in [(1_000, false), (2_000, false), (2_200, false), (2_400, true)] {
+            let now = Time(0) + Span::from_millis(ms);
+            finder.on_timer(now, LATE);
+            finder.want(now);
+            assert_eq!(finder.deadline().is_some(), searches, "at {ms} ms");
+        }
     }
 }

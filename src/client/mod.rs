@@ -48,6 +48,7 @@ mod pending_replies;
 mod pipeline;
 mod places;
 mod pool;
+mod probe;
 mod quic;
 mod scan;
 mod shell;

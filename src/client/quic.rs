@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use super::dials::Dials;
 use super::places;
+use super::probe::{PROBE, Traffic};
 use super::transport::{Endpoint, Event, Events, Transport};
 use crate::clock;
 use crate::net::{
@@ -36,7 +37,12 @@ const SILENCE: Span = Span::from_millis(2_000);
 const FAREWELL_MAX: Duration = Duration::from_millis(100);
 
 /// The connections that are up, by link. They are few, and change rarely.
-type Links = Rc<RefCell<Vec<(LinkId, Connection)>>>;
+type Links = Rc<RefCell<Vec<(LinkId, OpenLink)>>>;
+
+struct OpenLink {
+    connection: Connection,
+    traffic: Rc<Traffic>,
+}
 
 /// Since when a question waits on a link.
 type Questions = Rc<RefCell<BTreeMap<LinkId, Time>>>;
@@ -93,14 +99,14 @@ impl QuicTransport {
     }
 }
 
-fn connection(links: &[(LinkId, Connection)], link: LinkId) -> Option<&Connection> {
+fn find(links: &[(LinkId, OpenLink)], link: LinkId) -> Option<&OpenLink> {
     let index = links.binary_search_by_key(&link, |(link, _)| *link).ok()?;
     Some(&links[index].1)
 }
 
-fn note(links: &mut Vec<(LinkId, Connection)>, link: LinkId, connection: Connection) {
+fn note(links: &mut Vec<(LinkId, OpenLink)>, link: LinkId, open: OpenLink) {
     let index = links.partition_point(|(known, _)| *known < link);
-    links.insert(index, (link, connection));
+    links.insert(index, (link, open));
 }
 
 impl Transport for QuicTransport {
@@ -144,19 +150,29 @@ impl Transport for QuicTransport {
                 Ok(connection) => {
                     let ack = connection.ack();
                     let (from, bases) = (ack.from, ack.bases.clone());
-                    note(&mut links.borrow_mut(), link, connection.clone());
+                    let traffic = Rc::new(Traffic::default());
+                    let open =
+                        OpenLink { connection: connection.clone(), traffic: traffic.clone() };
+                    note(&mut links.borrow_mut(), link, open);
                     events.push(Event::Up { link, peer: from, bases });
                     let (events, questions) = (events.clone(), questions.clone());
                     let named = connection.clone();
-                    let handler = Handler { link, events, questions: questions.clone(), named };
+                    let handler = Handler {
+                        link,
+                        events,
+                        questions: questions.clone(),
+                        traffic: traffic.clone(),
+                        named,
+                    };
                     let reason = tokio::select! {
                         biased;
                         reason = connection.clone().run(handler) => reason,
                         () = until_silent(link, &questions), if names.len() > 1 => {
-                            connection.close(CloseReason::Done);
                             CloseReason::TimedOut
                         }
+                        () = traffic.until_dead(&connection) => CloseReason::TimedOut,
                     };
+                    connection.close(CloseReason::Done);
                     reason.to_string()
                 }
                 Err(error) => say(&error),
@@ -169,7 +185,7 @@ impl Transport for QuicTransport {
 
     fn send(&mut self, link: LinkId, id: u64, request: &Request) {
         let links = self.links.borrow();
-        let Some(connection) = connection(&links, link) else { return };
+        let Some(OpenLink { connection, traffic }) = find(&links, link) else { return };
         let refused = |refusal| Event::Answer { link, id, answer: Answer::Refused(refusal) };
         tracing::debug!(request = connection.request_name(id),
             operation = request.operation.name(), to = %connection.party(), "sent");
@@ -187,7 +203,7 @@ impl Transport for QuicTransport {
         };
         match sent {
             // The task of a closed connection reports its end.
-            Ok(()) | Err(SendError::Closed(_)) => {}
+            Ok(()) | Err(SendError::Closed(_)) => traffic.on_sent(),
             Err(SendError::Frame(_) | SendError::DatagramTooLarge { .. }) => {
                 self.events.push(refused(too_large(request, &self.limits)));
             }
@@ -200,7 +216,7 @@ impl Transport for QuicTransport {
 
     fn request(&mut self, link: LinkId, id: u64, request: &ClusterRequest) {
         let links = self.links.borrow();
-        let Some(connection) = connection(&links, link) else { return };
+        let Some(OpenLink { connection, traffic }) = find(&links, link) else { return };
         let refused = |refusal| self.events.answer(link, id, ClusterAnswer::Refused(refusal));
         let Some(request) = wire::request_for(connection.ack().features, request) else {
             return refused(ClusterRefusal::Older);
@@ -210,7 +226,7 @@ impl Transport for QuicTransport {
             wire::encode_cluster_request(buffer, limits, id, &request)
         });
         match sent {
-            Ok(()) | Err(SendError::Closed(_)) => {}
+            Ok(()) | Err(SendError::Closed(_)) => traffic.on_sent(),
             Err(SendError::Frame(_) | SendError::DatagramTooLarge { .. }) => {
                 // Only a request with absurdly many key sets is that large.
                 refused(ClusterRefusal::NotMetaserver);
@@ -252,6 +268,7 @@ struct Handler {
     link: LinkId,
     events: Events,
     questions: Questions,
+    traffic: Rc<Traffic>,
     /// For the names of requests in the logs.
     named: Connection,
 }
@@ -259,6 +276,10 @@ struct Handler {
 impl FrameHandler for Handler {
     fn on_frame(&mut self, _: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let (link, id) = (self.link, frame.request);
+        if id == PROBE {
+            return Ok(());
+        }
+        self.traffic.on_answer();
         match frame.kind {
             Kind::Answer => {
                 let answer = wire::decode_answer(frame).map_err(CloseReason::Wire)?;

@@ -449,7 +449,7 @@ impl<T: Transport> SessionHost for Host<'_, T> {
     }
 
     fn fetch_view(&mut self) {
-        self.finder.begin(self.now);
+        self.finder.want(self.now);
     }
 
     fn complete(&mut self, call: CallId, operation: &Operation, outcome: Outcome) {

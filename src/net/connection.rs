@@ -232,6 +232,12 @@ impl Connection {
         self.shared.quinn.stats().udp_tx.bytes
     }
 
+    /// Packets that this side has received.
+    #[must_use]
+    pub fn received_packets(&self) -> u64 {
+        self.shared.quinn.stats().udp_rx.datagrams
+    }
+
     /// The name of a request in the logs of both sides.
     #[must_use]
     pub fn request_name(&self, request: u64) -> String {

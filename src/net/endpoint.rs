@@ -77,7 +77,7 @@ impl Default for EndpointOptions {
             queue_bytes_max: 32 << 20,
             lanes_max: 256,
             handshakes_max: 256,
-            connections_max: 4_096,
+            connections_max: 16_384,
             handshake_time_max: Duration::from_secs(10),
             silence_max: transport::SILENCE_MAX,
             reset_seed: None,

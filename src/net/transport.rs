@@ -26,13 +26,13 @@ pub const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// Interval of keep-alive packets on a quiet connection between servers, or with the metaserver.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 
-/// The same between a client and a server. With thousands of clients, these packets are most of
-/// what servers receive. Earlier versions end a connection after a silence of 3 s.
-const KEEP_ALIVE_CLIENT: Duration = Duration::from_millis(2_500);
+/// The same between a client and a server. With thousands of clients, frequent ones would be most
+/// of what servers receive. Servers of version 0.1.0 send their own, every second.
+const KEEP_ALIVE_CLIENT: Duration = Duration::from_secs(20);
 
-/// How many times the silence of others a client's connection survives. A client learns of a dead
-/// server from the view.
-const CLIENT_SILENCES: u32 = 3;
+/// How many times the silence of others a client's connection survives. A client that waits for an
+/// answer gives up sooner by itself.
+const CLIENT_SILENCES: u32 = 10;
 
 /// Assumed until a path is measured. On a local network, a lost handshake packet costs three of
 /// these.

@@ -55,7 +55,7 @@ fn a_crowd_is_served_and_costs_no_failover() {
             }
         }
         // All connections time out.
-        wait::pause(Span::from_millis(13_000)).await;
+        wait::pause(Span::from_millis(51_000)).await;
         let heal = async {
             wait::pause(Span::from_millis(500)).await;
             world.net.mend_all();

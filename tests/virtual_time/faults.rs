@@ -5,9 +5,11 @@
 //! leaves a call without an outcome.
 //! Method: one fault in each test, under a load whose ledger checks every read.
 
+use tandem::client::{WatchEvent, WatchFrom};
 use tandem::protocol::time::Span;
 use tandem::protocol::types::ServerId;
 use tandem::sim::{ClientId, Node};
+use tokio::time::timeout;
 
 use super::load::{Load, Manner, Tally};
 use super::network::Weather;
@@ -147,5 +149,22 @@ fn dropped_calls_leave_the_library_working() {
         let tally = load.finish(&world, &client).await;
         assert!(tally.dropped > 50, "too few calls were dropped in mid-flight: {tally:?}");
         assert_none_failed(failure, tally);
+    });
+}
+
+#[test]
+fn a_quiet_watch_finds_out_that_its_server_is_dead() {
+    run(Settings::new(19), async |world| {
+        let (watcher, writer) = (world.client(0), world.client(1));
+        until_whole(&writer).await;
+        let mut watch = watcher.session().watch("key", WatchFrom::Now);
+        timeout(LONG.into(), watch.next()).await.expect_err("nothing has changed");
+        let view = writer.view(LONG.into()).await.expect("a view");
+        let configuration = view.configuration(view.spread().key_set(b"key"));
+        world.kill_server(configuration.expect("it is served").primary.server);
+        writer.session().put("key", "value").await.expect("the next primary takes it");
+        // The connection itself would time out after 30 s.
+        let told = timeout(Span::from_millis(12_000).into(), watch.next()).await;
+        assert!(matches!(told, Ok(Ok(WatchEvent::Changed { .. }))), "{told:?}");
     });
 }

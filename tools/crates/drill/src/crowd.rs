@@ -22,7 +22,7 @@ use crate::report::Report;
 /// Deadline for all clients to have a connection, at first and after the restarts.
 const ALL_BACK: Duration = Duration::from_secs(120);
 
-/// Longer than a client's connection survives without packets.
+/// Longer than a client waits for an answer on one connection.
 const CUT: Duration = Duration::from_secs(12);
 
 #[derive(Args, Debug)]
@@ -45,7 +45,7 @@ pub struct Options {
     patience: Duration,
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..))]
     key_sets: u16,
-    /// Restart nothing: cut all clients off until their connections have timed out.
+    /// Restart nothing: cut all clients off for 12 s.
     #[arg(long)]
     cut: bool,
 }
