@@ -9,6 +9,7 @@ mod attack;
 mod churn;
 mod crowd;
 mod cut;
+mod early;
 mod elastic;
 mod flood;
 mod grow;
@@ -100,6 +101,8 @@ enum Drill {
     /// Let the load rise tenfold and fall again: the number of servers follows it without
     /// oscillation, and no request fails.
     Tide(tide::Options),
+    /// Kill servers under writes that wait for no other copy, and ask what became of each.
+    Early(early::Options),
     /// Measure reads and writes a second.
     Load(throughput::Options),
 }
@@ -124,6 +127,7 @@ impl Drill {
             Drill::Churn(_) => "churn",
             Drill::KeySets(_) => "key-sets",
             Drill::Tide(_) => "tide",
+            Drill::Early(_) => "early",
             Drill::Load(_) => "load",
         }
     }
@@ -148,6 +152,7 @@ impl Drill {
             | Drill::Churn(_)
             | Drill::KeySets(_)
             | Drill::Tide(_)
+            | Drill::Early(_)
             | Drill::Load(_) => None,
         }
     }
@@ -173,6 +178,7 @@ impl Drill {
             Drill::Churn(options) => MINUTE + options.time_max(),
             Drill::KeySets(options) => MINUTE + options.time_max(),
             Drill::Tide(options) => MINUTE + options.time_max(),
+            Drill::Early(options) => MINUTE + options.time_max(),
             Drill::Load(options) => MINUTE * 2 + options.length() * 2,
         }
     }
@@ -196,6 +202,7 @@ impl Drill {
             Drill::Churn(options) => churn::run(place, options),
             Drill::KeySets(options) => key_sets::run(place, options),
             Drill::Tide(options) => tide::run(place, options),
+            Drill::Early(options) => early::run(place, options),
             Drill::Load(options) => throughput::run(place, options),
         }
     }
