@@ -33,8 +33,11 @@ const AFTER_FAILURE: Span = Span::from_millis(10);
 /// A client whose timer is this late shares its machine with a crowd.
 const LATE: Span = Span::from_millis(30);
 
-/// How long a client holds back after a sign of a crowd. It dials for a view once in that time.
+/// How long a client holds back after a sign of a crowd.
 const CROWDED: Span = Span::from_millis(8_000);
+
+/// How often it dials for a view although it has other links: their servers may be cut off.
+const DIALS_EVERY: Span = Span::from_millis(30_000);
 
 /// The time between its questions: so many times its lateness, or the longest if it is turned away.
 const LATE_TIMES: u64 = 8;
@@ -186,7 +189,7 @@ impl Finder {
             None if !may_dial && !self.asked.is_empty() && now < self.begun + ANSWER_MAX => {
                 return true;
             }
-            Some(_) | None => restraint.dials_at = now + CROWDED,
+            Some(_) | None => restraint.dials_at = now + DIALS_EVERY,
         }
         false
     }
@@ -206,13 +209,19 @@ impl Finder {
 
     fn restrain(&mut self, now: Time, pause: Span) {
         let until = now + CROWDED;
-        let dials_at = self.restraint.filter(|it| now < it.until).map_or(until, |it| it.dials_at);
+        let dials_at =
+            self.restraint.filter(|it| now < it.until).map_or(now + DIALS_EVERY, |it| it.dials_at);
         self.restraint = Some(Restraint { until, dials_at, pause });
     }
 
-    /// A dial has failed: that server may be gone, and another one knows its successor.
-    pub(super) fn on_dial_failed(&mut self) {
-        if let Some(restraint) = &mut self.restraint {
+    /// A dial has failed. That server may be gone, so another one is dialled if no link is left.
+    pub(super) fn on_dial_failed(&mut self, pool: &Pool) {
+        let has_link = self
+            .endpoints
+            .iter()
+            .filter_map(|it| pool.any_link(it))
+            .any(|it| pool.is_up(it) && !self.asked.contains(&it));
+        if let Some(restraint) = self.restraint.as_mut().filter(|_| !has_link) {
             (restraint.dials_at, self.quiet_until) = (Time(0), Time(0));
         }
     }
@@ -292,9 +301,9 @@ mod tests {
             pool.up(LinkId(1), None, Vec::new());
         };
         assert_eq!((dials(1_900, is_silent), dials(2_500, is_silent)), (1, 2));
-        let is_gone = |finder: &mut Finder, _: &mut Pool| {
+        let is_gone = |finder: &mut Finder, pool: &mut Pool| {
             finder.on_timer(Time(0), LATE);
-            finder.on_dial_failed();
+            finder.on_dial_failed(pool);
         };
         assert_eq!(dials(100, is_gone), 2);
     }

@@ -220,8 +220,11 @@ impl Endpoint {
             .connect_with(config, address, NODE_NAME)
             .map_err(|error| not_started(error.to_string()))?;
         let handshake = Handshake { credentials: &credentials, options: &self.options, witness };
+        // The wait in the other side's line must not use up the time of the handshake itself.
+        let in_line =
+            if patience == Patience::Long { patience.answer_max() } else { Duration::ZERO };
         timeout(
-            self.options.handshake_time_max,
+            in_line + self.options.handshake_time_max,
             handshake.dial(connecting, patience, expected, hello),
         )
         .await
