@@ -26,6 +26,11 @@ pub enum Error {
 pub type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
+    /// Whether the last attempt found its condition unmet, while an earlier one has no answer.
+    pub(super) fn is_unmet_at_last(&self) -> bool {
+        matches!(self, Error::Unknown { why: Unknown::Earlier(_), .. })
+    }
+
     /// Whether it is certain that nothing was changed, and nothing will be.
     #[must_use]
     pub fn is_surely_not_done(&self) -> bool {

@@ -12,7 +12,7 @@ use super::error::{Error, Result};
 use super::handle::Session;
 use super::pipeline::Pipeline;
 use super::scan::ScanOptions;
-use super::update::UpdateAnswer;
+use super::update::is_done;
 use crate::protocol::message::{Action, Expect, Lifetime, Only, Update, When};
 use crate::protocol::types::{Key, Value};
 use crate::text;
@@ -111,9 +111,8 @@ impl Lease {
         // The lease knows the key first, so that no renewal misses it.
         let line = if is_new { format!("\n{}", text::shown(&key)) } else { String::new() };
         let tie = Update { only: Only::Present, action: Action::Append };
-        match self.session.update(key_of(&self.name), &tie, line).await? {
-            UpdateAnswer::Done { .. } => {}
-            UpdateAnswer::Unmet { .. } => return Ok(false),
+        if !is_done(self.session.update(key_of(&self.name), &tie, line).await)? {
+            return Ok(false);
         }
         self.keys.insert(key.clone());
         self.session.put_for(key, value, self.lifetime).await?;
@@ -130,10 +129,10 @@ impl Lease {
         self.keys = known.keys;
         let left = Lifetime::Milliseconds(self.lifetime.as_millis() as u64);
         let renew = Update { only: Only::Present, action: Action::Expire(left, When::Always) };
-        match self.session.update(key_of(&self.name), &renew, Value::new()).await? {
-            UpdateAnswer::Done { .. } => self.expire(left).await.map(|()| true),
-            UpdateAnswer::Unmet { .. } => Ok(false),
+        if !is_done(self.session.update(key_of(&self.name), &renew, Value::new()).await)? {
+            return Ok(false);
         }
+        self.expire(left).await.map(|()| true)
     }
 
     /// Ends the lease, and deletes its keys.
@@ -144,8 +143,10 @@ impl Lease {
         if let Some(known) = self.session.lease(self.name.clone()).await? {
             self.keys = known.keys;
         }
-        self.session.delete(key_of(&self.name)).await?;
-        self.expire(Lifetime::Milliseconds(0)).await
+        match self.session.delete(key_of(&self.name)).await {
+            Err(error) if !error.is_unmet_at_last() => Err(error),
+            Ok(_) | Err(_) => self.expire(Lifetime::Milliseconds(0)).await,
+        }
     }
 
     /// Has the keys end after this time. One that was stored for good since then has left the

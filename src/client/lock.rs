@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::answers::CasAnswer;
 use super::error::{Error, Result};
 use super::handle::Session;
-use super::update::UpdateAnswer;
+use super::update::is_done;
 use super::watch::{WatchEvent, WatchFrom};
 use crate::clock;
 use crate::protocol::message::{Action, Expect, Lifetime, Only, Update, When};
@@ -49,6 +49,8 @@ impl Session {
             Err(error @ Error::Unknown { .. }) => match self.get(key.clone()).await?.item {
                 Some(item) if item.value == holder => item.revision,
                 Some(_) => return Ok(None),
+                // Another program held it then. An attempt that comes later still expires.
+                None if error.is_unmet_at_last() => return Ok(None),
                 None => return Err(error),
             },
             Err(error) => return Err(error),
@@ -123,16 +125,9 @@ impl Lock {
             only: Only::Value(self.holder.clone()),
             action: Action::Expire(Lifetime::Milliseconds(lifetime), When::Always),
         };
-        match self.session.update(self.key.clone(), &renew, Value::new()).await? {
-            UpdateAnswer::Done { .. } => {
-                self.until = surely_until(begun, self.lifetime);
-                Ok(true)
-            }
-            UpdateAnswer::Unmet { .. } => {
-                self.until = Time(0);
-                Ok(false)
-            }
-        }
+        let is_held = is_done(self.session.update(self.key.clone(), &renew, Value::new()).await)?;
+        self.until = if is_held { surely_until(begun, self.lifetime) } else { Time(0) };
+        Ok(is_held)
     }
 
     /// Frees it.
@@ -141,7 +136,10 @@ impl Lock {
     /// The cluster did not answer: the lock is free once its time is up.
     pub async fn release(self) -> Result<()> {
         let held = Expect::Value(self.holder);
-        self.session.cas(self.key, held, None).await.map(drop)
+        match self.session.cas(self.key, held, None).await {
+            Err(error) if !error.is_unmet_at_last() => Err(error),
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 }
 

@@ -40,6 +40,8 @@ struct State {
     origins: Vec<Origin>,
     /// Executes the next write, breaks its link and answers nothing.
     break_after_write: bool,
+    /// Breaks the link of the next request before it arrives.
+    break_before: bool,
     /// Answers no request.
     silent: bool,
 }
@@ -182,6 +184,9 @@ impl Transport for TinyTransport {
         if state.silent {
             return;
         }
+        if std::mem::take(&mut state.break_before) {
+            return self.events.push(Event::Down { link, reason: "cut".to_owned() });
+        }
         state.carried.extend(request.origin.map(|it| (it.session, link)));
         let answer = state.execute(request);
         if std::mem::take(&mut state.break_after_write) {
@@ -238,6 +243,25 @@ fn a_write_whose_link_breaks_is_sent_again_as_the_same_write() {
     assert_eq!((state.op, state.origins.len()), (1, 2));
     assert_eq!(state.origins[0].number, state.origins[1].number);
     assert_eq!(state.origins[0].base, state.origins[1].base);
+}
+
+#[test]
+fn a_lock_that_others_hold_is_no_error_after_a_broken_link() {
+    let tiny = Tiny::default();
+    let session = tiny.client().session();
+    let take = || block_on(session.try_lock("lock", "me", Duration::from_secs(60)));
+    tiny.state().break_before = true;
+    let plain = block_on(session.cas("lock", Expect::Absent, None));
+    assert!(plain.is_err_and(|it| it.is_unmet_at_last()));
+    tiny.state().break_before = true;
+    assert!(take().expect("it was taken").is_none());
+    // The tiny cluster meets no condition but that of a repeated write.
+    tiny.state().break_after_write = true;
+    let mut lock = take().expect("it is sent again").expect("it is held");
+    tiny.state().break_before = true;
+    assert!(!block_on(lock.renew()).expect("it is lost"));
+    tiny.state().break_before = true;
+    block_on(lock.release()).expect("it is not held");
 }
 
 #[test]
