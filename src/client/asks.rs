@@ -63,6 +63,8 @@ enum State {
         due: Time,
     },
     Dialling(LinkId),
+    /// A harmless question goes first: a quiet link may lead to a process that has ended.
+    Testing(LinkId),
     Sent(LinkId),
 }
 
@@ -97,7 +99,7 @@ impl Asks {
     pub(super) fn deadline(&self) -> Option<Time> {
         let due = |ask: &Ask| match ask.state {
             State::Idle { due } => due.min(ask.deadline),
-            State::Dialling(_) | State::Sent(_) => ask.deadline,
+            State::Dialling(_) | State::Testing(_) | State::Sent(_) => ask.deadline,
         };
         self.asks.values().map(due).min()
     }
@@ -115,6 +117,10 @@ impl Asks {
                 continue;
             }
             match pool.want_any(transport, &ask.whom) {
+                Wish::Up(link) if ask.changes_the_cluster() => {
+                    ask.state = State::Testing(link);
+                    transport.request(link, id, &ClusterRequest::View);
+                }
                 Wish::Up(link) => {
                     ask.state = State::Sent(link);
                     transport.request(link, id, &ask.request);
@@ -139,15 +145,26 @@ impl Asks {
             ask.fail(reason.to_owned());
         }
         for ask in self.asks.values_mut() {
-            if ask.state == State::Dialling(link) || ask.state == State::Sent(link) {
+            if [State::Dialling(link), State::Testing(link), State::Sent(link)].contains(&ask.state)
+            {
                 reason.clone_into(&mut ask.failure);
                 ask.state = State::Idle { due: now + REDIAL };
             }
         }
     }
 
-    pub(super) fn on_answer(&mut self, id: u64, answer: ClusterAnswer) {
-        if let Some(ask) = self.asks.remove(&id) {
+    pub(super) fn on_answer(
+        &mut self,
+        id: u64,
+        answer: ClusterAnswer,
+        transport: &mut impl Transport,
+    ) {
+        if let Some(ask) = self.asks.get_mut(&id)
+            && let State::Testing(link) = ask.state
+        {
+            ask.state = State::Sent(link);
+            transport.request(link, id, &ask.request);
+        } else if let Some(ask) = self.asks.remove(&id) {
             // The caller may have dropped its future.
             let _ = ask.reply.send(Ok(answer));
         }
@@ -194,5 +211,35 @@ impl Ask {
         let error =
             if unknown { AskError::Unknown { reason } } else { AskError::Unanswered { reason } };
         let _ = self.reply.send(Err(error));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a link that died while it was quiet leaves no change unknown.
+    //! Method: the link ends before, or after, its first answer.
+
+    use super::*;
+    use crate::client::pool::tests::Dials;
+    use crate::protocol::types::ServerId;
+
+    #[test]
+    fn a_change_is_sent_only_on_a_link_that_answers() {
+        for answers in [false, true] {
+            let endpoint = Endpoint::server("demo", ServerId(1), ([127, 0, 0, 1], 1).into());
+            let (mut pool, mut dials) = (Pool::new(1), Dials::default());
+            pool.want_any(&mut dials, &endpoint);
+            pool.up(LinkId(1), None, Vec::new());
+            let (mut asks, (reply, mut outcome)) = (Asks::new(endpoint), oneshot::channel());
+            let revive = ClusterRequest::Revive { sets: Vec::new() };
+            asks.add(Time(0), (revive, None), Time(9), reply);
+            asks.step(Time(0), &mut pool, &mut dials);
+            if answers {
+                asks.on_answer(1, ClusterAnswer::Noted, &mut dials);
+            }
+            asks.on_down(Time(1), LinkId(1), "reset");
+            let unknown = Err(AskError::Unknown { reason: "reset".to_owned() });
+            assert_eq!(outcome.try_recv().ok(), answers.then_some(unknown));
+        }
     }
 }

@@ -49,6 +49,13 @@ const ANSWER_MAX: Span = Span::from_millis(2_000);
 /// A session whose call waits asks for a view again within this time, if its timer is not late.
 const WANTED_AGAIN: Span = Span::from_millis(400);
 
+/// A server that turns a client away this often in one search is full, and not just busy.
+const REFUSALS_MAX: u32 = 3;
+
+/// If calls wait this long, and so many views bring no news, the servers that answer may be cut off.
+const STALE_AFTER: Span = Span::from_millis(3_000);
+const STALE_VIEWS: u32 = 3;
+
 /// How a client holds back in a crowd.
 #[derive(Clone, Copy, Debug)]
 struct Restraint {
@@ -83,6 +90,12 @@ pub(super) struct Finder {
     late: Span,
     /// From when to when sessions have wanted a view without a break.
     wanted: Range<Time>,
+    /// Views without news in that time, since the last link came up.
+    stale_views: u32,
+    /// How often a dial was turned away during this search.
+    refusals: u32,
+    /// Until then calls may wait for a server that has turned a dial away.
+    in_line_until: Time,
 }
 
 impl Finder {
@@ -103,6 +116,9 @@ impl Finder {
             begun: Time(0),
             late: Span::ZERO,
             wanted: Time(0)..Time(0),
+            stale_views: 0,
+            refusals: 0,
+            in_line_until: Time(0),
         }
     }
 
@@ -121,6 +137,7 @@ impl Finder {
         let delay = if self.late < LATE { Span::ZERO } else { pause_after(self.late) };
         if now.since(self.wanted.end) > WANTED_AGAIN + self.late.scaled(2, 1) {
             self.wanted.start = now;
+            self.stale_views = 0;
         }
         self.wanted.end = now;
         if now.since(self.wanted.start) >= delay {
@@ -134,6 +151,7 @@ impl Finder {
         if self.due.is_none() {
             self.due = Some(now);
             self.asked_count = 0;
+            self.refusals = 0;
             self.begun = now;
         }
     }
@@ -183,7 +201,9 @@ impl Finder {
             let link = pool.any_link(&self.endpoints[turn % self.endpoints.len()]);
             link.is_some_and(|it| !(pool.is_up(it) && self.asked.contains(&it)))
         };
-        let may_dial = now >= restraint.dials_at;
+        let is_stale = self.stale_views >= STALE_VIEWS
+            && now >= self.in_line_until.max(self.wanted.start + STALE_AFTER);
+        let may_dial = now >= restraint.dials_at || is_stale;
         match (0..self.endpoints.len()).map(|it| self.turn.wrapping_add(it)).find(will_answer) {
             Some(turn) if turn == self.turn || !may_dial => self.turn = turn,
             None if !may_dial && !self.asked.is_empty() && now < self.begun + ANSWER_MAX => {
@@ -195,8 +215,14 @@ impl Finder {
     }
 
     /// A server has no room for a dial of this client yet.
-    pub(super) fn on_turned_away(&mut self, now: Time) {
+    pub(super) fn on_turned_away(&mut self, now: Time, pool: &Pool) {
         self.restrain(now, PAUSE_MAX);
+        self.in_line_until = now + CROWDED;
+        self.refusals += 1;
+        if self.refusals >= REFUSALS_MAX {
+            self.refusals = 0;
+            self.on_dial_failed(pool);
+        }
     }
 
     /// The client's timer fired, so much too late.
@@ -228,6 +254,7 @@ impl Finder {
 
     pub(super) fn on_up(&mut self, link: LinkId, transport: &mut impl Transport) {
         self.quiet_until = Time(0);
+        self.stale_views = 0;
         if self.due.is_some() && self.asked.contains(&link) {
             transport.request(link, VIEW_QUESTION, &ClusterRequest::View);
         }
@@ -244,7 +271,8 @@ impl Finder {
     }
 
     /// A view has arrived: the search is over.
-    pub(super) fn on_view(&mut self) {
+    pub(super) fn on_view(&mut self, is_news: bool) {
+        self.stale_views = if is_news { 0 } else { self.stale_views + 1 };
         self.due = None;
         self.asked.clear();
         self.failure = None;
@@ -290,8 +318,8 @@ mod tests {
     fn a_client_in_a_crowd_waits_for_its_dial() {
         assert_eq!(dials(100, |it, _| it.on_timer(Time(0), Span::from_millis(2))), 4);
         assert_eq!(dials(7_000, |it, _| it.on_timer(Time(0), LATE)), 1);
-        assert_eq!(dials(7_000, |it, _| it.on_turned_away(Time(0))), 1);
-        assert_eq!(dials(10_000, |it, _| it.on_turned_away(Time(0))), 4);
+        assert_eq!(dials(7_000, |it, pool| it.on_turned_away(Time(0), pool)), 1);
+        assert_eq!(dials(10_000, |it, pool| it.on_turned_away(Time(0), pool)), 4);
     }
 
     #[test]
@@ -317,6 +345,31 @@ mod tests {
             finder.on_timer(now, LATE);
             finder.want(now);
             assert_eq!(finder.deadline().is_some(), searches, "at {ms} ms");
+        }
+    }
+
+    #[test]
+    fn a_client_does_not_wait_for_a_full_server() {
+        let is_full = |finder: &mut Finder, pool: &mut Pool| {
+            (0..3).for_each(|_| finder.on_turned_away(Time(0), pool));
+        };
+        assert_eq!(dials(100, is_full), 2);
+    }
+
+    #[test]
+    fn a_late_client_does_not_rely_on_one_old_view() {
+        let endpoint = |id| Endpoint::server("demo", ServerId(id), ([127, 0, 0, 1], id).into());
+        let mut finder = Finder::new((1..=2).map(endpoint).collect(), 0);
+        let (mut pool, mut dials) = (Pool::new(1), Dials::default());
+        pool.want_any(&mut dials, &endpoint(1));
+        pool.up(LinkId(1), None, Vec::new());
+        for ms in (0..4_000).step_by(250) {
+            let now = Time(0) + Span::from_millis(ms);
+            finder.on_timer(now, LATE);
+            finder.want(now);
+            finder.step(now, &mut pool, &mut dials);
+            finder.on_view(false);
+            assert_eq!(dials.0, if ms < 3_000 { 1 } else { 2 }, "at {ms} ms");
         }
     }
 }

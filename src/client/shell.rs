@@ -131,7 +131,7 @@ impl<T: Transport> Shell<T> {
             }
             if let Some(reason) = events.take_delay() {
                 mailbox.set_failure(Some(reason));
-                self.finder.on_turned_away(turn);
+                self.finder.on_turned_away(turn, &self.pool);
             }
             // Before the events, because one of them may be the end of the answer's link.
             for (link, id, answer) in events.take_answers() {
@@ -312,7 +312,7 @@ impl<T: Transport> Shell<T> {
 
     fn on_answer(&mut self, now: Time, link: LinkId, id: u64, answer: ClusterAnswer) {
         match answer {
-            answer if id != VIEW_QUESTION => self.asks.on_answer(id, answer),
+            answer if id != VIEW_QUESTION => self.asks.on_answer(id, answer, &mut self.transport),
             ClusterAnswer::View(view) if !view.sets.is_empty() => self.on_view(now, view),
             // This endpoint knows no view yet. The next one may.
             _ => self.finder.on_down(now, link, "the cluster is not created yet"),
@@ -320,7 +320,7 @@ impl<T: Transport> Shell<T> {
     }
 
     fn on_view(&mut self, now: Time, view: View) {
-        self.finder.on_view();
+        self.finder.on_view(self.view.sets.is_empty() || view.version > self.view.version);
         if *self.view == view {
             // The view is not new. Sessions that share it notice that at once.
         } else if self.view.sets.is_empty() || view.covers(&self.view) {
