@@ -18,7 +18,7 @@ use super::clients::Asked;
 use super::endings::Endings;
 use super::journal::{Disk, Told};
 use super::listing::Listing;
-use super::restart::{Restarts, Taken};
+use super::restart::Restarts;
 use super::shell::MetaShell;
 use super::{SharedView, knock, spawn};
 use crate::clock;
@@ -162,11 +162,12 @@ pub async fn serve(control: Control, stop: impl Future<Output = ()>) -> Result<E
                 }
                 None => bail!("the journal's thread ended"),
             },
-            Some(asked) = requests.recv() => match restarts.take(&driver, asked).await {
-                Taken::Answered => {}
-                Taken::StartsOver => break End::StartsOver,
-                Taken::Other(asked) => take_request(&driver, asked),
-            },
+            () = restarts.until_due() => break End::StartsOver,
+            Some(asked) = requests.recv() => {
+                if let Some(other) = restarts.take(&driver, asked) {
+                    take_request(&driver, other);
+                }
+            }
         }
     };
     tracing::info!("metaserver stops; servers that it started go on");

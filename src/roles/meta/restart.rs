@@ -4,12 +4,14 @@
 //! that it means, so that none restarts twice.
 
 use std::io;
+use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
+use tokio::task::spawn_local;
 use tokio::time::timeout;
 
-use super::clients::Asked;
+use super::clients::{Asked, Reply};
 use super::control::Driver;
 use super::shell::MetaShell;
 use crate::clock;
@@ -22,57 +24,64 @@ use crate::protocol::types::{Member, WorkerId};
 /// How long the next program may take to tell its version.
 const VERSION_WITHIN: Duration = Duration::from_secs(5);
 
-/// What became of a request.
-pub enum Taken {
-    Answered,
-    /// This metaserver is to start over.
-    StartsOver,
-    /// It asks for something else.
-    Other(Asked),
-}
-
 /// Answers requests for restarts.
 pub struct Restarts {
     /// This process of the metaserver.
     run: u64,
+    due: Rc<Notify>,
 }
 
 impl Restarts {
     pub fn new() -> Restarts {
         let since = clock::wall_clock().unix_timestamp_nanos();
-        Restarts { run: u64::try_from(since).unwrap_or(0) }
+        Restarts { run: u64::try_from(since).unwrap_or(0), due: Rc::default() }
     }
 
-    pub async fn take(&self, driver: &Driver, asked: Asked) -> Taken {
-        let (answer, starts_over) = match asked.request {
+    /// Waits until this metaserver is to start over.
+    pub async fn until_due(&self) {
+        self.due.notified().await;
+    }
+
+    /// Answers a request for a restart, and returns any other.
+    pub fn take(&self, driver: &Driver, asked: Asked) -> Option<Asked> {
+        let answer = match asked.request {
             ClusterRequest::Restart { .. } | ClusterRequest::RestartSelf { .. } if !asked.admin => {
-                (ClusterAnswer::Refused(ClusterRefusal::NotAdministrator), false)
+                ClusterAnswer::Refused(ClusterRefusal::NotAdministrator)
             }
             ClusterRequest::Restart { .. } | ClusterRequest::RestartSelf { run: Some(_) }
                 if driver.with(|machine, _| machine.is_stopping()) =>
             {
-                (ClusterAnswer::Refused(ClusterRefusal::Stopping), false)
+                ClusterAnswer::Refused(ClusterRefusal::Stopping)
             }
-            ClusterRequest::Restart { member } => (restart(driver, member), false),
+            ClusterRequest::Restart { member } => restart(driver, member),
             ClusterRequest::RestartSelf { run } if run != Some(self.run) => {
-                (ClusterAnswer::Runs { run: self.run }, false)
+                ClusterAnswer::Runs { run: self.run }
             }
-            ClusterRequest::RestartSelf { .. } if !has_program().await => {
-                (ClusterAnswer::Refused(ClusterRefusal::NoProgram), false)
+            ClusterRequest::RestartSelf { .. } => {
+                spawn_local(start_over(self.run, asked.reply, self.due.clone()));
+                return None;
             }
-            ClusterRequest::RestartSelf { .. } => (ClusterAnswer::Runs { run: self.run }, true),
-            _ => return Taken::Other(asked),
+            _ => return Some(asked),
         };
         // The client may be gone.
         let _ = asked.reply.send(answer);
-        if starts_over { Taken::StartsOver } else { Taken::Answered }
+        None
+    }
+}
+
+/// Tries the next program, while the metaserver goes on with its work. The client may be gone.
+async fn start_over(run: u64, reply: Reply, due: Rc<Notify>) {
+    if has_program().await {
+        let _ = reply.send(ClusterAnswer::Runs { run });
+        due.notify_one();
+    } else {
+        let _ = reply.send(ClusterAnswer::Refused(ClusterRefusal::NoProgram));
     }
 }
 
 /// Whether the program in this one's place runs. A metaserver that cannot start over stays.
 async fn has_program() -> bool {
     let (tell, told) = oneshot::channel();
-    // This thread goes on reading heartbeats meanwhile.
     std::thread::spawn(move || tell.send(process::next_version()));
     let told = timeout(VERSION_WITHIN, told).await.ok().and_then(Result::ok);
     match told.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into())) {
