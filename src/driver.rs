@@ -71,6 +71,8 @@ impl<M: Machine, S> Clone for Handle<M, S> {
 struct Timer {
     armed: Cell<Option<Time>>,
     changed: Notify,
+    /// The machine has done what was due.
+    settled: Notify,
 }
 
 impl<M: Ticks, S: Shell<M>> Driver<M, S> {
@@ -111,7 +113,11 @@ impl<M: Ticks + 'static, S: Shell<M> + 'static> Handle<M, S> {
         let driver = Driver { machine, shell, inputs, effects, now };
         Handle {
             driver: Rc::new(RefCell::new(driver)),
-            timer: Rc::new(Timer { armed: Cell::new(None), changed: Notify::new() }),
+            timer: Rc::new(Timer {
+                armed: Cell::new(None),
+                changed: Notify::new(),
+                settled: Notify::new(),
+            }),
         }
     }
 
@@ -152,6 +158,13 @@ impl<M: Ticks + 'static, S: Shell<M> + 'static> Handle<M, S> {
         act(&mut driver.machine, &mut driver.shell)
     }
 
+    /// Waits until `holds` is true. It is checked whenever the machine has done what was due.
+    pub async fn until(&self, holds: impl Fn(&M) -> bool) {
+        while !self.with(|machine, _| holds(machine)) {
+            self.timer.settled.notified().await;
+        }
+    }
+
     /// Lets the machine do what is due after each turn's batches, and at its deadlines, for ever.
     pub async fn run_timer(self) {
         let mut sleep = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
@@ -159,6 +172,7 @@ impl<M: Ticks + 'static, S: Shell<M> + 'static> Handle<M, S> {
         loop {
             let deadline = self.driver.borrow_mut().settle();
             self.timer.armed.set(deadline);
+            self.timer.settled.notify_waiters();
             let Some(deadline) = deadline else {
                 self.timer.changed.notified().await;
                 continue;

@@ -2,6 +2,7 @@
 
 #[cfg(feature = "net")]
 mod cluster;
+mod idle;
 mod pauses;
 #[cfg(feature = "net")]
 mod released;

@@ -8,6 +8,7 @@
 use tandem::protocol::time::Time;
 use tandem::sim::coverage::Coverage;
 use tandem::sim::faults::Fault;
+use tandem::sim::random::simulate_with;
 use tandem::sim::{Options, Report, simulate};
 
 fn number(name: &str, default: u64) -> u64 {
@@ -87,6 +88,23 @@ fn moves_of_key_sets_break_no_property() {
     }
     assert!(failovers >= 6, "hardly any failover: the faults miss their mark");
     assert!(moves >= 10 && copies >= 10, "hardly anything moves: {moves}, {copies}");
+}
+
+#[test]
+fn idle_workers_break_no_property() {
+    let mut idle = 0;
+    for seed in 1..=6 {
+        demand_whole(&simulate_with(
+            seed,
+            Options { idle: true, ..options() },
+            None,
+            &mut |world| {
+                let running = world.servers.values().filter_map(|it| it.running.as_ref());
+                idle += running.filter(|it| it.worker.is_idle()).count();
+            },
+        ));
+    }
+    assert!(idle >= 1_000, "workers are hardly ever idle: {idle}");
 }
 
 #[test]

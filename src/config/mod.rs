@@ -60,6 +60,9 @@ pub const CHECKPOINT_LOG: u32 = 64 << 20;
 /// longer than the restart of a process, because copies are expensive.
 pub const REPLACE_AFTER: Span = Span::from_millis(60_000);
 
+/// The default time without requests after which a worker is idle.
+pub const IDLE_AFTER: Span = Span::from_millis(5_000);
+
 /// A cluster as its `cluster.toml` describes it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ClusterConfig {
@@ -76,6 +79,7 @@ pub struct ClusterConfig {
     checkpoint_log: u32,
     timing: Timing,
     replace_after: Span,
+    idle_after: Span,
     limits: Limits,
     thresholds: Thresholds,
     meta: MetaConfig,
@@ -315,6 +319,13 @@ impl ClusterConfig {
     #[must_use]
     pub fn replace_after(&self) -> Span {
         self.replace_after
+    }
+
+    /// The time without requests after which a worker is idle.
+    #[must_use]
+    pub fn idle_after(&self) -> Span {
+        // The metaserver has to hear the last change before that.
+        self.idle_after.max(self.timing().suspect.scaled(2, 1))
     }
 
     #[must_use]

@@ -16,9 +16,9 @@ use super::error::{ConfigError, Source};
 use super::etcd::metaservers;
 use super::section::{Section, size_text};
 use super::{
-    Address, Addresses, CHECKPOINT_LOG, ClusterConfig, CredentialFiles, Engine, KEY_SETS,
-    KEY_SETS_MAX, Limits, MetaAddresses, MetaConfig, REPLACE_AFTER, ServerAddresses, ServerConfig,
-    WORKERS_MAX,
+    Address, Addresses, CHECKPOINT_LOG, ClusterConfig, CredentialFiles, Engine, IDLE_AFTER,
+    KEY_SETS, KEY_SETS_MAX, Limits, MetaAddresses, MetaConfig, REPLACE_AFTER, ServerAddresses,
+    ServerConfig, WORKERS_MAX,
 };
 use crate::protocol::limits::KEY_BYTES_MAX;
 use crate::protocol::space::Thresholds;
@@ -37,8 +37,8 @@ const CHECKPOINT_LOG_MAX: u32 = 1 << 30;
 /// The metaserver's port for metrics, unless another is named.
 const METRICS_PORT: u16 = 9_700;
 
-/// In practice never: servers that are away keep their places.
-const REPLACE_AFTER_MAX: Duration = Duration::from_secs(10_000 * 3_600);
+/// The longest wait that can be written.
+const NEVER: Duration = Duration::from_secs(10_000 * 3_600);
 
 /// A grace of at most this multiple of the lease is refused as a mistake.
 const GRACE_RATIO_MIN: (u64, u64) = (101, 99);
@@ -62,6 +62,7 @@ const CLUSTER: &[&str] = &[
     "queue",
     "stop_after",
     "replace_after",
+    "idle_after",
     "space_soft",
     "space_high",
     "space_hard",
@@ -126,8 +127,11 @@ pub(super) fn cluster(source: Source<'_>) -> Result<ClusterConfig, ConfigError> 
             .unwrap_or(CHECKPOINT_LOG),
         timing,
         replace_after: cluster
-            .duration_within("replace_after", REPLACE_AFTER_MAX)?
+            .duration_within("replace_after", NEVER)?
             .map_or(REPLACE_AFTER, Spanned::into_inner),
+        idle_after: cluster
+            .duration_within("idle_after", NEVER)?
+            .map_or(IDLE_AFTER, Spanned::into_inner),
         limits,
         thresholds: thresholds(&cluster)?,
         meta,

@@ -15,6 +15,7 @@ use super::meta::Elastic;
 use super::meta::durable::MetaRecord;
 use super::recovered_replica::PersistentState;
 use super::space::Space;
+use super::time::Span;
 use super::types::{
     Age, Changes, ClusterId, Entry, Expiry, Key, KeySet, LinkId, Member, Op, Record, Revision,
     RunId, ServerId, Value, WorkerId,
@@ -150,6 +151,10 @@ pub enum WorkerInput {
     /// process starts. Only the first of these inputs counts.
     WallClock {
         ahead_ms: u64,
+    },
+    /// The worker becomes idle once nothing has happened for this long (rule 27). Sent at the start.
+    MayIdle {
+        after: Span,
     },
     /// How full this server is. The driver sends it only where space is measured.
     Space {

@@ -111,6 +111,8 @@ pub struct Settings {
     pub replace_after: Span,
     /// A process that the metaserver refuses starts again after this.
     pub restart_after: Span,
+    /// Workers become idle after this; none = never.
+    pub idle_after: Option<Span>,
 }
 
 impl Settings {
@@ -134,6 +136,7 @@ impl Settings {
             tick_late: Span::ZERO,
             replace_after: Span::from_millis(2_000),
             restart_after: Span::from_millis(300),
+            idle_after: None,
         }
     }
 }

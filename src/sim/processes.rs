@@ -110,6 +110,13 @@ impl World {
         let ahead_ms = 1_795_000_000_000 + 40 * u64::from(server.0);
         let input = Input::Worker(WorkerInput::WallClock { ahead_ms });
         self.hand_in(Node::Server(server), number, input);
+        if let Some(after) = self.settings.idle_after {
+            self.hand_in(
+                Node::Server(server),
+                number,
+                Input::Worker(WorkerInput::MayIdle { after }),
+            );
+        }
         self.measure(server);
         self.set_timer(Node::Server(server));
     }

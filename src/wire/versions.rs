@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use crate::protocol::message::{
     ClusterAnswer, ClusterRequest, FEATURE_ACCESS, FEATURE_CLOCK, FEATURE_CREDENTIALS,
-    FEATURE_DISKS, FEATURE_DRAIN, FEATURE_EARLY, FEATURE_ELASTIC, FEATURE_HISTORIES,
+    FEATURE_DISKS, FEATURE_DRAIN, FEATURE_EARLY, FEATURE_ELASTIC, FEATURE_HISTORIES, FEATURE_IDLE,
     FEATURE_LIFETIMES, FEATURE_LOSSES, FEATURE_PATIENCE, FEATURE_POINTS, FEATURE_RESTART,
     FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_TRANSACTIONS, FEATURE_WATCHES,
     MetaRefusal, PeerMessage, ToMeta,
@@ -29,7 +29,8 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_WATCHES
     | FEATURE_ACCESS
     | FEATURE_RESTART
-    | FEATURE_ELASTIC;
+    | FEATURE_ELASTIC
+    | FEATURE_IDLE;
 
 /// The form of `message` for a metaserver with these features; none if that metaserver neither
 /// knows nor needs the message.
@@ -37,6 +38,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
 pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>> {
     match message {
         ToMeta::Stored(_) if features & FEATURE_ACCESS == 0 => None,
+        ToMeta::Idle { .. } if features & FEATURE_IDLE == 0 => None,
         ToMeta::Load(_) if features & FEATURE_ELASTIC == 0 => None,
         ToMeta::Takes { .. } if features & FEATURE_SIZES == 0 => None,
         ToMeta::OldCopies { .. } | ToMeta::Kept { .. } if features & FEATURE_LOSSES == 0 => None,

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Access, CredentialFacts, Load, StateReport, StoredSet};
 use crate::protocol::space::Space;
+use crate::protocol::time::Span;
 use crate::protocol::types::{
     Age, ClusterId, Configuration, Epoch, Incarnation, KeySet, LossEpoch, Member, Op, Place,
     RecoveryId, ServerId,
@@ -193,6 +194,12 @@ pub enum ToMeta {
     /// The key sets that had requests in the last second. Only to a metaserver that has
     /// `FEATURE_ELASTIC`.
     Load(Vec<(KeySet, Load)>),
+    /// Datagram: a heartbeat whose replicas are as last reported. If it is echoed, the next one comes
+    /// later by `pause`. Only to a metaserver that has `FEATURE_IDLE`.
+    Idle {
+        sequence: u64,
+        pause: Span,
+    },
 }
 
 /// The longest key and the longest value.

@@ -78,6 +78,9 @@ pub const FEATURE_RESTART: u64 = 65_536;
 /// A metaserver that takes `ToMeta::Load` and `ClusterRequest::Elastic`.
 pub const FEATURE_ELASTIC: u64 = 131_072;
 
+/// A metaserver that takes `ToMeta::Idle`.
+pub const FEATURE_IDLE: u64 = 262_144;
+
 /// The first frame on every connection, from the side that dialled. The other side answers with
 /// `HelloAck`; before that the link does not count as up.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]

@@ -9,12 +9,14 @@ use std::net::SocketAddr;
 
 use super::MetaServer;
 use super::moves::Moved;
+use super::rest::Rest;
 use crate::protocol::effect::{MetaEffect, MetaNote};
 use crate::protocol::lateness::Lateness;
 use crate::protocol::message::{Activity, OldCopy, SetReport, ToServer};
 use crate::protocol::mutants::{Mutant, planted};
 use crate::protocol::space::{Level, Space};
 use crate::protocol::time::{Span, Time};
+use crate::protocol::timing::IDLE_PAUSE;
 use crate::protocol::types::{KeySet, LinkId, Member, Op, ServerId, WorkerId};
 
 /// Heartbeats that are less late than this count as on time.
@@ -32,10 +34,12 @@ const VANISHED_WINDOW: Span = Span::from_millis(60_000);
 pub(super) struct ServerHealth {
     /// When it registered, or when the metaserver started.
     since: Time,
-    /// The last heartbeat of each worker.
+    /// The last heartbeat of each worker. That of an idle one counts from the end of its pause.
     heard: BTreeMap<WorkerId, Time>,
     /// The link of each worker's last heartbeat, and its number there.
     beats: BTreeMap<WorkerId, (LinkId, u64)>,
+    /// Workers whose last heartbeat announced a pause.
+    paused: BTreeSet<WorkerId>,
     /// How late its heartbeats were sent.
     pub(super) late: Lateness,
     /// The control link of each worker.
@@ -74,6 +78,7 @@ impl ServerHealth {
             since: now,
             heard: BTreeMap::new(),
             beats: BTreeMap::new(),
+            paused: BTreeSet::new(),
             late: Lateness::default(),
             links: BTreeMap::new(),
             reports: Vec::new(),
@@ -116,6 +121,7 @@ impl ServerHealth {
     /// shows how late the process was.
     fn on_beat(&mut self, now: Time, worker: WorkerId, beat: (LinkId, u64), interval: Span) {
         self.refused = false;
+        self.paused.remove(&worker);
         let before = self.heard.insert(worker, now);
         let next = self.beats.insert(worker, beat).map(|(link, sequence)| (link, sequence + 1));
         if let Some(before) = before.filter(|_| next == Some(beat)) {
@@ -124,6 +130,12 @@ impl ServerHealth {
                 self.late.note(now, late);
             }
         }
+    }
+
+    /// Whether a heartbeat was sent before the pause of its worker, and so does not end it.
+    fn is_overtaken(&self, worker: WorkerId, (link, sequence): (LinkId, u64)) -> bool {
+        self.paused.contains(&worker)
+            && self.beats.get(&worker).is_some_and(|it| it.0 == link && it.1 >= sequence)
     }
 
     /// The last report on each replica.
@@ -147,10 +159,10 @@ impl ServerHealth {
     fn forgive(&mut self, gap: Span, now: Time) {
         self.since = (self.since + gap).min(now);
         for at in self.heard.values_mut() {
-            *at = (*at + gap).min(now);
+            *at = (*at + gap).min(now).max(*at);
         }
         for heard in self.reports.iter_mut().flatten() {
-            heard.at = (heard.at + gap).min(now);
+            heard.at = (heard.at + gap).min(now).max(heard.at);
         }
     }
 }
@@ -158,13 +170,55 @@ impl ServerHealth {
 impl MetaServer {
     /// Takes the time in which this process did not run off the silence of all servers.
     pub(super) fn forgive_stall(&mut self, now: Time) {
-        let gap = now.since(self.handled_at);
-        self.handled_at = now;
-        if gap > self.settings.timing.suspect.scaled(1, 2) {
+        let before = std::mem::replace(&mut self.handled_at, now);
+        let longest = self.settings.timing.suspect.scaled(1, 2);
+        if now.since(before) <= longest {
+            return;
+        }
+        let gap = now.since(self.paused_until().map_or(before, |until| until.max(before)));
+        if gap > longest {
             for health in self.server_health.values_mut() {
                 health.forgive(gap, now);
             }
         }
+    }
+
+    /// While a worker pauses: the time before which no worker's silence begins.
+    #[must_use]
+    pub fn paused_until(&self) -> Option<Time> {
+        let heard = self.server_health.iter().filter(|&(&server, health)| {
+            health.suspected_since.is_none() && self.ledger.live_member(server).is_some()
+        });
+        heard.clone().find(|(_, it)| !it.paused.is_empty())?;
+        heard.flat_map(|(_, it)| it.heard.values().copied()).min()
+    }
+
+    /// A worker offers to be idle (rule 27). The echo allows it, if the whole cluster is in order.
+    pub(super) fn on_idle(&mut self, now: Time, link: LinkId, sequence: u64, pause: Span) -> bool {
+        let Some(known) = self.links.get(&link) else { return false };
+        let Some(health) = self.server_health.get_mut(&known.member.server) else { return false };
+        let (worker, timing) = (known.worker, self.settings.timing);
+        let Some(&before) = health.heard.get(&worker) else { return false };
+        if health.is_overtaken(worker, (link, sequence)) {
+            return false;
+        }
+        health.on_beat(now, worker, (link, sequence), timing.heartbeat);
+        let mut until = now;
+        if self.rest.is_some() && pause <= IDLE_PAUSE {
+            until += pause;
+            health.heard.insert(worker, until);
+            health.paused.insert(worker);
+            let message = ToServer::HeartbeatEcho { sequence };
+            self.outbox.push_urgent(MetaEffect::SendDatagram { link, message });
+        }
+        let is_current =
+            |it: &&mut HeardReport| it.link == link && before.since(it.at) <= timing.suspect;
+        health.reports.iter_mut().flatten().filter(is_current).for_each(|it| it.at = until);
+        if let Some(rest) = self.rest.filter(|_| before > now) {
+            // The worker has cut its pause short.
+            self.rest = Some(Rest { silence_at: self.silence_at(now), ..rest });
+        }
+        false
     }
 
     pub(super) fn on_heartbeat(
@@ -184,6 +238,13 @@ impl MetaServer {
         let message = ToServer::HeartbeatEcho { sequence };
         self.outbox.push_urgent(MetaEffect::SendDatagram { link, message });
         let Some(health) = self.server_health.get_mut(&member.server) else { return false };
+        if health.is_overtaken(worker, (link, sequence)) {
+            return false;
+        }
+        if health.paused.contains(&worker) {
+            // Its silence would begin before the end of the rest.
+            self.rest = None;
+        }
         health.on_beat(now, worker, (link, sequence), self.settings.timing.heartbeat);
         if let Some(newer) = sets.iter().find(|it| self.never_made(it)) {
             let (set, epoch) = (newer.set, newer.epoch);
@@ -269,7 +330,9 @@ impl MetaServer {
             let is_heard = health.suspected_since.is_none();
             is_heard.then(|| health.silent_after(workers, suspect, timing.reconnect))
         });
-        live.min().unwrap_or(Time(u64::MAX - 1)) + Span(1)
+        // Without inputs a longer sleep would look like a stall of this process.
+        let watch = self.paused_until().map(|it| it.max(now) + timing.suspect.scaled(1, 3));
+        live.chain(watch).min().unwrap_or(Time(u64::MAX - 1)) + Span(1)
     }
 
     /// The servers that run as far as this metaserver knows, each with its address, and whether

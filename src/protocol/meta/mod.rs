@@ -358,6 +358,7 @@ impl MetaServer {
             ToMeta::OldCopies { copies } => self.on_old_copies(member, copies),
             ToMeta::Kept { set, loss_epoch } => self.on_kept(member, set, loss_epoch),
             ToMeta::Heartbeat { sequence, sets } => self.on_heartbeat(now, link, sequence, &sets),
+            ToMeta::Idle { sequence, pause } => self.on_idle(now, link, sequence, pause),
             ToMeta::ProbeAnswer { nonce, reports } => {
                 self.on_probe_answer(now, link, nonce, &reports)
             }

@@ -31,7 +31,11 @@ pub(super) fn is_routine(input: &MetaInput) -> bool {
         MetaInput::FromServer { message, .. } => {
             matches!(
                 message,
-                ToMeta::Heartbeat { .. } | ToMeta::Load(_) | ToMeta::Space(_) | ToMeta::Aged { .. }
+                ToMeta::Heartbeat { .. }
+                    | ToMeta::Idle { .. }
+                    | ToMeta::Load(_)
+                    | ToMeta::Space(_)
+                    | ToMeta::Aged { .. }
             )
         }
         MetaInput::ServerUp { .. }

@@ -26,6 +26,7 @@ mod evaluate;
 mod expire;
 pub mod explore;
 mod follow;
+mod idle;
 pub mod log;
 mod near;
 mod pages;

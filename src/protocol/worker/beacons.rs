@@ -98,7 +98,7 @@ impl Worker {
 
     /// Tells the metaserver that this worker lives, and what its replicas do.
     pub(super) fn send_heartbeat(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
-        if self.me.is_none() || !self.meta_up {
+        if self.me.is_none() || !self.meta_up || self.is_idle() {
             return;
         }
         let reports: Vec<SetReport> =

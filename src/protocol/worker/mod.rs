@@ -15,6 +15,7 @@ mod beacons;
 mod clock;
 mod explore;
 mod halt;
+mod idle;
 mod leave;
 mod losses;
 mod orders;
@@ -31,6 +32,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use self::age::Aging;
 use self::clock::Clock;
 use self::halt::Halt;
+use self::idle::Idling;
 use self::leave::Leave;
 use self::pace::Pace;
 use super::Machine;
@@ -140,6 +142,8 @@ pub struct Worker {
     housekeeping_at: Time,
     leave: Option<Leave>,
     halt: Option<Halt>,
+    /// None if this worker is never idle.
+    idling: Option<Idling>,
 }
 
 impl Worker {
@@ -185,6 +189,7 @@ impl Worker {
             housekeeping_at: Time(0),
             leave: None,
             halt: None,
+            idling: None,
         };
         match settings.start {
             Start::Register(registration) => {
@@ -337,13 +342,13 @@ impl Worker {
         let gap = now.since(self.handled_at);
         self.handled_at = now;
         // Housekeeping comes twice as often.
-        if gap >= self.timing.lease.scaled(1, 3) {
+        if gap >= self.timing.lease.scaled(1, 3) && !self.is_idle() {
             self.stalls.note(now, gap);
         }
     }
 
     fn on_tick(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
-        if self.housekeeping_at <= now {
+        if self.housekeeping_at <= now && !self.is_idle() {
             self.housekeeping_at = now + self.timing.lease.scaled(1, 6);
             self.pending_work.wake = None;
             self.tend_pace(now);
@@ -360,6 +365,7 @@ impl Worker {
         if self.heartbeat_at <= now {
             self.heartbeat_at = now + self.timing.heartbeat;
             self.send_heartbeat(now, effects);
+            self.offer_idleness(now, effects);
         }
         self.share_room(now, effects);
         self.ask_points(now, effects);
@@ -500,6 +506,7 @@ impl Machine for Worker {
         if self.halt == Some(Halt::Ended) {
             return;
         }
+        self.note_activity(now, &input);
         match input {
             WorkerInput::Tick => self.on_tick(now, effects),
             WorkerInput::MetaUp => self.on_meta_up(now, effects),
@@ -549,6 +556,7 @@ impl Machine for Worker {
             WorkerInput::WallClock { ahead_ms } => {
                 self.clock.get_or_insert(Clock::read(ahead_ms));
             }
+            WorkerInput::MayIdle { after } => self.idling = Some(Idling::new(now, after)),
             WorkerInput::Space { space } => self.on_space(now, space, effects),
             WorkerInput::Stop => self.on_stop(now, effects),
             WorkerInput::Settled => self.on_settled(now, effects),
@@ -564,8 +572,8 @@ impl Machine for Worker {
         if !self.pending_work.dirty.is_empty() || !self.pending_work.points.is_empty() {
             return Some(Time(0));
         }
-        let soonest = self.housekeeping_at.min(self.heartbeat_at);
-        let others = [self.pending_work.wake, self.pending_work.pages.deadline()];
-        Some(others.into_iter().flatten().fold(soonest, Time::min))
+        let housekeeping = (!self.is_idle()).then_some(self.housekeeping_at);
+        let others = [housekeeping, self.pending_work.wake, self.pending_work.pages.deadline()];
+        Some(others.into_iter().flatten().fold(self.heartbeat_at, Time::min))
     }
 }

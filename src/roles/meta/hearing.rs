@@ -143,6 +143,7 @@ impl Hearing {
             | ToMeta::Credentials(_)
             | ToMeta::Stored(_)
             | ToMeta::Load(_)
+            | ToMeta::Idle { .. }
             | ToMeta::Takes { .. } => return Ok(()),
         }
         self.changed.notify_one();

@@ -76,11 +76,12 @@ impl Door {
     }
 }
 
-/// Probes the servers every `interval`, for ever.
+/// Probes the servers every `interval`, unless all of them are idle.
 pub async fn watch(driver: Driver, interval: Duration) {
     let mut doors: BTreeMap<Member, Door> = BTreeMap::new();
     loop {
-        tokio::time::sleep(interval).await;
+        let paused_until = driver.with(|machine, _| machine.paused_until()).unwrap_or_default();
+        tokio::time::sleep(interval + Duration::from(paused_until.since(clock::now()))).await;
         let servers = driver.with(|machine, _| machine.running(clock::now()));
         doors.retain(|member, _| servers.iter().any(|(it, ..)| it == member));
         for (member, address, is_silent) in servers {

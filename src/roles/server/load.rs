@@ -39,6 +39,7 @@ impl Counts {
 /// Reports, for ever.
 pub async fn report(driver: Driver) {
     loop {
+        driver.until(|machine| !machine.is_idle()).await;
         let begun = clock::now();
         tokio::time::sleep(EVERY).await;
         driver.with(|_, shell| {

@@ -16,6 +16,7 @@ use crate::process::notify::Watchdog;
 use crate::process::{OwnIdentity, StateDir, StateError, open_files};
 use crate::protocol::limits::Limits;
 use crate::protocol::message::{Disk, Registration, SizeLimits};
+use crate::protocol::time::Span;
 use crate::protocol::timing::Timing;
 use crate::protocol::types::Epoch;
 use crate::store::durable::CHECKPOINT_FILES;
@@ -40,6 +41,7 @@ pub struct Plan {
     pub store_files: usize,
     pub gauge: space::Gauge,
     pub timing: Timing,
+    pub idle_after: Span,
     pub limits: Limits,
     /// Where the metaserver is.
     pub book: AddressBook,
@@ -104,6 +106,7 @@ impl Plan {
             store_files,
             gauge,
             timing: config.timing(),
+            idle_after: config.idle_after(),
             limits: config.machine_limits(),
             book: AddressBook::new(config),
             meta_identity: config.meta_identity(),

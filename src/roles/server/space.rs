@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::plan::Plan;
 use super::worker::Driver;
@@ -21,8 +21,9 @@ use crate::protocol::space::{Level, Resource, Space, Thresholds};
 use crate::protocol::types::WorkerId;
 use crate::store::durable::files::{self, Usage};
 
-/// Interval between two measurements.
+/// Interval between two measurements, and that of an idle worker: other programs fill disks, too.
 const EVERY: Duration = Duration::from_millis(200);
+const EVERY_IDLE: Duration = Duration::from_secs(3);
 
 /// The share of the capacity (1 / 32) that one log file of each worker may take, all workers
 /// together.
@@ -115,6 +116,7 @@ pub async fn watch(driver: Driver, plan: Arc<Plan>, worker: WorkerId) {
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut known: Option<Space> = None;
     loop {
+        let _ = timeout(EVERY_IDLE, driver.until(|machine| !machine.is_idle())).await;
         looks.tick().await;
         plan.gauge.hold(worker, driver.with(|_, shell| shell.memory_bytes()));
         let before = known.map_or(Level::Ok, |it| it.level);

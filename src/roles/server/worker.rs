@@ -190,6 +190,7 @@ fn spawn_tasks(
     told: Option<queue::UnboundedReceiver<Told>>,
 ) {
     driver.input(WorkerInput::WallClock { ahead_ms: clock::wall_ahead_ms() });
+    driver.input(WorkerInput::MayIdle { after: plan.idle_after });
     // The limits that worker 0 may have received before this worker started.
     driver.input(WorkerInput::FromMeta(ToServer::Accept(plan.accepts())));
     spawn_local(driver.clone().run_timer());

@@ -57,13 +57,16 @@ pub fn unserved(world: &World) -> Option<String> {
     None
 }
 
-/// Whether `primary` would answer a read of `set` at this moment.
+/// Whether `primary` would answer a read of `set` at this moment, or once that has woken it.
 fn serves(world: &World, set: KeySet, primary: Member) -> bool {
     let Some(node) = world.servers.get(&primary.server) else { return false };
     let reading = node.host.clock.read(world.now());
     let running = node.running.as_ref().filter(|it| it.member == Some(primary));
     let replica = running.and_then(|it| it.worker.replica(set));
-    replica.is_some_and(|it| it.serves_reads(reading, &world.settings.timing))
+    let is_idle = running.is_some_and(|it| it.worker.is_idle());
+    replica.is_some_and(|it| {
+        it.serves_reads(reading, &world.settings.timing) || is_idle && it.is_primary()
+    })
 }
 
 /// A key set with fewer living members than it should have.

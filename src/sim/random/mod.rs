@@ -120,12 +120,14 @@ pub fn simulate_with(
     let mut settings = draw_settings(&mut rng);
     settings.durable |= options.power_cuts > 0 || options.images;
     settings.spawn &= !options.standbys;
+    settings.idle_after = options.idle.then(|| settings.timing.suspect.scaled(2, 1));
     let mut world = World::new(settings, rng.next_u64(), Trace::new(options.hash, options.text));
     world.siege = Some(Siege::default());
     world.steps_max = options.steps_max;
+    let swarm = Swarm::draw(&mut rng);
     let mut driver = Driver {
         world,
-        swarm: Swarm::draw(&mut rng),
+        swarm: if options.idle { swarm.calmed() } else { swarm },
         rng,
         options,
         power: Power::new(seed, options.power_cuts),

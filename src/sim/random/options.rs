@@ -30,6 +30,8 @@ pub struct Options {
     pub transactions: bool,
     /// Several metaservers take over from one another. None of them starts servers.
     pub standbys: bool,
+    /// Faults are so rare that workers become idle between them.
+    pub idle: bool,
     /// The trouble ends after this much virtual time at the latest.
     pub trouble: Span,
     /// How long after the last fault everything must be whole again.
@@ -52,6 +54,7 @@ impl Default for Options {
             moves: false,
             transactions: false,
             standbys: false,
+            idle: false,
             trouble: Span::from_millis(200_000),
             heal_max: Span::from_millis(60_000),
             steps_max: 3_000_000,
@@ -150,6 +153,12 @@ pub(super) struct Swarm {
 }
 
 impl Swarm {
+    /// The same with long pauses between faults, and between requests.
+    pub(super) fn calmed(self) -> Swarm {
+        let (rest_max, gap_max) = (Span::from_millis(8_000), Span::from_millis(8_000));
+        Swarm { rest_max, gap_max, think_max: self.think_max.scaled(100, 1), operations: 4, ..self }
+    }
+
     pub(super) fn draw(rng: &mut Rng) -> Swarm {
         let mut shares = [0; faults::KINDS.len()];
         for share in &mut shares {

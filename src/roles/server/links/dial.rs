@@ -121,7 +121,7 @@ pub async fn keep_control_link(
                     biased;
                     reason = connection.clone().run(reader) => reason,
                     reason = tell_credentials(&connection, &plan, worker) => reason,
-                    () = until_silent(&heard), if addresses.len() > 1 => {
+                    () = until_silent(&driver, &heard), if addresses.len() > 1 => {
                         connection.close(CloseReason::Done);
                         CloseReason::TimedOut
                     }
@@ -143,8 +143,12 @@ pub async fn keep_control_link(
 }
 
 /// Waits until the metaserver has been silent for so long that another one may be active.
-async fn until_silent(heard: &Cell<Time>) {
+async fn until_silent(driver: &Driver, heard: &Cell<Time>) {
     while clock::now().since(heard.get()) < SILENCE {
+        if driver.with(|machine, _| machine.is_idle()) {
+            // It wakes up when an echo is missing.
+            heard.set(clock::now());
+        }
         pause(SILENCE.scaled(1, 4).into()).await;
     }
 }

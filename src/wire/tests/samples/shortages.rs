@@ -60,6 +60,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
                 )],
             })),
         ),
+        ("to_meta.idle", Message::ToMeta(ToMeta::Idle { sequence: 5, pause: Span(300) })),
         ("meta_answer.runs", answer(ClusterAnswer::Runs { run: 7_001 })),
         (
             "meta_request.drain",

@@ -13,7 +13,7 @@ use tandem_local::{Place, Plan, Role, Stage};
 
 use crate::report::Report;
 
-/// How long a cluster rests before it is measured, and how long it is measured.
+/// How long a cluster rests before it is measured, beyond `idle_after`, and how long it is measured.
 const SETTLE: Duration = Duration::from_secs(2);
 const REST: Duration = Duration::from_secs(4);
 
@@ -69,7 +69,7 @@ pub fn run(place: &Place, options: &Options) -> Result<Report> {
 
 /// Percent of a core that the metaserver takes, and the median of the servers.
 fn at_rest(stage: &Stage) -> Result<(f64, f64)> {
-    std::thread::sleep(SETTLE);
+    std::thread::sleep(SETTLE + Duration::from(stage.cluster.config().idle_after()));
     let processes = stage.cluster.processes()?;
     let times = || processes.iter().map(|it| processor_time(it.pid)).collect::<Result<Vec<_>>>();
     let (before, begun) = (times()?, clock::now());

@@ -70,6 +70,9 @@ struct Arguments {
     /// Let several metaservers take over from one another, beside all else.
     #[arg(long)]
     standbys: bool,
+    /// Faults and requests are so rare that workers become idle between them.
+    #[arg(long)]
+    idle: bool,
     /// Instead, measure what a death and a join cost the metaserver, with 3 to 300 servers.
     #[arg(long)]
     metaserver: bool,
@@ -112,6 +115,7 @@ impl Arguments {
             moves: self.moves,
             transactions: self.transactions,
             standbys: self.standbys,
+            idle: self.idle,
             ..Options::default()
         };
         if self.power_cuts == 0 {
