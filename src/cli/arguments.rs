@@ -567,6 +567,8 @@ pub(super) enum ReadCopy {
     Primary,
     /// Any server that has a copy.
     Any,
+    /// The primary, once all other copies have confirmed its role. That relies on no clock.
+    Confirmed,
 }
 
 #[derive(Args, Debug)]

@@ -12,7 +12,7 @@ use super::arguments::{
     AckCopies, Admin, Arguments, CONFIG, Cas, Command, Expected, Lease, Metaserver, OutputFormat,
     ReadCopy, Reads, Role, RowStore, Source, Term,
 };
-use crate::client::{WatchFrom, WriteTo};
+use crate::client::{ReadFrom, WatchFrom, WriteTo};
 use crate::config::loopback_example;
 use crate::protocol::message::{Expect, MoveCommand};
 use crate::protocol::types::{KeySet, ServerId};
@@ -192,10 +192,10 @@ fn action(command: Command) -> Result<Action, String> {
     let keys_of = |keys: Vec<OsString>| keys.into_iter().map(key_of).collect::<Result<Vec<_>, _>>();
     Ok(match command {
         Command::Get { keys, reads } => {
-            let age_max = age_of(&reads)?;
+            let from = reads_of(&reads)?;
             match keys_of(keys)?.as_slice() {
-                [key] => Action::Get { key: key.clone(), age_max },
-                keys => Action::GetSeveral { keys: keys.to_vec(), age_max },
+                [key] => Action::Get { key: key.clone(), from },
+                keys => Action::GetSeveral { keys: keys.to_vec(), from },
             }
         }
         Command::Put { key, source, lifetime, lease, .. } => {
@@ -292,12 +292,13 @@ fn writes_of(command: &Command) -> WriteTo {
     }
 }
 
-/// How old a read value may be; none if the primary answers.
-fn age_of(reads: &Reads) -> Result<Option<Duration>, String> {
+/// Which copy answers.
+fn reads_of(reads: &Reads) -> Result<ReadFrom, String> {
     match (reads.read, reads.max_age) {
-        (ReadCopy::Any, age) => Ok(Some(age.unwrap_or_default())),
-        (ReadCopy::Primary, None) => Ok(None),
-        (ReadCopy::Primary, Some(_)) => {
+        (ReadCopy::Any, age) => Ok(ReadFrom::Any { age_max: age.unwrap_or_default() }),
+        (ReadCopy::Primary, None) => Ok(ReadFrom::Primary),
+        (ReadCopy::Confirmed, None) => Ok(ReadFrom::Confirmed),
+        (ReadCopy::Primary | ReadCopy::Confirmed, Some(_)) => {
             Err("the primary's value is never old: --max-age needs --read any".to_owned())
         }
     }

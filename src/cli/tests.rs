@@ -122,7 +122,7 @@ fn global_options_may_follow_the_command() {
         timeout: Some(Duration::from_secs(2)),
         format: Format::Json,
         writes: WriteTo::Every,
-        action: Action::Get { key: "a".into(), age_max: None },
+        action: Action::Get { key: "a".into(), from: Default::default() },
     };
     let config = PathBuf::from("x.toml");
     let expected = Ok(Invocation::Client { config, request });
@@ -166,7 +166,8 @@ fn the_status_is_watched_as_often_as_asked() {
 
 #[test]
 fn keys_and_values_may_begin_with_a_dash() {
-    let (get, delete) = (|key| Action::Get { key, age_max: None }, |key| Action::Delete { key });
+    let (get, delete) =
+        (|key| Action::Get { key, from: Default::default() }, |key| Action::Delete { key });
     let put = |key: &'static str, value: &'static str, seconds: Option<u64>| Action::Put {
         key: key.into(),
         value: Input::Given(value.into()),
@@ -260,7 +261,7 @@ fn keys_and_values_are_any_bytes() {
     };
     let key = || given.clone();
     let value = Input::Given(key());
-    assert_eq!(asked(&["get"], &[]), Action::Get { key: key(), age_max: None });
+    assert_eq!(asked(&["get"], &[]), Action::Get { key: key(), from: Default::default() });
     assert_eq!(asked(&["delete", "--"], &[]), Action::Delete { key: key() });
     assert_eq!(asked(&["incr"], &["-5"]), Action::Incr { key: key(), by: -5 });
     let put = Action::Put { key: "k".into(), value: value.clone(), lifetime: None };

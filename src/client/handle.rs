@@ -195,6 +195,9 @@ pub enum ReadFrom {
     /// older state than it has seen before, and always sees its own writes. Scans and writes go to
     /// the primary.
     Any { age_max: Duration },
+    /// The primary, once all other copies have confirmed its role. `get` then relies on no clock, and
+    /// takes one more round trip. Servers of earlier versions refuse it.
+    Confirmed,
 }
 
 /// Which copies have a write when it is done.
@@ -231,11 +234,7 @@ impl Session {
     /// The same session, whose single reads are answered by these copies.
     #[must_use]
     pub fn with_reads(&self, from: ReadFrom) -> Session {
-        let age_max = match from {
-            ReadFrom::Primary => None,
-            ReadFrom::Any { age_max } => Some(age_max.into()),
-        };
-        Session { terms: Terms { age_max, ..self.terms }, ..self.clone() }
+        Session { terms: Terms { reads: from, ..self.terms }, ..self.clone() }
     }
 
     /// The same session, whose writes are done once these copies have them.

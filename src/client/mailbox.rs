@@ -5,19 +5,19 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{Notify, oneshot};
 
 use super::asks::AskReply;
+use super::handle::ReadFrom;
 use super::pipeline::Batch;
 use super::pool::SessionSlot;
 use crate::protocol::message::{ClusterRequest, Operation};
 use crate::protocol::session::{CallId, Outcome, SessionInput, SessionSettings};
-use crate::protocol::time::{Span, Time};
+use crate::protocol::time::Time;
 use crate::protocol::types::KeySet;
 use crate::protocol::view::View;
 
 /// On what terms a handle's operations are done.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(super) struct Terms {
-    /// How old the state may be that a read returns; none if only the primary may answer.
-    pub(super) age_max: Option<Span>,
+    pub(super) reads: ReadFrom,
     /// A write is done once its primary has it.
     pub(super) early: bool,
     /// What the operation means, if not what it says: see `Request::expiry_ms`.
@@ -34,10 +34,15 @@ impl Terms {
             Terms { early: true, .. } if operation.is_write() => {
                 SessionInput::SubmitEarly { call, operation, deadline }
             }
-            Terms { age_max: Some(age_max), .. } => {
-                SessionInput::SubmitNear { call, operation, age_max, deadline }
+            Terms { reads: ReadFrom::Any { age_max }, .. } => {
+                SessionInput::SubmitNear { call, operation, age_max: age_max.into(), deadline }
             }
-            Terms { age_max: None, .. } => SessionInput::Submit { call, operation, deadline },
+            Terms { reads: ReadFrom::Confirmed, .. } => {
+                SessionInput::SubmitConfirmed { call, operation, deadline }
+            }
+            Terms { reads: ReadFrom::Primary, .. } => {
+                SessionInput::Submit { call, operation, deadline }
+            }
         }
     }
 }

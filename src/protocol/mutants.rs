@@ -153,6 +153,8 @@ mutants! {
         "a metaserver writes its rows although another one has taken over";
     FullIgnored "full-ignored"
         "a primary goes on although a server that has to hold the write is full";
+    ConfirmedByLease "confirmed-by-lease"
+        "a confirmed read relies on a lease from before it came";
 }
 
 #[cfg(feature = "mutants")]

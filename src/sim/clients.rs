@@ -195,6 +195,7 @@ impl Machine for Pinned {
             SessionInput::Tick => {}
             SessionInput::Submit { call, operation, deadline }
             | SessionInput::SubmitNear { call, operation, deadline, .. }
+            | SessionInput::SubmitConfirmed { call, operation, deadline }
             | SessionInput::SubmitEarly { call, operation, deadline } => {
                 self.number_last.0 += 1;
                 let number = self.number_last;

@@ -245,6 +245,7 @@ impl Machine for Repeater {
             SessionInput::Tick | SessionInput::ViewLearned(_) => {}
             SessionInput::Submit { call, operation, deadline }
             | SessionInput::SubmitNear { call, operation, deadline, .. }
+            | SessionInput::SubmitConfirmed { call, operation, deadline }
             | SessionInput::SubmitEarly { call, operation, deadline } => {
                 self.number_last.0 += 1;
                 let (number, base) = (self.number_last, Revision::default());

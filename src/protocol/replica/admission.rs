@@ -87,6 +87,8 @@ pub enum Read {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
 pub struct Requests {
     reads_waiting: VecDeque<Waiting>,
+    /// Reads that wait for the followers: see `confirm`.
+    unconfirmed: VecDeque<Waiting>,
     /// Scans and requests for changes: see `pages`.
     pages_waiting: VecDeque<Waiting>,
     /// The worker knows that pages wait.
@@ -112,7 +114,8 @@ pub struct Requests {
 
 impl Requests {
     pub fn queued(&self) -> usize {
-        let queues = [&self.reads_waiting, &self.pages_waiting, &self.writes_waiting];
+        let queues =
+            [&self.reads_waiting, &self.unconfirmed, &self.pages_waiting, &self.writes_waiting];
         queues.map(VecDeque::len).iter().sum::<usize>() + self.judged_waiting
     }
 
@@ -141,6 +144,9 @@ impl Requests {
                 self.tell_of_pages(ctx, set);
             }
             None if waiting.request.operation.is_write() => self.writes_waiting.push_back(waiting),
+            None if waiting.request.read_level == ReadLevel::Confirmed => {
+                self.unconfirmed.push_back(waiting);
+            }
             None => self.reads_waiting.push_back(waiting),
         }
     }
@@ -159,6 +165,18 @@ impl Requests {
         Some(waiting)
     }
 
+    pub fn first_unconfirmed(&self) -> Option<&Waiting> {
+        self.unconfirmed.front()
+    }
+
+    /// Removes the first read that waits for the followers. It goes on as any other read.
+    pub fn confirm_first(&mut self) -> Option<Waiting> {
+        let mut waiting = self.unconfirmed.pop_front()?;
+        self.bytes_waiting -= waiting.bytes();
+        waiting.request.read_level = ReadLevel::Linearizable;
+        Some(waiting)
+    }
+
     fn next_page(&mut self) -> Option<Waiting> {
         let waiting = self.pages_waiting.pop_front()?;
         self.bytes_waiting -= waiting.bytes();
@@ -174,7 +192,12 @@ impl Requests {
     /// Removes and returns the queued requests for which `leaves` is true.
     fn take_queued(&mut self, leaves: impl Fn(&Waiting) -> bool) -> Vec<Waiting> {
         let mut gone = Vec::new();
-        let queues = [&mut self.reads_waiting, &mut self.pages_waiting, &mut self.writes_waiting];
+        let queues = [
+            &mut self.reads_waiting,
+            &mut self.unconfirmed,
+            &mut self.pages_waiting,
+            &mut self.writes_waiting,
+        ];
         for queue in queues {
             if queue.iter().any(&leaves) {
                 let (out, keep): (Vec<_>, Vec<_>) = queue.drain(..).partition(&leaves);
@@ -316,11 +339,15 @@ impl Replica {
             return self.on_watch(ctx, ticket, request);
         }
         let until = ctx.now + ctx.timing.queue;
-        self.admit(ctx, Waiting { ticket, request, until, begun: None });
+        let waiting = Waiting { ticket, request, until, begun: None };
+        match waiting.request.read_level {
+            ReadLevel::Confirmed => self.on_confirmed_read(ctx, waiting),
+            ReadLevel::Linearizable | ReadLevel::Any => self.admit(ctx, waiting),
+        }
     }
 
     /// Starts a request, or queues it if this primary cannot serve it yet.
-    fn admit(&mut self, ctx: &mut Context<'_>, waiting: Waiting) {
+    pub(super) fn admit(&mut self, ctx: &mut Context<'_>, waiting: Waiting) {
         let is_page = waiting.page_of().is_some();
         if !is_page {
             ctx.pending_work.pages.other_came();
@@ -588,6 +615,7 @@ impl Replica {
 
     /// Admits the waiting requests that can be served now.
     pub(super) fn pump(&mut self, ctx: &mut Context<'_>) {
+        self.begin_confirmed_reads(ctx);
         while self.begin_waiting_read(ctx) {}
         if let Role::Primary(primary) = &mut self.role {
             primary.requests.tell_of_pages(ctx, self.set);
@@ -669,7 +697,12 @@ impl Replica {
         });
         let gathering = requests.gathering.into_iter().map(|it| it.waiting);
         let held = requests.holds.into_values().flatten().chain(gathering);
-        let queued = [requests.reads_waiting, requests.pages_waiting, requests.writes_waiting];
+        let queued = [
+            requests.reads_waiting,
+            requests.unconfirmed,
+            requests.pages_waiting,
+            requests.writes_waiting,
+        ];
         let watches = requests.watchers.into_tickets();
         for ticket in
             watches.chain(reads).chain(held.chain(queued.into_iter().flatten()).map(|it| it.ticket))

@@ -20,6 +20,7 @@
 mod admission;
 mod changes;
 mod commit;
+mod confirm;
 mod copy;
 mod early;
 mod evaluate;
@@ -149,6 +150,8 @@ pub struct PendingWork {
     pub pages: Pages,
     /// Secondaries with reads that need a newer committed point.
     pub points: Vec<KeySet>,
+    /// Primaries with reads that need a new beacon.
+    pub confirmations: BTreeSet<KeySet>,
     /// When to check again whether primaries can open that wait for the end of a promise.
     pub wake: Option<Time>,
     /// The followers of a primary changed, so links may have to be opened or closed.

@@ -166,6 +166,14 @@ impl Call {
         self.request.read_level == ReadLevel::Any
     }
 
+    /// Has all copies confirm a `Get`.
+    pub(super) fn confirmed(mut self) -> Call {
+        if matches!(self.request.operation, Operation::Get { .. }) {
+            self.request.read_level = ReadLevel::Confirmed;
+        }
+        self
+    }
+
     /// From now on only the primary may answer.
     pub(super) fn leave_to_primary(&mut self) {
         self.request.read_level = ReadLevel::Linearizable;

@@ -101,6 +101,8 @@ pub enum SessionInput {
     /// The same; a `Get` may be answered by any copy whose state was current at most `age_max`
     /// before it came there.
     SubmitNear { call: CallId, operation: Operation, age_max: Span, deadline: Time },
+    /// The same; all copies confirm the answer to a `Get`.
+    SubmitConfirmed { call: CallId, operation: Operation, deadline: Time },
     /// The same; a write is done once its primary has it.
     SubmitEarly { call: CallId, operation: Operation, deadline: Time },
     /// The same, for an operation that its request marks: see `Request::expiry_ms`.
@@ -253,6 +255,9 @@ impl SessionMachine {
             SessionInput::SubmitNear { call, operation, age_max, deadline } => {
                 let new = Call::new(operation, deadline).near(age_max);
                 self.on_submit(now, call, new, host);
+            }
+            SessionInput::SubmitConfirmed { call, operation, deadline } => {
+                self.on_submit(now, call, Call::new(operation, deadline).confirmed(), host);
             }
             SessionInput::SubmitEarly { call, operation, deadline } => {
                 self.on_submit(now, call, Call::new(operation, deadline).early(), host);

@@ -9,20 +9,41 @@ use std::collections::BTreeMap;
 use super::Worker;
 use crate::protocol::effect::{Lane, WorkerEffect};
 use crate::protocol::message::{LeaseAsk, PeerMessage, SetReport, ToMeta};
-use crate::protocol::replica::Sender;
-use crate::protocol::time::Time;
+use crate::protocol::replica::{Replica, Sender};
+use crate::protocol::time::{Span, Time};
 use crate::protocol::types::{Epoch, KeySet, LinkId, Op};
+
+type SetsByLink = BTreeMap<LinkId, Vec<(KeySet, Epoch)>>;
+
+/// The leases of `replicas` that are at least `old`.
+fn leases_due<'a>(replicas: impl Iterator<Item = &'a Replica>, now: Time, old: Span) -> SetsByLink {
+    let mut due = SetsByLink::new();
+    for replica in replicas {
+        for link in replica.leases_due(now, old) {
+            due.entry(link).or_default().push((replica.set(), replica.epoch()));
+        }
+    }
+    due
+}
 
 impl Worker {
     /// Asks to renew the leases that are a third used up.
     pub(super) fn send_beacons(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
-        let old = self.timing.lease.scaled(1, 3);
-        let mut due: BTreeMap<LinkId, Vec<(KeySet, Epoch)>> = BTreeMap::new();
-        for replica in &self.replicas {
-            for link in replica.leases_due(now, old) {
-                due.entry(link).or_default().push((replica.set(), replica.epoch()));
-            }
+        let due = leases_due(self.replicas.iter(), now, self.timing.lease.scaled(1, 3));
+        self.ask_leases(now, due, effects);
+    }
+
+    /// Asks to renew all leases of the sets with confirmed reads.
+    pub(super) fn ask_confirmations(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
+        if self.pending_work.confirmations.is_empty() {
+            return;
         }
+        let sets = std::mem::take(&mut self.pending_work.confirmations);
+        let due = leases_due(sets.into_iter().filter_map(|set| self.replica(set)), now, Span::ZERO);
+        self.ask_leases(now, due, effects);
+    }
+
+    fn ask_leases(&mut self, now: Time, due: SetsByLink, effects: &mut Vec<WorkerEffect>) {
         let ask = LeaseAsk { sent: now, lease: self.timing.lease };
         for (link, sets) in due {
             for sets in sets.chunks(self.limits.datagram_sets_max) {
@@ -61,7 +82,7 @@ impl Worker {
 
     /// Asks the primaries how far the sets with waiting reads are committed.
     pub(super) fn ask_points(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
-        let mut due: BTreeMap<LinkId, Vec<(KeySet, Epoch)>> = BTreeMap::new();
+        let mut due = SetsByLink::new();
         for set in std::mem::take(&mut self.pending_work.points) {
             let point = self.with(set, now, effects, |it, ctx| it.point_to_ask(ctx.now));
             if let Some((link, epoch)) = point.flatten() {

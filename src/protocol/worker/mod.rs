@@ -369,6 +369,7 @@ impl Worker {
         }
         self.share_room(now, effects);
         self.ask_points(now, effects);
+        self.ask_confirmations(now, effects);
         if let Some(set) = self.pending_work.pages.next(now) {
             self.with(set, now, effects, |replica, ctx| replica.begin_waiting_page(ctx));
         }
@@ -439,7 +440,7 @@ impl Worker {
                 Some(_) => false,
             },
             ReadLevel::Any => is_get,
-            ReadLevel::Confirmed => false,
+            ReadLevel::Confirmed => is_get && request.expiry_ms.is_none(),
         };
         let is_early = request.ack_level == AckLevel::Primary;
         if !is_served || is_early && !request.operation.is_write() {
@@ -569,7 +570,8 @@ impl Machine for Worker {
         if self.halt == Some(Halt::Ended) {
             return None;
         }
-        if !self.pending_work.dirty.is_empty() || !self.pending_work.points.is_empty() {
+        let PendingWork { dirty, points, confirmations, .. } = &self.pending_work;
+        if !(dirty.is_empty() && points.is_empty() && confirmations.is_empty()) {
             return Some(Time(0));
         }
         let housekeeping = (!self.is_idle()).then_some(self.housekeeping_at);

@@ -274,6 +274,12 @@ impl Stage {
         number
     }
 
+    /// A read that the followers have to confirm, without the ticks that would follow.
+    pub fn read_confirmed(&mut self) -> u64 {
+        let read = Request::read(Operation::Get { key: Bytes::from_static(b"k") });
+        self.send(Request { read_level: ReadLevel::Confirmed, ..read })
+    }
+
     pub fn answer(&self, request: u64) -> Option<&Answer> {
         self.effects.iter().find_map(|effect| match effect {
             WorkerEffect::Reply { ticket, answer } if ticket.request == request => Some(answer),

@@ -30,8 +30,7 @@ impl Context {
     }
 }
 
-pub(super) fn get(context: &Context, key: Key, age_max: Option<Duration>) -> Result<Exit, Failure> {
-    let from = age_max.map_or(ReadFrom::Primary, |age_max| ReadFrom::Any { age_max });
+pub(super) fn get(context: &Context, key: Key, from: ReadFrom) -> Result<Exit, Failure> {
     let begun = clock::now();
     let read = block_on(context.session().with_reads(from).get(key.clone()))?;
     let exit = if read.item.is_some() { Exit::Done } else { Exit::NotFound };
@@ -47,7 +46,7 @@ pub(super) fn get(context: &Context, key: Key, age_max: Option<Duration>) -> Res
             {
                 object.insert("expires_in_ms".to_owned(), (left.as_millis() as u64).into());
             }
-            if let Some(age_max) = age_max {
+            if let ReadFrom::Any { age_max } = from {
                 let age = age_max + Duration::from(clock::now().since(begun));
                 object.insert("age_ms_max".to_owned(), (age.as_micros() as f64 / 1e3).into());
             }

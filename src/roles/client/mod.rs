@@ -46,7 +46,7 @@ pub use status::overview;
 pub use transaction::Step;
 
 use crate::client::{
-    Client, ClientOptions, ConnectError, Error, NotDone, WatchFrom, WriteTo, block_on,
+    Client, ClientOptions, ConnectError, Error, NotDone, ReadFrom, WatchFrom, WriteTo, block_on,
 };
 use crate::config::ClusterConfig;
 use crate::process::{inherited, memory, open_files};
@@ -99,7 +99,7 @@ pub enum Action {
     Get {
         key: Key,
         /// How old the value may be, if any copy may answer; none if only the primary may.
-        age_max: Option<Duration>,
+        from: ReadFrom,
     },
     Put {
         key: Key,
@@ -138,7 +138,7 @@ pub enum Action {
     },
     GetSeveral {
         keys: Vec<Key>,
-        age_max: Option<Duration>,
+        from: ReadFrom,
     },
     /// Deletes keys, or all that start with a prefix.
     DeleteSeveral {
@@ -501,7 +501,7 @@ fn is_brief(action: &Action) -> bool {
 
 fn perform(context: &Context, action: Action) -> Result<Exit, Failure> {
     match action {
-        Action::Get { key, age_max } => data::get(context, key, age_max),
+        Action::Get { key, from } => data::get(context, key, from),
         Action::Lifetime { key } => data::lifetime(context, key),
         Action::Put { key, value, lifetime } => data::put(context, key, read(value)?, lifetime),
         Action::PutLeased { key, value, lease } => {
@@ -516,7 +516,7 @@ fn perform(context: &Context, action: Action) -> Result<Exit, Failure> {
         Action::Transact { steps } => transaction::run(context, &steps),
         Action::Scan { prefix, limit, keys_only } => data::scan(context, &prefix, limit, keys_only),
         Action::Lock(taking) => lock::run(context, taking),
-        Action::GetSeveral { keys, age_max } => several::get(context, keys, age_max),
+        Action::GetSeveral { keys, from } => several::get(context, keys, from),
         Action::DeleteSeveral { keys, prefix, dry_run } => {
             several::delete(context, keys, prefix, dry_run)
         }

@@ -1,7 +1,6 @@
 //! Commands on several keys at once, one by one and in no order.
 
 use std::io::{self, BufWriter, Write};
-use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::json;
@@ -16,12 +15,7 @@ use crate::text;
 const AT_A_TIME: usize = 1_024;
 
 /// A line for each key that is there.
-pub(super) fn get(
-    context: &Context,
-    keys: Vec<Key>,
-    age_max: Option<Duration>,
-) -> Result<Exit, Failure> {
-    let from = age_max.map_or(ReadFrom::Primary, |age_max| ReadFrom::Any { age_max });
+pub(super) fn get(context: &Context, keys: Vec<Key>, from: ReadFrom) -> Result<Exit, Failure> {
     let session = context.session().with_reads(from);
     let mut out = BufWriter::new(io::stdout().lock());
     let mut exit = Exit::Done;

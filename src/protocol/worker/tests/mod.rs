@@ -1,6 +1,7 @@
 //! Goal: a replica keeps the rules in cases that are easy to get wrong, one test for each case.
 //! Method: one worker; the test plays its peers, metaserver and store.
 
+mod confirm;
 mod early;
 mod halting;
 mod histories;

@@ -34,8 +34,9 @@ const PATIENCE: [(Duration, u64); 5] = [
     (Duration::from_secs(10), 7),
 ];
 
-/// How often any copy may answer the reads, in a million.
+/// How often any copy may answer the reads, and how often the others are confirmed, in a million.
 const ANY_COPY_PPM: u64 = 400_000;
+const CONFIRMED_PPM: u64 = 200_000;
 
 /// How many operations are in flight where a session has several.
 const SEVERAL: (u64, u64) = (2, 8);
@@ -67,6 +68,8 @@ pub fn run(node: Node, client: &Client, set: KeySet, shared: &Shared) -> Result<
             if worker.rng.chance(ANY_COPY_PPM) {
                 // An age of zero: the history shows no difference.
                 session = session.with_reads(ReadFrom::Any { age_max: Duration::ZERO });
+            } else if worker.rng.chance(CONFIRMED_PPM) {
+                session = session.with_reads(ReadFrom::Confirmed);
             }
             let ending = match worker.rng.below(100) {
                 0..3 => worker.scan(&session)?,

@@ -165,6 +165,12 @@ pub const ALL: &[Case] = &[
         run: near::early_after_the_lease,
     },
     Case {
+        name: "confirmed-on-a-frozen-clock",
+        against: Mutant::ConfirmedByLease,
+        check: "read",
+        run: near::confirmed_on_a_frozen_clock,
+    },
+    Case {
         name: "point-after-the-lease",
         against: Mutant::PointWithoutLease,
         check: "read",

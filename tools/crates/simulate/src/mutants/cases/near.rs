@@ -28,6 +28,13 @@ pub fn early_after_the_lease() -> Result<(), String> {
     demand(stage.answer(write).is_none(), "answers a write alone after its lease")
 }
 
+/// The machine stood still with its clock, so its lease seems to hold.
+pub fn confirmed_on_a_frozen_clock() -> Result<(), String> {
+    let mut stage = open_primary(Limits::default());
+    let read = stage.read_confirmed();
+    demand(stage.answer(read).is_none(), "answers a confirmed read without its secondary")
+}
+
 /// One of its keys is not there.
 pub fn half_a_transaction() -> Result<(), String> {
     let mut stage = open_primary(Limits::default());
