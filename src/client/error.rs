@@ -53,6 +53,12 @@ impl Error {
         self.refusal() == Some(&Refusal::OVER_QUOTA)
     }
 
+    /// Whether no other copy had the key's last write yet, where `on_pending` refuses the next one.
+    #[must_use]
+    pub fn is_pending(&self) -> bool {
+        self.refusal() == Some(&Refusal::PENDING)
+    }
+
     fn refusal(&self) -> Option<&Refusal> {
         match self {
             Error::NotDone { why: NotDone::Refused(refusal), .. }
@@ -159,6 +165,9 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &Refusal) -> fmt::Result {
         refusal if *refusal == Refusal::OVER_QUOTA => f.write_str(
             "this client has stored all that it may; delete keys, or have an administrator raise \
              `stored` under [access] in cluster.toml",
+        ),
+        refusal if *refusal == Refusal::PENDING => f.write_str(
+            "no other copy has the key's last write yet (`on_pending` in cluster.toml); try again",
         ),
         Refusal::NotPrimary { .. } => f.write_str("the server is not the key set's primary"),
         Refusal::Busy => f.write_str("the server is busy"),

@@ -204,7 +204,7 @@ pub enum ReadFrom {
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum WriteTo {
-    /// Every copy.
+    /// Every copy, except for keys for which `[[keys]]` of the cluster says `ack = "primary"`.
     #[default]
     Every,
     /// The primary only; the others get it a moment later. A write is lost if its server fails in

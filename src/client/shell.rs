@@ -28,7 +28,7 @@ use super::pipeline::{Pipes, Submitted};
 use super::pool::{Asker, Pool, SessionSlot, Wish};
 use super::transport::{Endpoint, Event, Events, Transport};
 use crate::protocol::Machine;
-use crate::protocol::message::{ClusterAnswer, Operation, Request};
+use crate::protocol::message::{ClusterAnswer, EARLY_BY_RULE, Operation, Request};
 use crate::protocol::session::{
     AttemptId, CallId, Outcome, SessionHost, SessionInput, SessionMachine, SessionSettings,
 };
@@ -36,7 +36,7 @@ use crate::protocol::time::Time;
 use crate::protocol::types::{KeySet, LinkId, Member, WorkerId};
 use crate::protocol::view::View;
 
-/// Bits of a request's id that hold the attempt. The rest holds the session's slot.
+/// Bits of a request's id that hold the attempt and `EARLY_BY_RULE`. The rest is the session's slot.
 const ATTEMPT_BITS: u32 = 40;
 
 /// The most sessions that a client opens in its life.
@@ -443,7 +443,7 @@ impl<T: Transport> SessionHost for Host<'_, T> {
     }
 
     fn send(&mut self, link: LinkId, attempt: AttemptId, request: &Request) {
-        assert!(attempt.0 >> ATTEMPT_BITS == 0, "a session has fewer attempts");
+        assert!(attempt.0 < EARLY_BY_RULE, "a session has fewer attempts");
         let id = u64::from(self.slot.0) << ATTEMPT_BITS | attempt.0;
         self.transport.send(link, id, request);
     }

@@ -18,14 +18,7 @@ pub(super) fn elastic(root: &Section<'_>, is_everywhere: bool) -> Result<Elastic
     let usual = Elastic::default();
     let Some((table, span)) = root.table("elastic")? else { return Ok(usual) };
     let section = Section::new(root.source, "elastic", ELASTIC, table, span)?;
-    let is_manual = section.is_word("balance", "manual");
-    if let Some(word) = section.text("balance")?
-        && !is_manual
-        && !section.is_word("balance", "auto")
-    {
-        let remedy = "write \"auto\" or \"manual\"";
-        return Err(section.error("balance", &word.span(), "no such way to balance", remedy));
-    }
+    let is_automatic = section.choice("balance", [("auto", true), ("manual", false)])?;
     let scaling = scaling(&section)?;
     if scaling.is_some() && is_everywhere {
         let problem = "with replicas = \"all\" there are no spares";
@@ -33,7 +26,7 @@ pub(super) fn elastic(root: &Section<'_>, is_everywhere: bool) -> Result<Elastic
         return Err(section.error("high", &section.span_of("high"), problem, remedy));
     }
     Ok(Elastic {
-        is_automatic: !is_manual,
+        is_automatic: is_automatic.unwrap_or(usual.is_automatic),
         scaling,
         hold: section.duration_within("hold", HOLD_MAX)?.map_or(usual.hold, Spanned::into_inner),
         is_dry: section.flag("dry_run")?.unwrap_or(false),

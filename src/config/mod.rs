@@ -13,6 +13,7 @@ mod elastic;
 mod error;
 mod etcd;
 mod example;
+mod keys;
 mod parse;
 mod section;
 #[cfg(test)]
@@ -35,7 +36,7 @@ pub(crate) use section::bytes_of;
 use crate::identity::{Identity, META_ID, PartyRole};
 use crate::protocol::limits;
 pub use crate::protocol::limits::KEY_SETS_MAX;
-use crate::protocol::message::Access;
+use crate::protocol::message::{Access, KeyRules};
 use crate::protocol::meta::Elastic;
 use crate::protocol::space::Thresholds;
 use crate::protocol::time::Span;
@@ -94,6 +95,7 @@ pub struct ClusterConfig {
     clients: Vec<String>,
     admins: Vec<String>,
     access: Access,
+    key_rules: KeyRules,
     elastic: Elastic,
     warnings: Vec<String>,
 }
@@ -425,6 +427,12 @@ impl ClusterConfig {
     #[must_use]
     pub fn elastic(&self) -> Elastic {
         self.elastic
+    }
+
+    /// Which writes are answered once their primary has them.
+    #[must_use]
+    pub fn key_rules(&self) -> &KeyRules {
+        &self.key_rules
     }
 
     /// What each client may do.

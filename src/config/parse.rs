@@ -14,6 +14,7 @@ use super::addresses::{Party, check_parties};
 use super::elastic::elastic;
 use super::error::{ConfigError, Source};
 use super::etcd::metaservers;
+use super::keys::key_rules;
 use super::section::{Section, size_text};
 use super::{
     Address, Addresses, CHECKPOINT_LOG, ClusterConfig, CredentialFiles, Engine, IDLE_AFTER,
@@ -45,7 +46,7 @@ const GRACE_RATIO_MIN: (u64, u64) = (101, 99);
 
 const ROOT: &[&str] = &[
     "cluster", "limits", "meta", "server", "certs", "client", "admin", "metrics", "etcd",
-    "standby", "access", "elastic",
+    "standby", "access", "elastic", "keys",
 ];
 const CLUSTER: &[&str] = &[
     "name",
@@ -144,6 +145,7 @@ pub(super) fn cluster(source: Source<'_>) -> Result<ClusterConfig, ConfigError> 
         clients: own(clients),
         admins: own(admins),
         access,
+        key_rules: key_rules(&root)?,
         elastic: elastic(&root, is_everywhere)?,
         warnings,
     })
@@ -555,6 +557,7 @@ mod tests {
         let sections = [
             ("[cluster]", CLUSTER),
             ("[elastic]", crate::config::elastic::ELASTIC),
+            ("[[keys]]", crate::config::keys::KEYS),
             ("[limits]", LIMITS),
             ("[metrics]", METRICS),
             ("[certs]", CERTS),

@@ -114,6 +114,20 @@ impl<'a> Section<'a> {
         text.is_some_and(|it| it.trim().eq_ignore_ascii_case(word))
     }
 
+    /// The meaning of one of two words.
+    pub fn choice<T: Copy>(
+        &self,
+        key: &'static str,
+        words: [(&str, T); 2],
+    ) -> Result<Option<T>, ConfigError> {
+        let Some(text) = self.text(key)? else { return Ok(None) };
+        let meant = words.iter().find(|it| text.get_ref().trim().eq_ignore_ascii_case(it.0));
+        meant.map(|it| Some(it.1)).ok_or_else(|| {
+            let remedy = format!("write {:?} or {:?}", words[0].0, words[1].0);
+            self.error(key, &text.span(), format!("{:?} is no choice here", text.get_ref()), remedy)
+        })
+    }
+
     /// A name of a cluster, a client or an admin.
     pub fn party_name(&self, key: &'static str) -> Result<Spanned<&'a str>, ConfigError> {
         let name = self.required(key, self.text(key)?)?;

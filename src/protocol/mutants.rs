@@ -155,6 +155,8 @@ mutants! {
         "a primary goes on although a server that has to hold the write is full";
     ConfirmedByLease "confirmed-by-lease"
         "a confirmed read relies on a lease from before it came";
+    PendingIgnored "pending-ignored"
+        "an early write follows one of its key that no other copy has";
 }
 
 #[cfg(feature = "mutants")]

@@ -56,6 +56,7 @@ fn of_a_word_to_meta(from: Node, message: &ToMeta) -> Option<Moment> {
         | ToMeta::Credentials(_)
         | ToMeta::Stored(_)
         | ToMeta::Load(_)
+        | ToMeta::LostWrite { .. }
         | ToMeta::Idle { .. }
         | ToMeta::Takes { .. } => None,
     }
@@ -85,6 +86,7 @@ fn of_an_order(to: Node, message: &ToServer) -> Option<Moment> {
         | ToServer::Accept(_)
         | ToServer::Access(_)
         | ToServer::OverQuota(_)
+        | ToServer::Keys(_)
         | ToServer::StartOver
         | ToServer::Halt => None,
     }

@@ -356,6 +356,7 @@ impl World {
             MetaNote::Suspected { member } => Moment::at("suspected", &[server(member.server)]),
             MetaNote::Heard { .. }
             | MetaNote::Decided { .. }
+            | MetaNote::LostWrite { .. }
             | MetaNote::Born { .. }
             | MetaNote::Unfit { .. }
             | MetaNote::NeverIssued { .. }

@@ -4,11 +4,11 @@
 use std::borrow::Cow;
 
 use crate::protocol::message::{
-    ClusterAnswer, ClusterRequest, FEATURE_ACCESS, FEATURE_CLOCK, FEATURE_CREDENTIALS,
-    FEATURE_DISKS, FEATURE_DRAIN, FEATURE_EARLY, FEATURE_ELASTIC, FEATURE_HISTORIES, FEATURE_IDLE,
-    FEATURE_LIFETIMES, FEATURE_LOSSES, FEATURE_PATIENCE, FEATURE_POINTS, FEATURE_RESTART,
-    FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_TRANSACTIONS, FEATURE_WATCHES,
-    MetaRefusal, PeerMessage, ToMeta,
+    ClusterAnswer, ClusterRequest, ElasticRequest, FEATURE_ACCESS, FEATURE_CLOCK,
+    FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN, FEATURE_EARLY, FEATURE_ELASTIC,
+    FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEYS, FEATURE_LIFETIMES, FEATURE_LOSSES,
+    FEATURE_PATIENCE, FEATURE_POINTS, FEATURE_RESTART, FEATURE_SHORTAGES, FEATURE_SIZES,
+    FEATURE_STORED_SETS, FEATURE_TRANSACTIONS, FEATURE_WATCHES, MetaRefusal, PeerMessage, ToMeta,
 };
 
 /// The features that this build has beyond the oldest version.
@@ -30,7 +30,8 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_ACCESS
     | FEATURE_RESTART
     | FEATURE_ELASTIC
-    | FEATURE_IDLE;
+    | FEATURE_IDLE
+    | FEATURE_KEYS;
 
 /// The form of `message` for a metaserver with these features; none if that metaserver neither
 /// knows nor needs the message.
@@ -39,6 +40,7 @@ pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>
     match message {
         ToMeta::Stored(_) if features & FEATURE_ACCESS == 0 => None,
         ToMeta::Idle { .. } if features & FEATURE_IDLE == 0 => None,
+        ToMeta::LostWrite { .. } if features & FEATURE_KEYS == 0 => None,
         ToMeta::Load(_) if features & FEATURE_ELASTIC == 0 => None,
         ToMeta::Takes { .. } if features & FEATURE_SIZES == 0 => None,
         ToMeta::OldCopies { .. } | ToMeta::Kept { .. } if features & FEATURE_LOSSES == 0 => None,
@@ -85,6 +87,7 @@ pub fn request_for(features: u64, request: &ClusterRequest) -> Option<Cow<'_, Cl
             None
         }
         ClusterRequest::Elastic(_) if features & FEATURE_ELASTIC == 0 => None,
+        ClusterRequest::Elastic(ElasticRequest::LostWrites) if features & FEATURE_KEYS == 0 => None,
         ClusterRequest::BackedUp { .. } if features & FEATURE_ACCESS == 0 => None,
         ClusterRequest::Restart { .. } | ClusterRequest::RestartSelf { .. }
             if features & FEATURE_RESTART == 0 =>

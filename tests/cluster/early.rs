@@ -4,12 +4,12 @@
 //! a kept write is there, and a lost one is not.
 //! Method: sessions store each key once, while the server that leads most key sets is killed.
 
-use tandem::client::{Fate, Session, WriteTo, block_on};
-use tandem::protocol::types::Position;
-use tandem_local::{Plan, Role};
+use tandem::client::{Fate, Operation, Session, WriteTo, block_on};
+use tandem::protocol::types::{Op, Position};
+use tandem_local::{CLIENT, Plan, Role};
 
-use super::TestCluster;
-use super::loopback::{busiest, client, until_whole};
+use super::loopback::{WHOLE, busiest, client, until_whole};
+use super::{TestCluster, wait};
 
 const WRITERS: usize = 4;
 const WRITES: usize = 400;
@@ -49,4 +49,37 @@ fn the_fate_of_an_early_write_is_known_after_a_failure() {
         let expected = if is_there { Fate::Kept } else { Fate::Lost };
         assert_eq!(fate, expected, "{key} at {position:?}");
     }
+}
+
+#[test]
+fn a_prefix_has_its_own_rule_and_status_counts_what_is_lost() {
+    let mut made = TestCluster::start(&Plan { key_sets: 1, ..Plan::default() });
+    let client = client(&made);
+    let primary = busiest(&until_whole(&client));
+    let text = std::fs::read_to_string(made.cluster.config().path()).expect("the file");
+    let rule = "\n[[keys]]\nprefix = 'cache/'\nack = 'primary'\non_pending = 'refuse'\n";
+    made.cluster.rewrite(&(text + rule)).expect("a good file");
+    let session = client.session();
+    let refusals = |key: &'static str| {
+        let puts = vec![Operation::Put { key: key.into(), value: "v".into() }; 50];
+        let errors = block_on(session.batch(puts)).into_iter().filter_map(Result::err);
+        errors.inspect(|it| assert!(it.is_pending(), "{it}")).count()
+    };
+    wait::until("the rule", WHOLE, || match refusals("cache/a") {
+        1..50 => Ok(()),
+        count => Err(format!("{count} refusals")),
+    });
+    assert_eq!(refusals("strict"), 0);
+
+    // The position of a write that no other copy got.
+    let last = block_on(session.put("strict", "v")).expect("all servers run").position;
+    let lost = Position { op: Op(last.op.0 + 1), ..last };
+    made.cluster.kill(Role::Server(primary)).expect("a running server");
+    wait::until("the count in the status", WHOLE, || {
+        let fate = block_on(session.fate("cache/a", lost));
+        let status = made.cluster.client(CLIENT).arg("status").output().expect("it runs");
+        let status = String::from_utf8_lossy(&status.stdout);
+        let is_told = status.contains("early writes lost: at least 1,");
+        if is_told { Ok(()) } else { Err(format!("{fate:?}: {status}")) }
+    });
 }

@@ -30,7 +30,8 @@ fn reads_at_any_copy_see_every_acknowledged_write() {
     let mut made = TestCluster::start(&Plan { replicas: 3, ..Plan::default() });
     let client = client(&made);
     let victim = busiest(&until_whole(&client));
-    let (writer, readers) = (client.session(), readers(&client, Duration::ZERO));
+    let (writer, mut readers) = (client.session(), readers(&client, Duration::ZERO));
+    readers.push(client.session().with_reads(ReadFrom::Confirmed));
     for round in 0..200_u32 {
         if round == 100 {
             made.cluster.kill(Role::Server(victim)).expect("a running server");

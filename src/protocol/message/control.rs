@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Access, CredentialFacts, Load, StateReport, StoredSet};
+use super::{Access, CredentialFacts, KeyRules, Load, StateReport, StoredSet};
 use crate::protocol::space::Space;
 use crate::protocol::time::Span;
 use crate::protocol::types::{
     Age, ClusterId, Configuration, Epoch, Incarnation, KeySet, LossEpoch, Member, Op, Place,
-    RecoveryId, ServerId,
+    Position, RecoveryId, ServerId,
 };
 use crate::protocol::view::{Update, View};
 
@@ -200,6 +200,11 @@ pub enum ToMeta {
         sequence: u64,
         pause: Span,
     },
+    /// A client was told that its early write is lost. Only to a metaserver that has `FEATURE_KEYS`.
+    LostWrite {
+        set: KeySet,
+        write: Position,
+    },
 }
 
 /// The longest key and the longest value.
@@ -387,4 +392,6 @@ pub enum ToServer {
     /// The entries of `[access]` that have stored all that they may: after each `Access`, and
     /// whenever they change.
     OverQuota(BTreeSet<String>),
+    /// On every link to a worker that has `FEATURE_KEYS`, and whenever they change.
+    Keys(KeyRules),
 }

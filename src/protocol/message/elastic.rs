@@ -36,6 +36,8 @@ pub enum ElasticRequest {
     Rebalance,
     /// Begins no further move for `Rebalance`. Administrators only.
     Cancel,
+    /// Early writes that failovers have lost.
+    LostWrites,
 }
 
 /// An administrator's command that moves key sets.

@@ -81,6 +81,10 @@ pub const FEATURE_ELASTIC: u64 = 131_072;
 /// A metaserver that takes `ToMeta::Idle`.
 pub const FEATURE_IDLE: u64 = 262_144;
 
+/// A server that takes `ToServer::Keys`, a client that knows `EARLY_BY_RULE`, a metaserver that counts
+/// lost writes.
+pub const FEATURE_KEYS: u64 = 524_288;
+
 /// The first frame on every connection, from the side that dialled. The other side answers with
 /// `HelloAck`; before that the link does not count as up.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ElasticReport, ElasticRequest, Move, OldCopy};
+use super::{ElasticReport, ElasticRequest, LostWrites, Move, OldCopy};
 use crate::protocol::meta::durable::Gone;
 use crate::protocol::space::Space;
 use crate::protocol::time::Span;
@@ -110,6 +110,7 @@ pub enum ClusterAnswer {
     },
     Elastic(ElasticReport),
     Plan(Vec<Move>),
+    LostWrites(Vec<LostWrites>),
 }
 
 /// What became of a write that only its primary had when it was answered.

@@ -16,6 +16,7 @@ mod client;
 mod control;
 mod elastic;
 mod hello;
+mod keys;
 mod meta;
 mod peer;
 mod released;
@@ -36,11 +37,12 @@ pub use elastic::{
 };
 pub use hello::{
     FEATURE_ACCESS, FEATURE_CLOCK, FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN,
-    FEATURE_EARLY, FEATURE_ELASTIC, FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_LIFETIMES,
-    FEATURE_LOSSES, FEATURE_PATIENCE, FEATURE_POINTS, FEATURE_RESTART, FEATURE_SHORTAGES,
-    FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_TRANSACTIONS, FEATURE_WATCHES, Hello, HelloAck,
-    Purpose,
+    FEATURE_EARLY, FEATURE_ELASTIC, FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEYS,
+    FEATURE_LIFETIMES, FEATURE_LOSSES, FEATURE_PATIENCE, FEATURE_POINTS, FEATURE_RESTART,
+    FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_TRANSACTIONS, FEATURE_WATCHES,
+    Hello, HelloAck, Purpose,
 };
+pub use keys::{EARLY_BY_RULE, KeyRules, LostWrites, OnPending};
 pub use meta::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, CredentialFacts, CredentialsReport, Ending,
     Fate, Lifetimes, Next, OwnSpace, SetLoss, Shortage, StopPhase, StopReport, StopState,

@@ -28,6 +28,7 @@
 //! | how they are taken | `agenda`, `watch`, `asks`, `install`, `rest` |
 //! | what administrators see and ask | `status`, `shortages`, `losses`, `requests`, `stop` |
 //! | a state that is old or lost | `outdated`, `catch_up`, `rebuild` |
+//! | early writes that are lost | `lost_writes` |
 
 mod agenda;
 mod asks;
@@ -45,6 +46,7 @@ mod install;
 mod ledger;
 mod liveness;
 mod losses;
+mod lost_writes;
 mod moves;
 mod outbox;
 mod outdated;
@@ -184,6 +186,7 @@ pub struct MetaServer {
     due: bool,
     agenda: Agenda,
     elastic: ElasticState,
+    lost_writes: lost_writes::Lost,
     /// The view has changed since it was last handed out for clients.
     view_is_due: bool,
     /// Nothing changes.
@@ -246,6 +249,7 @@ impl MetaServer {
             due: false,
             agenda: Agenda::default(),
             elastic: ElasticState::default(),
+            lost_writes: Default::default(),
             view_is_due: false,
             rest: None,
             led_by_choice: BTreeSet::new(),
@@ -375,6 +379,7 @@ impl MetaServer {
             ToMeta::Leaving => self.on_leaving(link, member),
             ToMeta::Left => self.on_left(now, link),
             ToMeta::Load(loads) => self.on_load(now, member, &loads),
+            ToMeta::LostWrite { set, write } => self.on_lost_write(set, write),
             ToMeta::Space(space) => self.on_space(now, member, space),
             ToMeta::RequestRemoval { sets } => self.on_depart(member, &sets),
             // They belong to a stop by an earlier process of the metaserver.

@@ -9,6 +9,7 @@ impl MetaServer {
     pub(super) fn on_elastic(&mut self, now: Time, request: ElasticRequest) -> ClusterAnswer {
         match request {
             ElasticRequest::Report => ClusterAnswer::Elastic(self.elastic_report(now)),
+            ElasticRequest::LostWrites => ClusterAnswer::LostWrites(self.lost_writes.counts()),
             ElasticRequest::Plan(command) => self.plan(now, command),
             ElasticRequest::Rebalance => {
                 let ClusterAnswer::Plan(moves) = self.plan(now, MoveCommand::Rebalance) else {

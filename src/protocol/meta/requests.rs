@@ -46,9 +46,9 @@ impl MetaServer {
             ClusterRequest::Losses => (ClusterAnswer::Losses(self.losses()), false),
             ClusterRequest::Shortages => (ClusterAnswer::Shortages(self.shortages(now)), false),
             ClusterRequest::Patience => (ClusterAnswer::Patience(self.all_patience(now)), false),
-            ClusterRequest::Elastic(ElasticRequest::Report) => {
-                (self.on_elastic(now, ElasticRequest::Report), false)
-            }
+            ClusterRequest::Elastic(
+                request @ (ElasticRequest::Report | ElasticRequest::LostWrites),
+            ) => (self.on_elastic(now, request), false),
             // The process around this machine knows its disk, its certificates and its children.
             // Servers know their keys.
             ClusterRequest::OwnSpace

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use super::primary::{Follower, Phase};
 use super::{Context, Replica, Role};
 use crate::protocol::effect::{Ticket, WorkerEffect};
-use crate::protocol::message::{AckLevel, Answer, Fate};
+use crate::protocol::message::{AckLevel, Answer, Fate, OnPending, Refusal, Request};
 use crate::protocol::mutants::{Mutant, planted};
 use crate::protocol::time::Time;
 use crate::protocol::timing::Timing;
@@ -82,6 +82,27 @@ impl Replica {
     /// Whether a write is answered before other copies have it.
     pub(super) fn is_early(&self, asker: &Asker) -> bool {
         asker.ack_level == AckLevel::Primary && self.log.window_ops() < EARLY_MAX
+    }
+
+    /// Keeps an early write from following one of its key that no other copy has, if a rule says so.
+    pub(super) fn judge_pending(
+        &self,
+        ctx: &Context<'_>,
+        request: &mut Request,
+    ) -> Result<(), Refusal> {
+        let Role::Primary(primary) = &self.role else { return Ok(()) };
+        let Some(on_pending) = ctx.key_rules.early(request) else { return Ok(()) };
+        let last = request.operation.key().and_then(|key| self.latest(key));
+        let shared = primary.needed().map(|it| it.accepted).max();
+        if last.zip(shared).is_some_and(|((op, _), shared)| op > shared)
+            && !planted(Mutant::PendingIgnored)
+        {
+            match on_pending {
+                OnPending::Wait => request.ack_level = AckLevel::Every,
+                OnPending::Refuse => return Err(Refusal::PENDING),
+            }
+        }
+        Ok(())
     }
 
     /// Answers the writes that the own log has, where their clients wait for no more. A primary

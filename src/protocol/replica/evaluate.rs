@@ -14,7 +14,8 @@ use super::{Context, Replica, Role};
 use crate::protocol::dedup::Known;
 use crate::protocol::effect::{ReadToken, StoreRead, WorkerEffect};
 use crate::protocol::message::{
-    Answer, Expect, Operation, Present, Refusal, Rejection, Request, TRANSACTION, Update, Updated,
+    AckLevel, Answer, Expect, Operation, Present, Refusal, Rejection, Request, TRANSACTION, Update,
+    Updated,
 };
 use crate::protocol::mutants::{Mutant, planted};
 use crate::protocol::types::{Change, Entry, Expiry, Key, Op, Position, Revision, Value, Written};
@@ -70,7 +71,12 @@ impl Replica {
         }
     }
 
-    fn place_or_evaluate(&mut self, ctx: &mut Context<'_>, waiting: Waiting) {
+    fn place_or_evaluate(&mut self, ctx: &mut Context<'_>, mut waiting: Waiting) {
+        if waiting.request.ack_level == AckLevel::Primary
+            && let Err(refusal) = self.judge_pending(ctx, &mut waiting.request)
+        {
+            return refuse(ctx, waiting.ticket, refusal);
+        }
         let Role::Primary(primary) = &mut self.role else { return };
         if waiting.request.expiry_ms == Some(TRANSACTION) {
             return self.begin_transaction(ctx, waiting);

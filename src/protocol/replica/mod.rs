@@ -45,7 +45,7 @@ use super::effect::{Lane, Note, WorkerEffect};
 use super::lateness::Lateness;
 use super::lease::Promises;
 use super::limits::Limits;
-use super::message::{Activity, LeaseAsk, PeerMessage, ProbeReport, SetReport, ToMeta};
+use super::message::{Activity, KeyRules, LeaseAsk, PeerMessage, ProbeReport, SetReport, ToMeta};
 use super::mutants::{Mutant, planted};
 use super::space::Level;
 use super::time::{Span, Time};
@@ -73,6 +73,7 @@ pub struct Context<'a> {
     pub me: Member,
     pub timing: &'a Timing,
     pub limits: &'a Limits,
+    pub key_rules: &'a KeyRules,
     pub view: &'a View,
     /// Replication links that this worker dialled, by the follower at their other end.
     pub dialled: &'a BTreeMap<Member, LinkId>,

@@ -3,8 +3,8 @@
 use super::call::{Attempt, Call, Phase};
 use super::{AttemptId, CallId, NotDone, Outcome, SessionHost, SessionMachine, Unknown};
 use crate::protocol::message::{
-    AckLevel, Answer, Operation, ReadLevel, Refusal, Request, TRANSACTION, UPDATE, WATCH,
-    WITH_LIFETIME, WITHOUT_VALUE,
+    AckLevel, Answer, EARLY_BY_RULE, Operation, ReadLevel, Refusal, Request, TRANSACTION, UPDATE,
+    WATCH, WITH_LIFETIME, WITHOUT_VALUE,
 };
 use crate::protocol::time::Time;
 use crate::protocol::types::{
@@ -32,6 +32,8 @@ impl SessionMachine {
         answer: Answer,
         host: &mut impl SessionHost,
     ) {
+        let is_early_by_rule = attempt.0 & EARLY_BY_RULE != 0;
+        let attempt = AttemptId(attempt.0 & !EARLY_BY_RULE);
         if self.strays.contains_key(&attempt) {
             self.drop_strays(|id, on| id == attempt && on == link);
             return;
@@ -50,7 +52,8 @@ impl SessionMachine {
         let was_current = call.phase == Phase::Sent { attempt };
         let set = call.key_set(self.routes.spread()).expect("a call that was sent is placed");
         // An early answer may name an op that is lost, and given to another write.
-        let is_early = call.is_early() && matches!(answer, Answer::Written { .. });
+        let is_early =
+            (call.is_early() || is_early_by_rule) && matches!(answer, Answer::Written { .. });
         if let Some(position) = answer.position().filter(|_| !is_early) {
             self.learn_base(set, position.revision());
         }

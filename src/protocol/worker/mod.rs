@@ -40,9 +40,9 @@ use super::effect::{Ticket, WorkerEffect, WorkerInput};
 use super::lateness::Lateness;
 use super::limits::Limits;
 use super::message::{
-    AckLevel, Answer, Disk, Operation, ReadLevel, Refusal, Registration, Request, SizeLimits,
-    StoredSet, TRANSACTION, ToMeta, UPDATE, Update, WATCH, WITH_LIFETIME, WITHOUT_VALUE,
-    transaction_of,
+    AckLevel, Answer, Disk, KeyRules, Operation, ReadLevel, Refusal, Registration, Request,
+    SizeLimits, StoredSet, TRANSACTION, ToMeta, UPDATE, Update, WATCH, WITH_LIFETIME,
+    WITHOUT_VALUE, transaction_of,
 };
 use super::placement;
 use super::recovered_replica::{Holdings, RecoveredReplica};
@@ -91,6 +91,7 @@ pub struct Worker {
     limits: Limits,
     /// The longest keys and values that are accepted from clients.
     accepts: SizeLimits,
+    key_rules: KeyRules,
     /// Sent whenever the control link comes up, until it is answered.
     registration: Option<Registration>,
     /// Sent with the registration.
@@ -156,6 +157,7 @@ impl Worker {
             timing: settings.timing,
             limits: settings.limits,
             accepts: settings.limits.sizes(),
+            key_rules: KeyRules::default(),
             registration: None,
             stored: settings.stored,
             me: None,
@@ -241,6 +243,12 @@ impl Worker {
         self.accepts
     }
 
+    /// Which writes the metaserver wants answered early.
+    #[must_use]
+    pub fn key_rules(&self) -> &KeyRules {
+        &self.key_rules
+    }
+
     /// How full this server is, if it measures that.
     #[must_use]
     pub fn level(&self) -> Option<Level> {
@@ -295,6 +303,7 @@ impl Worker {
             me,
             timing: &self.timing,
             limits: &self.limits,
+            key_rules: &self.key_rules,
             view: &self.view,
             dialled: &self.dialled,
             versed: &self.versed,

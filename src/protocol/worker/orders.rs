@@ -52,6 +52,7 @@ impl Worker {
             ToServer::Accept(limits) => self.accepts = limits.smaller(self.limits.sizes()),
             // The server's links keep clients to the rules, and the process starts over.
             ToServer::Access(_) | ToServer::OverQuota(_) | ToServer::StartOver => {}
+            ToServer::Keys(rules) => self.key_rules = rules,
             ToServer::Released => self.on_released(now, effects),
             ToServer::NotInTarget { sets } => self.on_unplaced(now, &sets, effects),
             ToServer::ReportState { round } => self.report_state(now, round, effects),

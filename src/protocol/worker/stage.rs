@@ -10,8 +10,8 @@ use crate::protocol::Machine;
 use crate::protocol::effect::{StoreEffect, StoreRead, Ticket, WorkerEffect, WorkerInput};
 use crate::protocol::limits::Limits;
 use crate::protocol::message::{
-    AckLevel, Answer, KeyUpdate, LeaseAsk, Operation, PeerMessage, ReadLevel, Request, TRANSACTION,
-    ToServer, transaction_operation,
+    AckLevel, Answer, KeyRules, KeyUpdate, LeaseAsk, OnPending, Operation, PeerMessage, ReadLevel,
+    Request, TRANSACTION, ToServer, transaction_operation,
 };
 use crate::protocol::time::Time;
 use crate::protocol::timing::Timing;
@@ -285,6 +285,12 @@ impl Stage {
             WorkerEffect::Reply { ticket, answer } if ticket.request == request => Some(answer),
             _ => None,
         })
+    }
+
+    /// `[[keys]]` has one entry, for early writes of all keys.
+    pub fn rule_all_keys(&mut self, on_pending: OnPending) {
+        let rules = KeyRules(vec![(Bytes::new(), Some(on_pending))]);
+        self.input(WorkerInput::FromMeta(ToServer::Keys(rules)));
     }
 
     /// A write that is done once the primary has it.

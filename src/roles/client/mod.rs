@@ -98,7 +98,6 @@ pub enum ReviveSets {
 pub enum Action {
     Get {
         key: Key,
-        /// How old the value may be, if any copy may answer; none if only the primary may.
         from: ReadFrom,
     },
     Put {

@@ -184,6 +184,11 @@ pub(super) async fn ask_overview(
         Ok(ClusterAnswer::Elastic(report)) => report,
         Ok(_) | Err(_) => ElasticReport::default(),
     };
+    let lost_writes =
+        match ask(context, ClusterRequest::Elastic(ElasticRequest::LostWrites), within).await {
+            Ok(ClusterAnswer::LostWrites(lost)) => lost,
+            Ok(_) | Err(_) => Vec::new(),
+        };
     Ok(words::Overview {
         status,
         spaces,
@@ -194,6 +199,7 @@ pub(super) async fn ask_overview(
         endings,
         patience,
         elastic,
+        lost_writes,
     })
 }
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::certificates::Certificates;
 use super::{losses, report, shortages};
-use crate::protocol::message::{ElasticReport, Ending, OwnSpace, SetLoss, Shortage};
+use crate::protocol::message::{ElasticReport, Ending, LostWrites, OwnSpace, SetLoss, Shortage};
 use crate::protocol::meta::durable::{Recovery, Step};
 use crate::protocol::meta::{ServerState, SetStatus, Status};
 use crate::protocol::space::{Level, Resource, Space};
@@ -36,6 +36,7 @@ pub(super) struct Overview {
     pub patience: Vec<(ServerId, Span)>,
     /// Loads, spares, and what the metaserver decided by itself.
     pub elastic: ElasticReport,
+    pub lost_writes: Vec<LostWrites>,
 }
 
 impl Overview {
@@ -119,6 +120,11 @@ pub(super) fn table(overview: &Overview, all_sets: bool) -> String {
     let _ = write!(text, "\n{}\n", summary(status));
     late_lines(&mut text, &overview.patience);
     elastic_lines(&mut text, &overview.elastic);
+    let lost: u64 = overview.lost_writes.iter().map(|it| it.count).sum();
+    if lost > 0 {
+        let failovers = overview.lost_writes.len();
+        let _ = writeln!(text, "early writes lost: at least {lost}, in {failovers} failovers");
+    }
     overview.endings.iter().for_each(|it| ending_line(&mut text, it));
     text.push_str(&shortages::words(&overview.shortages));
     text.push_str(&losses::words(&overview.losses));
@@ -320,6 +326,11 @@ pub(super) fn json(overview: &Overview) -> Value {
         "view": status.version.0,
         "ready": is_ready(status),
         "servers": servers,
+        "lost_early_writes": overview.lost_writes.iter().map(|it| json!({
+            "key_set": it.set.0,
+            "epoch": it.epoch.0,
+            "count": it.count,
+        })).collect::<Vec<_>>(),
         "decisions": overview.elastic.decisions.iter().map(|(age, decision)| json!({
             "age_ms": age.as_millis(),
             "dry_run": decision.is_dry,
@@ -484,6 +495,7 @@ mod tests {
             endings,
             patience,
             elastic: ElasticReport::default(),
+            lost_writes: Vec::new(),
         };
         let table = table(&overview, true);
         for part in [

@@ -121,7 +121,8 @@ pub async fn serve(control: Control, stop: impl Future<Output = ()>) -> Result<E
         view.store(Arc::new(machine.view()));
     }
     let (silences, access) = (control.silences, config.access().clone());
-    let shell = MetaShell::new(view, batches, spawns, ends, silences, access);
+    let mut shell = MetaShell::new(view, batches, spawns, ends, silences, access);
+    shell.change_key_rules(config.key_rules());
     let driver: Driver = Handle::new(machine, shell);
     let mut servers = spawn::Servers::new(driver.clone(), &config, control.endings.clone())?;
     servers.find();
@@ -245,6 +246,7 @@ impl Acceptor for Servers {
                 let link = shell.next_link();
                 shell.servers.insert(link, connection.clone());
                 shell.tell_access(link);
+                shell.tell_key_rules(link);
                 link
             });
             driver.submit(MetaInput::ServerUp { link, member, worker });

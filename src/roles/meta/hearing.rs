@@ -143,6 +143,7 @@ impl Hearing {
             | ToMeta::Credentials(_)
             | ToMeta::Stored(_)
             | ToMeta::Load(_)
+            | ToMeta::LostWrite { .. }
             | ToMeta::Idle { .. }
             | ToMeta::Takes { .. } => return Ok(()),
         }

@@ -77,6 +77,7 @@ impl Listing {
                 let access = config.access().clone();
                 self.driver.with(|_, shell| shell.change_access(access));
             }
+            self.driver.with(|_, shell| shell.change_key_rules(config.key_rules()));
             if config.elastic() != known.config.elastic() {
                 self.driver.submit(MetaInput::Elastic(config.elastic()));
             }

@@ -16,7 +16,7 @@ use crate::driver::Shell;
 use crate::net::{CloseReason, Connection, Lane};
 use crate::protocol::effect::{MetaEffect, MetaInput, MetaNote, Ticket};
 use crate::protocol::message::{
-    Access, Delay, FEATURE_ACCESS, RegistrationRefusal, StopPhase, ToServer,
+    Access, Delay, FEATURE_ACCESS, FEATURE_KEYS, KeyRules, RegistrationRefusal, StopPhase, ToServer,
 };
 use crate::protocol::meta::MetaServer;
 use crate::protocol::types::{LinkId, ServerId, WorkerId};
@@ -35,6 +35,7 @@ pub struct MetaShell {
     /// What clients may do, as servers are told.
     access: Access,
     pub quotas: Quotas,
+    key_rules: KeyRules,
     /// Where the answers to clients go, by ticket.
     pub waiting: BTreeMap<Ticket, Reply>,
     /// Counts how often a server fell silent.
@@ -60,6 +61,7 @@ impl MetaShell {
             sizes: Sizes::default(),
             quotas: Quotas::new(clock::now(), &access),
             access,
+            key_rules: KeyRules::default(),
             waiting: BTreeMap::new(),
             silences,
             links_last: 0,
@@ -94,6 +96,20 @@ impl MetaShell {
         self.access = access;
         self.quotas.judge(clock::now(), &self.access);
         self.servers.keys().for_each(|link| self.tell_access(*link));
+    }
+
+    /// Tells a worker which writes are answered early.
+    pub fn tell_key_rules(&self, link: LinkId) {
+        if self.servers.get(&link).is_some_and(|it| it.hello().features & FEATURE_KEYS != 0) {
+            self.send(link, &ToServer::Keys(self.key_rules.clone()), false);
+        }
+    }
+
+    pub fn change_key_rules(&mut self, rules: &KeyRules) {
+        if self.key_rules != *rules {
+            self.key_rules = rules.clone();
+            self.servers.keys().for_each(|link| self.tell_key_rules(*link));
+        }
     }
 
     /// Takes in what clients have stored at the worker of `link`.
@@ -200,6 +216,9 @@ fn log_note(note: MetaNote) {
             "ACKNOWLEDGED WRITES ARE GONE: the copies that had them are no more, and a disk that \
              is left was older than it said; `status` says so until `admin accept-loss`"
         ),
+        MetaNote::LostWrite { set, epoch, op } => {
+            tracing::warn!(%set, %epoch, op = op.0, "an early write was lost in a failover");
+        }
         MetaNote::Decided { decision } => tracing::info!("{decision}"),
         MetaNote::Born { sets } => tracing::info!(sets, "key sets created"),
         MetaNote::RecoveryStarted { recovery, failed } => {

@@ -3,7 +3,7 @@
 //! Method: as in the parent module.
 
 use super::*;
-use crate::protocol::message::AckLevel;
+use crate::protocol::message::{AckLevel, EARLY_BY_RULE};
 
 fn put() -> Operation {
     Operation::Put { key: Bytes::from_static(b"k"), value: Bytes::from_static(b"v") }
@@ -34,4 +34,15 @@ fn an_earlier_version_is_asked_for_the_usual_answer() {
     let again = only(sends(bench.refuse(&early, Refusal::Unsupported)));
     assert_eq!(again.request.ack_level, AckLevel::Every);
     assert_eq!(again.origin().number, early.origin().number);
+}
+
+#[test]
+fn an_answer_that_a_rule_made_early_is_no_base_either() {
+    let mut bench = Bench::connected();
+    let (_, mut sent) = bench.send(put());
+    sent.attempt.0 |= EARLY_BY_RULE;
+    let position = Position { loss_epoch: LossEpoch(0), epoch: Epoch(1), op: Op(90) };
+    let ended = bench.answer(&sent, Answer::Written { position, written: Written::Stored });
+    assert_eq!(outcomes(&ended).len(), 1);
+    assert_eq!(bench.send(put()).1.origin().base, revision(5));
 }

@@ -2,7 +2,7 @@
 //! Method: one worker as primary, whose secondary acknowledges when the test says so.
 
 use super::*;
-use crate::protocol::message::Fate;
+use crate::protocol::message::{Fate, OnPending};
 use crate::protocol::types::Position;
 
 /// The position of the answer to a write, if there is one.
@@ -76,4 +76,22 @@ fn a_later_primary_tells_which_writes_are_lost() {
     // Another write has its op now.
     stage.put("other");
     assert_eq!(fate(&stage, 2), Some(Fate::Lost));
+}
+
+#[test]
+fn a_write_behind_a_pending_one_waits_or_is_refused() {
+    let refused = Answer::Refused(Refusal::PENDING);
+    for (on_pending, answer, ops) in
+        [(OnPending::Wait, None, 2), (OnPending::Refuse, Some(&refused), 1)]
+    {
+        let mut stage = open_primary(Limits::default());
+        stage.rule_all_keys(on_pending);
+        let (first, second) = (stage.put_early("1"), stage.put_early("2"));
+        assert!(written(&stage, first).is_some());
+        assert_eq!(stage.answer(second), answer);
+        let ack = stage.ack(1, ops);
+        stage.peer(10, ack);
+        let third = stage.put_early("3");
+        assert!(stage.answer(second).is_some() && written(&stage, third).is_some());
+    }
 }

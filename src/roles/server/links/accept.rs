@@ -12,8 +12,8 @@ use crate::identity::Identity;
 use crate::net::{self, Acceptor, CloseReason, Connection, FrameHandler};
 use crate::protocol::effect::{Ticket, WorkerInput};
 use crate::protocol::message::{
-    Answer, ClusterAnswer, ClusterRefusal, ClusterRequest, Hello, HelloAck, PeerMessage, Purpose,
-    Refusal,
+    AckLevel, Answer, ClusterAnswer, ClusterRefusal, ClusterRequest, EARLY_BY_RULE, FEATURE_KEYS,
+    Fate, Hello, HelloAck, PeerMessage, Purpose, Refusal, ToMeta,
 };
 use crate::protocol::types::{LinkId, Member};
 use crate::wire::{self, Frame, HelloRefusal, Kind, Local};
@@ -231,7 +231,12 @@ impl ClientReader {
             }
             ClusterRequest::Fate { set, write } => {
                 let now = clock::now();
-                match self.driver.with(|machine, _| machine.fate(now, set, write)) {
+                let fate = self.driver.with(|machine, _| machine.fate(now, set, write));
+                if fate == Some(Fate::Lost) {
+                    self.driver
+                        .with(|_, shell| shell.send_meta(&ToMeta::LostWrite { set, write }, false));
+                }
+                match fate {
                     Some(fate) => ClusterAnswer::Fate(fate),
                     None => ClusterAnswer::Refused(ClusterRefusal::Busy),
                 }
@@ -289,8 +294,14 @@ impl FrameHandler for ClientReader {
         if frame.kind == Kind::ClusterRequest {
             return self.answer(frame);
         }
-        let request = wire::decode_request(frame).map_err(CloseReason::Wire)?;
-        let ticket = Ticket { link: self.link, request: frame.request };
+        let mut request = wire::decode_request(frame).map_err(CloseReason::Wire)?;
+        let mut ticket = Ticket { link: self.link, request: frame.request };
+        if self.driver.with(|machine, _| machine.key_rules().early(&request).is_some())
+            && self.connection.hello().features & FEATURE_KEYS != 0
+        {
+            request.ack_level = AckLevel::Primary;
+            ticket.request |= EARLY_BY_RULE;
+        }
         self.figures.on_request(ticket, &request.operation);
         tracing::debug!(request = self.connection.request_name(frame.request),
             operation = request.operation.name(), from = %self.connection.party(), "received");

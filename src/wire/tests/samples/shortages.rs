@@ -1,6 +1,7 @@
 //! Messages about missing copies, the servers that take them over, and servers that do not start.
 
 use super::*;
+use crate::protocol::message::{KeyRules, LostWrites, OnPending};
 
 pub(super) fn all() -> Vec<(&'static str, Message)> {
     let request = Message::ClusterRequest;
@@ -61,6 +62,23 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
             })),
         ),
         ("to_meta.idle", Message::ToMeta(ToMeta::Idle { sequence: 5, pause: Span(300) })),
+        ("to_meta.lost_write", Message::ToMeta(ToMeta::LostWrite { set: SET, write })),
+        (
+            "to_server.keys",
+            Message::ToServer(ToServer::Keys(KeyRules(vec![
+                (bytes("a"), Some(OnPending::Refuse)),
+                (bytes("ab"), None),
+            ]))),
+        ),
+        ("meta_request.lost_writes", request(ClusterRequest::Elastic(ElasticRequest::LostWrites))),
+        (
+            "meta_answer.lost_writes",
+            answer(ClusterAnswer::LostWrites(vec![LostWrites {
+                set: SET,
+                epoch: Epoch(4),
+                count: 3,
+            }])),
+        ),
         ("meta_answer.runs", answer(ClusterAnswer::Runs { run: 7_001 })),
         (
             "meta_request.drain",

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use clap::Args;
 use tandem::client::{Answer, Fate, Operation, Session, WriteTo, block_on};
+use tandem::protocol::message::{ClusterAnswer, ClusterRequest, ElasticRequest};
 use tandem::protocol::types::Position;
 use tandem_local::stage::{WHOLE, member};
 use tandem_local::{Place, Plan, Stage, bar, wait};
@@ -79,9 +80,20 @@ pub fn run(place: &Place, options: &Options) -> Result<Report> {
         progress.inc(1);
     }
     progress.finish_and_clear();
+    let counted = wait::until("the metaserver's count of lost writes", WHOLE, || {
+        let request = ClusterRequest::Elastic(ElasticRequest::LostWrites);
+        match block_on(stage.client.request(request, WHOLE)) {
+            Ok(ClusterAnswer::LostWrites(lost)) => {
+                let count: u64 = lost.iter().map(|it| it.count).sum();
+                if count == absent { Ok(count) } else { Err(format!("{count}, not {absent}")) }
+            }
+            other => Err(format!("{other:?}")),
+        }
+    })?;
     let mut report = Report::default();
     report.figure("answered", answered);
     report.figure("lost", absent);
+    report.figure("lost_in_status", counted);
     report.figure("wrong_fates", wrong.len());
     report.demand(wrong.is_empty(), wrong.first().cloned().unwrap_or_default());
     report.demand(absent > 0, "no kill lost a write: run it with more --kills".to_owned());

@@ -327,6 +327,7 @@ impl World {
             | ToMeta::Credentials(_)
             | ToMeta::Stored(_)
             | ToMeta::Load(_)
+            | ToMeta::LostWrite { .. }
             | ToMeta::Idle { .. }
             | ToMeta::Takes { .. } => {}
         }

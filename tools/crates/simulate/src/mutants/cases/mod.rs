@@ -171,6 +171,12 @@ pub const ALL: &[Case] = &[
         run: near::confirmed_on_a_frozen_clock,
     },
     Case {
+        name: "second-early-write",
+        against: Mutant::PendingIgnored,
+        check: "write",
+        run: near::second_early_write,
+    },
+    Case {
         name: "point-after-the-lease",
         against: Mutant::PointWithoutLease,
         check: "read",

@@ -2,7 +2,9 @@
 //! plays the other server.
 
 use tandem::protocol::limits::Limits;
-use tandem::protocol::message::{Action, Answer, KeyUpdate, Lifetime, Only, PeerMessage, Update};
+use tandem::protocol::message::{
+    Action, Answer, KeyUpdate, Lifetime, OnPending, Only, PeerMessage, Update,
+};
 use tandem::protocol::time::Time;
 use tandem::protocol::timing::Timing;
 use tandem::protocol::types::{Epoch, Key, Op, Value};
@@ -33,6 +35,15 @@ pub fn confirmed_on_a_frozen_clock() -> Result<(), String> {
     let mut stage = open_primary(Limits::default());
     let read = stage.read_confirmed();
     demand(stage.answer(read).is_none(), "answers a confirmed read without its secondary")
+}
+
+/// A failover would lose two writes of one key.
+pub fn second_early_write() -> Result<(), String> {
+    let mut stage = open_primary(Limits::default());
+    stage.rule_all_keys(OnPending::Wait);
+    stage.put_early("1");
+    let write = stage.put_early("2");
+    demand(stage.answer(write).is_none(), "answers two writes of a key that no other copy has")
 }
 
 /// One of its keys is not there.

@@ -1,0 +1,89 @@
+//! `[[keys]]`: which writes are answered once their primary has them.
+
+use super::error::ConfigError;
+use super::section::Section;
+use crate::protocol::message::{KeyRules, OnPending};
+use crate::protocol::types::Key;
+
+pub(super) const KEYS: &[&str] = &["prefix", "ack", "on_pending"];
+
+/// Servers compare the key of each write with all prefixes.
+const RULES_MAX: usize = 64;
+const PREFIX_BYTES_MAX: usize = 1 << 10;
+
+pub(super) fn key_rules(root: &Section<'_>) -> Result<KeyRules, ConfigError> {
+    let mut rules: Vec<(Key, _)> = Vec::new();
+    for (table, span) in root.tables("keys")? {
+        let section = Section::new(root.source, "keys", KEYS, table, span)?;
+        let wrong = |key, problem, remedy: &str| {
+            Err(section.error(key, &section.span_of(key), problem, remedy))
+        };
+        let prefix = section.required("prefix", section.text("prefix")?)?;
+        let prefix = Key::copy_from_slice(prefix.get_ref().as_bytes());
+        if rules.len() == RULES_MAX || prefix.len() > PREFIX_BYTES_MAX {
+            let remedy = format!("write up to {RULES_MAX} prefixes of {PREFIX_BYTES_MAX} bytes");
+            return wrong("prefix", "too many prefixes, or too long a one", &remedy);
+        }
+        if rules.iter().any(|it| it.0 == prefix) {
+            return wrong("prefix", "an earlier entry has this prefix", "remove one of them");
+        }
+        let is_early = section.choice("ack", [("every", false), ("primary", true)])?;
+        let is_early = section.required("ack", is_early)?;
+        let on_pending = section
+            .choice("on_pending", [("wait", OnPending::Wait), ("refuse", OnPending::Refuse)])?;
+        if on_pending.is_some() && !is_early {
+            return wrong("on_pending", "it needs ack = \"primary\"", "remove this line");
+        }
+        rules.push((prefix, is_early.then_some(on_pending.unwrap_or(OnPending::Wait))));
+    }
+    Ok(KeyRules(rules))
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: the longest prefix decides, and mistakes are named.
+    //! Method: a small file with entries that differ.
+
+    use super::*;
+    use crate::config::ClusterConfig;
+    use crate::protocol::message::{Operation, Request};
+
+    fn parse(entries: &[&str]) -> Result<KeyRules, String> {
+        let text = format!(
+            "[cluster]\nname = 'a'\nreplicas = 1\n[meta]\nlisten = '10.0.0.1:4'\n\
+             client_listen = '10.0.0.1:5'\n[[server]]\nid = 1\nworkers = ['10.0.0.9:6']\n\
+             [[keys]]\n{}",
+            entries.join("\n[[keys]]\n")
+        );
+        let config = ClusterConfig::parse(&text, "cluster.toml");
+        config.map(|it| it.key_rules().clone()).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn the_longest_prefix_decides() {
+        let rules = parse(&[
+            "prefix = 'ab'\nack = 'every'",
+            "prefix = 'a'\nack = 'Primary'",
+            "prefix = 'abc'\nack = 'primary'\non_pending = 'refuse'",
+        ]);
+        let rules = rules.expect("it is right");
+        let of =
+            |key: &'static str| rules.early(&Request::read(Operation::Delete { key: key.into() }));
+        let expected = [None, Some(OnPending::Wait), None, Some(OnPending::Refuse)];
+        assert_eq!(["b", "ax", "abx", "abcx"].map(of), expected);
+        assert_eq!(rules.early(&Request::read(Operation::Get { key: "a".into() })), None);
+    }
+
+    #[test]
+    fn mistakes_are_named() {
+        for (entries, words) in [
+            (&["ack = 'primary'"][..], "prefix"),
+            (&["prefix = 'a'\nack = 'one'"], "\"every\" or \"primary\""),
+            (&["prefix = 'a'\nack = 'every'\non_pending = 'wait'"], "it needs ack"),
+            (&["prefix = 'a'\nack = 'every'"; 2], "an earlier entry"),
+        ] {
+            let error = parse(entries).expect_err("it is wrong");
+            assert!(error.contains(words), "{entries:?}: {error}");
+        }
+    }
+}
