@@ -534,6 +534,24 @@ pub(super) enum Lease {
     List,
 }
 
+#[derive(Debug, Subcommand)]
+pub(super) enum Servers {
+    /// Move its key sets to others, wait until that is done, and refuse it at its next start.
+    Forbid(OneServer),
+    /// Take back `forbid` or `remove`. It gets its share.
+    Allow(OneServer),
+}
+
+#[derive(Args, Debug)]
+pub(super) struct OneServer {
+    /// The server's number.
+    #[arg(value_name = "SERVER", value_parser = server)]
+    pub server: ServerId,
+    /// Only print which key sets would move.
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
 #[derive(Args, Debug)]
 pub(super) struct Acks {
     /// Which copies have the write when the command ends. One that only the primary has is lost if
@@ -682,6 +700,12 @@ pub(super) enum Admin {
         #[arg(long)]
         dry_run: bool,
     },
+    /// Forget a server that holds nothing: `status` does not list it, and the metaserver does not
+    /// start it. It joins again if it is started.
+    Remove(OneServer),
+    /// Keep a server out of the cluster although it has a certificate, or let it in again.
+    #[command(subcommand)]
+    Servers(Servers),
     /// Make a server that has a copy of a key set its primary, and wait until it is. No request
     /// fails. After a restart of the metaserver another one may lead it, if servers lead uneven
     /// numbers.

@@ -9,12 +9,12 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::arguments::{
-    AckCopies, Admin, Arguments, CONFIG, Cas, Command, Expected, Lease, Metaserver, OutputFormat,
-    ReadCopy, Reads, Role, RowStore, Source, Term,
+    AckCopies, Admin, Arguments, CONFIG, Cas, Command, Expected, Lease, Metaserver, OneServer,
+    OutputFormat, ReadCopy, Reads, Role, RowStore, Servers, Source, Term,
 };
 use crate::client::{ReadFrom, WatchFrom, WriteTo};
 use crate::config::loopback_example;
-use crate::protocol::message::{Expect, MoveCommand};
+use crate::protocol::message::{Expect, Membership, MoveCommand};
 use crate::protocol::types::{KeySet, ServerId};
 use crate::redis::Listen;
 use crate::roles::client::{
@@ -333,6 +333,13 @@ fn taking(name: OsString, term: Term, purpose: Purpose) -> Result<Taking, String
     Ok(Taking { name: bytes("NAME", name)?, lifetime, wait, purpose })
 }
 
+fn membership(one: &OneServer, wish: Membership) -> Action {
+    match one.dry_run {
+        true => Action::Plan(MoveCommand::Membership(one.server, wish)),
+        false => Action::Membership(one.server, wish),
+    }
+}
+
 fn administer(admin: Admin) -> Action {
     match admin {
         Admin::Revive { sets, .. } => Action::Revive { sets: sets.chosen() },
@@ -341,6 +348,9 @@ fn administer(admin: Admin) -> Action {
         }
         Admin::AcceptLoss { sets } => Action::AcceptLoss { sets: sets.chosen() },
         Admin::Replace { server } => Action::Replace { server },
+        Admin::Remove(one) => membership(&one, Membership::Removed),
+        Admin::Servers(Servers::Forbid(one)) => membership(&one, Membership::Forbidden),
+        Admin::Servers(Servers::Allow(one)) => membership(&one, Membership::Joined),
         Admin::Drain { server, dry_run: true } => {
             Action::Plan(MoveCommand::Drain { server, drained: true })
         }

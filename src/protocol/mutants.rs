@@ -157,6 +157,10 @@ mutants! {
         "a confirmed read relies on a lease from before it came";
     PendingIgnored "pending-ignored"
         "an early write follows one of its key that no other copy has";
+    ForbiddenJoins "forbidden-joins"
+        "a forbidden server joins with its certificate";
+    ScalesAtOnce "scales-at-once"
+        "a load that does not last changes the number of servers";
 }
 
 #[cfg(feature = "mutants")]

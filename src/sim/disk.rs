@@ -17,6 +17,7 @@ enum RowKey {
     Disk(ServerId),
     Loss(KeySet),
     Drain(ServerId),
+    Membership(ServerId),
 }
 
 /// The metaserver's disk.
@@ -73,6 +74,7 @@ impl MetaDisk {
             MetaRecord::Recovery(recovery) => RowKey::Recovery(recovery.id),
             MetaRecord::Disk(row) => RowKey::Disk(row.server),
             MetaRecord::Loss(row) => RowKey::Loss(row.set),
+            MetaRecord::Membership(server, _) => RowKey::Membership(*server),
             MetaRecord::Drain(row) => RowKey::Drain(row.server),
             MetaRecord::RecoveryForgotten(id) => {
                 self.rows.remove(&RowKey::Recovery(*id));

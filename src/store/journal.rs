@@ -294,7 +294,10 @@ fn fill(transaction: &redb::WriteTransaction, records: &[MetaRecord]) -> Result<
             continue;
         }
         let table = match record {
-            MetaRecord::Disk(_) | MetaRecord::Loss(_) | MetaRecord::Drain(_) => &mut disks,
+            MetaRecord::Disk(_)
+            | MetaRecord::Loss(_)
+            | MetaRecord::Drain(_)
+            | MetaRecord::Membership(..) => &mut disks,
             _ => &mut rows,
         };
         table.insert(row(record), encode(record).as_slice())?;

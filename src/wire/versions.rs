@@ -7,8 +7,9 @@ use crate::protocol::message::{
     ClusterAnswer, ClusterRequest, ElasticRequest, FEATURE_ACCESS, FEATURE_CLOCK,
     FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN, FEATURE_EARLY, FEATURE_ELASTIC,
     FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEYS, FEATURE_LIFETIMES, FEATURE_LOSSES,
-    FEATURE_PATIENCE, FEATURE_POINTS, FEATURE_RESTART, FEATURE_SHORTAGES, FEATURE_SIZES,
-    FEATURE_STORED_SETS, FEATURE_TRANSACTIONS, FEATURE_WATCHES, MetaRefusal, PeerMessage, ToMeta,
+    FEATURE_MEMBERSHIP, FEATURE_PATIENCE, FEATURE_POINTS, FEATURE_RESTART, FEATURE_SHORTAGES,
+    FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_TRANSACTIONS, FEATURE_WATCHES, MetaRefusal,
+    MoveCommand, PeerMessage, ToMeta,
 };
 
 /// The features that this build has beyond the oldest version.
@@ -31,7 +32,8 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_RESTART
     | FEATURE_ELASTIC
     | FEATURE_IDLE
-    | FEATURE_KEYS;
+    | FEATURE_KEYS
+    | FEATURE_MEMBERSHIP;
 
 /// The form of `message` for a metaserver with these features; none if that metaserver neither
 /// knows nor needs the message.
@@ -88,6 +90,9 @@ pub fn request_for(features: u64, request: &ClusterRequest) -> Option<Cow<'_, Cl
         }
         ClusterRequest::Elastic(_) if features & FEATURE_ELASTIC == 0 => None,
         ClusterRequest::Elastic(ElasticRequest::LostWrites) if features & FEATURE_KEYS == 0 => None,
+        ClusterRequest::Elastic(
+            ElasticRequest::Membership(..) | ElasticRequest::Plan(MoveCommand::Membership(..)),
+        ) if features & FEATURE_MEMBERSHIP == 0 => None,
         ClusterRequest::BackedUp { .. } if features & FEATURE_ACCESS == 0 => None,
         ClusterRequest::Restart { .. } | ClusterRequest::RestartSelf { .. }
             if features & FEATURE_RESTART == 0 =>

@@ -38,6 +38,22 @@ pub enum ElasticRequest {
     Cancel,
     /// Early writes that failovers have lost.
     LostWrites,
+    /// Asked again, it tells how many key sets have yet to leave the server. Administrators only.
+    Membership(ServerId, Membership),
+}
+
+/// Whether a server belongs to the cluster (rule 29).
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub enum Membership {
+    /// As long as `cluster.toml` lists it.
+    #[default]
+    ByFile,
+    /// Although the file does not list it.
+    Joined,
+    /// Not until it registers again.
+    Removed,
+    /// Not until an administrator allows it.
+    Forbidden,
 }
 
 /// An administrator's command that moves key sets.
@@ -47,6 +63,7 @@ pub enum MoveCommand {
     Drain { server: ServerId, drained: bool },
     SetCopies { copies: u16 },
     ChoosePrimary { set: KeySet, server: ServerId },
+    Membership(ServerId, Membership),
 }
 
 /// The servers of a key set before and after, the primary first.

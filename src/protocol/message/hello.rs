@@ -85,6 +85,9 @@ pub const FEATURE_IDLE: u64 = 262_144;
 /// lost writes.
 pub const FEATURE_KEYS: u64 = 524_288;
 
+/// A metaserver that removes, forbids and allows servers.
+pub const FEATURE_MEMBERSHIP: u64 = 1_048_576;
+
 /// The first frame on every connection, from the side that dialled. The other side answers with
 /// `HelloAck`; before that the link does not count as up.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]

@@ -192,6 +192,11 @@ pub enum ClusterRefusal {
     },
     /// The program in this one's place does not run.
     NoProgram,
+    /// This server cannot be removed yet.
+    Holds {
+        server: ServerId,
+        sets: u16,
+    },
 }
 
 /// Copies that a server should have and that are missing.

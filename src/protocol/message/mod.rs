@@ -33,14 +33,14 @@ pub use control::{
     Registration, RegistrationRefusal, SetReport, SizeLimits, ToMeta, ToServer,
 };
 pub use elastic::{
-    Choice, Decision, ElasticReport, ElasticRequest, Load, Move, MoveCommand, Pressure,
+    Choice, Decision, ElasticReport, ElasticRequest, Load, Membership, Move, MoveCommand, Pressure,
 };
 pub use hello::{
     FEATURE_ACCESS, FEATURE_CLOCK, FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN,
     FEATURE_EARLY, FEATURE_ELASTIC, FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEYS,
-    FEATURE_LIFETIMES, FEATURE_LOSSES, FEATURE_PATIENCE, FEATURE_POINTS, FEATURE_RESTART,
-    FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_TRANSACTIONS, FEATURE_WATCHES,
-    Hello, HelloAck, Purpose,
+    FEATURE_LIFETIMES, FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_PATIENCE, FEATURE_POINTS,
+    FEATURE_RESTART, FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_TRANSACTIONS,
+    FEATURE_WATCHES, Hello, HelloAck, Purpose,
 };
 pub use keys::{EARLY_BY_RULE, KeyRules, LostWrites, OnPending};
 pub use meta::{

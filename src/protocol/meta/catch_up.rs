@@ -14,10 +14,10 @@
 //! If the newer state turns up later, it is the older one by then, and is brought up to date
 //! likewise.
 
-use super::MetaServer;
 use super::disks::Enrollment;
 use super::rebuild::{Gap, Newcomer, Rebuild, RebuildSettings, Rebuilt};
 use super::registration::ControlLink;
+use super::{MetaServer, MetaSettings};
 use crate::protocol::effect::{MetaEffect, MetaNote};
 use crate::protocol::message::{StateReport, ToServer};
 use crate::protocol::time::{Span, Time};
@@ -147,7 +147,8 @@ impl MetaServer {
         let forgotten: Vec<_> = self.ledger.recoveries().map(|it| it.id).collect();
         let mut records = self.ledger.lasting();
         records.extend(rebuilt.records);
-        let mut renewed = MetaServer::new(self.settings.clone(), records, now);
+        let settings = MetaSettings { servers: self.in_file.clone(), ..self.settings.clone() };
+        let mut renewed = MetaServer::new(settings, records, now);
         renewed.ledger.write_all(forgotten);
         renewed.outbox = std::mem::take(&mut self.outbox);
         renewed.spawning = std::mem::take(&mut self.spawning);

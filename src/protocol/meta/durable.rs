@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::protocol::message::Membership;
 use crate::protocol::types::{
     Age, ClusterId, Configuration, Incarnation, KeySet, LossEpoch, Member, Op, Place, RecoveryId,
     ServerId, ViewVersion,
@@ -23,6 +24,7 @@ pub enum MetaRecord {
     Disk(DiskRow),
     Loss(LossRow),
     Drain(DrainRow),
+    Membership(ServerId, Membership),
 }
 
 /// Whether an administrator wants a server to hold nothing.

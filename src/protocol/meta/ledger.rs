@@ -10,6 +10,7 @@ use super::MetaSettings;
 use super::durable::{
     ClusterRow, DiskRow, DrainRow, LossRow, MetaRecord, Recovery, ServerRow, SetRow, Step,
 };
+use crate::protocol::message::Membership;
 use crate::protocol::types::{Configuration, KeySet, Member, Place, RecoveryId, ServerId};
 use crate::protocol::view::{SetEntry, SetState, View};
 
@@ -25,6 +26,7 @@ enum RowKey {
     Disk(ServerId),
     Loss(KeySet),
     Drain(ServerId),
+    Membership(ServerId),
 }
 
 #[derive(Clone, Debug, Default, Hash)]
@@ -34,6 +36,7 @@ pub(super) struct Ledger {
     disks: BTreeMap<ServerId, DiskRow>,
     losses: BTreeMap<KeySet, LossRow>,
     drained: BTreeSet<ServerId>,
+    memberships: BTreeMap<ServerId, Membership>,
     /// Empty until the key sets are created, then one for each, in order: every pass looks at all
     /// of them.
     sets: Vec<SetRow>,
@@ -78,6 +81,9 @@ impl Ledger {
                 MetaRecord::Loss(row) => {
                     ledger.losses.insert(row.set, row);
                 }
+                MetaRecord::Membership(server, membership) => {
+                    ledger.memberships.insert(server, membership);
+                }
                 MetaRecord::Drain(row) if row.drained => {
                     ledger.drained.insert(row.server);
                 }
@@ -114,6 +120,7 @@ impl Ledger {
             RowKey::Set(set) => self.set(set).cloned().map(MetaRecord::Set),
             RowKey::Disk(id) => self.disks.get(&id).cloned().map(MetaRecord::Disk),
             RowKey::Loss(set) => self.losses.get(&set).cloned().map(MetaRecord::Loss),
+            RowKey::Membership(id) => Some(MetaRecord::Membership(id, self.membership(id))),
             RowKey::Drain(server) => {
                 let drained = self.drained.contains(&server);
                 Some(MetaRecord::Drain(DrainRow { server, drained }))
@@ -173,7 +180,13 @@ impl Ledger {
         let disks = self.disks.values().map(nowhere).map(MetaRecord::Disk);
         let losses = self.losses.values().cloned().map(MetaRecord::Loss);
         let drained = self.drained.iter().map(|&server| DrainRow { server, drained: true });
-        servers.chain(disks).chain(losses).chain(drained.map(MetaRecord::Drain)).collect()
+        let memberships = self.memberships().map(|(id, it)| MetaRecord::Membership(id, it));
+        servers
+            .chain(memberships)
+            .chain(disks)
+            .chain(losses)
+            .chain(drained.map(MetaRecord::Drain))
+            .collect()
     }
 
     /// Marks every row as dirty. Of `recoveries`, those that are not here any more are dropped from
@@ -184,6 +197,7 @@ impl Ledger {
         self.dirty.extend(self.disks.keys().copied().map(RowKey::Disk));
         self.dirty.extend(self.losses.keys().copied().map(RowKey::Loss));
         self.dirty.extend(self.drained.iter().copied().map(RowKey::Drain));
+        self.dirty.extend(self.memberships.keys().copied().map(RowKey::Membership));
         self.dirty.extend(self.sets.iter().map(|row| RowKey::Set(row.set)));
         self.dirty.extend(recoveries.into_iter().map(RowKey::Recovery));
     }
@@ -198,6 +212,21 @@ impl Ledger {
             if drained { self.drained.insert(server) } else { self.drained.remove(&server) };
         if is_new {
             self.dirty.insert(RowKey::Drain(server));
+        }
+    }
+
+    pub(super) fn membership(&self, server: ServerId) -> Membership {
+        self.memberships.get(&server).copied().unwrap_or_default()
+    }
+
+    pub(super) fn memberships(&self) -> impl Iterator<Item = (ServerId, Membership)> {
+        self.memberships.iter().map(|(&server, &membership)| (server, membership))
+    }
+
+    pub(super) fn put_membership(&mut self, server: ServerId, membership: Membership) {
+        if self.membership(server) != membership {
+            self.memberships.insert(server, membership);
+            self.dirty.insert(RowKey::Membership(server));
         }
     }
 

@@ -419,10 +419,10 @@ impl MetaServer {
         self.server_health.iter().filter_map(known).collect()
     }
 
-    /// Whether `cluster.toml` lists `server`. A server that was taken out of it serves until others
+    /// Whether `server` belongs to the cluster. One that was taken out of it serves until others
     /// hold its key sets, and gets no new ones.
     pub(super) fn is_listed(&self, server: ServerId) -> bool {
-        self.settings.servers.iter().any(|&(id, _)| id == server)
+        self.settings.servers.binary_search_by_key(&server, |it| it.0).is_ok()
     }
 
     /// Whether `server` may hold key sets now.

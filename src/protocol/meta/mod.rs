@@ -21,7 +21,7 @@
 //! | about | files |
 //! |---|---|
 //! | the durable state | `durable`, `ledger`, `outbox`, `full` |
-//! | who is there | `registration`, `disks`, `recovered`, `liveness`, `spawning` |
+//! | who is there | `membership`, `registration`, `disks`, `recovered`, `liveness`, `spawning` |
 //! | where key sets belong | `creation`, `targets`, `shares`, `moves`, `zones` |
 //! | what follows the load | `elastic`, `balance`, `scaling`, `plans` |
 //! | steps of a recovery | `recovery`, `promotion`, `removal`, `copying`, `changes`, `handover` |
@@ -47,6 +47,7 @@ mod ledger;
 mod liveness;
 mod losses;
 mod lost_writes;
+mod membership;
 mod moves;
 mod outbox;
 mod outdated;
@@ -148,7 +149,9 @@ pub struct MetaSettings {
 /// could be started.
 #[derive(Clone, Debug, Hash)]
 pub struct MetaServer {
+    /// Its servers are all that belong to the cluster: see `membership`.
     settings: MetaSettings,
+    in_file: Vec<(ServerId, bool)>,
     ledger: Ledger,
     outbox: Outbox,
     /// What this handler changed in the view, for all servers.
@@ -224,6 +227,7 @@ impl MetaServer {
             .map(|&(server, _)| (server, Spawning::default()))
             .collect();
         let mut meta = MetaServer {
+            in_file: settings.servers.clone(),
             settings,
             ledger,
             outbox: Outbox::default(),
@@ -255,7 +259,7 @@ impl MetaServer {
             led_by_choice: BTreeSet::new(),
             nonce: 0,
         };
-        meta.find_spares();
+        meta.list_servers();
         meta
     }
 
@@ -312,8 +316,8 @@ impl MetaServer {
             }
             MetaInput::Listed { servers, zones } => {
                 self.settings.zones = zones;
-                self.on_listed(servers);
-                self.find_spares();
+                self.in_file = servers;
+                self.list_servers();
                 true
             }
             MetaInput::Elastic(elastic) => {

@@ -10,6 +10,7 @@ impl MetaServer {
         match request {
             ElasticRequest::Report => ClusterAnswer::Elastic(self.elastic_report(now)),
             ElasticRequest::LostWrites => ClusterAnswer::LostWrites(self.lost_writes.counts()),
+            ElasticRequest::Membership(server, wish) => self.set_membership(server, wish),
             ElasticRequest::Plan(command) => self.plan(now, command),
             ElasticRequest::Rebalance => {
                 let ClusterAnswer::Plan(moves) = self.plan(now, MoveCommand::Rebalance) else {
@@ -34,7 +35,9 @@ impl MetaServer {
     fn plan(&mut self, now: Time, command: MoveCommand) -> ClusterAnswer {
         let (ledger, outbox) = (self.ledger.clone(), std::mem::take(&mut self.outbox));
         let kept = (self.agenda.clone(), self.elastic.clone(), self.led_by_choice.clone());
+        let servers = self.settings.servers.clone();
         let answer = self.carry_out(now, command);
+        self.settings.servers = servers;
         (self.agenda, self.elastic, self.led_by_choice) = kept;
         self.outbox = outbox;
         let planned = std::mem::replace(&mut self.ledger, ledger);
@@ -54,6 +57,7 @@ impl MetaServer {
     fn carry_out(&mut self, now: Time, command: MoveCommand) -> ClusterAnswer {
         let answer = match command {
             MoveCommand::Rebalance => ClusterAnswer::Noted,
+            MoveCommand::Membership(server, wish) => self.set_membership(server, wish),
             MoveCommand::Drain { server, drained } => self.drain(server, drained),
             MoveCommand::SetCopies { copies } => self.set_copies(copies),
             MoveCommand::ChoosePrimary { set, server } => self.choose_primary(set, server),

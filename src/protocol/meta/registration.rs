@@ -192,7 +192,8 @@ impl MetaServer {
     fn refusal(&self, registration: &Registration) -> Option<RegistrationRefusal> {
         let cluster = self.ledger.cluster();
         let foreign = registration.cluster.is_some_and(|it| it != cluster.cluster);
-        if !self.is_listed(registration.server) && self.load(registration.server) == 0 {
+        let server = registration.server;
+        if !self.is_listed(server) && !self.may_join(server) && self.load(server) == 0 {
             Some(RegistrationRefusal::UnknownServer)
         } else if !cluster.born && (foreign || registration.highest_epoch > Epoch(0)) {
             Some(RegistrationRefusal::MetaserverEmpty)
@@ -215,6 +216,7 @@ impl MetaServer {
         registration: Registration,
         recovered: bool,
     ) -> Member {
+        self.join(registration.server);
         let cluster = self.ledger.cluster_mut();
         cluster.incarnation_last.0 += 1;
         let incarnation = cluster.incarnation_last;

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use super::MetaServer;
 use crate::protocol::message::{Choice, Pressure};
+use crate::protocol::mutants::{Mutant, planted};
 use crate::protocol::space::Level;
 use crate::protocol::time::{Span, Time};
 use crate::protocol::types::ServerId;
@@ -66,7 +67,8 @@ impl MetaServer {
         }
         let load = self.loads().values().sum::<u64>() / active.len() as u64;
         let is_high = load > scaling.high || self.is_filling(&active, None);
-        let hold = self.settings.elastic.hold;
+        let hold =
+            if planted(Mutant::ScalesAtOnce) { Span::ZERO } else { self.settings.elastic.hold };
         let grows = self.elastic.high.is_due(now, is_calm && is_high, hold);
         let shrinks = self.elastic.low.is_due(now, is_calm && load < scaling.low, hold);
         if grows && active.len() < max {

@@ -77,18 +77,22 @@ impl MetaServer {
         if !self.is_listed(server) {
             return ClusterAnswer::Refused(ClusterRefusal::UnknownServer(server));
         }
-        let others = self.settings.servers.iter().filter(|(id, _)| *id != server);
-        let others = others.filter(|(id, _)| self.may_be_used(*id)).count();
-        let needed = match self.settings.everywhere {
-            true => self.settings.min_write_copies.max(1),
-            false => self.ledger.cluster().copies,
-        };
-        if drained && others < usize::from(needed) {
+        if drained && !self.others_suffice(server) {
             return ClusterAnswer::Refused(ClusterRefusal::Needed(server));
         }
         self.ledger.drain(server, drained);
         let left = u16::try_from(self.load(server)).unwrap_or(u16::MAX);
         ClusterAnswer::Moving { left }
+    }
+
+    /// Whether all copies have a server without this one.
+    pub(super) fn others_suffice(&self, server: ServerId) -> bool {
+        let others = self.settings.servers.iter().filter(|(id, _)| *id != server);
+        let needed = match self.settings.everywhere {
+            true => self.settings.min_write_copies.max(1),
+            false => self.ledger.cluster().copies,
+        };
+        others.filter(|(id, _)| self.may_be_used(*id)).count() >= usize::from(needed)
     }
 
     /// An administrator wants `server` to be the primary of `set`. Asked again it tells whether

@@ -12,8 +12,9 @@ use crate::protocol::Machine;
 use crate::protocol::effect::{MetaEffect, MetaInput, MetaNote, Ticket};
 use crate::protocol::limits::COPIES_MAX;
 use crate::protocol::message::{
-    Activity, ChangeId, ChangeKind, ChangeRefusal, ClusterAnswer, ClusterRequest, ProbeReport,
-    Registration, ReplicaStateReport, SetReport, StateReport, ToMeta, ToServer,
+    Activity, ChangeId, ChangeKind, ChangeRefusal, ClusterAnswer, ClusterRequest, ElasticRequest,
+    Membership, ProbeReport, Registration, ReplicaStateReport, SetReport, StateReport, ToMeta,
+    ToServer,
 };
 use crate::protocol::meta::durable::{MetaRecord, Recovery, Step};
 use crate::protocol::meta::{Elastic, MetaServer, MetaSettings, Status};
@@ -315,6 +316,11 @@ impl Cluster {
         let ticket = Ticket { link: LinkId(9_999), request: 1 };
         self.input(MetaInput::Request { ticket, request, admin: true });
         self.replies.pop().expect("a request is answered at once while nothing is being written")
+    }
+
+    /// An administrator allows, removes or forbids a server.
+    pub fn wish(&mut self, server: u16, wish: Membership) -> ClusterAnswer {
+        self.ask(ClusterRequest::Elastic(ElasticRequest::Membership(ServerId(server), wish)))
     }
 
     pub fn status(&mut self) -> Status {

@@ -51,7 +51,7 @@ use crate::client::{
 use crate::config::ClusterConfig;
 use crate::process::{inherited, memory, open_files};
 use crate::protocol::limits::Limits;
-use crate::protocol::message::{Expect, MoveCommand};
+use crate::protocol::message::{Expect, Membership, MoveCommand};
 use crate::protocol::types::{Key, KeySet, Member, ServerId};
 use crate::roles::{Exit, say};
 
@@ -200,6 +200,7 @@ pub enum Action {
     Drain {
         server: ServerId,
     },
+    Membership(ServerId, Membership),
     Undrain {
         server: ServerId,
     },
@@ -376,6 +377,7 @@ fn run_with(
         Action::StopCluster { .. } => STOP_TIMEOUT,
         Action::Rebalance { cancel: false }
         | Action::Drain { .. }
+        | Action::Membership(..)
         | Action::SetCopies { .. }
         | Action::Restart { .. } => MOVE_TIMEOUT,
         _ => TIMEOUT + Duration::from(limits.standstill()),
@@ -422,6 +424,7 @@ fn name_for(config: &ClusterConfig, request: &ClientRequest) -> String {
         | Action::AcceptLoss { .. }
         | Action::Replace { .. }
         | Action::Drain { .. }
+        | Action::Membership(..)
         | Action::Undrain { .. }
         | Action::Rebalance { .. }
         | Action::Plan(_)
@@ -485,6 +488,7 @@ fn is_brief(action: &Action) -> bool {
         | Action::AcceptLoss { .. }
         | Action::Replace { .. }
         | Action::Drain { .. }
+        | Action::Membership(..)
         | Action::Undrain { .. }
         | Action::Rebalance { .. }
         | Action::Plan(_)
@@ -539,6 +543,7 @@ fn perform(context: &Context, action: Action) -> Result<Exit, Failure> {
         Action::Rebalance { cancel: false } => moves::rebalance(context),
         Action::Rebalance { cancel: true } => moves::cancel(context),
         Action::Plan(command) => moves::plan(context, command),
+        Action::Membership(server, wish) => moves::membership(context, server, wish),
         Action::Undrain { server } => moves::undrain(context, server),
         Action::MovePrimary { set, server } => moves::move_primary(context, set, server),
         Action::SetCopies { copies } => moves::set_copies(context, copies),

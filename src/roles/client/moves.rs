@@ -11,7 +11,9 @@ use super::operate::{ask, misfit};
 use super::{Context, Failure, Format, report};
 use crate::client::block_on;
 use crate::clock;
-use crate::protocol::message::{ClusterAnswer, ClusterRequest, ElasticRequest, Move, MoveCommand};
+use crate::protocol::message::{
+    ClusterAnswer, ClusterRequest, ElasticRequest, Membership, Move, MoveCommand,
+};
 use crate::protocol::time::Span;
 use crate::protocol::types::{KeySet, ServerId};
 use crate::roles::Exit;
@@ -44,6 +46,23 @@ pub(super) fn undrain(context: &Context, server: ServerId) -> Result<Exit, Failu
             report::line(format_args!("server {server} gets its share of the key sets"))?;
         }
     }
+    Ok(Exit::Done)
+}
+
+pub(super) fn membership(
+    context: &Context,
+    server: ServerId,
+    wish: Membership,
+) -> Result<Exit, Failure> {
+    let moved =
+        finish(context, &ClusterRequest::Elastic(ElasticRequest::Membership(server, wish)))?;
+    let (state, next) = match wish {
+        Membership::ByFile | Membership::Joined => ("allowed", "it gets its share while it runs"),
+        Membership::Removed => ("removed", "stop it, and delete its section from cluster.toml"),
+        Membership::Forbidden => ("forbidden", "`admin servers allow` takes that back"),
+    };
+    let words = format!("server {} is {state}; {next}", server.0);
+    context.tell(|| json!({ state: server.0, "moved": moved }), &words)?;
     Ok(Exit::Done)
 }
 

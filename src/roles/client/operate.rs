@@ -119,6 +119,10 @@ fn refused(refusal: ClusterRefusal) -> String {
             "server {} has no copy of key set {}; `status --sets` shows who has",
             server.0, set.0
         ),
+        ClusterRefusal::Holds { server, sets } => format!(
+            "server {0} holds {sets} key sets; run `tandem admin drain {0}` first",
+            server.0
+        ),
         ClusterRefusal::NoProgram => {
             "the program file in its place does not run; it goes on as it is, and its log says more"
                 .to_owned()

@@ -128,7 +128,8 @@ fn is_empty(records: &[MetaRecord]) -> bool {
         | MetaRecord::RecoveryForgotten(_)
         | MetaRecord::Disk(_)
         | MetaRecord::Loss(_)
-        | MetaRecord::Drain(_) => false,
+        | MetaRecord::Drain(_)
+        | MetaRecord::Membership(..) => false,
     })
 }
 

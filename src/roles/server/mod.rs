@@ -367,8 +367,8 @@ fn past(
 fn deposed(reason: RegistrationRefusal) -> String {
     match reason {
         RegistrationRefusal::UnknownServer => {
-            "the metaserver does not list this server: add it to the metaserver's cluster.toml \
-             and restart the metaserver"
+            "the metaserver does not list this server: add it to the metaserver's cluster.toml, \
+             or run `tandem admin servers allow` with its number if it is forbidden"
                 .to_owned()
         }
         RegistrationRefusal::OtherCluster { ours } => format!(

@@ -13,6 +13,7 @@ mod failures;
 mod full;
 mod halting;
 mod losses;
+mod membership;
 mod moves;
 mod registering;
 mod space;

@@ -4,7 +4,7 @@
 use super::cluster::{CLUSTER, Cluster, settings};
 use crate::protocol::effect::{MetaInput, MetaNote};
 use crate::protocol::message::{
-    ClusterRequest, Registration, RegistrationRefusal, ToMeta, ToServer,
+    ClusterRequest, Membership, Registration, RegistrationRefusal, ToMeta, ToServer,
 };
 use crate::protocol::time::Span;
 use crate::protocol::types::{
@@ -76,6 +76,7 @@ fn strangers_are_refused() {
         refusal(&mut cluster, |it| it.cluster = foreign),
         RegistrationRefusal::OtherCluster { ours: CLUSTER }
     );
+    cluster.wish(8, Membership::Forbidden);
     assert_eq!(
         refusal(&mut cluster, |it| it.server = ServerId(8)),
         RegistrationRefusal::UnknownServer

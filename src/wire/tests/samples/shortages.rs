@@ -1,7 +1,7 @@
 //! Messages about missing copies, the servers that take them over, and servers that do not start.
 
 use super::*;
-use crate::protocol::message::{KeyRules, LostWrites, OnPending};
+use crate::protocol::message::{KeyRules, LostWrites, Membership, OnPending};
 
 pub(super) fn all() -> Vec<(&'static str, Message)> {
     let request = Message::ClusterRequest;
@@ -79,6 +79,14 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
                 count: 3,
             }])),
         ),
+        (
+            "meta_request.membership",
+            request(ClusterRequest::Elastic(ElasticRequest::Membership(
+                ServerId(3),
+                Membership::Forbidden,
+            ))),
+        ),
+        ("meta_answer.holds", refused(ClusterRefusal::Holds { server: ServerId(3), sets: 9 })),
         ("meta_answer.runs", answer(ClusterAnswer::Runs { run: 7_001 })),
         (
             "meta_request.drain",

@@ -197,6 +197,20 @@ impl Cluster {
         self.start(Role::Server(id), &format!("server-{number}"), &arguments, &[])
     }
 
+    /// Starts a server whose `section` is only in a file of its own. It ends with what is returned.
+    ///
+    /// # Errors
+    /// The section is wrong, or the process cannot be started.
+    pub fn start_unlisted(&self, id: ServerId, section: &str) -> Result<Cluster> {
+        let text = std::fs::read_to_string(self.config.path())? + section;
+        let mut own = Cluster::open(&self.binary, &self.directory)?;
+        own.config = ClusterConfig::parse(&text, self.directory.join(format!("{id}.toml")))?;
+        own.keep = false;
+        own.rewrite(&text)?;
+        own.start_server(id)?;
+        Ok(own)
+    }
+
     /// Starts the metaserver and those servers that it does not start itself.
     ///
     /// # Errors

@@ -6,6 +6,7 @@
 mod disks;
 mod member;
 mod metaserver;
+mod moves;
 mod near;
 
 use tandem::mutants::Mutant;
@@ -175,6 +176,18 @@ pub const ALL: &[Case] = &[
         against: Mutant::PendingIgnored,
         check: "write",
         run: near::second_early_write,
+    },
+    Case {
+        name: "forbidden-server",
+        against: Mutant::ForbiddenJoins,
+        check: "configuration",
+        run: moves::forbidden_server,
+    },
+    Case {
+        name: "short-peak",
+        against: Mutant::ScalesAtOnce,
+        check: "calm",
+        run: moves::short_peak,
     },
     Case {
         name: "point-after-the-lease",

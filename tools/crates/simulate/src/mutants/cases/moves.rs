@@ -1,0 +1,31 @@
+//! Cases of servers that come and go. The metaserver has fake servers around it.
+
+use tandem::protocol::message::{Load, Membership, ToMeta};
+use tandem::protocol::meta::stage::{Cluster, settings};
+use tandem::protocol::meta::{Elastic, MetaSettings, Scaling};
+use tandem::protocol::time::Span;
+use tandem::protocol::types::{KeySet, ServerId};
+
+use super::demand;
+
+const LONG: Span = Span::from_millis(5_000);
+
+/// Its certificate is valid.
+pub fn forbidden_server() -> Result<(), String> {
+    let mut cluster = Cluster::born(settings(2, 6, 2));
+    cluster.wish(7, Membership::Forbidden);
+    cluster.start(ServerId(7));
+    demand(cluster.status().servers.len() == 2, "lets a forbidden server join")
+}
+
+/// The load is gone before a copy could help.
+pub fn short_peak() -> Result<(), String> {
+    let scaling = Some(Scaling { min: 2, max: 3, low: 10, high: 100 });
+    let elastic = Elastic { scaling, ..Elastic::default() };
+    let mut cluster = Cluster::born(MetaSettings { elastic, ..settings(3, 6, 2) });
+    cluster.run(LONG);
+    let (before, primary) = (cluster.status().sets, cluster.configuration(0).primary.server);
+    cluster.say(primary.0, ToMeta::Load(vec![(KeySet(0), Load { requests: 900, bytes: 0 })]));
+    cluster.run(LONG);
+    demand(cluster.status().sets == before, "moves key sets for the load of one second")
+}
