@@ -220,17 +220,18 @@ impl Stage {
         client.with_context(|| format!("starting {node}"))
     }
 
-    /// Has the metaserver empty a server, or fill it again, and waits for its answer.
+    /// Sends an administrator's requests to the metaserver, and waits for its answers.
     ///
     /// # Errors
     /// It does not answer.
-    pub fn drain(&self, server: ServerId, drained: bool) -> Result<()> {
+    pub fn administer(&self, requests: &[ClusterRequest]) -> Result<()> {
         let options = ClientOptions::from_config(&self.config, ADMIN)?;
         let client = self.topology.on(Node::Observer, || Client::connect(options))??;
-        wait::until("the metaserver's answer to an administrator", ANSWER, || {
-            let request = ClusterRequest::Drain { server, drained };
-            let answer = block_on(client.request(request, Duration::from_secs(2)));
-            answer.map(drop).map_err(|error| error.to_string())
+        requests.iter().try_for_each(|request| {
+            wait::until("the metaserver's answer to an administrator", ANSWER, || {
+                let answer = block_on(client.request(request.clone(), Duration::from_secs(2)));
+                answer.map(drop).map_err(|error| error.to_string())
+            })
         })
     }
 

@@ -172,6 +172,8 @@ fn torture(arguments: &Arguments, seed: u64, history: &Path, verdict: &Verdict) 
     // The sessions end one after the other, so missing writes after this time mean nothing.
     let end = clock::now();
     let samples = load.stop()?;
+    let (aged, old) = load.aged_reads();
+    println!("  {aged} reads allowed an old value, and {old} got one");
     read_all(&stage, &load, verdict)?;
     stop.store(true, Ordering::Relaxed);
     stage.stop()?;

@@ -9,6 +9,7 @@
 //! one. In addition, pinned readers each ask one server, whichever server is primary: they would
 //! detect a deposed primary that still answers.
 
+mod ages;
 mod asked;
 mod choose;
 mod keys;
@@ -64,6 +65,7 @@ pub struct Load {
 pub struct Shared {
     pub recorder: Recorder,
     pub keys: Keys,
+    ages: ages::Ages,
     pub stop: AtomicBool,
     /// The last process number of the history.
     process: AtomicU64,
@@ -98,6 +100,7 @@ impl Load {
         let shared = Shared {
             recorder,
             keys: Keys::new(key_sets, seed),
+            ages: Default::default(),
             stop: AtomicBool::new(false),
             process: AtomicU64::new(0),
             done: AtomicU64::new(0),
@@ -121,6 +124,11 @@ impl Load {
                 .spawn(move || session::run(node, &client, set, &shared))?;
             self.workers.push(worker);
         }
+        let (client, shared) = (client.clone(), self.shared.clone());
+        self.workers.push(std::thread::Builder::new().spawn(move || {
+            ages::run(&client, &shared);
+            Ok(Vec::new())
+        })?);
         Ok(())
     }
 
@@ -152,6 +160,12 @@ impl Load {
     /// Number of acknowledged writes so far, by key set.
     pub fn acknowledged(&self) -> Vec<u64> {
         self.shared.acknowledged.iter().map(|it| it.load(Ordering::Relaxed)).collect()
+    }
+
+    /// The reads that allowed an old value, and how many of them got one.
+    pub fn aged_reads(&self) -> (u64, u64) {
+        let counts = self.shared.ages.lock();
+        (counts.reads, counts.old)
     }
 
     /// Every key that was ever in use.

@@ -94,7 +94,9 @@ fn read(
         _ => None,
     };
     if let Some((_, records, _)) = page {
-        let wrote = |key: &[u8]| shared.keys.was_used(range.set, key);
+        let wrote = |key: &[u8]| {
+            shared.keys.was_used(range.set, key) || key == super::ages::COUNTER.as_bytes()
+        };
         if let Some(words) = fault(range, records, shared.keys.key_sets, wrote) {
             shared.verdict.note(format!("a page of key set {} {words}", range.set));
         }

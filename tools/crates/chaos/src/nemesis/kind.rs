@@ -35,6 +35,12 @@ pub enum Kind {
     Restart,
     /// A server emptied by an administrator, and given its share again.
     Drain,
+    /// A server forbidden by an administrator, which joins again with or without copies left.
+    Join,
+    /// One more copy of each key set, for a while.
+    Copies,
+    /// All primaries moved to one server, and a rebalancing.
+    Rebalance,
     /// A killed server, a paused one, a dead metaserver and a bad network, all at once.
     Storm,
     /// The power of all disks cut, and every process gone with it, again and again. Goes alone.
@@ -44,7 +50,7 @@ pub enum Kind {
 impl Kind {
     /// The kinds that can be combined. Power cuts exclude them, because they leave no running
     /// process.
-    pub const ALL: [Kind; 15] = [
+    pub const ALL: [Kind; 18] = [
         Kind::Cut,
         Kind::Flap,
         Kind::Isolate,
@@ -59,6 +65,9 @@ impl Kind {
         Kind::PauseMeta,
         Kind::Restart,
         Kind::Drain,
+        Kind::Join,
+        Kind::Copies,
+        Kind::Rebalance,
         Kind::Storm,
     ];
 
@@ -77,7 +86,10 @@ impl Kind {
             | Kind::KillMeta
             | Kind::PauseMeta
             | Kind::Restart
-            | Kind::Drain => false,
+            | Kind::Drain
+            | Kind::Join
+            | Kind::Copies
+            | Kind::Rebalance => false,
         }
     }
 
@@ -97,6 +109,9 @@ impl Kind {
             Kind::PauseMeta => "pause-meta",
             Kind::Restart => "restart",
             Kind::Drain => "drain",
+            Kind::Join => "join",
+            Kind::Copies => "copies",
+            Kind::Rebalance => "rebalance",
             Kind::Storm => "storm",
             Kind::Power => "power",
         }

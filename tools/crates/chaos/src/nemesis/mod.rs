@@ -18,8 +18,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use tandem::clock;
+use tandem::protocol::message::{ClusterRequest, ElasticRequest, Membership};
 use tandem::protocol::time::{Span, Time};
-use tandem::protocol::types::ServerId;
+use tandem::protocol::types::{KeySet, ServerId};
 use tandem_local::{Role, wait};
 
 use crate::cluster::Stage;
@@ -165,10 +166,10 @@ impl Nemesis {
                 nodes.push(*node);
                 self.stage.pause(role(*node)?)?;
             }
-            Action::Drain { server } => {
+            Action::Move { server } => {
                 nodes.push(Node::Server(*server));
                 // Without enough other servers it is refused.
-                self.stage.drain(ServerId(u16::from(*server)), true)?;
+                self.stage.administer(&self.commands(planned.kind, *server, true))?;
             }
             Action::Restart => bail!("a restart is a step of its own"),
         }
@@ -184,6 +185,27 @@ impl Nemesis {
         };
         let record = self.timeline.begin(record);
         Ok(Struck { planned, begin, end: begin + planned.lasts, record, imposed, turn })
+    }
+
+    /// What an administrator asks for as a move begins, or ends.
+    fn commands(&self, kind: Kind, server: u8, begins: bool) -> Vec<ClusterRequest> {
+        let (server, config) = (ServerId(server.into()), &self.stage.config);
+        match kind {
+            Kind::Join => {
+                let wish = if begins { Membership::Forbidden } else { Membership::Joined };
+                vec![ClusterRequest::Elastic(ElasticRequest::Membership(server, wish))]
+            }
+            Kind::Copies => {
+                let copies = config.replicas() as u16 + u16::from(begins);
+                vec![ClusterRequest::SetCopies { copies }]
+            }
+            Kind::Rebalance if begins => {
+                let sets = (0..config.key_sets()).map(KeySet);
+                sets.map(|set| ClusterRequest::ChoosePrimary { set, server }).collect()
+            }
+            Kind::Rebalance => vec![ClusterRequest::Elastic(ElasticRequest::Rebalance)],
+            _ => vec![ClusterRequest::Drain { server, drained: begins }],
+        }
     }
 
     fn say(&self, planned: &Planned) {
@@ -224,8 +246,8 @@ impl Nemesis {
             }
             Action::KillMeta => self.stage.start(Role::Meta)?,
             Action::Pause { node } => self.stage.resume(role(*node)?)?,
-            Action::Drain { server } => {
-                self.stage.drain(ServerId(u16::from(*server)), false)?;
+            Action::Move { server } => {
+                self.stage.administer(&self.commands(fault.planned.kind, *server, false))?;
             }
         }
         debug_assert!(fault.begin <= fault.end, "a fault ends after it began");

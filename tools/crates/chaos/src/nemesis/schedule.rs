@@ -26,8 +26,8 @@ pub enum Action {
     KillMeta,
     /// Stops every server in order and starts it again.
     Restart,
-    /// Has a server emptied, and filled again at the end.
-    Drain { server: u8 },
+    /// An administrator's command of the fault's kind, which is taken back at the end.
+    Move { server: u8 },
 }
 
 /// A fault of a step.
@@ -51,7 +51,7 @@ impl Planned {
             | Action::Impair { .. }
             | Action::Pause { .. }
             | Action::KillMeta
-            | Action::Drain { .. }
+            | Action::Move { .. }
             | Action::Restart => None,
         }
     }
@@ -132,10 +132,15 @@ impl Schedule {
             }
             Kind::PauseMeta => self.pause(Kind::PauseMeta, Node::Meta),
             Kind::KillMeta => self.kill_meta(),
-            Kind::Drain => {
+            Kind::Drain | Kind::Join | Kind::Copies | Kind::Rebalance => {
                 let server = self.server();
-                let action = Action::Drain { server };
-                self.planned(kind, (500, 6_000), format!("server {server}"), action)
+                let action = Action::Move { server };
+                let whom = if kind == Kind::Copies {
+                    "one more".to_owned()
+                } else {
+                    format!("server {server}")
+                };
+                self.planned(kind, (500, 6_000), whom, action)
             }
             Kind::Kill | Kind::Restart | Kind::Storm => Planned {
                 kind: Kind::Restart,

@@ -179,7 +179,7 @@ fn colour(kind: Kind) -> &'static str {
         Kind::KillMeta => "#93212d",
         Kind::PauseMeta => "#c9653a",
         Kind::Restart => "#2a9d8f",
-        Kind::Drain => "#7fb069",
+        Kind::Drain | Kind::Join | Kind::Copies | Kind::Rebalance => "#7fb069",
         Kind::Storm => "#333d4d",
         Kind::Power => "#111111",
     }
