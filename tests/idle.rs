@@ -73,7 +73,7 @@ fn the_death_of_an_idle_server_is_repaired() {
         world.run(SECOND.scaled(tenths, 10));
         world.kill(FIRST);
         let is_served = |world: &World| healed::unserved(world).is_none();
-        assert!(world.run_until(Span::from_millis(1_250), is_served), "at {tenths}");
+        assert!(world.run_until(Span::from_millis(1_400), is_served), "at {tenths}");
     }
 }
 

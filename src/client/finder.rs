@@ -52,7 +52,8 @@ const WANTED_AGAIN: Span = Span::from_millis(400);
 /// A server that turns a client away this often in one search is full, and not just busy.
 const REFUSALS_MAX: u32 = 3;
 
-/// If calls wait this long, and so many views bring no news, the servers that answer may be cut off.
+/// If calls wait this long, and so many views bring no news, the servers that answer may be cut
+/// off.
 const STALE_AFTER: Span = Span::from_millis(3_000);
 const STALE_VIEWS: u32 = 3;
 

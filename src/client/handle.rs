@@ -195,8 +195,8 @@ pub enum ReadFrom {
     /// older state than it has seen before, and always sees its own writes. Scans and writes go to
     /// the primary.
     Any { age_max: Duration },
-    /// The primary, once all other copies have confirmed its role. `get` then relies on no clock, and
-    /// takes one more round trip. Servers of earlier versions refuse it.
+    /// The primary, once all other copies have confirmed its role. `get` then relies on no clock,
+    /// and takes one more round trip. Servers of earlier versions refuse it.
     Confirmed,
 }
 

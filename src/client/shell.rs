@@ -36,7 +36,8 @@ use crate::protocol::time::Time;
 use crate::protocol::types::{KeySet, LinkId, Member, WorkerId};
 use crate::protocol::view::View;
 
-/// Bits of a request's id that hold the attempt and `EARLY_BY_RULE`. The rest is the session's slot.
+/// Bits of a request's id that hold the attempt and `EARLY_BY_RULE`. The rest is the session's
+/// slot.
 const ATTEMPT_BITS: u32 = 40;
 
 /// The most sessions that a client opens in its life.

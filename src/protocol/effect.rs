@@ -152,7 +152,8 @@ pub enum WorkerInput {
     WallClock {
         ahead_ms: u64,
     },
-    /// The worker becomes idle once nothing has happened for this long (rule 27). Sent at the start.
+    /// The worker becomes idle once nothing has happened for this long (rule 27). Sent at the
+    /// start.
     MayIdle {
         after: Span,
     },

@@ -194,13 +194,14 @@ pub enum ToMeta {
     /// The key sets that had requests in the last second. Only to a metaserver that has
     /// `FEATURE_ELASTIC`.
     Load(Vec<(KeySet, Load)>),
-    /// Datagram: a heartbeat whose replicas are as last reported. If it is echoed, the next one comes
-    /// later by `pause`. Only to a metaserver that has `FEATURE_IDLE`.
+    /// Datagram: a heartbeat whose replicas are as last reported. If it is echoed, the next one
+    /// comes later by `pause`. Only to a metaserver that has `FEATURE_IDLE`.
     Idle {
         sequence: u64,
         pause: Span,
     },
-    /// A client was told that its early write is lost. Only to a metaserver that has `FEATURE_KEYS`.
+    /// A client was told that its early write is lost. Only to a metaserver that has
+    /// `FEATURE_KEYS`.
     LostWrite {
         set: KeySet,
         write: Position,

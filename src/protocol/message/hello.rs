@@ -81,8 +81,8 @@ pub const FEATURE_ELASTIC: u64 = 131_072;
 /// A metaserver that takes `ToMeta::Idle`.
 pub const FEATURE_IDLE: u64 = 262_144;
 
-/// A server that takes `ToServer::Keys`, a client that knows `EARLY_BY_RULE`, a metaserver that counts
-/// lost writes.
+/// A server that takes `ToServer::Keys`, a client that knows `EARLY_BY_RULE`, a metaserver that
+/// counts lost writes.
 pub const FEATURE_KEYS: u64 = 524_288;
 
 /// A metaserver that removes, forbids and allows servers.

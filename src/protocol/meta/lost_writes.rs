@@ -1,7 +1,7 @@
 //! Counts the early writes that failovers have lost (rule 20).
 //!
-//! Only a dead primary and its clients knew these writes. So they count once a client asks for their
-//! fate. The counts are not durable; the log has each write.
+//! Only a dead primary and its clients knew these writes. So they count once a client asks for
+//! their fate. The counts are not durable; the log has each write.
 
 use std::collections::{BTreeMap, VecDeque};
 

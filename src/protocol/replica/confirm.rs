@@ -1,7 +1,7 @@
 //! Confirmed reads, which rely on no clock (rule 28).
 //!
-//! The primary answers once every needed follower has acknowledged a message that was sent after the
-//! read came. None of them knew a later primary then, and one of them would be that primary.
+//! The primary answers once every needed follower has acknowledged a message that was sent after
+//! the read came. None of them knew a later primary then, and one of them would be that primary.
 
 use super::admission::Waiting;
 use super::{Context, Replica, Role};

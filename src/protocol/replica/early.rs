@@ -84,7 +84,8 @@ impl Replica {
         asker.ack_level == AckLevel::Primary && self.log.window_ops() < EARLY_MAX
     }
 
-    /// Keeps an early write from following one of its key that no other copy has, if a rule says so.
+    /// Keeps an early write from following one of its key that no other copy has, if a rule says
+    /// so.
     pub(super) fn judge_pending(
         &self,
         ctx: &Context<'_>,

@@ -1,4 +1,5 @@
-//! Goal: a confirmed read is answered after a round trip that began after it, and holds up no other.
+//! Goal: a confirmed read is answered after a round trip that began after it, and holds up no
+//! other.
 //! Method: one primary whose lease holds all the time.
 
 use super::*;

@@ -13,7 +13,8 @@ use tandem_local::{Place, Plan, Role, Stage};
 
 use crate::report::Report;
 
-/// How long a cluster rests before it is measured, beyond `idle_after`, and how long it is measured.
+/// How long a cluster rests before it is measured, beyond `idle_after`, and how long it is
+/// measured.
 const SETTLE: Duration = Duration::from_secs(2);
 const REST: Duration = Duration::from_secs(4);
 

@@ -71,6 +71,9 @@ pub fn reach(mutant: Mutant) -> Reach {
         Mutant::BaseFromPrepared | Mutant::BaseByOpAlone | Mutant::ChangesWithoutDeletes => {
             Out("needs a member that is removed and added again: too many steps")
         }
+        Mutant::ConfirmedByLease => Out("no clock stands still here"),
+        Mutant::PendingIgnored => Out("no write is answered early here"),
+        Mutant::ForbiddenJoins | Mutant::ScalesAtOnce => Out("the servers are fixed here"),
         Mutant::AckBeforeSynced => Out("what a member writes here is on its disk at once"),
         Mutant::OldDiskCounts
         | Mutant::NumberProvesDeath

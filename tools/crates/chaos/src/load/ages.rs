@@ -1,7 +1,7 @@
 //! Reads that allow an old value: none is older than that, or than its session's last one.
 //!
-//! They are not linearizable, so they have a counter and a history of their own. Every client adds to
-//! the counter in one session, and reads it in others.
+//! They are not linearizable, so they have a counter and a history of their own. Every client adds
+//! to the counter in one session, and reads it in others.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
