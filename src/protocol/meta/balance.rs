@@ -180,11 +180,9 @@ impl MetaServer {
         let is_harmless = |&&set: &&KeySet| {
             !is_led(set) || loads.allow(self.elastic.load_of(set), from.server, to.server)
         };
-        free.iter()
-            .filter(may_go)
-            .filter(is_harmless)
-            .min_by_key(|&&set| (is_led(set) != leads, set))
-            .copied()
+        let mut sets = free.iter().filter(may_go).filter(is_harmless).copied().peekable();
+        let first = *sets.peek()?;
+        Some(sets.find(|&set| is_led(set) == leads).unwrap_or(first))
     }
 
     /// Gives the first place of one key set to another server of its target, which leads fewer.

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::MetaSettings;
+use super::by_server::ByServer;
 use super::durable::{
     ClusterRow, DiskRow, DrainRow, LossRow, MetaRecord, Recovery, ServerRow, SetRow, Step,
 };
@@ -32,7 +33,7 @@ enum RowKey {
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Ledger {
     cluster: ClusterRow,
-    servers: BTreeMap<ServerId, ServerRow>,
+    servers: ByServer<ServerRow>,
     disks: BTreeMap<ServerId, DiskRow>,
     losses: BTreeMap<KeySet, LossRow>,
     drained: BTreeSet<ServerId>,
@@ -141,6 +142,7 @@ impl Ledger {
         &mut self.cluster
     }
 
+    #[inline]
     pub(super) fn server(&self, id: ServerId) -> Option<&ServerRow> {
         self.servers.get(&id)
     }
@@ -151,7 +153,7 @@ impl Ledger {
 
     pub(super) fn server_mut(&mut self, id: ServerId) -> Option<&mut ServerRow> {
         self.dirty.insert(RowKey::Server(id));
-        self.servers.get_mut(&id)
+        self.servers.change(&id)
     }
 
     pub(super) fn put_server(&mut self, row: ServerRow) {
@@ -242,6 +244,7 @@ impl Ledger {
         }
     }
 
+    #[inline]
     pub(super) fn set(&self, set: KeySet) -> Option<&SetRow> {
         self.sets.get(usize::from(set.0)).filter(|row| row.set == set)
     }
@@ -268,6 +271,7 @@ impl Ledger {
     }
 
     /// The configuration of a set that is not lost.
+    #[inline]
     pub(super) fn configuration(&self, set: KeySet) -> Option<&Configuration> {
         let row = self.set(set).filter(|row| row.state != SetState::Lost)?;
         row.configuration.as_ref()
@@ -322,6 +326,7 @@ impl Ledger {
     }
 
     /// Whether `member` is proven dead: by a proof of its own, or by a later registration.
+    #[inline]
     pub(super) fn is_dead(&self, member: Member) -> bool {
         self.servers.get(&member.server).is_some_and(|row| {
             let latest = row.entry.incarnation;
@@ -330,6 +335,7 @@ impl Ledger {
     }
 
     /// The latest incarnation of `server`, unless it is proven dead.
+    #[inline]
     pub(super) fn live_member(&self, server: ServerId) -> Option<Member> {
         self.servers.get(&server).filter(|row| !row.dead).map(|row| row.entry.member())
     }

@@ -196,7 +196,7 @@ impl MetaServer {
     /// A worker offers to be idle (rule 27). The echo allows it, if the whole cluster is in order.
     pub(super) fn on_idle(&mut self, now: Time, link: LinkId, sequence: u64, pause: Span) -> bool {
         let Some(known) = self.links.get(&link) else { return false };
-        let Some(health) = self.server_health.get_mut(&known.member.server) else { return false };
+        let Some(health) = self.server_health.change(&known.member.server) else { return false };
         let (worker, timing) = (known.worker, self.settings.timing);
         let Some(&before) = health.heard.get(&worker) else { return false };
         if health.is_overtaken(worker, (link, sequence)) {
@@ -237,7 +237,7 @@ impl MetaServer {
         }
         let message = ToServer::HeartbeatEcho { sequence };
         self.outbox.push_urgent(MetaEffect::SendDatagram { link, message });
-        let Some(health) = self.server_health.get_mut(&member.server) else { return false };
+        let Some(health) = self.server_health.change(&member.server) else { return false };
         if health.is_overtaken(worker, (link, sequence)) {
             return false;
         }
@@ -250,7 +250,7 @@ impl MetaServer {
             let (set, epoch) = (newer.set, newer.epoch);
             return self.find_outdated(MetaNote::Outdated { member, set, epoch });
         }
-        let Some(health) = self.server_health.get_mut(&member.server) else { return false };
+        let Some(health) = self.server_health.change(&member.server) else { return false };
         let (mut resigned, mut served, mut taken) = (Vec::new(), Vec::new(), Vec::new());
         let mut is_same = health.suspected_since.is_none();
         for &report in sets {
@@ -294,7 +294,7 @@ impl MetaServer {
         }
         let timing = self.settings.timing;
         let mut notes = Vec::new();
-        for (&server, health) in &mut self.server_health {
+        for (&server, health) in self.server_health.iter_mut() {
             let Some(row) = self.ledger.server(server).filter(|row| !row.dead) else { continue };
             let workers = row.entry.workers.len();
             let member = row.entry.member();
@@ -355,7 +355,7 @@ impl MetaServer {
     pub(super) fn on_refused(&mut self, now: Time, member: Member) -> bool {
         let is_silent =
             self.running(now).iter().any(|&(it, _, is_silent)| it == member && is_silent);
-        if is_silent && let Some(health) = self.server_health.get_mut(&member.server) {
+        if is_silent && let Some(health) = self.server_health.change(&member.server) {
             health.refused = true;
         }
         is_silent
@@ -393,7 +393,7 @@ impl MetaServer {
 
     /// A server reports how full it is. Returns whether that may make a step possible.
     pub(super) fn on_space(&mut self, now: Time, member: Member, space: Space) -> bool {
-        let Some(health) = self.server_health.get_mut(&member.server) else { return false };
+        let Some(health) = self.server_health.change(&member.server) else { return false };
         if space.level >= Level::High {
             health.full_at = Some(now);
         }

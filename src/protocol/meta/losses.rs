@@ -25,7 +25,7 @@ use crate::protocol::view::SetState;
 
 impl MetaServer {
     pub(super) fn on_old_copies(&mut self, member: Member, copies: Vec<OldCopy>) -> bool {
-        if let Some(health) = self.server_health.get_mut(&member.server) {
+        if let Some(health) = self.server_health.change(&member.server) {
             health.old_copies.extend(copies.into_iter().map(|it| (it.end.set, it)));
         }
         false

@@ -33,6 +33,7 @@
 mod agenda;
 mod asks;
 mod balance;
+mod by_server;
 mod catch_up;
 mod changes;
 mod copying;
@@ -92,6 +93,7 @@ use super::types::{ClusterId, Epoch, KeySet, LinkId, Member, Op, RecoveryId, Ser
 use super::view::View;
 use agenda::Agenda;
 use asks::Asks;
+use by_server::ByServer;
 use catch_up::CatchUp;
 use disks::Enrollment;
 use durable::MetaRecord;
@@ -165,7 +167,7 @@ pub struct MetaServer {
     outdated: bool,
     /// Its questions to the servers while it is outdated.
     catching_up: Option<Box<CatchUp>>,
-    server_health: BTreeMap<ServerId, ServerHealth>,
+    server_health: ByServer<ServerHealth>,
     /// By key set.
     watches: Vec<Watch>,
     spawning: BTreeMap<ServerId, Spawning>,
@@ -213,13 +215,13 @@ impl MetaServer {
         let fresh = records.is_empty();
         let ledger = Ledger::load(&settings, records);
         let watches = (0..ledger.cluster().sets).map(|_| Watch::default()).collect();
-        let server_health = ledger
-            .servers()
-            .map(|row| (row.entry.id, ServerHealth::since(now)))
-            .collect::<BTreeMap<_, _>>();
+        let mut server_health = ByServer::default();
+        for row in ledger.servers() {
+            server_health.insert(row.entry.id, ServerHealth::since(now));
+        }
         let dead = ledger.servers().filter(|row| settings.durable && row.dead);
         let found_dead = dead.map(|row| row.entry.member()).collect();
-        let registered_first = (!server_health.is_empty()).then_some(now);
+        let registered_first = ledger.servers().next().map(|_| now);
         let spawning = settings
             .servers
             .iter()

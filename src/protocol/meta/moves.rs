@@ -200,7 +200,7 @@ impl MetaServer {
 
     /// Notes that `server` was removed from a key set that it gave away.
     pub(super) fn note_given(&mut self, now: Time, server: ServerId) {
-        let Some(health) = self.server_health.get_mut(&server) else { return };
+        let Some(health) = self.server_health.change(&server) else { return };
         let Some(space) = health.space else { return };
         let given = &mut health.moved.given;
         given.retain(|&(at, _)| now.since(at) < RETURN_WAIT);
@@ -222,7 +222,7 @@ impl MetaServer {
 
     /// Notes that `server` became a member of a key set.
     pub(super) fn note_taken(&mut self, now: Time, server: ServerId) {
-        let Some(health) = self.server_health.get_mut(&server) else { return };
+        let Some(health) = self.server_health.change(&server) else { return };
         if health.space.is_some() {
             let taken = &mut health.moved.taken;
             taken.retain(|&at| now.since(at) < ARRIVAL_WAIT);
@@ -280,7 +280,7 @@ impl MetaServer {
             for &member in if is_told { &newcomers } else { &up } {
                 if let Some((link, epoch)) = self.untold(now, set, member) {
                     asks.unplaced.entry(link).or_default().push((set, epoch));
-                    let health = self.server_health.get_mut(&member.server);
+                    let health = self.server_health.change(&member.server);
                     let moved = &mut health.expect("an available server was heard").moved;
                     moved.told.insert(set, (link, epoch, now));
                 }

@@ -108,7 +108,7 @@ impl MetaServer {
     fn join_link(&mut self, link: LinkId, member: Member, worker: WorkerId) {
         self.agenda.newcomers.insert(member.server);
         self.agenda.add_all();
-        let Some(health) = self.server_health.get_mut(&member.server) else { return };
+        let Some(health) = self.server_health.change(&member.server) else { return };
         if let Some(older) = health.links.insert(worker, link).filter(|&older| older != link) {
             self.links.remove(&older);
             let reason = "a newer link of this worker took its place";
@@ -120,7 +120,7 @@ impl MetaServer {
         self.enrolling.remove(&link);
         let Some(gone) = self.links.remove(&link) else { return false };
         self.forget_state_report(&gone);
-        if let Some(health) = self.server_health.get_mut(&gone.member.server)
+        if let Some(health) = self.server_health.change(&gone.member.server)
             && health.links.get(&gone.worker) == Some(&link)
         {
             health.links.remove(&gone.worker);
@@ -303,7 +303,7 @@ impl MetaServer {
         self.note_death(member);
         self.news.dead.push(member);
         self.note(MetaNote::Dead { member });
-        let Some(health) = self.server_health.get_mut(&member.server) else { return };
+        let Some(health) = self.server_health.change(&member.server) else { return };
         // A process that exited or left needs no message. A fenced process may still run, and must
         // end.
         for link in std::mem::take(&mut health.links).into_values().filter(|_| fenced) {
@@ -330,7 +330,7 @@ impl MetaServer {
         let Some(worker) = self.links.get(&link).map(|it| it.worker) else { return false };
         let Some(row) = self.ledger.server(member.server) else { return false };
         let workers = row.entry.workers.len();
-        let Some(health) = self.server_health.get_mut(&member.server) else { return false };
+        let Some(health) = self.server_health.change(&member.server) else { return false };
         health.left.insert(worker);
         if health.left.len() >= workers {
             self.mark_dead(member, false);

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::MetaServer;
+use super::by_server::ByServer;
 use crate::protocol::placement;
 use crate::protocol::space::{Level, Space, Thresholds};
 use crate::protocol::time::Time;
@@ -170,18 +171,18 @@ impl MetaServer {
         Shares { servers, set_bytes, thresholds: self.settings.thresholds }
     }
 
-    fn counts(&self) -> BTreeMap<ServerId, Count> {
-        let mut counts: BTreeMap<ServerId, Count> = BTreeMap::new();
+    fn counts(&self) -> ByServer<Count> {
+        let mut counts = ByServer::default();
         for row in self.ledger.sets() {
             let members = || row.configuration.iter().flat_map(|it| it.members());
             for (place, &server) in row.target.iter().enumerate() {
-                let count = counts.entry(server).or_default();
+                let count = counts.entry_or(server, Count::default);
                 count.placed += 1;
                 count.led += usize::from(place == 0);
                 count.coming += usize::from(members().all(|it| it.server != server));
             }
             for member in members() {
-                counts.entry(member.server).or_default().members += 1;
+                counts.entry_or(member.server, Count::default).members += 1;
             }
         }
         counts

@@ -118,8 +118,7 @@ impl MetaServer {
         if self.available(server).is_some() || !is_placed {
             return ClusterAnswer::Refused(ClusterRefusal::NotAway(server));
         }
-        self.server_health.entry(server).or_insert_with(|| ServerHealth::since(now)).replaced =
-            true;
+        self.server_health.entry_or(server, || ServerHealth::since(now)).replaced = true;
         ClusterAnswer::Replaced
     }
 }
