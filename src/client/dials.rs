@@ -36,6 +36,7 @@ pub(super) struct Dials {
     jitter: Rc<Cell<u64>>,
     /// Until when dials are patient from their first attempt: a crowd dials all servers alike.
     crowded_until: Rc<Cell<Time>>,
+    under_way: Rc<Cell<usize>>,
 }
 
 impl Dials {
@@ -44,6 +45,7 @@ impl Dials {
             places: Rc::default(),
             jitter: Rc::new(Cell::new(random)),
             crowded_until: Rc::default(),
+            under_way: Rc::default(),
         }
     }
 
@@ -53,19 +55,22 @@ impl Dials {
     }
 
     /// Calls `dial` until the server known by `address` has room for this client. `on_delay`
-    /// receives the reason of each delay.
+    /// receives the reason of each delay. If `any_will_do`, only the last dial under way joins a
+    /// crowd.
     ///
     /// # Errors
     /// As for `dial`.
     pub(super) async fn dial(
         &self,
         address: SocketAddr,
+        any_will_do: bool,
         dial: impl AsyncFn(Patience) -> Result<Connection, HandshakeError>,
         on_delay: impl Fn(&HandshakeError),
     ) -> Result<Connection, HandshakeError> {
         let (places, until) = (self.places(address), clock::now() + PATIENCE);
         let mut turned_away = 0;
-        loop {
+        self.under_way.update(|it| it + 1);
+        let dialled = loop {
             // The semaphore is never closed.
             let place = places.acquire().await;
             // A server that has refused a dial runs, and will have time.
@@ -77,12 +82,17 @@ impl Dials {
                 Err(error @ HandshakeError::TurnedAway) if clock::now() < until => {
                     on_delay(&error);
                     self.crowded_until.set(clock::now() + CROWDED);
+                    if any_will_do && !is_crowded && self.under_way.get() > 1 {
+                        break Err(error);
+                    }
                     tokio::time::sleep(self.wait(turned_away)).await;
                     turned_away += 1;
                 }
-                dialled => return dialled,
+                dialled => break dialled,
             }
-        }
+        };
+        self.under_way.update(|it| it - 1);
+        dialled
     }
 
     /// How long to wait after a dial was turned away. `before` is how often that happened earlier.

@@ -50,7 +50,7 @@ const ANSWER_MAX: Span = Span::from_millis(2_000);
 const WANTED_AGAIN: Span = Span::from_millis(400);
 
 /// A server that turns a client away this often in one search is full, and not just busy.
-const REFUSALS_MAX: u32 = 3;
+const REFUSALS_MAX: u32 = 5;
 
 /// If calls wait this long, and so many views bring no news, the servers that answer may be cut
 /// off.
@@ -222,7 +222,7 @@ impl Finder {
         self.refusals += 1;
         if self.refusals >= REFUSALS_MAX {
             self.refusals = 0;
-            self.on_dial_failed(pool);
+            self.look_further(pool);
         }
     }
 
@@ -241,8 +241,16 @@ impl Finder {
         self.restraint = Some(Restraint { until, dials_at, pause });
     }
 
-    /// A dial has failed. That server may be gone, so another one is dialled if no link is left.
-    pub(super) fn on_dial_failed(&mut self, pool: &Pool) {
+    /// A dial has failed. That server may be gone. In a crowd one dial that waits is enough.
+    pub(super) fn on_dial_failed(&mut self, now: Time, pool: &Pool) {
+        let mut links = self.endpoints.iter().filter_map(|it| pool.any_link(it));
+        if now >= self.in_line_until || links.all(|it| pool.is_up(it)) {
+            self.look_further(pool);
+        }
+    }
+
+    /// Has another endpoint dialled, if no link is left to ask.
+    fn look_further(&mut self, pool: &Pool) {
         let has_link = self
             .endpoints
             .iter()
@@ -332,7 +340,7 @@ mod tests {
         assert_eq!((dials(1_900, is_silent), dials(2_500, is_silent)), (1, 2));
         let is_gone = |finder: &mut Finder, pool: &mut Pool| {
             finder.on_timer(Time(0), LATE);
-            finder.on_dial_failed(pool);
+            finder.on_dial_failed(Time(0), pool);
         };
         assert_eq!(dials(100, is_gone), 2);
     }
@@ -352,7 +360,7 @@ mod tests {
     #[test]
     fn a_client_does_not_wait_for_a_full_server() {
         let is_full = |finder: &mut Finder, pool: &mut Pool| {
-            (0..3).for_each(|_| finder.on_turned_away(Time(0), pool));
+            (0..5).for_each(|_| finder.on_turned_away(Time(0), pool));
         };
         assert_eq!(dials(100, is_full), 2);
     }

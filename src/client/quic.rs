@@ -140,7 +140,8 @@ impl Transport for QuicTransport {
                 let names = names.join(" and ");
                 format!("{identity} at {names}: {error}")
             };
-            let dialled = dials.dial(door, dial, |error| events.delay(say(error))).await;
+            let dialled =
+                dials.dial(door, peer.is_none(), dial, |error| events.delay(say(error))).await;
             let reason = match dialled {
                 // This server has an earlier version, and is not registered yet.
                 Ok(connection) if peer.is_some() && connection.ack().from.is_none() => {

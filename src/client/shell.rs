@@ -297,7 +297,7 @@ impl<T: Transport> Shell<T> {
                     self.feed(now, slot, input);
                 }
                 if !was_up {
-                    self.finder.on_dial_failed(&self.pool);
+                    self.finder.on_dial_failed(now, &self.pool);
                 }
                 self.finder.on_down(now, link, &reason);
                 self.asks.on_down(now, link, &reason);
