@@ -139,6 +139,14 @@ impl Dedup {
         self.sessions.find(hash(id), |it| it.id == id)
     }
 
+    /// Brings a session's records into the processor's cache. The value means nothing.
+    #[must_use]
+    pub fn touch(&self, id: SessionId) -> u64 {
+        // Without a comparison of ids no branch waits for memory.
+        let session = self.sessions.iter_hash(hash(id)).next();
+        session.map_or(0, |it| it.answered_below.0 ^ it.first.number.0 ^ it.rest.len() as u64)
+    }
+
     /// Looks up a write that is not in the window.
     #[must_use]
     pub fn look_up(&self, origin: &Origin, loss_epoch: LossEpoch) -> Known {

@@ -16,7 +16,7 @@ use crate::protocol::effect::WorkerInput;
 use crate::protocol::message::{Operation, PeerMessage};
 use crate::protocol::placement::Spread;
 use crate::protocol::time::Span;
-use crate::protocol::types::{KeySet, Op};
+use crate::protocol::types::{KeySet, Op, Origin};
 use crate::protocol::worker::Worker;
 
 /// How many of the writes that one message commits are prefetched. A message that commits more is a
@@ -140,12 +140,14 @@ fn look_over<'a>(
 ) {
     let mut wanted: Vec<(KeySet, &[u8])> = Vec::with_capacity(inputs.size_hint().1.unwrap_or(0));
     let mut committing: Vec<(KeySet, Op)> = Vec::new();
-    let mut plain: Vec<KeySet> = Vec::new();
+    let mut origins: Vec<(KeySet, &Origin)> = Vec::new();
     for (set, input) in inputs {
         match (set, input) {
             // A plain write reads no record before it commits.
             (Some(set), WorkerInput::Request { request, .. }) => match &request.operation {
-                Operation::Put { .. } | Operation::PutFor { .. } => plain.push(set),
+                Operation::Put { .. } | Operation::PutFor { .. } => {
+                    origins.extend(request.origin.iter().map(|origin| (set, origin)));
+                }
                 other => wanted.extend(other.key().map(|key| (set, &key[..]))),
             },
             (
@@ -160,7 +162,7 @@ fn look_over<'a>(
             _ => {}
         }
     }
-    let asked = wanted.iter().map(|&(set, _)| set).chain(plain);
+    let asked = wanted.iter().map(|&(set, _)| set).chain(origins.iter().map(|&(set, _)| set));
     let all = asked.chain(committing.iter().map(|&(set, _)| set));
     // The inputs of a key set are adjacent, so its replica is read once.
     let mut last = None;
@@ -170,8 +172,15 @@ fn look_over<'a>(
     for (set, through) in committing {
         let Some(replica) = machine.replica(set) else { continue };
         let writes = replica.log().window().take(WRITES_MAX);
-        wanted.extend(writes.take_while(|it| it.op <= through).map(|it| (set, &it.key[..])));
+        for write in writes.take_while(|it| it.op <= through) {
+            wanted.push((set, &write.key[..]));
+            origins.extend(write.origin.iter().map(|origin| (set, origin)));
+        }
     }
+    let records = origins
+        .iter()
+        .filter_map(|&(set, it)| Some(machine.replica(set)?.dedup().touch(it.session)));
+    black_box(records.fold(0, u64::wrapping_add));
     shell.look_over(&wanted);
 }
 
