@@ -16,6 +16,9 @@ need_compilers() { need cargo "$rustup and $compiler" && need cc "$rustup and $c
 # build ARGUMENT...: builds as cargo does, for tools that need speed, into proof/.
 build() { cargo build --locked --profile proof --quiet "$@"; }
 
-# build_lightly ARGUMENT...: the same for all other tools, into debug/. It has the features of
-# tools/test, so that both share all dependencies.
-build_lightly() { cargo build --locked --features tandem/hooks,tandem/mutants -p tandem "$@"; }
+# build_lightly ARGUMENT...: the same for all other tools, into debug/, without optimisation. With
+# TANDEM_PROFILE=dev it shares the build of tools/test instead.
+build_lightly() {
+    [ "${TANDEM_PROFILE:-}" = dev ] || set -- --config .cargo/unoptimised.toml "$@"
+    cargo build --locked --features tandem/hooks,tandem/mutants -p tandem "$@"
+}
