@@ -206,7 +206,7 @@ pub enum ReadLevel {
     Any,
 }
 
-/// Which acknowledgements a client accepts. Only the first is served so far.
+/// Which acknowledgements a client accepts.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum AckLevel {
     /// Every member has it.
