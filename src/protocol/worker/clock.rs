@@ -4,6 +4,10 @@
 //! that has run for longer, it takes over that one's clock, before either opens a key set that both
 //! hold. So the clock is that of the oldest process, and goes on with the others when that ends.
 //! The calendar decides only where no process was left to ask.
+//!
+//! A message can only be late. A clock that went back for a late one would jump forward at the
+//! next, and keys would expire early. So it goes back only by a lead that all messages of a while
+//! show.
 
 use super::Worker;
 use crate::protocol::effect::{Lane, WorkerEffect};
@@ -14,6 +18,12 @@ use crate::protocol::types::{Expiry, Incarnation, KeySet, Member, Position};
 /// Clocks of machines run apart: a process that follows another one is told again this often.
 const TOLD_EVERY: Span = Span::from_millis(60_000);
 
+/// How long messages have to agree that this clock is fast.
+const LEAD_LASTS: Span = Span::from_millis(150_000);
+
+/// A first message that is further behind is of another calendar, and not just late.
+const LATE_MS_MAX: u64 = 250;
+
 /// A worker's reading of the clock.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
 pub struct Clock {
@@ -23,12 +33,28 @@ pub struct Clock {
     of: Option<Incarnation>,
     /// When the others were last told.
     told_at: Time,
+    /// Since when all messages were behind it, and the highest `ahead_ms` among them.
+    lead: Option<(Time, u64)>,
 }
 
 impl Clock {
     /// What the calendar said as this process started.
     pub fn read(ahead_ms: u64) -> Clock {
-        Clock { ahead_ms, of: None, told_at: Time(0) }
+        Clock { ahead_ms, of: None, told_at: Time(0), lead: None }
+    }
+
+    /// Takes in a reading of the clock of `of`, which may have come late.
+    fn follow(&mut self, now: Time, said: Expiry, of: Incarnation) {
+        let ahead_ms = said.0.saturating_sub(now.0 / 1_000_000);
+        let is_first = self.of.replace(of) != Some(of);
+        let (since, highest) = self.lead.take().filter(|_| !is_first).unwrap_or((now, 0));
+        let highest = highest.max(ahead_ms);
+        let lead = self.ahead_ms.saturating_sub(highest);
+        if lead == 0 || (is_first && lead > LATE_MS_MAX) || now.since(since) >= LEAD_LASTS {
+            self.ahead_ms = highest;
+        } else {
+            self.lead = Some((since, highest));
+        }
     }
 
     /// The time, and whose clock that is, for the process `me`.
@@ -58,8 +84,7 @@ impl Worker {
         let (_, own) = clock.now(now, me.incarnation);
         // Of two that follow the same clock the one that has run for longer is right.
         if (of, peer.incarnation) < (own, me.incarnation) {
-            clock.ahead_ms = said.0.saturating_sub(now.0 / 1_000_000);
-            clock.of = Some(of);
+            clock.follow(now, said, of);
         }
     }
 

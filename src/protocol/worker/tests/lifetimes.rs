@@ -122,6 +122,20 @@ fn who_has_run_for_longer_has_the_right_time() {
 }
 
 #[test]
+fn a_late_message_sets_no_clock_back_and_a_lasting_lead_does() {
+    let mut stage = open_primary(Limits::default());
+    wall_clock(&mut stage, 0);
+    stage.accept(0, 20);
+    for (late, set_back) in [(40, 0), (0, 0), (3_000, 0), (9, 0), (500, 0), (20, 9)] {
+        stage.now += Span::from_millis(60_000);
+        let time = WALL + stage.now.0 / 1_000_000;
+        stage.peer(20, PeerMessage::Clock { now: Expiry(time - late), of: Incarnation(0) });
+        let read = stage.worker.clock.map(|it| it.now(stage.now, Incarnation(1)).0);
+        assert_eq!(read, Some(Expiry(time - set_back)), "after one that is {late} ms late");
+    }
+}
+
+#[test]
 fn both_sides_of_an_epoch_say_what_time_it_is_before_anything_else() {
     let clocks_first = |stage: &Stage, what: fn(&PeerMessage) -> bool| {
         let told = stage.sent().position(|it| matches!(it, PeerMessage::Clock { .. }));
