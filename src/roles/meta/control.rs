@@ -238,8 +238,7 @@ impl Acceptor for Servers {
         let Some(member) = connection.hello().from else { return };
         let worker = connection.hello().from_worker;
         self.endings.on_link(member.server);
-        // It may have been listed just now.
-        self.listing.look();
+        self.listing.on_link(member.server);
         let (driver, certified) = (self.driver.clone(), self.certified.clone());
         spawn_local(async move {
             let link = driver.with(|_, shell| {

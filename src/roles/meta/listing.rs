@@ -48,6 +48,14 @@ impl Listing {
         }
     }
 
+    /// A server has connected. It may have been listed just now.
+    pub fn on_link(&self, server: ServerId) {
+        self.look();
+        if self.known.borrow().config.server(server).is_none() {
+            tracing::warn!(%server, "is not in cluster.toml; if it stays, add it before a rebuild");
+        }
+    }
+
     /// Takes in the file's servers and rules, if it has changed. A file that is broken, gone or of
     /// another cluster changes nothing.
     pub fn look(&self) {

@@ -15,7 +15,7 @@ fn settled(cluster: &mut Cluster) -> (usize, usize) {
     cluster.restart_meta();
     cluster.run(Span::from_millis(20_000));
     assert!(is_whole(cluster));
-    (cluster.status().servers.len(), share(cluster, NEW.0).1.into())
+    (cluster.status().servers.len(), share(cluster, NEW.0).1)
 }
 
 fn joined() -> Cluster {
