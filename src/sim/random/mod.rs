@@ -47,9 +47,10 @@ const CALM: Span = Span::from_millis(600);
 /// A healed world has settled once nothing has changed for this long, after the time in which a
 /// metaserver that has just started balances nothing. With measured space that takes at least
 /// `SETTLING_SPACE`: the space that a server reports includes a copy only 5 s after the copy has
-/// come, and the metaserver may then move more. The driver waits up to `SETTLING_MAX` times.
+/// come, and the metaserver may move more at its next sweep, a second later, both by a clock that
+/// may be 11 % slow. The driver waits up to `SETTLING_MAX` times.
 const SETTLING: Span = Span::from_millis(300);
-const SETTLING_SPACE: Span = Span::from_millis(5_500);
+const SETTLING_SPACE: Span = Span::from_millis(7_000);
 const SETTLING_MAX: u32 = 40;
 
 /// The result of a run.
