@@ -26,8 +26,8 @@ const TURN_FRAMES_MAX: usize = 256;
 const TURN_PIECES_MAX: usize = 10;
 const TURN_BYTES_MAX: usize = 64 << 10;
 
-/// What has time leaves in slices, one at each tick of the runtime's timer: up to 24 MB a second.
-const SLICE_BYTES: usize = 24_000;
+/// What has time leaves in slices, one at each tick of the runtime's timer: up to 60 MB a second.
+const SLICE_BYTES: usize = 60_000;
 const SLICE_PAUSE: Duration = Duration::from_micros(100);
 
 /// How a lane's task ended.

@@ -43,7 +43,7 @@ const PAUSE_MAX: Span = Span::from_millis(50);
 const ALONE: u32 = 64;
 
 /// The size of a page while other requests come, which wait until it is read and sent.
-const SHARED_BYTES_MAX: u32 = 16 << 10;
+const SHARED_BYTES_MAX: u32 = 48 << 10;
 
 /// The pages that a worker has to read.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]

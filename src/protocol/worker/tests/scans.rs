@@ -53,7 +53,7 @@ fn a_scan_over_deleted_keys_goes_on_in_the_next_turn() {
 fn keys_are_asked_for_alone() {
     let mut stage = open_primary(Limits::default());
     // Clients may ask for any number of bytes, also for more than a page has beside others.
-    let page_max = 16 << 10;
+    let page_max = 48 << 10;
     let asked = [1_000, 1 << 31, u32::MAX].map(|bytes_max| (bytes_max, false));
     for (bytes_max, alone) in asked.into_iter().chain([(KEYS_ALONE, true)]) {
         stage.effects.clear();
