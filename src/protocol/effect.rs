@@ -505,119 +505,33 @@ pub enum MetaEffect {
 /// - `Replaced`: in how many key sets other servers take the places of `server`.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum MetaNote {
-    /// A client has learned that a failover lost its early write.
-    LostWrite {
-        set: KeySet,
-        epoch: super::types::Epoch,
-        op: Op,
-    },
-    Decided {
-        decision: Decision,
-    },
-    Registered {
-        member: Member,
-    },
-    Suspected {
-        member: Member,
-    },
-    Heard {
-        member: Member,
-    },
-    Dead {
-        member: Member,
-    },
-    Promoted {
-        set: KeySet,
-        epoch: super::types::Epoch,
-        primary: Member,
-    },
-    Removed {
-        set: KeySet,
-        epoch: super::types::Epoch,
-        member: Member,
-    },
-    LetGo {
-        set: KeySet,
-        epoch: super::types::Epoch,
-        member: Member,
-    },
-    Added {
-        set: KeySet,
-        epoch: super::types::Epoch,
-        member: Member,
-    },
-    HandedOver {
-        set: KeySet,
-        epoch: super::types::Epoch,
-        to: Member,
-    },
-    Moving {
-        set: KeySet,
-        from: ServerId,
-        to: ServerId,
-    },
-    Replaced {
-        server: ServerId,
-        sets: u16,
-    },
-    Lost {
-        set: KeySet,
-    },
-    TakenBack {
-        set: KeySet,
-        from: Member,
-        copy: LogEnd,
-        committed: Op,
-    },
-    Gone {
-        set: KeySet,
-        primary: Member,
-        gone: super::meta::durable::Gone,
-    },
-    Born {
-        sets: u16,
-    },
-    RecoveryStarted {
-        recovery: super::types::RecoveryId,
-        failed: Member,
-    },
-    RecoveryStep {
-        recovery: super::types::RecoveryId,
-        step: super::meta::durable::Step,
-    },
-    RecoveryDone {
-        recovery: super::types::RecoveryId,
-    },
-    Misbehaved {
-        link: LinkId,
-        reason: &'static str,
-    },
-    Unfit {
-        server: ServerId,
-        reason: RegistrationRefusal,
-    },
-    NeverIssued {
-        member: Member,
-    },
-    StopEntered {
-        phase: StopPhase,
-    },
-    Delayed {
-        server: ServerId,
-        delay: Delay,
-    },
-    WentBack {
-        member: Member,
-    },
-    Outdated {
-        member: Member,
-        set: KeySet,
-        epoch: super::types::Epoch,
-    },
-    StaysOutdated {
-        gaps: Vec<super::meta::rebuild::Gap>,
-    },
-    CaughtUp {
-        servers: Vec<Member>,
-    },
+    LostWrite { set: KeySet, epoch: super::types::Epoch, op: Op },
+    Decided { decision: Decision },
+    Registered { member: Member },
+    Suspected { member: Member },
+    Heard { member: Member },
+    Dead { member: Member },
+    Promoted { set: KeySet, epoch: super::types::Epoch, primary: Member },
+    Removed { set: KeySet, epoch: super::types::Epoch, member: Member },
+    LetGo { set: KeySet, epoch: super::types::Epoch, member: Member },
+    Added { set: KeySet, epoch: super::types::Epoch, member: Member },
+    HandedOver { set: KeySet, epoch: super::types::Epoch, to: Member },
+    Moving { set: KeySet, from: ServerId, to: ServerId },
+    Replaced { server: ServerId, sets: u16 },
+    Lost { set: KeySet },
+    TakenBack { set: KeySet, from: Member, copy: LogEnd, committed: Op },
+    Gone { set: KeySet, primary: Member, gone: super::meta::durable::Gone },
+    Born { sets: u16 },
+    RecoveryStarted { recovery: super::types::RecoveryId, failed: Member },
+    RecoveryStep { recovery: super::types::RecoveryId, step: super::meta::durable::Step },
+    RecoveryDone { recovery: super::types::RecoveryId },
+    Misbehaved { link: LinkId, reason: &'static str },
+    Unfit { server: ServerId, reason: RegistrationRefusal },
+    NeverIssued { member: Member },
+    StopEntered { phase: StopPhase },
+    Delayed { server: ServerId, delay: Delay },
+    WentBack { member: Member },
+    Outdated { member: Member, set: KeySet, epoch: super::types::Epoch },
+    StaysOutdated { gaps: Vec<super::meta::rebuild::Gap> },
+    CaughtUp { servers: Vec<Member> },
 }
