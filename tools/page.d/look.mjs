@@ -8,6 +8,9 @@ import puppeteer from "puppeteer-core";
 
 const [url, tandem, chromium, folder] = process.argv.slice(2);
 const start = () => spawn(tandem, ["--role", "server", "--id", "1"], { stdio: "ignore" });
+// Before the browser, which may start so slowly that the cluster is made without this server.
+let server = start();
+process.on("exit", () => server.kill("SIGKILL"));
 const browser = await puppeteer.launch({
   executablePath: chromium,
   args: [
@@ -23,7 +26,6 @@ const browser = await puppeteer.launch({
     "--host-resolver-rules=MAP * ~NOTFOUND , EXCLUDE 127.0.0.1",
   ],
 });
-let server = start();
 
 async function look(page, name) {
   if (folder) await page.screenshot({ path: `${folder}/${name}.png`, fullPage: true });
