@@ -8,7 +8,8 @@
 //! scan reads a few pages at a time. If they take too much memory, it keeps only the first key of a
 //! page, and reads that page again when its turn comes.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
 
 use bytes::Bytes;
 
@@ -55,8 +56,14 @@ pub struct Scan {
     prefix: Bytes,
     options: ScanOptions,
     keys_alone: bool,
-    /// None until the number of key sets is known.
-    parts: Option<BTreeMap<KeySet, Part>>,
+    /// By key set; none until the number of key sets is known.
+    parts: Vec<Part>,
+    /// The next key of each part that knows it, the smallest first.
+    firsts: BinaryHeap<Reverse<(Key, KeySet)>>,
+    /// The parts whose next page has to be read before any record is returned.
+    unknown: VecDeque<KeySet>,
+    /// Bytes of all records that are kept.
+    held: usize,
 }
 
 impl Scan {
@@ -66,7 +73,8 @@ impl Scan {
         options: ScanOptions,
         keys_alone: bool,
     ) -> Scan {
-        Scan { session, prefix, options, keys_alone, parts: None }
+        let (parts, firsts, unknown) = Default::default();
+        Scan { session, prefix, options, keys_alone, parts, firsts, unknown, held: 0 }
     }
 
     /// The next record in the order of keys; none at the end.
@@ -74,69 +82,77 @@ impl Scan {
     /// # Errors
     /// A page could not be read. Calling again reads that page again.
     pub async fn next(&mut self) -> Result<Option<Record>> {
-        loop {
-            self.refill().await?;
-            let Some(parts) = &mut self.parts else { return Ok(None) };
-            let first = parts.iter().filter_map(|(&set, part)| Some((part.first()?, set))).min();
-            let Some((_, set)) = first else { return Ok(None) };
-            match parts.get_mut(&set).and_then(|part| part.records.pop_front()) {
-                Some(record) => return Ok(Some(record)),
-                // The page was dropped. When it is read again, another key may be the first.
-                None => self.read(&[set], usize::MAX).await?,
-            }
-        }
-    }
-
-    /// Reads the next page of every part whose next key is not known.
-    async fn refill(&mut self) -> Result<()> {
-        if self.parts.is_none() {
+        if self.parts.is_empty() {
             let count = self.session.key_sets().await?;
             let (after, more) = (self.options.after.clone(), true);
             let part = || Part { records: VecDeque::new(), next: None, after: after.clone(), more };
-            self.parts = Some((0..count).map(|set| (KeySet(set), part())).collect());
+            self.parts = (0..count).map(|_| part()).collect();
+            self.unknown = (0..count).map(KeySet).collect();
         }
-        let page_bytes = self.session.value_bytes_max() + PAGE_BYTES_MAX as usize;
-        let at_a_time = (HELD_BYTES_MAX / page_bytes).max(1);
         loop {
-            let parts = self.parts.iter().flatten();
-            let unknown = parts.filter(|(_, part)| part.more && part.first().is_none());
-            let unknown: Vec<KeySet> = unknown.map(|(&set, _)| set).take(at_a_time).collect();
-            if unknown.is_empty() {
-                return Ok(());
+            while !self.unknown.is_empty() {
+                self.read(HELD_BYTES_MAX).await?;
             }
-            self.read(&unknown, HELD_BYTES_MAX).await?;
+            let Some(Reverse((_, set))) = self.firsts.pop() else { return Ok(None) };
+            if let Some(record) = self.parts[usize::from(set.0)].records.pop_front() {
+                self.held -= bytes(&record);
+                self.queue(set);
+                return Ok(Some(record));
+            }
+            // The page was dropped. When it is read again, another key may be the first.
+            self.unknown.push_back(set);
+            self.read(usize::MAX).await?;
         }
     }
 
-    /// Reads the next pages of `sets`. Large pages are dropped, except for their first key, if more
-    /// than `held_max` bytes would be kept.
-    async fn read(&mut self, sets: &[KeySet], held_max: usize) -> Result<()> {
-        let Some(parts) = &mut self.parts else { return Ok(()) };
-        let pages = sets.iter().map(|set| Operation::Scan {
-            set: *set,
+    /// Puts a part among `firsts` or among `unknown`, unless it has ended.
+    fn queue(&mut self, set: KeySet) {
+        let part = &self.parts[usize::from(set.0)];
+        match part.first() {
+            Some(key) => self.firsts.push(Reverse((key, set))),
+            None if part.more => self.unknown.push_back(set),
+            None => {}
+        }
+    }
+
+    /// Reads the next pages of the first parts of `unknown`. Large pages are dropped, except for
+    /// their first key, if more than `held_max` bytes would be kept.
+    async fn read(&mut self, held_max: usize) -> Result<()> {
+        let page_bytes = self.session.value_bytes_max() + PAGE_BYTES_MAX as usize;
+        let at_a_time = (HELD_BYTES_MAX / page_bytes).max(1);
+        let sets: Vec<KeySet> = self.unknown.iter().copied().take(at_a_time).collect();
+        let pages = sets.iter().map(|&set| Operation::Scan {
+            set,
             prefix: self.prefix.clone(),
-            after: parts[set].after.clone(),
+            after: self.parts[usize::from(set.0)].after.clone(),
             items_max: self.options.page_items_max,
             bytes_max: if self.keys_alone { KEYS_ALONE } else { PAGE_BYTES_MAX },
         });
         let pages = self.session.batch(pages.collect()).await;
-        let mut held: usize = parts.values().map(Part::bytes).sum();
-        for (set, page) in sets.iter().zip(pages) {
-            let Some(part) = parts.get_mut(set) else { continue };
+        for (set, page) in sets.into_iter().zip(pages) {
+            let part = &mut self.parts[usize::from(set.0)];
             let before = part.after.clone();
             part.take(page?, &self.prefix)?;
             if self.keys_alone {
                 // An older server sends the values too.
                 part.records.iter_mut().for_each(|record| record.value = Value::new());
             }
-            held += part.bytes();
-            if held > held_max && part.bytes() > PAGE_BYTES_MAX as usize {
-                held -= part.bytes();
+            let taken: usize = part.records.iter().map(bytes).sum();
+            if self.held + taken > held_max && taken > PAGE_BYTES_MAX as usize {
                 part.remove_surplus(before);
+            } else {
+                self.held += taken;
             }
+            // A part stays unknown until here, so a call that fails or is dropped skips nothing.
+            self.unknown.pop_front();
+            self.queue(set);
         }
         Ok(())
     }
+}
+
+fn bytes(record: &Record) -> usize {
+    record.key.len() + record.value.len()
 }
 
 impl Part {
@@ -145,13 +161,10 @@ impl Part {
         self.records.front().map(|record| &record.key).or(self.next.as_ref()).cloned()
     }
 
-    fn bytes(&self) -> usize {
-        self.records.iter().map(|record| record.key.len() + record.value.len()).sum()
-    }
-
     /// Drops a page that came after the key `before`, except for its first key.
     fn remove_surplus(&mut self, before: Option<Key>) {
-        self.next = self.first();
+        // A slice would keep the whole page in memory.
+        self.next = self.first().map(|key| Key::copy_from_slice(&key));
         self.records = VecDeque::new();
         (self.after, self.more) = (before, true);
     }
