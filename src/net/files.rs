@@ -36,7 +36,7 @@ pub(super) fn fault(file: &Path, what: &str) -> CredentialsError {
 }
 
 /// The files of a party's credentials.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct PemFiles {
     /// The authorities that the party trusts: one, or several in any order.
     pub(super) authority: PathBuf,

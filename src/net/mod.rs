@@ -13,6 +13,7 @@
 mod admission;
 mod backlog;
 mod certificate;
+mod chains;
 mod connection;
 mod endpoint;
 mod files;

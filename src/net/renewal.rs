@@ -48,6 +48,13 @@ impl LiveCredentials {
             certificate: certificate.to_owned(),
             key: key.to_owned(),
         };
+        // The clients of one program share their credentials, and the checks of their files.
+        let print = files.read()?.print();
+        let is_same = |it: &&Followed| it.files == files && it.used == print;
+        let shared = follower().followed.iter().filter(is_same).find_map(|it| it.current.upgrade());
+        if let Some(current) = shared {
+            return Ok(LiveCredentials(current));
+        }
         let (live, followed) = Followed::begin(files)?;
         follow(followed);
         Ok(live)

@@ -1,9 +1,9 @@
 //! TLS: this party's credentials, and the configurations made from them.
 //!
 //! Only TLS 1.3 is used, and both sides show a certificate. There are no tickets, no resumption and
-//! no 0-RTT, so every connection is judged from scratch. The hybrid group X25519MLKEM768 is offered
-//! first. This module checks the certificate chain. The party that a certificate names is checked
-//! after the handshake.
+//! no 0-RTT, so every peer proves again that it has its key. The hybrid group X25519MLKEM768 is
+//! offered first. This module checks the certificate chain. The party that a certificate names is
+//! checked after the handshake.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,6 +18,7 @@ use rustls::version::TLS13;
 use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
 
 use super::certificate::PeerCertificate;
+use super::chains::Chains;
 use super::files::{Contents, CredentialsError, PemFiles, fault};
 use super::verify::{AccepterVerifier, DiallerVerifier, Witness};
 use crate::identity::Identity;
@@ -36,6 +37,9 @@ pub struct Credentials {
     shown: Arc<SingleCertAndKey>,
     diallers: Arc<dyn ClientCertVerifier>,
     accepters: Arc<WebPkiServerVerifier>,
+    /// The chains that each of the two has accepted.
+    dialler_chains: Arc<Chains>,
+    accepter_chains: Arc<Chains>,
 }
 
 impl Credentials {
@@ -92,7 +96,17 @@ impl Credentials {
             .map_err(no_authority)?;
         let facts = facts(&own, &chain, &roots, &provider);
         let shown = Arc::new(SingleCertAndKey::from(shown));
-        Ok(Credentials { identity, certificate: own, facts, provider, shown, diallers, accepters })
+        Ok(Credentials {
+            identity,
+            certificate: own,
+            facts,
+            provider,
+            shown,
+            diallers,
+            accepters,
+            dialler_chains: Arc::default(),
+            accepter_chains: Arc::default(),
+        })
     }
 
     /// The identity of this party.
@@ -115,7 +129,8 @@ impl Credentials {
 
     /// The configuration for one accepted handshake. `witness` records why it is refused.
     pub(super) fn accepting(&self, witness: Witness) -> Result<ServerConfig, rustls::Error> {
-        let verifier = DiallerVerifier { webpki: self.diallers.clone(), witness };
+        let (webpki, chains) = (self.diallers.clone(), self.dialler_chains.clone());
+        let verifier = DiallerVerifier { webpki, chains, witness };
         let mut config = ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(Arc::new(verifier))
@@ -129,7 +144,8 @@ impl Credentials {
 
     /// The configuration for one dialled handshake. `witness` records why it is refused.
     pub(super) fn dialling(&self, witness: Witness) -> Result<ClientConfig, rustls::Error> {
-        let verifier = AccepterVerifier { webpki: self.accepters.clone(), witness };
+        let (webpki, chains) = (self.accepters.clone(), self.accepter_chains.clone());
+        let verifier = AccepterVerifier { webpki, chains, witness };
         // Only `dangerous` allows a custom verifier. This one only records refusals, and leaves
         // every judgement to webpki.
         let mut config = ClientConfig::builder_with_provider(self.provider.clone())

@@ -14,6 +14,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use super::certificate::{CertificateRefusal, Fault, PeerCertificate};
+use super::chains::Chains;
 
 /// A record of refusals that a handshake shares with its verifier.
 #[derive(Clone, Debug)]
@@ -74,10 +75,12 @@ fn fault_of(error: &Error) -> Fault {
     }
 }
 
-/// Verifies the certificate of the side that was dialled.
+/// Verifies the certificate of the side that was dialled. Every dial names `NODE_NAME`, so a chain
+/// that was right for one dial is right for the next.
 #[derive(Debug)]
 pub(super) struct AccepterVerifier {
     pub(super) webpki: Arc<WebPkiServerVerifier>,
+    pub(super) chains: Arc<Chains>,
     pub(super) witness: Witness,
 }
 
@@ -90,15 +93,12 @@ impl ServerCertVerifier for AccepterVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let judged = self.webpki.verify_server_cert(
-            end_entity,
-            intermediates,
-            server_name,
-            ocsp_response,
-            now,
-        );
+        let judged = self.chains.judge(end_entity, intermediates, clock(now), || {
+            let webpki = &self.webpki;
+            webpki.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+        });
         self.witness.note(end_entity, now, judged.as_ref().err());
-        judged
+        judged.map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -128,6 +128,7 @@ impl ServerCertVerifier for AccepterVerifier {
 #[derive(Debug)]
 pub(super) struct DiallerVerifier {
     pub(super) webpki: Arc<dyn ClientCertVerifier>,
+    pub(super) chains: Arc<Chains>,
     pub(super) witness: Witness,
 }
 
@@ -150,9 +151,10 @@ impl ClientCertVerifier for DiallerVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let judged = self.webpki.verify_client_cert(end_entity, intermediates, now);
+        let verify = || self.webpki.verify_client_cert(end_entity, intermediates, now);
+        let judged = self.chains.judge(end_entity, intermediates, clock(now), verify);
         self.witness.note(end_entity, now, judged.as_ref().err());
-        judged
+        judged.map(|()| ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

@@ -226,3 +226,17 @@ fn removing_an_old_authority_ends_no_connection() {
 }
 
 const KEY_SET: crate::protocol::types::KeySet = crate::protocol::types::KeySet(3);
+
+#[test]
+fn clients_share_credentials_only_while_their_files_are_the_same() {
+    let authority = Authority::new("demo");
+    let party = Party::new(&authority.pem, &authority.leaf(SERVER_1, 2099));
+    let [ca, leaf, key] = ["ca.pem", "leaf.pem", "leaf.key"].map(|it| party.scratch.path(it));
+    let load = || LiveCredentials::load(&ca, &leaf, &key).expect("good credentials");
+    // Credentials that are just being checked are not shared.
+    let mut pairs = (0..1_000).map(|_| (load(), load()));
+    let shared = pairs.find(|(one, other)| Arc::ptr_eq(&one.now(), &other.now()));
+    let (_in_use, _) = shared.expect("they are shared");
+    party.show(&authority.leaf(SERVER_2, 2099));
+    assert_eq!(*load().now().identity(), identity(SERVER_2));
+}
