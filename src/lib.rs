@@ -31,6 +31,8 @@ pub mod protocol;
 pub mod redis;
 #[cfg(feature = "net")]
 pub mod roles;
+#[cfg(feature = "net")]
+mod scheduler;
 pub mod sim;
 pub mod store;
 #[cfg(feature = "net")]

@@ -788,7 +788,7 @@ pub(super) enum Admin {
         #[arg(long, value_name = "TIME", value_parser = moment)]
         at: Option<u64>,
         /// Write at most SIZE a second, such as 100MiB; 0 = no limit. A write counts for at least
-        /// 1KiB. The default is no limit for an empty cluster, and 16MiB for one that holds keys.
+        /// 1KiB. The default is no limit for an empty cluster, and 8MiB for one that holds keys.
         #[arg(long, value_name = "SIZE", value_parser = rate)]
         rate: Option<u64>,
     },

@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use tokio::sync::Semaphore;
 
+use super::restraint::Restraint;
 use crate::clock;
 use crate::net::{Connection, HandshakeError, Patience};
-use crate::protocol::time::{Span, Time, backoff};
+use crate::protocol::time::{Span, backoff};
 
 /// Dials that may be under way to one address.
 const AT_ONCE: usize = 16;
@@ -24,8 +25,8 @@ const WAITS: (Span, Span) = (Span::from_millis(100), Span::from_millis(2_000));
 /// How long a dial that is turned away is retried.
 const PATIENCE: Span = Span::from_millis(30_000);
 
-/// How long a client counts as part of a crowd after a dial was turned away.
-const CROWDED: Span = Span::from_millis(15_000);
+/// A patient dial that takes this long has waited in line.
+const IN_LINE: Span = Span::from_millis(700);
 
 /// All dials of a client. Clones share them.
 #[derive(Clone)]
@@ -34,17 +35,16 @@ pub(super) struct Dials {
     places: Rc<RefCell<BTreeMap<SocketAddr, Rc<Semaphore>>>>,
     /// The state of random pauses, so that clients do not retry at the same time.
     jitter: Rc<Cell<u64>>,
-    /// Until when dials are patient from their first attempt: a crowd dials all servers alike.
-    crowded_until: Rc<Cell<Time>>,
+    restraint: Restraint,
     under_way: Rc<Cell<usize>>,
 }
 
 impl Dials {
-    pub(super) fn new(random: u64) -> Dials {
+    pub(super) fn new(random: u64, restraint: Restraint) -> Dials {
         Dials {
             places: Rc::default(),
             jitter: Rc::new(Cell::new(random)),
-            crowded_until: Rc::default(),
+            restraint,
             under_way: Rc::default(),
         }
     }
@@ -67,26 +67,30 @@ impl Dials {
         dial: impl AsyncFn(Patience) -> Result<Connection, HandshakeError>,
         on_delay: impl Fn(&HandshakeError),
     ) -> Result<Connection, HandshakeError> {
-        let (places, until) = (self.places(address), clock::now() + PATIENCE);
+        let (places, begun) = (self.places(address), clock::now());
         let mut turned_away = 0;
         self.under_way.update(|it| it + 1);
         let dialled = loop {
             // The semaphore is never closed.
             let place = places.acquire().await;
-            // A server that has refused a dial runs, and will have time.
-            let is_crowded = clock::now() < self.crowded_until.get() || turned_away > 0;
-            let patience = if is_crowded { Patience::Long } else { Patience::Brief };
-            let dialled = dial(patience).await;
+            let attempt = clock::now();
+            let patience = self.restraint.patience(attempt, begun);
+            let is_crowded = patience != Patience::Brief;
+            let dialled = self.restraint.wait(attempt, dial(patience)).await;
             drop(place);
             match dialled {
-                Err(error @ HandshakeError::TurnedAway) if clock::now() < until => {
+                Err(error @ HandshakeError::TurnedAway) if clock::now() < begun + PATIENCE => {
                     on_delay(&error);
-                    self.crowded_until.set(clock::now() + CROWDED);
+                    self.restraint.on_crowd(clock::now());
                     if any_will_do && !is_crowded && self.under_way.get() > 1 {
                         break Err(error);
                     }
                     tokio::time::sleep(self.wait(turned_away)).await;
                     turned_away += 1;
+                }
+                Ok(connection) if is_crowded && clock::now() >= attempt + IN_LINE => {
+                    self.restraint.on_crowd(clock::now());
+                    break Ok(connection);
                 }
                 dialled => break dialled,
             }
@@ -114,7 +118,7 @@ mod tests {
 
     #[test]
     fn waits_grow_and_differ() {
-        let (one, other) = (Dials::new(1), Dials::new(2));
+        let [one, other] = [1, 2].map(|it| Dials::new(it, Restraint::default()));
         for (before, due) in [(0, 100), (1, 200), (4, 1_600), (5, 2_000), (90, 2_000)] {
             let due = Duration::from_millis(due);
             let waits = [one.wait(before), other.wait(before)];

@@ -3,14 +3,14 @@
 //! Endpoints are asked one at a time. If one does not answer within the hedge, the next is asked as
 //! well. The first view ends the search.
 //!
-//! In a crowd every waiting client would ask five times a second, and dial all endpoints for it.
-//! That is more work than the handshakes that they wait for. So a client that a server turns away,
-//! or whose own timer is late, asks less often, and where it has a link anyway.
+//! Under overload (`restraint`) a client asks less often, and where it has a link anyway. It dials
+//! for a view only if its links are of no use.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::pool::{Pool, Wish};
+use super::restraint::Restraint;
 use super::transport::{Endpoint, Transport};
 use crate::protocol::message::ClusterRequest;
 use crate::protocol::time::{Span, Time};
@@ -24,29 +24,21 @@ pub(super) const VIEW_QUESTION: u64 = 0;
 const HEDGE: Span = Span::from_millis(25);
 const HEDGE_MAX: Span = Span::from_millis(400);
 
+/// After so many rounds the network may be cut. Dials that are under way when it heals all cost a
+/// handshake, so they become rare.
+const ROUNDS_MAX: usize = 6;
+const HEDGE_CUT: Span = Span::from_millis(2_000);
+
 /// A search ends this long after the last request for a view.
 const PERSISTENCE: Span = Span::from_millis(5_000);
 
 /// After a failure the next endpoint is asked sooner.
 const AFTER_FAILURE: Span = Span::from_millis(10);
 
-/// A client whose timer is this late shares its machine with a crowd.
-const LATE: Span = Span::from_millis(30);
-
-/// How long a client holds back after a sign of a crowd.
-const CROWDED: Span = Span::from_millis(8_000);
-
-/// How often it dials for a view although it has other links: their servers may be cut off.
+/// Under overload it dials for a view at least this often: the servers of its links may be cut off.
 const DIALS_EVERY: Span = Span::from_millis(30_000);
 
-/// The time between its questions: so many times its lateness, or the longest if it is turned away.
-const LATE_TIMES: u64 = 8;
-const PAUSE_MAX: Span = Span::from_millis(1_000);
-
-/// In a crowd a link may take this long to answer before another endpoint is dialled.
-const ANSWER_MAX: Span = Span::from_millis(2_000);
-
-/// A session whose call waits asks for a view again within this time, if its timer is not late.
+/// A session whose call waits asks for a view again within this time, without overload.
 const WANTED_AGAIN: Span = Span::from_millis(400);
 
 /// A server that turns a client away this often in one search is full, and not just busy.
@@ -56,16 +48,6 @@ const REFUSALS_MAX: u32 = 5;
 /// off.
 const STALE_AFTER: Span = Span::from_millis(3_000);
 const STALE_VIEWS: u32 = 3;
-
-/// How a client holds back in a crowd.
-#[derive(Clone, Copy, Debug)]
-struct Restraint {
-    until: Time,
-    /// When it may dial for a view again.
-    dials_at: Time,
-    /// Between two questions.
-    pause: Span,
-}
 
 /// A search for the view.
 #[derive(Debug)]
@@ -81,28 +63,28 @@ pub(super) struct Finder {
     until: Time,
     /// Links that were dialled for, or carry, a question.
     asked: BTreeSet<LinkId>,
+    /// The client has had a view, so its sessions dial by themselves.
+    has_view: bool,
     failure: Option<String>,
-    restraint: Option<Restraint>,
+    restraint: Restraint,
+    /// Under overload, when it may dial although it has links.
+    dials_at: Time,
     /// The next question is asked no sooner.
     quiet_until: Time,
-    /// When this search began.
-    begun: Time,
-    /// How late the last timers were.
-    late: Span,
+    /// When it last asked, or began a search.
+    asked_at: Time,
     /// From when to when sessions have wanted a view without a break.
     wanted: Range<Time>,
     /// Views without news in that time, since the last link came up.
     stale_views: u32,
     /// How often a dial was turned away during this search.
     refusals: u32,
-    /// Until then calls may wait for a server that has turned a dial away.
-    in_line_until: Time,
 }
 
 impl Finder {
     /// A search over `endpoints`, of which there is at least one. It begins at number `turn`, so
     /// that many clients spread over them.
-    pub(super) fn new(endpoints: Vec<Endpoint>, turn: usize) -> Finder {
+    pub(super) fn new(endpoints: Vec<Endpoint>, turn: usize, restraint: Restraint) -> Finder {
         assert!(!endpoints.is_empty(), "a cluster has a metaserver");
         Finder {
             endpoints,
@@ -111,15 +93,15 @@ impl Finder {
             due: None,
             until: Time(0),
             asked: BTreeSet::new(),
+            has_view: false,
             failure: None,
-            restraint: None,
+            restraint,
+            dials_at: Time(0),
             quiet_until: Time(0),
-            begun: Time(0),
-            late: Span::ZERO,
+            asked_at: Time(0),
             wanted: Time(0)..Time(0),
             stale_views: 0,
             refusals: 0,
-            in_line_until: Time(0),
         }
     }
 
@@ -132,18 +114,17 @@ impl Finder {
         self.failure.as_deref()
     }
 
-    /// A session wants a newer view, and says so again while its call waits. Where this client runs
-    /// late, every answer is late, and only a longer wait is a reason to ask.
+    /// A session wants a newer view, and says so again while its call waits.
     pub(super) fn want(&mut self, now: Time) {
-        let delay = if self.late < LATE { Span::ZERO } else { pause_after(self.late) };
-        if now.since(self.wanted.end) > WANTED_AGAIN + self.late.scaled(2, 1) {
+        if now.since(self.wanted.end) > WANTED_AGAIN + self.restraint.waits(now).link.scaled(2, 1) {
             self.wanted.start = now;
             self.stale_views = 0;
+            if self.has_view {
+                self.dials_at = now + DIALS_EVERY;
+            }
         }
         self.wanted.end = now;
-        if now.since(self.wanted.start) >= delay {
-            self.begin(now);
-        }
+        self.begin(now);
     }
 
     /// Begins a search, or keeps up the one under way.
@@ -153,14 +134,16 @@ impl Finder {
             self.due = Some(now);
             self.asked_count = 0;
             self.refusals = 0;
-            self.begun = now;
+            self.asked_at = now;
         }
     }
 
     /// The time until the next endpoint is asked.
     fn hedge(&self) -> Span {
-        let rounds = (self.asked_count / self.endpoints.len()).min(8);
-        Span(HEDGE.0 << rounds).min(HEDGE_MAX)
+        match self.asked_count / self.endpoints.len() {
+            rounds @ ..ROUNDS_MAX => Span(HEDGE.0 << rounds).min(HEDGE_MAX),
+            _ => HEDGE_CUT,
+        }
     }
 
     /// Asks the next endpoint if it is time.
@@ -177,48 +160,51 @@ impl Finder {
             return;
         }
         self.asked_count += 1;
+        self.asked_at = now;
         let endpoint = &self.endpoints[self.turn % self.endpoints.len()];
         self.turn = self.turn.wrapping_add(1);
         match pool.want_any(transport, endpoint) {
             Wish::Up(link) => {
-                self.asked.insert(link);
-                transport.request(link, VIEW_QUESTION, &ClusterRequest::View);
+                // A link delivers its question, or ends.
+                if self.asked.insert(link) {
+                    transport.request(link, VIEW_QUESTION, &ClusterRequest::View);
+                }
             }
             Wish::Dialling(link) => {
+                self.dials_at = now + DIALS_EVERY;
                 self.asked.insert(link);
             }
         }
     }
 
-    /// In a crowd, skips endpoints that would need a dial, unless one is due. True if none is left.
+    /// Under overload, skips endpoints that would need a dial, unless one is due. True if none is
+    /// left.
     fn holds_back(&mut self, now: Time, pool: &Pool) -> bool {
-        let Some(restraint) = self.restraint.as_mut().filter(|it| now < it.until) else {
+        let waits = self.restraint.waits(now);
+        if waits.answer == Span::ZERO {
             return false;
-        };
-        self.quiet_until = now + restraint.pause;
-        // One late timer slows only the next few questions.
-        restraint.pause = restraint.pause.scaled(3, 4);
+        }
+        self.quiet_until = now + if pool.is_dialling() { waits.link } else { waits.answer };
+        let is_stale = self.stale_views >= STALE_VIEWS
+            && now >= self.wanted.start + STALE_AFTER
+            && !(self.restraint.is_in_crowd(now) && pool.is_dialling());
+        if is_stale || now >= self.dials_at {
+            return false;
+        }
         let will_answer = |turn: &usize| {
             let link = pool.any_link(&self.endpoints[turn % self.endpoints.len()]);
             link.is_some_and(|it| !(pool.is_up(it) && self.asked.contains(&it)))
         };
-        let is_stale = self.stale_views >= STALE_VIEWS
-            && now >= self.in_line_until.max(self.wanted.start + STALE_AFTER);
-        let may_dial = now >= restraint.dials_at || is_stale;
         match (0..self.endpoints.len()).map(|it| self.turn.wrapping_add(it)).find(will_answer) {
-            Some(turn) if turn == self.turn || !may_dial => self.turn = turn,
-            None if !may_dial && !self.asked.is_empty() && now < self.begun + ANSWER_MAX => {
-                return true;
-            }
-            Some(_) | None => restraint.dials_at = now + DIALS_EVERY,
+            Some(turn) => self.turn = turn,
+            // An answer may still come, or a session may dial.
+            None => return self.has_view && now < self.asked_at + waits.link,
         }
         false
     }
 
     /// A server has no room for a dial of this client yet.
-    pub(super) fn on_turned_away(&mut self, now: Time, pool: &Pool) {
-        self.restrain(now, PAUSE_MAX);
-        self.in_line_until = now + CROWDED;
+    pub(super) fn on_turned_away(&mut self, pool: &Pool) {
         self.refusals += 1;
         if self.refusals >= REFUSALS_MAX {
             self.refusals = 0;
@@ -226,27 +212,17 @@ impl Finder {
         }
     }
 
-    /// The client's timer fired, so much too late.
-    pub(super) fn on_timer(&mut self, now: Time, late: Span) {
-        self.late = late.min(CROWDED).max(self.late.scaled(1, 2));
-        if late >= LATE {
-            self.restrain(now, pause_after(late));
-        }
-    }
-
-    fn restrain(&mut self, now: Time, pause: Span) {
-        let until = now + CROWDED;
-        let dials_at =
-            self.restraint.filter(|it| now < it.until).map_or(now + DIALS_EVERY, |it| it.dials_at);
-        self.restraint = Some(Restraint { until, dials_at, pause });
-    }
-
     /// A dial has failed. That server may be gone. In a crowd one dial that waits is enough.
     pub(super) fn on_dial_failed(&mut self, now: Time, pool: &Pool) {
-        let mut links = self.endpoints.iter().filter_map(|it| pool.any_link(it));
-        if now >= self.in_line_until || links.all(|it| pool.is_up(it)) {
+        if !(self.restraint.is_in_crowd(now) && pool.is_dialling()) {
             self.look_further(pool);
         }
+    }
+
+    /// `link` has reached another process than the view names, and is the one to ask.
+    pub(super) fn on_restarted(&mut self, now: Time, link: LinkId) {
+        self.begin(now);
+        self.asked.insert(link);
     }
 
     /// Has another endpoint dialled, if no link is left to ask.
@@ -256,15 +232,20 @@ impl Finder {
             .iter()
             .filter_map(|it| pool.any_link(it))
             .any(|it| pool.is_up(it) && !self.asked.contains(&it));
-        if let Some(restraint) = self.restraint.as_mut().filter(|_| !has_link) {
-            (restraint.dials_at, self.quiet_until) = (Time(0), Time(0));
+        if !has_link {
+            (self.dials_at, self.quiet_until) = (Time(0), Time(0));
         }
     }
 
-    pub(super) fn on_up(&mut self, link: LinkId, transport: &mut impl Transport) {
+    pub(super) fn on_up(&mut self, now: Time, link: LinkId, transport: &mut impl Transport) {
         self.quiet_until = Time(0);
         self.stale_views = 0;
-        if self.due.is_some() && self.asked.contains(&link) {
+        if self.due.is_none() {
+            self.asked.remove(&link);
+        } else if self.asked.contains(&link) || self.hedge() == HEDGE_CUT {
+            self.asked.insert(link);
+            self.asked_at = now;
+            self.quiet_until = now + self.restraint.waits(now).answer;
             transport.request(link, VIEW_QUESTION, &ClusterRequest::View);
         }
     }
@@ -280,7 +261,9 @@ impl Finder {
     }
 
     /// A view has arrived: the search is over.
-    pub(super) fn on_view(&mut self, is_news: bool) {
+    pub(super) fn on_view(&mut self, now: Time, is_news: bool) {
+        self.has_view = true;
+        self.quiet_until = now + self.restraint.waits(now).answer;
         self.stale_views = if is_news { 0 } else { self.stale_views + 1 };
         self.due = None;
         self.asked.clear();
@@ -295,10 +278,6 @@ impl Finder {
     }
 }
 
-fn pause_after(late: Span) -> Span {
-    late.scaled(LATE_TIMES, 1).min(PAUSE_MAX)
-}
-
 #[cfg(test)]
 mod tests {
     //! Goal: a client in a crowd dials no further endpoint, unless the first one is of no use.
@@ -306,12 +285,16 @@ mod tests {
 
     use super::*;
     use crate::client::pool::tests::Dials;
+    use crate::client::restraint::LATE;
     use crate::protocol::types::ServerId;
+
+    fn endpoint(id: u16) -> Endpoint {
+        Endpoint::server("demo", ServerId(id), ([127, 0, 0, 1], id).into())
+    }
 
     /// The dials of a search of `ms` milliseconds, where `event` follows the first dial.
     fn dials(ms: u64, event: impl FnOnce(&mut Finder, &mut Pool)) -> u32 {
-        let endpoint = |id| Endpoint::server("demo", ServerId(id), ([127, 0, 0, 1], id).into());
-        let mut finder = Finder::new((1..=4).map(endpoint).collect(), 0);
+        let mut finder = Finder::new((1..=4).map(endpoint).collect(), 0, Restraint::default());
         let (mut pool, mut dials, mut event) = (Pool::new(1), Dials::default(), Some(event));
         for now in (0..ms).map(|it| Time(0) + Span::from_millis(it)) {
             finder.begin(now);
@@ -325,59 +308,67 @@ mod tests {
 
     #[test]
     fn a_client_in_a_crowd_waits_for_its_dial() {
-        assert_eq!(dials(100, |it, _| it.on_timer(Time(0), Span::from_millis(2))), 4);
-        assert_eq!(dials(7_000, |it, _| it.on_timer(Time(0), LATE)), 1);
-        assert_eq!(dials(7_000, |it, pool| it.on_turned_away(Time(0), pool)), 1);
-        assert_eq!(dials(10_000, |it, pool| it.on_turned_away(Time(0), pool)), 4);
+        assert_eq!(dials(100, |it, _| it.restraint.on_timer(Time(0), Span::from_millis(2))), 4);
+        assert_eq!(dials(7_000, |it, _| it.restraint.on_timer(Time(0), LATE)), 1);
+        assert_eq!(dials(7_000, |it, _| it.restraint.on_crowd(Time(0))), 1);
+        assert_eq!(dials(10_000, |it, _| it.restraint.on_crowd(Time(0))), 4);
     }
 
     #[test]
     fn a_client_in_a_crowd_does_not_wait_for_a_dead_server() {
         let is_silent = |finder: &mut Finder, pool: &mut Pool| {
-            finder.on_timer(Time(0), LATE);
+            finder.restraint.on_timer(Time(0), LATE);
+            finder.has_view = true;
             pool.up(LinkId(1), None, Vec::new());
         };
-        assert_eq!((dials(1_900, is_silent), dials(2_500, is_silent)), (1, 2));
+        assert_eq!((dials(700, is_silent), dials(1_000, is_silent)), (1, 2));
         let is_gone = |finder: &mut Finder, pool: &mut Pool| {
-            finder.on_timer(Time(0), LATE);
+            finder.restraint.on_timer(Time(0), LATE);
             finder.on_dial_failed(Time(0), pool);
         };
         assert_eq!(dials(100, is_gone), 2);
     }
 
     #[test]
-    fn a_late_client_asks_only_for_a_call_that_goes_on_waiting() {
-        let endpoint = Endpoint::server("demo", ServerId(1), ([127, 0, 0, 1], 1).into());
-        let mut finder = Finder::new(vec![endpoint], 0);
-        for (ms, searches) in [(1_000, false), (2_000, false), (2_200, false), (2_400, true)] {
-            let now = Time(0) + Span::from_millis(ms);
-            finder.on_timer(now, LATE);
-            finder.want(now);
-            assert_eq!(finder.deadline().is_some(), searches, "at {ms} ms");
+    fn a_silent_link_carries_one_question() {
+        let mut finder = Finder::new(vec![endpoint(1)], 0, Restraint::default());
+        let (mut pool, mut dials) = (Pool::new(1), Dials::default());
+        pool.want_any(&mut dials, &endpoint(1));
+        pool.up(LinkId(1), None, Vec::new());
+        for now in (0..12_000).map(|it| Time(0) + Span::from_millis(it)) {
+            finder.begin(now);
+            finder.step(now, &mut pool, &mut dials);
         }
+        assert_eq!((dials.1, finder.hedge()), (1, HEDGE_CUT));
+        let Wish::Dialling(other) = pool.want_any(&mut dials, &endpoint(2)) else {
+            panic!("it has no link there");
+        };
+        finder.on_up(Time(0) + Span::from_millis(12_000), other, &mut dials);
+        assert_eq!(dials.1, 2, "a link that a session has dialled is asked at once");
     }
 
     #[test]
     fn a_client_does_not_wait_for_a_full_server() {
         let is_full = |finder: &mut Finder, pool: &mut Pool| {
-            (0..5).for_each(|_| finder.on_turned_away(Time(0), pool));
+            finder.restraint.on_crowd(Time(0));
+            (0..5).for_each(|_| finder.on_turned_away(pool));
         };
         assert_eq!(dials(100, is_full), 2);
     }
 
     #[test]
     fn a_late_client_does_not_rely_on_one_old_view() {
-        let endpoint = |id| Endpoint::server("demo", ServerId(id), ([127, 0, 0, 1], id).into());
-        let mut finder = Finder::new((1..=2).map(endpoint).collect(), 0);
+        let mut finder = Finder::new((1..=2).map(endpoint).collect(), 0, Restraint::default());
         let (mut pool, mut dials) = (Pool::new(1), Dials::default());
         pool.want_any(&mut dials, &endpoint(1));
         pool.up(LinkId(1), None, Vec::new());
+        finder.on_view(Time(0), true);
         for ms in (0..4_000).step_by(250) {
-            let now = Time(0) + Span::from_millis(ms);
-            finder.on_timer(now, LATE);
+            let now = Time(0) + Span::from_millis(10_000 + ms);
+            finder.restraint.on_timer(now, LATE);
             finder.want(now);
             finder.step(now, &mut pool, &mut dials);
-            finder.on_view(false);
+            finder.on_view(now, false);
             assert_eq!(dials.0, if ms < 3_000 { 1 } else { 2 }, "at {ms} ms");
         }
     }

@@ -50,6 +50,7 @@ mod places;
 mod pool;
 mod probe;
 mod quic;
+mod restraint;
 mod scan;
 mod shell;
 mod snapshot;

@@ -88,6 +88,19 @@ impl Pool {
         wish
     }
 
+    /// Whether a link has reached a later process of this server. A dial would only find it again.
+    pub(super) fn is_superseded(&self, peer: Member) -> bool {
+        let is_later = |it: Member| it.server == peer.server && it.incarnation > peer.incarnation;
+        self.links.values().any(|it| match it.state {
+            State::Up { peer: reached, .. } => reached.is_some_and(is_later),
+            State::Dialling => false,
+        })
+    }
+
+    pub(super) fn is_dialling(&self) -> bool {
+        self.links.values().any(|it| matches!(it.state, State::Dialling))
+    }
+
     /// A link to whichever incarnation is at `endpoint`, dialled if there is none.
     pub(super) fn want_any(&mut self, transport: &mut impl Transport, endpoint: &Endpoint) -> Wish {
         self.find(transport, endpoint, None, LinkNumber::FIRST)
@@ -190,8 +203,9 @@ pub(super) mod tests {
     use crate::protocol::message::{MetaRequest, Request};
     use crate::protocol::types::{Incarnation, ServerId};
 
+    /// Counts dials, and questions about the cluster.
     #[derive(Default)]
-    pub struct Dials(pub u32);
+    pub struct Dials(pub u32, pub u32);
 
     impl Transport for Dials {
         fn dial(&mut self, _: LinkId, _: &Endpoint, _: Option<Member>) {
@@ -200,7 +214,9 @@ pub(super) mod tests {
 
         fn send(&mut self, _: LinkId, _: u64, _: &Request) {}
 
-        fn ask(&mut self, _: LinkId, _: u64, _: &MetaRequest) {}
+        fn ask(&mut self, _: LinkId, _: u64, _: &MetaRequest) {
+            self.1 += 1;
+        }
 
         async fn shutdown(&mut self) {}
     }
@@ -220,6 +236,7 @@ pub(super) mod tests {
         assert_eq!(pool.up(link, Some(new.peer), Vec::new()), (vec![], vec![old]));
         assert_eq!(pool.want(&mut dials, &endpoint, new), Wish::Up(link));
         assert_eq!(dials.0, 1);
+        assert!(pool.is_superseded(old.peer) && !pool.is_superseded(new.peer));
         assert!(matches!(pool.want(&mut dials, &endpoint, old), Wish::Dialling(_)));
         assert_eq!(pool.down(link), (true, vec![new]));
     }

@@ -1,16 +1,19 @@
 //! Finds out whether the other side of a link is still there, while answers are awaited.
 //!
 //! A quiet link has a packet only every 20 s. That is too late for a watch, whose answer may take
-//! long, and for a request on a link that was cut: QUIC repeats it at ever longer intervals.
+//! long, and for a request on a link that was cut: QUIC repeats it at ever longer intervals. A
+//! probe is new data, so it leaves at once, and its acknowledgement has the request repeated.
 
 use std::cell::Cell;
+use std::mem::replace;
 use std::time::Duration;
 
 use crate::net::{Connection, Lane};
 use crate::protocol::message::ClusterRequest;
 use crate::wire;
 
-/// Between two looks at a link, and the looks without a packet after which it counts as dead.
+/// Between two looks at a link, and the looks without a packet after which the other side may be
+/// gone.
 const EVERY: Duration = Duration::from_millis(2_500);
 const SILENCES_MAX: u32 = 3;
 
@@ -33,18 +36,24 @@ impl Traffic {
         self.answered.update(|it| it + 1);
     }
 
-    /// Waits until the other side owes an answer, and has sent nothing for too long.
-    pub(super) async fn until_dead(&self, connection: &Connection) {
-        let (mut silences, mut packets) = (0, 0);
-        while silences < SILENCES_MAX {
+    /// Waits until the other side owes an answer, and has sent nothing for too long. `on_silence`
+    /// may keep the link then. It is asked again as long as probes leave: they do not while lost
+    /// data fills the congestion window.
+    pub(super) async fn until_dead(&self, connection: &Connection, on_silence: impl Fn() -> bool) {
+        let (mut silences, mut packets, mut bytes) = (0, 0, 0);
+        loop {
             let (sent, answered) = (self.sent.get(), self.answered.get());
             tokio::time::sleep(EVERY).await;
             if self.answered.get() >= self.sent.get() {
                 silences = 0;
                 continue;
             }
-            let before = std::mem::replace(&mut packets, connection.received_packets());
-            silences = if packets == before { silences + 1 } else { 0 };
+            let has_heard = replace(&mut packets, connection.received_packets()) != packets;
+            let has_sent = replace(&mut bytes, connection.sent_bytes()) != bytes;
+            silences = if has_heard { 0 } else { silences + 1 };
+            if silences >= SILENCES_MAX && !(on_silence() && has_sent) {
+                return;
+            }
             if (sent, answered) == (self.sent.get(), self.answered.get()) {
                 // Every version answers this in a few bytes. A closed link reports its end itself.
                 let _ = connection.send(Lane::Control, |buffer, limits| {

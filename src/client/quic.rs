@@ -70,7 +70,8 @@ impl QuicTransport {
         random: u64,
         events: Events,
     ) -> QuicTransport {
-        let (dials, links, v4, v6) = (Dials::new(random), Links::default(), None, None);
+        let dials = Dials::new(random, events.restraint.clone());
+        let (links, v4, v6) = (Links::default(), None, None);
         let questions = Questions::default();
         QuicTransport { credentials, limits, brief, events, dials, links, questions, v4, v6 }
     }
@@ -156,14 +157,19 @@ impl Transport for QuicTransport {
                         OpenLink { connection: connection.clone(), traffic: traffic.clone() };
                     note(&mut links.borrow_mut(), link, open);
                     events.push(Event::Up { link, peer: from, bases });
-                    let (events, questions) = (events.clone(), questions.clone());
                     let named = connection.clone();
                     let handler = Handler {
                         link,
-                        events,
+                        events: events.clone(),
                         questions: questions.clone(),
                         traffic: traffic.clone(),
                         named,
+                    };
+                    // A server whose address the view names stays there, or the view changes. Its
+                    // link is kept through a cut, which saves all clients a handshake after it.
+                    let on_silence = || {
+                        events.on_silence();
+                        from.is_some() && addresses.iter().all(|it| it.ip().is_some())
                     };
                     let reason = tokio::select! {
                         biased;
@@ -171,7 +177,7 @@ impl Transport for QuicTransport {
                         () = until_silent(link, &questions), if names.len() > 1 => {
                             CloseReason::TimedOut
                         }
-                        () = traffic.until_dead(&connection) => CloseReason::TimedOut,
+                        () = traffic.until_dead(&connection, &on_silence) => CloseReason::TimedOut,
                     };
                     connection.close(CloseReason::Done);
                     reason.to_string()

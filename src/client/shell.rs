@@ -26,11 +26,12 @@ use super::options::ClientOptions;
 use super::pending_replies::{PendingReplies, ReplyTo};
 use super::pipeline::{Pipes, Submitted};
 use super::pool::{Asker, Pool, SessionSlot, Wish};
+use super::restraint::Restraint;
 use super::transport::{Endpoint, Event, Events, Transport};
 use crate::protocol::Machine;
 use crate::protocol::message::{ClusterAnswer, EARLY_BY_RULE, Operation, Request};
 use crate::protocol::session::{
-    AttemptId, CallId, Outcome, SessionHost, SessionInput, SessionMachine, SessionSettings,
+    AttemptId, CallId, Outcome, SessionHost, SessionInput, SessionMachine, SessionSettings, Waits,
 };
 use crate::protocol::time::Time;
 use crate::protocol::types::{KeySet, LinkId, Member, WorkerId};
@@ -60,6 +61,9 @@ pub(super) struct Shell<T: Transport> {
     pool: Pool,
     finder: Finder,
     asks: Asks,
+    restraint: Restraint,
+    /// What `restraint` says in this turn.
+    waits: Waits,
     /// By slot; none once a session is closed.
     sessions: Vec<Option<Box<Hosted>>>,
     pipes: Pipes,
@@ -97,12 +101,19 @@ impl Hosted {
 impl<T: Transport> Shell<T> {
     /// A loop for the cluster of `options`. It asks the endpoints for a view, beginning with number
     /// `turn`.
-    pub(super) fn new(transport: T, options: &ClientOptions, turn: usize) -> Shell<T> {
+    pub(super) fn new(
+        transport: T,
+        options: &ClientOptions,
+        turn: usize,
+        restraint: Restraint,
+    ) -> Shell<T> {
         Shell {
             transport,
             cluster: options.cluster.clone(),
             pool: Pool::new(options.connections),
-            finder: Finder::new(options.endpoints.clone(), turn),
+            finder: Finder::new(options.endpoints.clone(), turn, restraint.clone()),
+            restraint,
+            waits: Waits::default(),
             asks: Asks::new(options.metaserver.clone()),
             sessions: Vec::new(),
             pipes: Pipes::default(),
@@ -128,11 +139,16 @@ impl<T: Transport> Shell<T> {
             events.take(&mut reported);
             let turn = now();
             if let Some(due) = set_for.take_if(|due| timer.is_elapsed() || *due <= turn) {
-                self.finder.on_timer(turn, turn.since(due));
+                self.restraint.on_timer(turn, turn.since(due));
             }
+            self.waits = self.restraint.waits(turn);
             if let Some(reason) = events.take_delay() {
                 mailbox.set_failure(Some(reason));
-                self.finder.on_turned_away(turn, &self.pool);
+                self.finder.on_turned_away(&self.pool);
+            }
+            if events.take_silence() {
+                // A watch wants no view by itself, and its key set may have another primary.
+                self.finder.begin(turn);
             }
             // Before the events, because one of them may be the end of the answer's link.
             for (link, id, answer) in events.take_answers() {
@@ -280,10 +296,13 @@ impl<T: Transport> Shell<T> {
                     let bases = bases.clone();
                     self.feed(now, slot, SessionInput::LinkUp { peer, worker, link, bases });
                 }
+                if !others.is_empty() {
+                    self.finder.on_restarted(now, link);
+                }
                 for Asker { slot, peer, worker } in others {
                     self.feed(now, slot, SessionInput::ConnectFailed { peer, worker });
                 }
-                self.finder.on_up(link, &mut self.transport);
+                self.finder.on_up(now, link, &mut self.transport);
                 self.asks.on_up(link, &mut self.transport);
             }
             Event::Down { link, reason } => {
@@ -321,7 +340,7 @@ impl<T: Transport> Shell<T> {
     }
 
     fn on_view(&mut self, now: Time, view: View) {
-        self.finder.on_view(self.view.sets.is_empty() || view.version > self.view.version);
+        self.finder.on_view(now, self.view.sets.is_empty() || view.version > self.view.version);
         if *self.view == view {
             // The view is not new. Sessions that share it notice that at once.
         } else if self.view.sets.is_empty() || view.covers(&self.view) {
@@ -396,10 +415,12 @@ impl<T: Transport> Shell<T> {
             transport: &mut self.transport,
             pool: &mut self.pool,
             finder: &mut self.finder,
+            restraint: &self.restraint,
             pipes: &mut self.pipes,
             pending_replies,
             found: &mut self.found,
         };
+        machine.expect(self.waits);
         machine.feed(now, input, &mut host);
         while let Some(input) = host.found.pop() {
             machine.feed(now, input, &mut host);
@@ -424,6 +445,7 @@ struct Host<'a, T> {
     transport: &'a mut T,
     pool: &'a mut Pool,
     finder: &'a mut Finder,
+    restraint: &'a Restraint,
     pipes: &'a mut Pipes,
     pending_replies: &'a mut PendingReplies,
     /// Links that dials found already up.
@@ -432,6 +454,9 @@ struct Host<'a, T> {
 
 impl<T: Transport> SessionHost for Host<'_, T> {
     fn connect(&mut self, peer: Member, worker: WorkerId, address: SocketAddr) {
+        if self.pool.is_superseded(peer) {
+            return self.found.push(SessionInput::ConnectFailed { peer, worker });
+        }
         let to = Endpoint::server(self.cluster, peer.server, address);
         let asker = Asker { slot: self.slot, peer, worker };
         match self.pool.want(self.transport, &to, asker) {
@@ -454,6 +479,7 @@ impl<T: Transport> SessionHost for Host<'_, T> {
     }
 
     fn complete(&mut self, call: CallId, operation: &Operation, outcome: Outcome) {
+        self.restraint.on_operation_end();
         match self.pending_replies.settle(call) {
             // The caller may have dropped its future.
             Some(ReplyTo::One(reply)) => drop(reply.send(outcome)),

@@ -182,7 +182,7 @@ async fn serve<T: Transport>(
     events: Events,
     inbox: Reader,
 ) {
-    let shell = Shell::new(transport, options, random as usize);
+    let shell = Shell::new(transport, options, random as usize, events.restraint.clone());
     shell.run(&inbox.0, &events, clock::now).await;
 }
 

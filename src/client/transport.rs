@@ -3,12 +3,13 @@
 //! One thread owns a transport. Its tasks report into `Events`, and the client's loop takes all
 //! events since its last turn, so that one wake-up serves many answers.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 
 use tokio::sync::Notify;
 
+use super::restraint::Restraint;
 use crate::identity::{Identity, PartyRole};
 use crate::protocol::message::{
     Answer, ClusterAnswer, ClusterRequest, MetaAnswer, MetaRequest, Request,
@@ -90,6 +91,8 @@ pub struct Events {
     queue: Rc<(RefCell<Vec<Event>>, Notify)>,
     delay: Rc<RefCell<Option<String>>>,
     answers: Rc<RefCell<Vec<(LinkId, u64, ClusterAnswer)>>>,
+    silence: Rc<Cell<bool>>,
+    pub(super) restraint: Restraint,
 }
 
 impl Events {
@@ -121,6 +124,16 @@ impl Events {
 
     pub(super) fn take_delay(&self) -> Option<String> {
         self.delay.borrow_mut().take()
+    }
+
+    /// Reports that a link has owed an answer for long, and is silent.
+    pub(super) fn on_silence(&self) {
+        self.silence.set(true);
+        self.queue.1.notify_one();
+    }
+
+    pub(super) fn take_silence(&self) -> bool {
+        self.silence.take()
     }
 
     /// Takes all events, oldest first, into an empty `into`.

@@ -1,48 +1,63 @@
 //! Admission: decides when a handshake begins. Handshakes under way are finished first, and other
 //! diallers wait before any cryptography is done for them.
 //!
-//! All clients dial a restarted server at once. It begins one handshake at a time, between all its
-//! other work. The others wait in three lines:
+//! All clients dial a restarted server at once. It has a few handshakes under way at a time, beside
+//! its other work. The others wait in three lines:
 //!
-//! | line | diallers | wait for at most |
-//! |---|---|---|
-//! | known | other servers; they go first, and do not wait for the limit of handshakes | 0.7 s |
-//! | brief | those that expect an answer at once; only `BRIEF_MAX` may wait | 0.7 s |
-//! | patient | those that were refused before (`Patience::Long`) | 7 s |
+//! | line | diallers | order | wait for at most |
+//! |---|---|---|---|
+//! | known | other servers; they go first, beyond the limit of handshakes | arrival | 0.7 s |
+//! | brief | those that expect an answer at once; only `BRIEF_MAX` may wait | arrival | 0.7 s |
+//! | patient | those that know of a crowd | the longest wait of a client | 14 s |
 //!
 //! The brief and the patient line take turns, so that a new client does not wait for a crowd that
 //! returns. A dialler that waits too long, or finds its line full, is refused, and dials again
 //! later. Each dial costs both sides, also one that is refused, so a crowd should wait rather than
 //! dial again and again.
+//!
+//! A proof of the address (QUIC's retry) costs a round trip too. It is demanded when handshakes do
+//! not end, or the lines are very long: both happen under packets with forged senders.
 
-use std::cell::Cell;
-use std::collections::VecDeque;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::Incoming;
-use quinn_proto::{ConnectionIdGenerator, RandomConnectionIdGenerator};
 use tokio::sync::Notify;
 
 use super::endpoint::EndpointOptions;
+use super::patience::Patience;
 use crate::clock;
 use crate::protocol::time::{Span, Time};
 
 /// The longest wait of a dialler in its line: shorter than `Patience::answer_max`, because a
 /// handshake with a dialler that gave up is wasted work.
 const WAIT_MAX: [Span; LINES] =
-    [Span::from_millis(700), Span::from_millis(700), Span::from_millis(7_000)];
+    [Span::from_millis(700), Span::from_millis(700), Span::from_millis(14_000)];
 
 /// Brief diallers that may wait: about as many as a server admits in 0.7 s.
-const BRIEF_MAX: usize = 128;
+const BRIEF_MAX: usize = 64;
 
-/// More handshakes under way than this are a crowd.
+/// The same while a crowd waits. Most of them belong to it, and learn that only from a refusal.
+const BRIEF_MAX_IN_CROWD: usize = 4;
+
+/// Patient diallers that begin for each brief one.
+const PATIENT_TURNS: usize = 3;
+
+/// Once one connection in this many waits in a line, diallers must prove their address.
+const UNPROVEN_SHARE: usize = 8;
+
+/// More diallers than this, under way and waiting, are a crowd.
 const CROWDED: usize = 32;
 
-/// The length of the first connection id of a patient dialler. Others, also those of earlier
-/// versions, use 20 bytes.
-const PATIENT_ID_BYTES: usize = 16;
+/// No client's handshake begins while so many are under way: more would only make each of them
+/// slower.
+const WINDOW: usize = 32;
+
+/// A handshake counts for the window this long, so that diallers that are slow or gone do not hold
+/// up the others.
+const WINDOW_TIME: Span = Span::from_millis(250);
 
 /// Interval at which waiting diallers are looked at.
 const LOOK: Duration = Duration::from_millis(20);
@@ -53,58 +68,26 @@ const KEPT_SHARE: usize = 64;
 /// Handshakes under way that the other side began.
 #[derive(Default)]
 pub(super) struct Places {
-    taken: Cell<usize>,
+    /// When each began, in order.
+    begun: RefCell<Vec<Time>>,
     freed: Notify,
 }
 
 /// One of the handshakes under way; it ends when this is dropped.
-pub(super) struct Place(Rc<Places>);
-
-impl Place {
-    /// Whether so many handshakes are under way that answers are late rather than lost.
-    pub(super) fn is_crowded(&self) -> bool {
-        self.0.taken.get() > CROWDED
-    }
+pub(super) struct Place {
+    places: Rc<Places>,
+    begun: Time,
+    /// So many dial that answers are late rather than lost.
+    pub(super) is_crowded: bool,
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
-        self.0.taken.set(self.0.taken.get().saturating_sub(1));
-        self.0.freed.notify_one();
-    }
-}
-
-/// How long a dialler waits for the accepting side's first answer.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Patience {
-    /// A second. QUIC repeats its own first packet at growing intervals, which are half a second by
-    /// then. So a new attempt finds a peer that has just started sooner than the old one.
-    Brief,
-    /// Several seconds. For a server that has refused a dial: it runs, and has many to admit.
-    Long,
-}
-
-impl Patience {
-    pub(super) fn answer_max(self) -> Duration {
-        match self {
-            Patience::Brief => Duration::from_secs(1),
-            Patience::Long => Duration::from_secs(8),
+        let mut begun = self.places.begun.borrow_mut();
+        if let Ok(index) = begun.binary_search(&self.begun) {
+            begun.remove(index);
         }
-    }
-
-    /// Tells the accepting side, which sees nothing else of a dialler before the cryptography.
-    pub(super) fn tell(self, config: &mut quinn::ClientConfig) {
-        if self == Patience::Long {
-            let id = || RandomConnectionIdGenerator::new(PATIENT_ID_BYTES).generate_cid();
-            config.initial_dst_cid_provider(Arc::new(id));
-        }
-    }
-
-    pub(super) fn of(incoming: &Incoming) -> Patience {
-        match incoming.orig_dst_cid().len() {
-            PATIENT_ID_BYTES => Patience::Long,
-            _ => Patience::Brief,
-        }
+        self.places.freed.notify_one();
     }
 }
 
@@ -120,7 +103,7 @@ const LINES: usize = 3;
 
 /// A dialler that waits.
 struct Waiting {
-    incoming: Incoming,
+    incoming: Box<Incoming>,
     since: Time,
 }
 
@@ -137,27 +120,29 @@ enum Reception {
 pub(super) struct Door {
     options: Rc<EndpointOptions>,
     places: Rc<Places>,
-    /// By `Line`, each in the order of arrival.
-    lines: [VecDeque<Waiting>; LINES],
-    /// The last one that was admitted had been patient.
-    was_patient: bool,
+    /// By `Line`, each by the time since which its client waits, and by arrival.
+    lines: [BTreeMap<(i64, u64), Waiting>; LINES],
+    arrivals: u64,
+    /// When the lines were last searched for diallers that waited too long.
+    searched: Time,
+    /// Diallers that were admitted since the last brief one.
+    patient_turns: usize,
 }
 
 impl Door {
     pub(super) fn new(options: Rc<EndpointOptions>) -> Door {
         let (places, lines) = (Rc::default(), Default::default());
-        Door { options, places, lines, was_patient: false }
+        Door { options, places, lines, arrivals: 0, searched: Time(0), patient_turns: 0 }
     }
 
     /// Receives a dialler while `open` connections are open; false = it was refused.
     pub(super) fn receive(&mut self, incoming: Incoming, known: bool, open: usize) -> bool {
-        let proven = incoming.remote_address_validated() || !incoming.may_retry();
-        let line = match Patience::of(&incoming) {
-            _ if known => Line::Known,
-            Patience::Brief => Line::Brief,
-            Patience::Long => Line::Patient,
+        let (line, waited) = match Patience::of(&incoming) {
+            _ if known => (Line::Known, Span::ZERO),
+            Patience::Brief => (Line::Brief, Span::ZERO),
+            Patience::Long { waited } => (Line::Patient, waited),
         };
-        match self.judge(proven, line, open) {
+        match self.judge(is_proven(&incoming), line, open) {
             Reception::TurnAway => {
                 incoming.refuse();
                 return false;
@@ -165,56 +150,93 @@ impl Door {
             // This fails only if no retry is possible, which was checked above.
             Reception::Prove => drop(incoming.retry()),
             Reception::Wait => {
-                self.lines[line as usize].push_back(Waiting { incoming, since: clock::now() });
+                let since = clock::now();
+                self.arrivals += 1;
+                let place = (since.0.cast_signed() - waited.0.cast_signed(), self.arrivals);
+                self.lines[line as usize]
+                    .insert(place, Waiting { incoming: Box::new(incoming), since });
             }
         }
         true
     }
 
     fn judge(&self, proven: bool, line: Line, open: usize) -> Reception {
-        let EndpointOptions { connections_max, handshakes_max, .. } = *self.options;
+        let connections_max = self.options.connections_max;
         let kept = if line == Line::Known { 0 } else { connections_max / KEPT_SHARE };
-        let waiting: usize = self.lines.iter().map(VecDeque::len).sum();
+        let waiting = self.waiting();
         // Every dialler that waits will be a connection.
         if open + waiting >= connections_max - kept {
             return Reception::TurnAway;
         }
-        if line == Line::Brief && self.lines[line as usize].len() >= BRIEF_MAX {
+        let [_, brief, patient] = self.lines.each_ref().map(BTreeMap::len);
+        let brief_max = if patient > CROWDED { BRIEF_MAX_IN_CROWD } else { BRIEF_MAX };
+        if line == Line::Brief && brief >= brief_max {
             return Reception::TurnAway;
         }
-        let busy = self.places.taken.get() + waiting >= handshakes_max / 2;
-        if busy && !proven { Reception::Prove } else { Reception::Wait }
+        let needs_proof = self.is_stalled() || waiting >= connections_max / UNPROVEN_SHARE;
+        if needs_proof && !proven { Reception::Prove } else { Reception::Wait }
+    }
+
+    /// Whether many handshakes have begun and do not end.
+    fn is_stalled(&self) -> bool {
+        self.under_way() >= self.options.handshakes_max / 2
     }
 
     /// The next dialler whose handshake may begin, if the limit allows one.
     pub(super) fn next(&mut self) -> Option<(Incoming, Place)> {
-        let line = self.next_line()?;
-        let first = self.lines[line as usize].pop_front()?;
-        self.was_patient = line == Line::Patient;
-        self.places.taken.set(self.places.taken.get() + 1);
-        Some((first.incoming, Place(self.places.clone())))
+        loop {
+            let line = self.next_line()?;
+            let (_, first) = self.lines[line as usize].pop_first()?;
+            if self.is_stalled() && !is_proven(&first.incoming) {
+                // A real dialler comes again, and tells its wait.
+                drop(first.incoming.retry());
+                continue;
+            }
+            self.patient_turns = if line == Line::Brief { 0 } else { self.patient_turns + 1 };
+            let (places, begun) = (self.places.clone(), clock::now());
+            places.begun.borrow_mut().push(begun);
+            let is_crowded = self.under_way() + self.waiting() > CROWDED;
+            return Some((*first.incoming, Place { places, begun, is_crowded }));
+        }
+    }
+
+    fn under_way(&self) -> usize {
+        self.places.begun.borrow().len()
+    }
+
+    fn waiting(&self) -> usize {
+        self.lines.iter().map(BTreeMap::len).sum()
     }
 
     /// The line whose first dialler is next.
     fn next_line(&self) -> Option<Line> {
-        let [known, brief, patient] = self.lines.each_ref().map(|it| !it.is_empty());
-        if known {
+        let waits = |line: &Line| !self.lines[*line as usize].is_empty();
+        if waits(&Line::Known) {
             return Some(Line::Known);
         }
-        let (first, second) = match self.was_patient {
-            true => ((brief, Line::Brief), (patient, Line::Patient)),
-            false => ((patient, Line::Patient), (brief, Line::Brief)),
+        let order = match self.patient_turns >= PATIENT_TURNS {
+            true => [Line::Brief, Line::Patient],
+            false => [Line::Patient, Line::Brief],
         };
-        let room = self.places.taken.get() < self.options.handshakes_max;
-        [first, second].into_iter().find(|(waits, _)| *waits && room).map(|(_, line)| line)
+        order.into_iter().find(waits).filter(|_| self.has_room())
+    }
+
+    fn has_room(&self) -> bool {
+        let (now, begun) = (clock::now(), self.places.begun.borrow());
+        let recent = begun.iter().rev().take_while(|it| now.since(**it) < WINDOW_TIME);
+        begun.len() < self.options.handshakes_max && recent.count() < WINDOW
     }
 
     /// Refuses the diallers that waited too long, and returns how many.
     pub(super) fn turn_away(&mut self) -> u64 {
         let now = clock::now();
+        if now.since(self.searched) < LOOK.into() {
+            return 0;
+        }
+        self.searched = now;
         let mut count = 0;
         for (line, wait_max) in self.lines.iter_mut().zip(WAIT_MAX) {
-            while let Some(late) = line.pop_front_if(|it| now.since(it.since) > wait_max) {
+            for (_, late) in line.extract_if(.., |_, it| now.since(it.since) > wait_max) {
                 late.incoming.refuse();
                 count += 1;
             }
@@ -224,7 +246,7 @@ impl Door {
 
     /// Waits until a handshake may begin, if the endpoint is `ready`, or a dialler waited too long.
     pub(super) async fn change(&self, ready: bool) {
-        if self.lines.iter().all(VecDeque::is_empty) {
+        if self.lines.iter().all(BTreeMap::is_empty) {
             return std::future::pending().await;
         }
         if !(ready && self.next_line().is_some()) {
@@ -234,10 +256,14 @@ impl Door {
     }
 }
 
+fn is_proven(incoming: &Incoming) -> bool {
+    incoming.remote_address_validated() || !incoming.may_retry()
+}
+
 #[cfg(test)]
 mod tests {
     //! Goal: known diallers get a connection where others find the limit reached, and unknown
-    //! addresses are proven while the endpoint is busy.
+    //! addresses are proven while handshakes do not end.
     //! Method: judgements at each limit.
 
     use super::*;
@@ -262,7 +288,7 @@ mod tests {
         let options = EndpointOptions { handshakes_max: 4, ..EndpointOptions::default() };
         let door = Door::new(Rc::new(options));
         for (taken, expected) in [(0, Reception::Wait), (2, Reception::Prove)] {
-            door.places.taken.set(taken);
+            door.places.begun.replace(vec![Time(0); taken]);
             assert_eq!(door.judge(false, Line::Brief, 0), expected, "{taken} under way");
             assert_eq!(door.judge(true, Line::Brief, 0), Reception::Wait);
         }

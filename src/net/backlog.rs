@@ -12,11 +12,21 @@ const TURNS_MAX: usize = 4;
 
 thread_local! {
     static UNREAD: Cell<bool> = const { Cell::new(false) };
+    static DEEP: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Notes whether a socket of this thread had packets when it was last read.
 pub(super) fn note(unread: bool) {
     UNREAD.set(unread);
+}
+
+/// Notes whether a socket of this thread had more packets than one read takes.
+pub(super) fn note_deep(deep: bool) {
+    DEEP.set(deep);
+}
+
+pub(super) fn is_deep() -> bool {
+    DEEP.get()
 }
 
 /// Gives other tasks a few turns to read what waits.

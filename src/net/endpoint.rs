@@ -11,25 +11,40 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{Incoming, ValidationTokenConfig};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use super::admission::{Door, Patience, Place};
+use super::admission::{Door, Place};
+use super::backlog;
 use super::connection::Connection;
 use super::handshake::Handshake;
+use super::patience::Patience;
 use super::reason::{CloseReason, HandshakeError};
 use super::renewal::LiveCredentials;
 use super::socket;
 use super::tls::Credentials;
 use super::transport::{self, Path};
 use super::verify::Witness;
+use crate::clock;
 use crate::identity::{Identity, NODE_NAME, PartyRole};
 use crate::protocol::message::{Hello, HelloAck, Purpose};
+use crate::protocol::time::Span;
 use crate::wire::{HelloRefusal, Limits};
 
 /// Failed handshakes that are logged in a second; further ones are only counted.
 const REFUSALS_LOGGED_MAX: u32 = 10;
+
+/// Diallers that are put in line or refused in one turn.
+const TURN_DIALLERS_MAX: usize = 64;
+
+/// The longest time for which handshakes begin in one turn.
+const TURN_MAX: Span = Span::from_millis(10);
+
+/// While many packets are unread, one handshake begins in this time. The dialler of a packet that
+/// is read late has given up, and its handshake is wasted.
+const BEHIND_EVERY: Span = Span::from_millis(25);
 
 /// How long `shutdown` waits for the other sides.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(1);
@@ -222,7 +237,7 @@ impl Endpoint {
         let handshake = Handshake { credentials: &credentials, options: &self.options, witness };
         // The wait in the other side's line must not use up the time of the handshake itself.
         let in_line =
-            if patience == Patience::Long { patience.answer_max() } else { Duration::ZERO };
+            if patience == Patience::Brief { Duration::ZERO } else { patience.answer_max() };
         timeout(
             in_line + self.options.handshake_time_max,
             handshake.dial(connecting, patience, expected, hello),
@@ -237,28 +252,45 @@ impl Endpoint {
         let mut door = Door::new(self.options.clone());
         let mut seconds = interval(Duration::from_secs(1));
         seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // How long other tasks took after the last turn of this one.
+        let (mut others, mut admitted) = (Span::ZERO, clock::now());
         loop {
-            tokio::select! {
+            let first = tokio::select! {
                 biased;
-                _ = seconds.tick() => log.on_second(),
+                _ = seconds.tick() => {
+                    log.on_second();
+                    None
+                }
                 incoming = self.quinn.accept() => {
                     let Some(incoming) = incoming else { return };
-                    let known = acceptor.knows(remote_of(&incoming));
-                    if !door.receive(incoming, known, self.quinn.open_connections()) {
-                        log.on_turned_away(1);
-                    }
+                    Some(incoming)
                 }
-                () = door.change(acceptor.is_ready()) => {}
+                () = door.change(acceptor.is_ready()) => None,
+            };
+            let more = std::iter::from_fn(|| self.quinn.accept().now_or_never().flatten());
+            for incoming in first.into_iter().chain(more).take(TURN_DIALLERS_MAX) {
+                let known = acceptor.knows(remote_of(&incoming));
+                if !door.receive(incoming, known, self.quinn.open_connections()) {
+                    log.on_turned_away(1);
+                }
             }
             log.on_turned_away(door.turn_away());
-            if acceptor.is_ready()
+            // Handshakes get as much time as all other work. With one in each turn, the clients
+            // that are connected would keep the others out.
+            let until = clock::now() + others.min(TURN_MAX);
+            while acceptor.is_ready()
+                && !(backlog::is_deep() && clock::now() < admitted + BEHIND_EVERY)
                 && let Some((incoming, place)) = door.next()
             {
                 self.admit(incoming, place, acceptor.clone(), log.clone());
-                // The handshake's cryptography is done, and other tasks have their turn before the
-                // next one.
-                tokio::task::yield_now().await;
+                admitted = clock::now();
+                if admitted >= until {
+                    break;
+                }
             }
+            let ended = clock::now();
+            tokio::task::yield_now().await;
+            others = clock::now().since(ended);
         }
     }
 
@@ -282,7 +314,11 @@ impl Endpoint {
                 let mut config = self.accepted.clone();
                 config.crypto = Arc::new(tls);
                 let client = acceptor.may_be_client(remote);
-                let patience = if client && place.is_crowded() { Patience::Long } else { patience };
+                let patience = if client && place.is_crowded {
+                    Patience::Long { waited: Span::ZERO }
+                } else {
+                    patience
+                };
                 // Of a client's connection, only the client knows whether it should last.
                 let path = Path { remote, client, patience, streams: 1, lasting: !client };
                 config.transport_config(path.settings(&self.options));

@@ -12,11 +12,11 @@ use quinn::{ConnectionError, ReadError, TransportErrorCode};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::time::timeout;
 
-use super::admission::Patience;
 use super::certificate::{Fault, PeerCertificate};
 use super::connection::{Agreed, Connection, LaneStream};
 use super::endpoint::EndpointOptions;
 use super::lanes::{FirstError, read_first};
+use super::patience::Patience;
 use super::reason::{CloseReason, HandshakeError};
 use super::tls::Credentials;
 use super::verify::{self, Witness};

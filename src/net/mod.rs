@@ -23,7 +23,9 @@ mod lanes;
 #[cfg(feature = "hooks")]
 pub mod memory;
 mod names;
+mod outbox;
 mod outgoing;
+mod patience;
 mod reason;
 mod renewal;
 mod sets;
@@ -35,12 +37,12 @@ mod tls;
 mod transport;
 mod verify;
 
-pub use admission::Patience;
 pub use certificate::{CertificateRefusal, Fault, PeerCertificate};
 pub use connection::{Connection, FrameHandler, Lane, SendError};
 pub use endpoint::{Acceptor, BindError, Endpoint, EndpointOptions};
 pub use files::CredentialsError;
 pub use names::look_up;
+pub use patience::Patience;
 pub use reason::{CloseReason, HandshakeError};
 pub use renewal::{LiveCredentials, read_credentials_again};
 pub use thread::run_on_thread;

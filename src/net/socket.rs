@@ -5,16 +5,16 @@ use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::task::{Context, Poll, ready};
 
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
-use tokio::io::Interest;
-use tokio::net::UdpSocket;
 
+use super::outbox::Outbox;
 use super::{backlog, transport};
+use crate::scheduler;
 
 /// A socket, and the runtime for its endpoint's tasks.
 pub(super) struct BoundSocket {
@@ -35,34 +35,53 @@ pub(super) fn bind(address: SocketAddr, packet_bytes_max: u16) -> io::Result<Bou
     }
     let io = transport::bind(address)?;
     let state = UdpSocketState::new((&io).into())?;
-    let (io, sent) = (UdpSocket::from_std(io)?, AtomicUsize::new(0));
-    let socket = Arc::new(Socket { io, state, packet_bytes_max, sent });
+    let outbox = Outbox::new(io)?;
+    let (sent, is_busy, is_full) = Default::default();
+    let socket = Arc::new(Socket { outbox, state, packet_bytes_max, sent, is_busy, is_full });
     Ok(BoundSocket { socket, runtime: Arc::new(TokioRuntime), seed: None })
 }
 
 /// The most bytes that the system joins into one received datagram (`GRO_LEGACY_MAX_SIZE`).
 const JOINED_BYTES_MAX: usize = 64 << 10;
 
-/// After so many bytes in large sends, the thread reads what has arrived. Otherwise small requests
-/// would wait until a large value is sent completely.
-const BURST_BYTES_MAX: usize = 96 << 10;
+/// After so many bytes in large sends, the thread gives way and reads what has arrived. Otherwise
+/// small requests would wait until a large value is sent completely.
+const BURST_BYTES_MAX: usize = 48 << 10;
 const LARGE_SEND_BYTES: usize = 12_000;
 
 /// The system's socket, as `quinn` uses it.
 #[derive(Debug)]
 struct Socket {
-    io: UdpSocket,
+    outbox: Outbox,
     state: UdpSocketState,
     packet_bytes_max: u16,
     /// Bytes of large sends since a sender last yielded.
     sent: AtomicUsize,
+    /// The last read found several packets, so several connections are about to send.
+    is_busy: AtomicBool,
+    /// The last send found no room.
+    is_full: AtomicBool,
+}
+
+impl Socket {
+    fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        if self.is_busy.load(Relaxed) && self.outbox.takes(transmit) {
+            return self.outbox.add(transmit);
+        }
+        // Packets stay in order.
+        self.outbox.flush()?;
+        if transmit.contents.len() >= LARGE_SEND_BYTES {
+            self.sent.fetch_add(transmit.contents.len(), Relaxed);
+        }
+        self.state.send(self.outbox.io().into(), transmit)
+    }
 }
 
 /// Tells one connection when it may send.
 struct Sender {
     socket: Arc<Socket>,
-    /// Waits while the socket is full. `poll_send_ready` would wake only one of many connections.
-    room: Option<Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>>,
+    /// Waits while the socket is full.
+    room: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
 }
 
 impl fmt::Debug for Sender {
@@ -76,17 +95,19 @@ impl UdpPoller for Sender {
         let Sender { socket, room } = self.get_mut();
         if socket.sent.load(Relaxed) >= BURST_BYTES_MAX {
             socket.sent.store(0, Relaxed);
+            scheduler::give_way();
             // The runtime wakes this task after it has polled its sockets.
             ready!(pin!(tokio::task::yield_now()).poll(cx));
         }
-        if room.is_none() && socket.io.try_io(Interest::WRITABLE, || Ok(())).is_ok() {
-            return Poll::Ready(Ok(()));
+        if socket.is_full.load(Relaxed) || room.is_some() {
+            let full = socket.clone();
+            let wait =
+                room.get_or_insert_with(|| Box::pin(async move { full.outbox.room().await }));
+            ready!(wait.as_mut().poll(cx));
+            *room = None;
+            socket.is_full.store(false, Relaxed);
         }
-        let socket = socket.clone();
-        let wait = room.get_or_insert_with(|| Box::pin(async move { socket.io.writable().await }));
-        let outcome = ready!(wait.as_mut().poll(cx));
-        *room = None;
-        Poll::Ready(outcome)
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -96,10 +117,8 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        if transmit.contents.len() >= LARGE_SEND_BYTES {
-            self.sent.fetch_add(transmit.contents.len(), Relaxed);
-        }
-        self.io.try_io(Interest::WRITABLE, || self.state.send((&self.io).into(), transmit))
+        // Every error is that of a full socket: others count as a lost packet.
+        self.send(transmit).inspect_err(|_| self.is_full.store(true, Relaxed))
     }
 
     fn poll_recv(
@@ -109,22 +128,25 @@ impl AsyncUdpSocket for Socket {
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
         backlog::note(false);
+        backlog::note_deep(false);
         let mut count = 0;
         while count == 0 {
-            ready!(self.io.poll_recv_ready(cx))?;
+            let mut ready = ready!(self.outbox.io().poll_read_ready(cx))?;
             // Other errors concern one packet, which QUIC repeats.
-            let _ = self.io.try_io(Interest::READABLE, || {
-                count = self.state.recv((&self.io).into(), bufs, meta)?;
+            let _ = ready.try_io(|io| {
+                count = self.state.recv(io.into(), bufs, meta)?;
                 // With buffers to spare the socket is empty. That saves the call that would say so.
                 if count < bufs.len() { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
             });
         }
         backlog::note(count > 1);
+        backlog::note_deep(count == bufs.len());
+        self.is_busy.store(count > 1, Relaxed);
         Poll::Ready(Ok(count))
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.io.local_addr()
+        self.outbox.io().get_ref().local_addr()
     }
 
     fn max_transmit_segments(&self) -> usize {

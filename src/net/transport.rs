@@ -17,8 +17,8 @@ use rustls::crypto::CryptoProvider;
 use rustls::crypto::tls13::{Hkdf, OkmBlock};
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::admission::Patience;
 use super::endpoint::EndpointOptions;
+use super::patience::Patience;
 
 /// The default silence after which a connection counts as dead.
 pub const SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -117,8 +117,9 @@ impl Path {
     /// The settings of the connection.
     pub(super) fn settings(self, options: &EndpointOptions) -> Arc<TransportConfig> {
         let mut packets = MtuDiscoveryConfig::default();
-        let is_near = self.remote.ip().is_loopback() && self.patience == Patience::Brief;
-        let packet_bytes_max = match (self.client, is_near) {
+        // A connection that is made in a crowd keeps the smallest packets, and sends no probe.
+        let is_calm = self.patience == Patience::Brief;
+        let packet_bytes_max = match (self.client, self.remote.ip().is_loopback()) {
             (false, _) => options.packet_bytes_max,
             (true, true) => {
                 packets.minimum_change(ONE_PROBE_NEAR);
@@ -136,7 +137,7 @@ impl Path {
         };
         let initial_rtt = match self.patience {
             Patience::Brief => INITIAL_RTT,
-            Patience::Long => INITIAL_RTT_PATIENT,
+            Patience::Long { .. } => INITIAL_RTT_PATIENT,
         };
         let mut acks = AckFrequencyConfig::default();
         let mut config = TransportConfig::default();
@@ -157,7 +158,7 @@ impl Path {
             .initial_rtt(initial_rtt)
             .ack_frequency_config(Some(acks))
             .initial_mtu(options.mtu)
-            .mtu_discovery_config(Some(packets))
+            .mtu_discovery_config(is_calm.then_some(packets))
             .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
             .receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES))
             .send_window(SEND_WINDOW_BYTES)

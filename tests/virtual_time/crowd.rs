@@ -1,7 +1,7 @@
 //! A crowd of clients at servers for which each handshake takes time.
 //!
 //! Goal: every client is served, in a time that grows only with their number, and no server is
-//! taken for dead.
+//! taken for dead. A short cut costs servers no handshake.
 //! Method: all clients write at the same moment: first without any connection, then when a cut
 //! heals. `TANDEM_VIRTUAL_CLIENTS` sets their number.
 
@@ -14,7 +14,7 @@ use tandem::protocol::types::ServerId;
 use tandem::sim::{ClientId, Node};
 use tokio::task::JoinSet;
 
-use super::world::{SERVERS, Settings, run};
+use super::world::{SERVERS, Settings, World, run};
 use super::{until_whole, wait};
 
 /// Enough to fill the line of brief diallers at each server.
@@ -38,6 +38,36 @@ async fn all_write(clients: &[Client], meanwhile: impl Future<Output = ()>) -> S
     clock::now().since(begun)
 }
 
+/// Cuts the clients from 1 to `count` off.
+fn cut_off(world: &World, count: u16) {
+    for node in (1..=SERVERS).map(|id| Node::Server(ServerId(id))).chain([Node::Meta]) {
+        for client in (1..=count).map(|number| Node::Client(ClientId(number))) {
+            world.net.cut(client, node);
+            world.net.cut(node, client);
+        }
+    }
+}
+
+#[test]
+fn links_to_servers_outlast_a_cut() {
+    run(Settings::new(20), async |world| {
+        let client = world.client(1);
+        until_whole(&client).await;
+        for number in 0..50 {
+            client.session().put(format!("key-{number}"), "value").await.expect("all is well");
+        }
+        let handshakes = world.net.handshake_packets();
+        cut_off(&world, 1);
+        let heal = async {
+            wait::pause(Span::from_millis(17_000)).await;
+            world.net.mend_all();
+        };
+        let back = all_write(&[client], heal).await;
+        assert!(back < Span::from_millis(3_000), "{back:?}");
+        assert_eq!(world.net.handshake_packets(), handshakes);
+    });
+}
+
 #[test]
 fn a_crowd_is_served_and_costs_no_failover() {
     let count = std::env::var("TANDEM_VIRTUAL_CLIENTS");
@@ -48,12 +78,7 @@ fn a_crowd_is_served_and_costs_no_failover() {
         world.net.charge_handshakes(PACKET);
         let clients: Vec<Client> = (1..=count).map(|number| world.client(number)).collect();
         let gathered = all_write(&clients, async {}).await;
-        for node in (1..=SERVERS).map(|id| Node::Server(ServerId(id))).chain([Node::Meta]) {
-            for client in (1..=count).map(|number| Node::Client(ClientId(number))) {
-                world.net.cut(client, node);
-                world.net.cut(node, client);
-            }
-        }
+        cut_off(&world, count);
         // All connections time out.
         wait::pause(Span::from_millis(51_000)).await;
         let heal = async {

@@ -104,6 +104,8 @@ struct State {
     under_way: BTreeMap<(Time, u64), (SocketAddr, SocketAddr, Bytes)>,
     sent: u64,
     free_port_next: u16,
+    /// Large packets of handshakes that servers have sent.
+    handshake_packets: u64,
     /// What each large packet of a handshake costs a server, and until when each one computes.
     handshake_cost: Span,
     busy: BTreeMap<Node, Time>,
@@ -141,6 +143,7 @@ impl Net {
             under_way: BTreeMap::new(),
             sent: 0,
             free_port_next: FREE_PORT_FIRST,
+            handshake_packets: 0,
             handshake_cost: Span::ZERO,
             busy: BTreeMap::new(),
             trace,
@@ -171,6 +174,10 @@ impl Net {
     /// How long `node` still computes.
     pub fn busy_for(&self, node: Node) -> Span {
         self.state().busy.get(&node).map_or(Span::ZERO, |until| until.since(clock::now()))
+    }
+
+    pub fn handshake_packets(&self) -> u64 {
+        self.state().handshake_packets
     }
 
     pub fn set_weather(&self, weather: Weather) {
@@ -306,6 +313,7 @@ impl Network for Net {
         state.trace.record(Sent { at: now, from, to, length: packet.len() });
         // Only the packets of a handshake have a long header (RFC 9000, section 17.2).
         if packet[0] & 0x80 != 0 && packet.len() > 500 && !matches!(sender, Node::Client(_)) {
+            state.handshake_packets += u64::from(sender != Node::Meta);
             let cost = state.handshake_cost;
             let until = state.busy.entry(sender).or_default();
             *until = now.max(*until) + cost;

@@ -5,6 +5,7 @@
 
 mod admission;
 mod fixture;
+mod lines;
 mod renewal;
 mod sets;
 mod traffic;

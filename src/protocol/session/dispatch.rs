@@ -8,7 +8,7 @@ use std::rc::Rc;
 use super::call::Phase;
 use super::calls::Slot;
 use super::routes::{Dial, Target};
-use super::{AttemptId, CallId, SessionHost, SessionMachine};
+use super::{AttemptId, CallId, SessionHost, SessionMachine, rest_end};
 use crate::protocol::message::Refusal;
 use crate::protocol::time::Time;
 use crate::protocol::types::{KeySet, LinkId, Member, Origin, RequestNumber, Revision, WorkerId};
@@ -138,7 +138,7 @@ impl SessionMachine {
         host: &mut impl SessionHost,
     ) {
         let (_, call) = self.calls.at(slot).expect("a call in flight is sent");
-        let due = now + self.settings.patience;
+        let due = rest_end(now, call, self.waits.answer, self.settings.patience);
         if let Some(attempt) = call.open_on(link) {
             call.phase = Phase::Sent { attempt };
             self.timers.rest(id, call, due);

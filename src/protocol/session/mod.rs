@@ -91,6 +91,13 @@ impl SessionSettings {
     }
 }
 
+/// How long a link and an answer may take under overload, where that is longer than `patience`.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash)]
+pub struct Waits {
+    pub link: Span,
+    pub answer: Span,
+}
+
 /// What happens to a session.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum SessionInput {
@@ -193,6 +200,7 @@ pub struct SessionMachine {
     /// Unanswered attempts of completed writes.
     strays: BTreeMap<AttemptId, (LinkId, RequestNumber)>,
     fetch: Fetch,
+    waits: Waits,
 }
 
 impl SessionMachine {
@@ -217,6 +225,7 @@ impl SessionMachine {
             unanswered: Unanswered::default(),
             strays: BTreeMap::new(),
             fetch: Fetch::default(),
+            waits: Waits::default(),
         }
     }
 
@@ -242,6 +251,11 @@ impl SessionMachine {
     #[must_use]
     pub fn operation(&self, call: CallId) -> Option<&Operation> {
         self.calls.get(call).map(|it| &it.request.operation)
+    }
+
+    /// Sets how long calls that begin to wait from now on do so, before they want a newer view.
+    pub fn expect(&mut self, waits: Waits) {
+        self.waits = waits;
     }
 
     /// Handles one input, and tells `host` what is to be done as it comes to it: `handle`
@@ -326,7 +340,10 @@ impl SessionMachine {
     /// Sets the timer of a call that waits for someone else: patience, or its deadline.
     fn rest(&mut self, now: Time, id: CallId) {
         let call = self.calls.change(id).expect("a call in flight rests");
-        self.timers.rest(id, call, now + self.settings.patience);
+        let is_sent = matches!(call.phase, Phase::Sent { .. });
+        let wait = if is_sent { self.waits.answer } else { self.waits.link };
+        let due = rest_end(now, call, wait, self.settings.patience);
+        self.timers.rest(id, call, due);
     }
 
     /// Moves the one timer of a call, which never lies beyond its deadline.
@@ -350,15 +367,23 @@ impl SessionMachine {
             unanswered,
             strays,
             fetch,
+            waits,
         } = self;
         let counters = (jitter, attempt_last, number_last);
-        (settings, counters, routes, bases, calls, unanswered, strays, fetch)
+        (settings, counters, routes, bases, calls, unanswered, strays, fetch, waits)
     }
 
     fn backoff(&mut self, step: u32) -> Span {
         let SessionSettings { backoff_min, backoff_max, .. } = self.settings;
-        time::backoff(&mut self.jitter, (backoff_min, backoff_max), step)
+        let first = backoff_min.max(self.waits.answer.scaled(1, 8));
+        time::backoff(&mut self.jitter, (first, backoff_max.max(self.waits.answer)), step)
     }
+}
+
+/// When a call that rests wants a newer view. Under overload it keeps most of its time for another
+/// server.
+fn rest_end(now: Time, call: &Call, wait: Span, patience: Span) -> Time {
+    now + wait.min(Span(call.deadline.since(now).0 / 4)).max(patience)
 }
 
 /// Two sessions are equal if they do the same from here on, however they got there: `timers` and

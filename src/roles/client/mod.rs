@@ -363,6 +363,7 @@ fn run_with(
     open_files::raise();
     if moves_much(&request.action) {
         inherited::let_others_first();
+        memory::stay_small();
     }
     let client = match connect(config, &request) {
         Ok(client) => client,

@@ -199,3 +199,17 @@ fn a_call_that_nobody_waits_for_is_not_tried_again() {
     assert!(matches!(only(outcomes(&host.0)), Outcome::NotDone(_)));
     assert!(sends(host.0).is_empty());
 }
+
+#[test]
+fn under_overload_a_call_waits_longer_before_it_wants_a_view() {
+    // The call has 5 s, and keeps three quarters of them for another server.
+    for (expected, waited) in [(0, 100), (800, 800), (4_000, 1_250)] {
+        let mut bench = Bench::connected();
+        bench.session.expect(Waits { link: Span::ZERO, answer: Span::from_millis(expected) });
+        bench.send(get());
+        let before = bench.now;
+        bench.tick_until(|it| *it == SessionEffect::FetchView);
+        let span = bench.now.since(before);
+        assert!(span.0.abs_diff(Span::from_millis(waited).0) <= Span::from_millis(2).0, "{span:?}");
+    }
+}

@@ -19,6 +19,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::super::Failure;
 use super::damaged;
 use crate::protocol::types::{Key, KeySet, Record, Revision};
+use crate::scheduler::give_way;
 
 const MAGIC: &[u8; 8] = b"TANDEMBK";
 /// Changes when a piece changes. Files without lifetimes are as the first version wrote them.
@@ -27,6 +28,9 @@ const FORMAT_LIFETIMES: u32 = 2;
 const HEADER_BYTES: usize = 16;
 /// A server's page is far below this, and the largest record may come on top.
 pub const PIECE_BYTES_MAX: u32 = 66 << 20;
+
+/// Bytes that are read or written before the thread gives way.
+const STEP_BYTES: usize = 128 << 10;
 
 /// What a key set's file consists of.
 #[derive(Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -72,9 +76,13 @@ impl Writer {
     pub(super) fn write(&mut self, piece: &Stored) -> io::Result<()> {
         let payload = postcard::to_stdvec(piece).map_err(io::Error::other)?;
         let length = u32::try_from(payload.len()).map_err(io::Error::other)?;
+        give_way();
         self.out.write_all(&length.to_le_bytes())?;
         self.out.write_all(&checksum(&payload, self.set, self.pieces).to_le_bytes())?;
-        self.out.write_all(&payload)?;
+        for step in payload.chunks(STEP_BYTES) {
+            give_way();
+            self.out.write_all(step)?;
+        }
         self.pieces += 1;
         self.bytes += 12 + u64::from(length);
         Ok(())
@@ -145,10 +153,13 @@ impl Reader {
 
     fn take<const N: usize>(&mut self) -> Result<[u8; N], Failure> {
         let mut bytes = [0; N];
-        self.input
-            .read_exact(&mut bytes)
-            .map_err(|error| self.is_damaged(&format!("ends too early ({error})")))?;
+        self.fill(&mut bytes)?;
         Ok(bytes)
+    }
+
+    fn fill(&mut self, bytes: &mut [u8]) -> Result<(), Failure> {
+        let read = self.input.read_exact(bytes);
+        read.map_err(|error| self.is_damaged(&format!("ends too early ({error})")))
     }
 
     /// The next piece and its length in the file; none after the last one.
@@ -159,16 +170,19 @@ impl Reader {
             return Err(self.is_damaged("names an impossible length"));
         }
         let mut payload = vec![0; length as usize];
-        self.input
-            .read_exact(&mut payload)
-            .map_err(|error| self.is_damaged(&format!("ends too early ({error})")))?;
+        for step in payload.chunks_mut(STEP_BYTES) {
+            give_way();
+            self.fill(step)?;
+        }
         if checksum(&payload, self.set, self.pieces) != sum {
             let piece = self.pieces;
             return Err(self.is_damaged(&format!("has a wrong checksum at piece {piece}")));
         }
         self.pieces += 1;
+        give_way();
         let piece = postcard::from_bytes(&payload)
             .map_err(|error| self.is_damaged(&format!("does not decode: {error}")))?;
+        give_way();
         Ok((piece, 12 + u64::from(length)))
     }
 

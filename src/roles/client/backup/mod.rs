@@ -52,6 +52,16 @@ fn threads(limits: &Limits) -> usize {
     (BYTES_MAX / limits.write_bytes_max().max(1)).clamp(1, THREADS)
 }
 
+/// The same in a cluster that has other clients. They may run on this machine, and would wait for
+/// more threads than it has cores.
+fn threads_beside_others(limits: &Limits) -> usize {
+    threads(limits).min(cores().max(2))
+}
+
+fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, |it| it.get())
+}
+
 /// Tells the metaserver, for its metrics, that there is a backup of this time.
 async fn tell(client: Client, at_ms: u64) {
     let noted = client.request(ClusterRequest::BackedUp { at: at_ms / 1_000 }, TOLD_WITHIN).await;

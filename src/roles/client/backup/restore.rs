@@ -21,7 +21,7 @@ use super::manifest::SetFile;
 use super::moment::{Opened, Source};
 use super::pace::Pace;
 use super::verify::check;
-use super::{bar, threads};
+use super::{bar, threads, threads_beside_others};
 use crate::client::{
     Answer, Error, Operation, Result as ClientResult, ScanOptions, Session, block_on,
 };
@@ -36,7 +36,7 @@ const BYTES_MAX: usize = 1 << 20;
 /// What may or may not have been done is done again so often: it is harmless here.
 const ATTEMPTS_MAX: u32 = 10;
 /// Bytes a second into a cluster that holds keys, and so has other clients.
-const RATE_BESIDE_OTHERS: u64 = 16 << 20;
+const RATE_BESIDE_OTHERS: u64 = 8 << 20;
 
 /// What was restored.
 #[derive(Default)]
@@ -66,13 +66,16 @@ pub(in super::super) fn run(
                      replaces the keys that the backup has and leaves all others";
         return Err(Failure { exit: Exit::Refused, words: words.to_owned() });
     }
-    let pace = Pace::new(rate.unwrap_or(if is_used { RATE_BESIDE_OTHERS } else { 0 }));
+    let rate = rate.unwrap_or(if is_used { RATE_BESIDE_OTHERS } else { 0 });
+    let limits = &context.limits;
+    let threads = if rate == 0 { threads(limits) } else { threads_beside_others(limits) };
+    let pace = Pace::new(rate);
     let progress = bar(BAR, manifest.bytes());
     let next = AtomicUsize::new(0);
     let tally = Tally::default();
     let failure = Mutex::new(None);
     thread::scope(|scope| {
-        for _ in 0..threads(&context.limits) {
+        for _ in 0..threads {
             scope.spawn(|| {
                 let session = context.client.session().with_timeout(context.timeout);
                 while let Some(file) = manifest.sets.get(next.fetch_add(1, Ordering::Relaxed)) {

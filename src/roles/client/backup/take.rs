@@ -13,7 +13,7 @@ use super::super::{Context, Failure, Format, report};
 use super::file::{Stored, Writer};
 use super::lifetimes::Look;
 use super::manifest::{Manifest, SetFile, path_of};
-use super::{bar, now_ms, tell, threads};
+use super::{bar, now_ms, tell, threads_beside_others};
 use crate::client::{Piece, Session, block_on};
 use crate::process::inherited;
 use crate::protocol::types::KeySet;
@@ -52,7 +52,7 @@ pub(super) fn take(
     let next = AtomicU32::new(0);
     let taken = Mutex::new(Ok(Vec::new()));
     thread::scope(|scope| {
-        for _ in 0..threads(&context.limits) {
+        for _ in 0..threads_beside_others(&context.limits) {
             scope.spawn(|| {
                 take_some((context, &session, over), folder, count, (&next, &taken), &progress);
             });

@@ -14,7 +14,7 @@ use super::file::{Reader, Stored};
 use super::manifest::{Manifest, SetFile};
 use super::moment::{Span, segments, shown, spans};
 use super::segments::Segment;
-use super::{bar, damaged};
+use super::{bar, cores, damaged};
 use crate::protocol::placement::Spread;
 use crate::protocol::types::{Key, KeySet, Record};
 use crate::roles::Exit;
@@ -86,9 +86,8 @@ pub(super) fn check(folder: &Path, manifest: &Manifest) -> Result<Content, Failu
     let progress = bar(BAR, manifest.bytes());
     let next = AtomicUsize::new(0);
     let sum = Mutex::new(Ok(Content::default()));
-    let threads = thread::available_parallelism().map_or(1, |it| it.get());
     thread::scope(|scope| {
-        for _ in 0..threads {
+        for _ in 0..cores() {
             scope.spawn(|| {
                 while let Some(file) = manifest.sets.get(next.fetch_add(1, Ordering::Relaxed)) {
                     let checked = check_set(folder, manifest.spread(), file);

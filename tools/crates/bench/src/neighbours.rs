@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use clap::Args;
+use clap::{Args, ValueEnum};
 use serde_json::json;
 use tandem::client::{Client, Operation, ScanOptions, Session, block_on};
 use tandem::clock;
@@ -50,6 +50,9 @@ pub struct Options {
     /// Keep the data on disk.
     #[arg(long)]
     durable: bool,
+    /// Only these neighbours; all of them unless said.
+    #[arg(long, value_delimiter = ',', value_enum)]
+    only: Vec<Neighbour>,
 }
 
 impl Options {
@@ -66,7 +69,7 @@ impl Options {
 }
 
 /// What the other client does.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
 enum Neighbour {
     /// Asks the cluster nothing: what the others cost beyond this is the cluster's doing.
     Computes,
@@ -140,7 +143,8 @@ pub fn run(setup: &Setup, options: &Options) -> Result<()> {
     back_up(&stage, "first")?;
     let epochs_before = epochs(&stage.until_whole()?);
     let mut found = Vec::new();
-    for neighbour in Neighbour::ALL {
+    let wanted = if options.only.is_empty() { &Neighbour::ALL[..] } else { &options.only };
+    for &neighbour in wanted {
         let rounds: Result<Vec<_>> =
             (0..options.rounds()).map(|_| measure(&stage, &client, neighbour, options)).collect();
         let (before, during): (Vec<_>, Vec<_>) = rounds?.into_iter().unzip();

@@ -11,7 +11,7 @@ use tandem::client::{CONNECTIONS_MAX, Client, ClientOptions, Session, block_on};
 use tandem::clock;
 use tandem::process::open_files;
 use tandem::protocol::time::{Span, Time};
-use tandem_local::figures::ms;
+use tandem_local::figures::{median, ms, tenth};
 use tandem_local::{CLIENT, Place, Plan, Role, Stage, wait};
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::task::{JoinSet, spawn_local};
@@ -24,6 +24,13 @@ const ALL_BACK: Duration = Duration::from_secs(120);
 
 /// Longer than a client waits for an answer on one connection.
 const CUT: Duration = Duration::from_secs(12);
+
+/// Operations that end this soon after the interruption do not count. Their answers may have waited
+/// in a client's socket since before it.
+const UNREAD: Span = Span::from_millis(1_000);
+
+/// No operation of a settled crowd takes this long.
+const SETTLED: Span = Span::from_millis(2_000);
 
 #[derive(Args, Debug)]
 pub struct Options {
@@ -48,11 +55,15 @@ pub struct Options {
     /// Restart nothing: cut all clients off for 12 s.
     #[arg(long)]
     cut: bool,
+    /// Interrupt once all operations take less than 2 s. Without it the interruption comes while
+    /// clients still wait for their first connections to some servers.
+    #[arg(long)]
+    settled: bool,
 }
 
 impl Options {
     pub fn time_max(&self) -> Duration {
-        ALL_BACK * 3
+        ALL_BACK * 4
     }
 }
 
@@ -64,6 +75,8 @@ struct Crowd {
     since: AtomicU64,
     /// When each client's first such operation ended; 0 = none.
     back: Vec<AtomicU64>,
+    /// When an operation last ended that had taken longer than `SETTLED`.
+    last_slow: AtomicU64,
     failures: Mutex<Vec<String>>,
 }
 
@@ -85,6 +98,14 @@ impl Crowd {
                 return Err(format!("{away} clients have had no operation done"));
             }
             Ok(Time(back.max().unwrap_or_default()))
+        })
+    }
+
+    /// Waits until no slow operation has ended for a while.
+    fn settle(&self) -> Result<()> {
+        wait::until("a settled crowd", ALL_BACK, || {
+            let calm = clock::now().since(Time(self.last_slow.load(Ordering::Relaxed)));
+            if calm > SETTLED { Ok(()) } else { Err("operations still wait".to_owned()) }
         })
     }
 
@@ -141,6 +162,9 @@ fn interrupt(
     let begun = clock::now();
     let gathered = crowd.all_back()?;
     report.figure("gathered_after_ms", ms(gathered.since(begun)));
+    if options.settled {
+        crowd.settle()?;
+    }
     let before = stage.until_whole()?;
     let config = stage.cluster.config().clone();
     // Processes after this one have not failed.
@@ -154,20 +178,21 @@ fn interrupt(
         stage.cluster.kill_those(|it| matches!(it, Role::Server(_)))?;
     }
     let restarted = clock::now();
-    crowd.since.store(restarted.0, Ordering::Release);
+    crowd.since.store((restarted + UNREAD).0, Ordering::Release);
     for server in config.servers().iter().filter(|_| network.is_none()) {
         stage.cluster.start_server(server.id)?;
     }
     let is_over = AtomicBool::new(false);
-    let (back, slowest) = std::thread::scope(|scope| {
+    let (back, waits) = std::thread::scope(|scope| {
         let newcomers = scope.spawn(|| newcomers(settings, &is_over));
         let back = crowd.all_back();
         is_over.store(true, Ordering::Relaxed);
-        let slowest = newcomers.join().expect("it does not panic");
-        anyhow::Ok((back?, slowest?))
+        let waits = newcomers.join().expect("it does not panic");
+        anyhow::Ok((back?, waits?))
     })?;
     report.figure("all_back_after_ms", ms(back.since(restarted)));
-    report.figure("slowest_new_client_ms", ms(slowest));
+    report.figure("slowest_new_client_ms", waits.iter().copied().fold(0.0, f64::max));
+    report.figure("median_new_client_ms", tenth(median(waits)));
     // Leaves time for a late error to show.
     std::thread::sleep(options.pause * 3);
     let status = stage.until_whole()?;
@@ -178,17 +203,17 @@ fn interrupt(
     Ok(())
 }
 
-/// Starts one new client after the other, each for one read; returns the time of the slowest.
-fn newcomers(settings: &ClientOptions, is_over: &AtomicBool) -> Result<Span> {
-    let mut slowest = Span::ZERO;
+/// Starts one new client after the other, each for one read; returns their times in milliseconds.
+fn newcomers(settings: &ClientOptions, is_over: &AtomicBool) -> Result<Vec<f64>> {
+    let mut waits = Vec::new();
     while !is_over.load(Ordering::Relaxed) {
         let begun = clock::now();
         let client = Client::connect(settings.clone())?;
         block_on(client.session().get("newcomer")).context("a new client's read")?;
-        slowest = slowest.max(clock::now().since(begun));
+        waits.push(ms(clock::now().since(begun)));
         block_on(client.close());
     }
-    Ok(slowest)
+    Ok(waits)
 }
 
 /// Runs the clients of one thread until the drill is over.
@@ -225,10 +250,14 @@ async fn work(crowd: Arc<Crowd>, session: Session, number: usize, pause: Duratio
     while !crowd.is_over.load(Ordering::Relaxed) {
         // Keys of many key sets, and so of all servers.
         let key = format!("client-{number}-{}", round / 2 % 16);
+        let begun = clock::now();
         let done = match round % 2 {
             0 => session.put(key, round.to_string()).await.map(drop),
             _ => session.get(key).await.map(drop),
         };
+        if clock::now().since(begun) > SETTLED {
+            crowd.last_slow.store(clock::now().0, Ordering::Relaxed);
+        }
         match done {
             Ok(()) => crowd.on_done(number),
             Err(error) => crowd.on_failed(&error),
