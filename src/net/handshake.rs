@@ -55,6 +55,19 @@ impl Handshake<'_> {
         if !has_answer(&mut connecting, patience.answer_max()).await {
             return Err(HandshakeError::TimedOut);
         }
+        // The other side gives up after the same time, however long the wait in its line was.
+        let rest = self.greet(connecting, expected, hello);
+        timeout(self.options.handshake_time_max, rest)
+            .await
+            .unwrap_or(Err(HandshakeError::TimedOut))
+    }
+
+    async fn greet(
+        &self,
+        connecting: quinn::Connecting,
+        expected: &Identity,
+        hello: Hello,
+    ) -> Result<Connection, HandshakeError> {
         let quinn = connecting.await.map_err(|error| self.failure(error))?;
         let certificate = certificate_of(&quinn);
         match certificate.as_ref().and_then(PeerCertificate::identity) {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
-use quinn::crypto::rustls::QuicClientConfig;
+use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::{ClientConnection, NamedGroup, ServerConnection};
 use tokio::task::JoinSet;
 
@@ -16,6 +16,7 @@ use crate::identity::NODE_NAME;
 use crate::net::verify::Witness;
 use crate::net::*;
 use crate::protocol::message::{Hello, Purpose};
+use crate::protocol::time::Span;
 use crate::protocol::types::ClusterId;
 use crate::wire::{HelloRefusal, Kind, WireError};
 
@@ -394,5 +395,28 @@ fn waiting_diallers_are_admitted_one_at_a_time() {
         }
         let outcomes = crowd.join_all().await;
         assert_eq!(outcomes, vec![Ok(()); 20]);
+    });
+}
+
+#[test]
+fn a_patient_dial_ends_when_its_handshake_has_had_its_time() {
+    on_one_thread(async {
+        let authority = Authority::new("demo");
+        let tls = authority.credentials(SERVER_1).accepting(Witness::new(String::new()));
+        let tls = QuicServerConfig::try_from(tls.expect("a configuration")).expect("a suite");
+        let config = quinn::ServerConfig::with_crypto(Arc::new(tls));
+        let server = quinn::Endpoint::server(config, loopback()).expect("a free port");
+        let address = server.local_addr().expect("a bound socket");
+        let handshake_time_max = Duration::from_millis(300);
+        let options = EndpointOptions { handshake_time_max, ..EndpointOptions::default() };
+        let dialler = dialler(authority.credentials(CLIENT), options);
+        let (expected, patience) = (identity(SERVER_1), Patience::Long { waited: Span::ZERO });
+        let dial = dialler.dial_with(address, &expected, client_hello(), patience);
+        // The server does TLS, and never answers the `Hello`.
+        let accept = async { server.accept().await.expect("it is open").accept() };
+        let both = async { tokio::join!(dial, accept) };
+        let ended = tokio::time::timeout(Duration::from_secs(14), both).await;
+        let (dialled, _accepted) = ended.expect("it ends before the time for the line is over");
+        assert_eq!(dialled.err(), Some(HandshakeError::TimedOut));
     });
 }
