@@ -32,3 +32,42 @@ pub(super) fn find(endpoint: &Endpoint) -> Vec<Address> {
     let found = place.map(|it| it.book.find_all(it.party)).unwrap_or_default();
     if found.is_empty() { vec![endpoint.address.into()] } else { found }
 }
+
+/// Whether a new dial of `endpoint` would go to the same place as one to `dialled`. That is not
+/// known of a name.
+pub(super) fn is_still_at(endpoint: &Endpoint, dialled: &[Address]) -> bool {
+    dialled.iter().all(|it| it.ip().is_some()) && find(endpoint) == dialled
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a link is kept only for a server that the file still lists at the same IP address.
+    //! Method: one file, in which a server moves.
+
+    use super::*;
+    use crate::config::ClusterConfig;
+    use crate::protocol::types::ServerId;
+
+    #[test]
+    fn a_server_that_moves_in_the_file_is_not_where_it_was() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("cluster.toml");
+        let list = |address: &str| {
+            let text = format!(
+                "[cluster]\nname = \"moves\"\nreplicas = 1\n[meta]\nlisten = \"127.0.0.1:4\"\n\
+                 client_listen = \"127.0.0.1:5\"\n[[server]]\nid = 1\nworkers = [\"{address}\"]\n"
+            );
+            std::fs::write(&path, text).expect("it can be written");
+        };
+        list("127.0.0.1:6");
+        let book = Arc::new(AddressBook::new(&ClusterConfig::load(&path).expect("it is right")));
+        let endpoint = Endpoint::server("moves", ServerId(1), ([127, 0, 0, 1], 6).into());
+        note(&endpoint, Party::Server(ServerId(1)), &book);
+        let dialled = find(&endpoint);
+        assert!(is_still_at(&endpoint, &dialled));
+        list("127.0.0.22:6");
+        assert!(!is_still_at(&endpoint, &dialled));
+        list("server-1.example.org:6");
+        assert!(!is_still_at(&endpoint, &find(&endpoint)), "a name may lead elsewhere by now");
+    }
+}

@@ -121,20 +121,19 @@ impl Transport for QuicTransport {
                 return;
             }
         };
-        let (events, links, identity) =
-            (self.events.clone(), self.links.clone(), endpoint.identity.clone());
-        let (dials, door, questions) =
-            (self.dials.clone(), endpoint.address, self.questions.clone());
+        let (events, links, endpoint) = (self.events.clone(), self.links.clone(), endpoint.clone());
+        let (dials, questions) = (self.dials.clone(), self.questions.clone());
         let names: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         tokio::task::spawn_local(async move {
+            let (identity, door) = (&endpoint.identity, endpoint.address);
             let dial = async |patience| {
                 // The hello names no incarnation. The answer tells which one was reached.
                 let hello = wire::client_hello(None);
                 match addresses.as_slice() {
                     [address] if let Some(ip) = address.ip() => {
-                        socket.dial_with(ip, &identity, hello, patience).await
+                        socket.dial_with(ip, identity, hello, patience).await
                     }
-                    _ => socket.dial_any(&names, &identity, hello, patience).await,
+                    _ => socket.dial_any(&names, identity, hello, patience).await,
                 }
             };
             let say = |error: &dyn Display| {
@@ -165,11 +164,11 @@ impl Transport for QuicTransport {
                         traffic: traffic.clone(),
                         named,
                     };
-                    // A server whose address the view names stays there, or the view changes. Its
-                    // link is kept through a cut, which saves all clients a handshake after it.
+                    // The link to a server that has not moved is kept through a cut, which saves
+                    // all clients a handshake after it.
                     let on_silence = || {
                         events.on_silence();
-                        from.is_some() && addresses.iter().all(|it| it.ip().is_some())
+                        from.is_some() && places::is_still_at(&endpoint, &addresses)
                     };
                     let reason = tokio::select! {
                         biased;

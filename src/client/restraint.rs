@@ -34,8 +34,8 @@ const TOO_LATE: Span = Span::from_millis(200);
 const ANSWER_STEPS: u64 = 8;
 const LINK_STEPS: u64 = 24;
 
-/// A client that has not ended an operation yet counts as having waited this much longer. So it
-/// does not queue behind all those that return to a restarted server.
+/// A client that has had no answer yet counts as having waited this much longer. So it does not
+/// queue behind all those that return to a restarted server.
 const HEAD_START: Span = Span::from_millis(20_000);
 
 /// The signs of overload that a client has seen. Clones share them.
@@ -49,7 +49,7 @@ struct Signs {
     in_line: Cell<usize>,
     /// How late the last timers were, and until when that counts.
     late: Cell<(Span, Time)>,
-    /// The first dial since an operation ended.
+    /// The first dial since the last answer.
     waits_since: Cell<Option<Time>>,
     was_served: Cell<bool>,
 }
@@ -68,7 +68,8 @@ impl Restraint {
         self.0.late.set((late, now + LATE_FOR));
     }
 
-    pub(super) fn on_operation_end(&self) {
+    /// A server has answered an operation.
+    pub(super) fn on_answer(&self) {
         self.0.waits_since.set(None);
         self.0.was_served.set(true);
     }
@@ -126,13 +127,13 @@ mod tests {
     }
 
     #[test]
-    fn a_dial_tells_the_wait_since_the_last_operation() {
+    fn a_dial_tells_the_wait_since_the_last_answer() {
         let restraint = Restraint::default();
         let long = |ms| Patience::Long { waited: Span::from_millis(ms) };
         assert_eq!(restraint.patience(at(0), at(0)), Patience::Brief);
         restraint.on_crowd(at(100));
         assert_eq!(restraint.patience(at(3_000), at(2_900)), long(23_000), "with a head start");
-        restraint.on_operation_end();
+        restraint.on_answer();
         assert_eq!(restraint.patience(at(5_000), at(4_900)), long(100));
         assert_eq!(restraint.patience(at(8_100), at(8_100)), Patience::Brief, "the crowd is over");
     }

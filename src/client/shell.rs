@@ -31,7 +31,8 @@ use super::transport::{Endpoint, Event, Events, Transport};
 use crate::protocol::Machine;
 use crate::protocol::message::{ClusterAnswer, EARLY_BY_RULE, Operation, Request};
 use crate::protocol::session::{
-    AttemptId, CallId, Outcome, SessionHost, SessionInput, SessionMachine, SessionSettings, Waits,
+    AttemptId, CallId, NotDone, Outcome, SessionHost, SessionInput, SessionMachine,
+    SessionSettings, Waits,
 };
 use crate::protocol::time::Time;
 use crate::protocol::types::{KeySet, LinkId, Member, WorkerId};
@@ -479,7 +480,10 @@ impl<T: Transport> SessionHost for Host<'_, T> {
     }
 
     fn complete(&mut self, call: CallId, operation: &Operation, outcome: Outcome) {
-        self.restraint.on_operation_end();
+        // A call that has timed out keeps its client's place in the servers' lines.
+        if let Outcome::Done(_) | Outcome::NotDone(NotDone::Refused(_)) = outcome {
+            self.restraint.on_answer();
+        }
         match self.pending_replies.settle(call) {
             // The caller may have dropped its future.
             Some(ReplyTo::One(reply)) => drop(reply.send(outcome)),

@@ -57,15 +57,14 @@ struct Queue {
 }
 
 impl Outbox {
-    /// Takes a bound socket that does not block. This needs a running runtime.
+    /// Takes a socket that is bound to `source` and does not block. This needs a running runtime.
     ///
     /// # Errors
     /// The runtime cannot watch the socket.
-    pub(super) fn new(io: UdpSocket) -> io::Result<Outbox> {
+    pub(super) fn new(io: UdpSocket, source: IpAddr) -> io::Result<Outbox> {
         // A socket takes one or both. Without the mark, QUIC stops asking for it on that path.
         let _ = sockopt::set_ip_tos(&io, MARK as u8);
         let _ = sockopt::set_ipv6_tclass(&io, MARK as u32);
-        let source = io.local_addr()?.ip();
         let io = watch(io, Interest::READABLE)?;
         let shared = Arc::new(Shared { io, queue: Mutex::default(), waiter: Default::default() });
         Ok(Outbox { task: tokio::spawn(shared.clone().run()), shared, source })
@@ -198,17 +197,20 @@ fn watch(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>
 #[cfg(test)]
 mod tests {
     //! Goal: packets arrive whole, in order and without a further call; one that the system refuses
-    //! holds up no other; a packet that needs its own source is not taken.
-    //! Method: two sockets on the loopback.
+    //! holds up no other; a full socket loses none; a packet that needs its own source is not taken.
+    //! Method: two sockets on the loopback. Those are never full, so a pair of local sockets stands
+    //! in for a slow network.
 
     use std::net::SocketAddr;
+
+    use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 
     use super::*;
 
     fn outbox() -> (Outbox, SocketAddr) {
         let socket = UdpSocket::bind("127.0.0.1:0").expect("a free port");
         let address = socket.local_addr().expect("it is bound");
-        (Outbox::new(socket).expect("a runtime"), address)
+        (Outbox::new(socket, address.ip()).expect("a runtime"), address)
     }
 
     fn packet(destination: SocketAddr, contents: &[u8]) -> Transmit<'_> {
@@ -231,6 +233,30 @@ mod tests {
             let length = receiver.recv(&mut buffer).await.expect("a packet");
             assert_eq!(buffer[..length], contents[..]);
         }
+    }
+
+    #[tokio::test]
+    async fn packets_that_wait_for_a_full_socket_leave_when_it_has_room() {
+        // This kind of socket ignores destinations.
+        let pair =
+            socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::NONBLOCK, None);
+        let (near, far) = pair.expect("a pair of sockets");
+        let far = tokio::net::UdpSocket::from_std(far.into()).expect("a runtime");
+        let to = SocketAddr::from(([127, 0, 0, 1], 1));
+        let outbox = Outbox::new(near.into(), to.ip()).expect("a runtime");
+        let contents = |number: u32| number.to_le_bytes().repeat(250);
+        let taken = (0..).take_while(|&it| outbox.add(&packet(to, &contents(it))).is_ok()).count();
+        assert!(!outbox.shared.queue().packets.is_empty(), "some wait");
+        // The outbox's task finds the socket full.
+        tokio::task::yield_now().await;
+        let mut buffer = [0; 1_000];
+        let receive = async {
+            for number in 0..taken as u32 {
+                far.recv(&mut buffer).await.expect("a packet");
+                assert_eq!(buffer[..], contents(number));
+            }
+        };
+        tokio::join!(outbox.room(), receive);
     }
 
     #[tokio::test]

@@ -35,7 +35,7 @@ pub(super) fn bind(address: SocketAddr, packet_bytes_max: u16) -> io::Result<Bou
     }
     let io = transport::bind(address)?;
     let state = UdpSocketState::new((&io).into())?;
-    let outbox = Outbox::new(io)?;
+    let outbox = Outbox::new(io, address.ip())?;
     let (sent, is_busy, is_full) = Default::default();
     let socket = Arc::new(Socket { outbox, state, packet_bytes_max, sent, is_busy, is_full });
     Ok(BoundSocket { socket, runtime: Arc::new(TokioRuntime), seed: None })

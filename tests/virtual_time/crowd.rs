@@ -69,6 +69,27 @@ fn links_to_servers_outlast_a_cut() {
 }
 
 #[test]
+fn a_link_that_cannot_send_probes_is_given_up() {
+    run(Settings::new(22), async |world| {
+        let client = world.client(1);
+        until_whole(&client).await;
+        let session = client.session().with_timeout(Duration::from_secs(30));
+        session.put("key", "value").await.expect("all is well");
+        cut_off(&world, 1);
+        let heal = async {
+            wait::pause(Span::from_millis(17_000)).await;
+            world.net.mend_all();
+            clock::now()
+        };
+        // The lost value fills the congestion window. QUIC would repeat it only seconds later.
+        let (put, healed) = tokio::join!(session.put("key", vec![7; 500_000]), heal);
+        put.expect("it is done within its time");
+        let back = clock::now().since(healed);
+        assert!(back < Span::from_millis(3_000), "{back:?}");
+    });
+}
+
+#[test]
 fn a_crowd_is_served_and_costs_no_failover() {
     let count = std::env::var("TANDEM_VIRTUAL_CLIENTS");
     let count = count.map_or(CLIENTS, |it| it.parse().expect("a number of clients"));

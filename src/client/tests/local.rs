@@ -2,9 +2,13 @@
 //! long.
 //! Method: the tiny cluster, its client's loop and the test side by side in one `LocalSet`.
 
+use std::sync::mpsc;
+
 use tokio::task::{JoinHandle, LocalSet, spawn_local, yield_now};
 
 use super::*;
+use crate::net::Patience;
+use crate::protocol::time::{Span, Time};
 
 /// Operations begun at once, and the most that may leave between two turns of other tasks.
 const BEGUN: usize = 2_000;
@@ -36,6 +40,35 @@ fn operations_are_done_and_a_closed_client_ends_its_loop() {
         running.await.expect("the loop ended by itself");
         let error = session.get("a").await.expect_err("the client is closed");
         assert!(error.is_surely_not_done(), "{error}");
+    });
+}
+
+#[test]
+fn only_an_answer_ends_a_client_s_wait() {
+    on_this_thread(async {
+        let (tiny, (sender, receiver)) = (Tiny::default(), mpsc::channel());
+        tiny.state().silent = true;
+        let cluster = tiny.clone();
+        let transport = move |events: Events| {
+            sender.send(events.restraint.clone()).expect("the test listens");
+            Ok(TinyTransport { cluster, events })
+        };
+        let (client, body) = Client::start_local(&options(), 1, transport).expect("good options");
+        spawn_local(body);
+        let restraint = receiver.recv().expect("the transport was made");
+        let told = |ms| {
+            let now = Time(0) + Span::from_millis(ms);
+            restraint.on_crowd(now);
+            restraint.patience(now, now)
+        };
+        let long = |ms| Patience::Long { waited: Span::from_millis(ms) };
+        assert_eq!(told(0), long(20_000), "the head start");
+        let hasty = client.session().with_timeout(Duration::from_millis(20));
+        hasty.get("a").await.expect_err("no answer comes");
+        assert_eq!(told(3_000), long(23_000));
+        tiny.state().silent = false;
+        client.session().get("a").await.expect("the tiny cluster answers");
+        assert_eq!(told(4_000), long(0));
     });
 }
 
