@@ -66,15 +66,15 @@ pub enum Waiter {
     Judged(Box<Waiting>, Verdict),
 }
 
-/// What a read of the store is for.
+/// What a read of the store is for. It is small, because every `get` moves it several times.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum Read {
     /// A client's `get`; `at` is the committed point when the read began, `mark` the request's.
     Get { ticket: Ticket, until: Time, at: Op, mark: Option<u64> },
     /// A client's `scan`, or its request for changes.
-    Scan { waiting: Waiting, at: Op },
+    Scan { waiting: Box<Waiting>, at: Op },
     /// To evaluate a write.
-    Evaluate { waiting: Waiting, at: Op },
+    Evaluate { waiting: Box<Waiting>, at: Op },
     /// For a transaction: which one, and which of its keys.
     Gather { number: ReadToken, index: usize },
     /// For a copy run.
@@ -252,6 +252,9 @@ impl Requests {
 
     /// Removes and returns a read that the store has answered.
     fn end_read(&mut self, token: ReadToken) -> Option<Read> {
+        if let Some((_, read)) = self.reads.pop_back_if(|(it, _)| *it == token) {
+            return Some(read);
+        }
         let index = self.reads.binary_search_by_key(&token, |&(it, _)| it).ok()?;
         self.reads.remove(index).map(|(_, read)| read)
     }
@@ -436,7 +439,7 @@ impl Replica {
         };
         ctx.pending_work.pages.begin(ctx.now);
         let at = waiting.begun.unwrap_or(at);
-        primary.requests.begin_read(token, Read::Scan { waiting, at });
+        primary.requests.begin_read(token, Read::Scan { waiting: Box::new(waiting), at });
         ctx.effect(effect);
     }
 
@@ -472,7 +475,7 @@ impl Replica {
                 let waiting = Waiting { ticket, request, until, begun: None };
                 primary.requests.enqueue(ctx, waiting);
             }
-            Some(Read::Evaluate { waiting, at }) => self.evaluate_read(ctx, waiting, at, found),
+            Some(Read::Evaluate { waiting, at }) => self.evaluate_read(ctx, *waiting, at, found),
             Some(Read::Gather { number, index }) => self.gather(ctx, (number, index), found),
             Some(Read::Scan { .. } | Read::Copy { .. } | Read::Changes { .. }) | None => {}
         }
@@ -517,7 +520,7 @@ impl Replica {
             Some(Read::Scan { waiting, at }) if serves => match through {
                 // A client takes an empty page for the last one.
                 Some(looked_at) if records.is_empty() => {
-                    self.scan_on(ctx, waiting, at, looked_at);
+                    self.scan_on(ctx, *waiting, at, looked_at);
                 }
                 through => {
                     position.op = at;
@@ -527,7 +530,7 @@ impl Replica {
                     ctx.effect(WorkerEffect::Reply { ticket: waiting.ticket, answer });
                 }
             },
-            Some(Read::Scan { waiting, .. }) => primary.requests.enqueue(ctx, waiting),
+            Some(Read::Scan { waiting, .. }) => primary.requests.enqueue(ctx, *waiting),
             Some(Read::Copy { learner, run, after, at }) => {
                 self.send_chunk(ctx, (learner, run), after, at, records, through);
             }
@@ -577,7 +580,7 @@ impl Replica {
                 let answer = Answer::Changes { position, ends, records, deleted };
                 ctx.effect(WorkerEffect::Reply { ticket, answer });
             }
-            Some(Read::Scan { waiting, .. }) => primary.requests.enqueue(ctx, waiting),
+            Some(Read::Scan { waiting, .. }) => primary.requests.enqueue(ctx, *waiting),
             Some(
                 Read::Get { .. } | Read::Evaluate { .. } | Read::Gather { .. } | Read::Copy { .. },
             )

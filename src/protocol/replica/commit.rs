@@ -3,28 +3,28 @@
 use std::rc::Rc;
 
 use super::admission::Waiter;
-use super::primary::Phase;
+use super::log::Log;
+use super::primary::{Follower, Phase};
 use super::{Context, Replica, Role, Sender};
 use crate::protocol::effect::{Lane, StoreEffect, WorkerEffect};
 use crate::protocol::message::{Answer, PeerMessage};
 use crate::protocol::mutants::{Mutant, planted};
 use crate::protocol::time::Time;
-use crate::protocol::types::{Entry, Epoch, Member, Op, Position, Revision};
+use crate::protocol::types::{Entry, Epoch, KeySet, Op, Position, Revision};
 
 impl Replica {
     /// Sends each follower the writes that it has not been sent yet, and hands new ones to the own
     /// log.
     pub(super) fn replicate(&mut self, ctx: &mut Context<'_>) {
         let (set, commit, prepared) = (self.set, self.log.committed(), self.log.prepared());
-        let Role::Primary(primary) = &self.role else { return };
+        let epoch = self.epoch();
+        let Role::Primary(primary) = &mut self.role else { return };
         if primary.phase == Phase::Resigned {
             return;
         }
-        let followers: Vec<Member> = primary.followers.keys().copied().collect();
-        for member in followers {
-            self.feed(ctx, member);
+        for follower in primary.followers.values_mut() {
+            feed(ctx, follower, (set, epoch), &self.log);
         }
-        let Role::Primary(primary) = &mut self.role else { return };
         if primary.appending < prepared {
             if self.log.appended() >= primary.appending {
                 primary.stored_at = ctx.now;
@@ -33,31 +33,6 @@ impl Replica {
             let entries: Vec<Rc<Entry>> = self.log.window_after(start).cloned().collect();
             primary.appending = prepared;
             ctx.effect(StoreEffect::Append { set, entries });
-        }
-    }
-
-    /// Sends one follower the writes that it has not been sent yet.
-    pub(super) fn feed(&mut self, ctx: &mut Context<'_>, member: Member) {
-        let (set, epoch, commit) = (self.set, self.epoch(), self.log.committed());
-        let prepared = self.log.prepared();
-        let Role::Primary(primary) = &mut self.role else { return };
-        let Some(follower) = primary.followers.entry(&member) else { return };
-        let Some(link) = follower.link else { return };
-        if follower.run.as_ref().is_some_and(|run| !run.is_started()) {
-            return;
-        }
-        if follower.accepted >= follower.sent {
-            follower.moved = ctx.now;
-        }
-        while follower.sent < prepared {
-            let start = follower.sent.max(commit);
-            let entries = batch(self.log.window_after(start), ctx.limits.prepare_bytes_max);
-            let bytes = entries.iter().map(|it| super::log::entry_bytes(it)).sum();
-            follower.on_sent(entries.last().map_or(prepared, |entry| entry.op), bytes);
-            follower.commit_sent = commit;
-            let ask = ctx.ask();
-            let message = PeerMessage::Prepare { set, epoch, entries, commit, ask };
-            ctx.effect(WorkerEffect::SendPeer { link, lane: Lane::Set(set), message });
         }
     }
 
@@ -222,6 +197,33 @@ impl Replica {
                 }
             }
         }
+    }
+}
+
+/// Sends one follower the writes that it has not been sent yet.
+pub(super) fn feed(
+    ctx: &mut Context<'_>,
+    follower: &mut Follower,
+    (set, epoch): (KeySet, Epoch),
+    log: &Log,
+) {
+    let (commit, prepared) = (log.committed(), log.prepared());
+    let Some(link) = follower.link else { return };
+    if follower.run.as_ref().is_some_and(|run| !run.is_started()) {
+        return;
+    }
+    if follower.accepted >= follower.sent {
+        follower.moved = ctx.now;
+    }
+    while follower.sent < prepared {
+        let start = follower.sent.max(commit);
+        let entries = batch(log.window_after(start), ctx.limits.prepare_bytes_max);
+        let bytes = entries.iter().map(|it| super::log::entry_bytes(it)).sum();
+        follower.on_sent(entries.last().map_or(prepared, |entry| entry.op), bytes);
+        follower.commit_sent = commit;
+        let ask = ctx.ask();
+        let message = PeerMessage::Prepare { set, epoch, entries, commit, ask };
+        ctx.effect(WorkerEffect::SendPeer { link, lane: Lane::Set(set), message });
     }
 }
 

@@ -216,7 +216,10 @@ impl Replica {
         ctx.note(Note::RunStarted { set, learner });
         // The window is sent at once: commits do not wait for a learner, so entries may leave the
         // window before the batch ends.
-        self.feed(ctx, learner);
+        let epoch = self.epoch();
+        let Role::Primary(primary) = &mut self.role else { return };
+        let Some(follower) = primary.followers.entry(&learner) else { return };
+        super::commit::feed(ctx, follower, (set, epoch), &self.log);
     }
 
     /// The learner holds a copy as of the first of `writes`, with newer records up to the others.

@@ -121,7 +121,7 @@ impl Replica {
         let token = ReadToken(ctx.numbers.token);
         let Role::Primary(primary) = &mut self.role else { return };
         primary.requests.holds.insert(key.clone(), Default::default());
-        primary.requests.begin_read(token, Read::Evaluate { waiting, at });
+        primary.requests.begin_read(token, Read::Evaluate { waiting: Box::new(waiting), at });
         ctx.effect(StoreRead::Get { set: self.set, token, key });
     }
 

@@ -216,7 +216,7 @@ impl Worker {
             .collect();
         for recovered_replica in std::mem::take(&mut self.recovered_replica) {
             self.note_written(member.server, &recovered_replica);
-            let index = usize::from(recovered_replica.set.0 / workers);
+            let index = self.index(recovered_replica.set);
             if let Some(replica) = self.replicas.get_mut(index)
                 && replica.set() == recovered_replica.set
             {
@@ -277,8 +277,13 @@ impl Worker {
 
     #[must_use]
     pub fn replica(&self, set: KeySet) -> Option<&Replica> {
-        let index = usize::from(set.0 / self.workers);
-        self.replicas.get(index).filter(|it| it.set() == set)
+        self.replicas.get(self.index(set)).filter(|it| it.set() == set)
+    }
+
+    /// Where the replica of `set` is, if it is this worker's.
+    fn index(&self, set: KeySet) -> usize {
+        // A division is slow, and most servers have one worker.
+        usize::from(if self.workers > 1 { set.0 / self.workers } else { set.0 })
     }
 
     /// The committed points of the sets that are open here: bases for clients' first writes.
@@ -296,7 +301,7 @@ impl Worker {
         act: impl FnOnce(&mut Replica, &mut Context<'_>) -> R,
     ) -> Option<R> {
         let me = self.me?;
-        let index = usize::from(set.0 / self.workers);
+        let index = self.index(set);
         let replica = self.replicas.get_mut(index).filter(|it| it.set() == set)?;
         let mut ctx = Context {
             now,
