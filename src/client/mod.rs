@@ -36,6 +36,7 @@
 
 mod answers;
 mod asks;
+mod batching;
 mod dials;
 mod error;
 mod finder;

@@ -156,13 +156,12 @@ impl Transport for QuicTransport {
                         OpenLink { connection: connection.clone(), traffic: traffic.clone() };
                     note(&mut links.borrow_mut(), link, open);
                     events.push(Event::Up { link, peer: from, bases });
-                    let named = connection.clone();
                     let handler = Handler {
                         link,
                         events: events.clone(),
                         questions: questions.clone(),
                         traffic: traffic.clone(),
-                        named,
+                        connection: connection.clone(),
                     };
                     // The link to a server that has not moved is kept through a cut, which saves
                     // all clients a handshake after it.
@@ -275,8 +274,7 @@ struct Handler {
     events: Events,
     questions: Questions,
     traffic: Rc<Traffic>,
-    /// For the names of requests in the logs.
-    named: Connection,
+    connection: Connection,
 }
 
 impl FrameHandler for Handler {
@@ -290,7 +288,7 @@ impl FrameHandler for Handler {
             Kind::Answer => {
                 let answer = wire::decode_answer(frame).map_err(CloseReason::Wire)?;
                 tracing::debug!(
-                    request = self.named.request_name(id),
+                    request = self.connection.request_name(id),
                     outcome = answer.name(),
                     "answered"
                 );
@@ -320,5 +318,7 @@ impl FrameHandler for Handler {
         Err(CloseReason::Misbehaved("a client is sent no datagrams"))
     }
 
-    fn on_batch_end(&mut self) {}
+    fn on_batch_end(&mut self) {
+        self.events.restraint.on_queueing(self.connection.queueing());
+    }
 }

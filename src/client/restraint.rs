@@ -38,6 +38,9 @@ const LINK_STEPS: u64 = 24;
 /// queue behind all those that return to a restarted server.
 const HEAD_START: Span = Span::from_millis(20_000);
 
+/// The client is congested if the links of so many answers in a row are.
+const QUEUEING_SAMPLES: usize = 16;
+
 /// The signs of overload that a client has seen. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Restraint(Rc<Signs>);
@@ -52,6 +55,9 @@ struct Signs {
     /// The first dial since the last answer.
     waits_since: Cell<Option<Time>>,
     was_served: Cell<bool>,
+    /// How long packets queue on the links that brought the last answers, and the oldest entry.
+    queueing: [Cell<Span>; QUEUEING_SAMPLES],
+    oldest: Cell<usize>,
 }
 
 impl Restraint {
@@ -72,6 +78,18 @@ impl Restraint {
     pub(super) fn on_answer(&self) {
         self.0.waits_since.set(None);
         self.0.was_served.set(true);
+    }
+
+    /// Packets of a link that has just brought answers wait so long in queues.
+    pub(super) fn on_queueing(&self, span: Span) {
+        self.0.queueing[self.0.oldest.get()].set(span);
+        self.0.oldest.update(|it| (it + 1) % QUEUEING_SAMPLES);
+    }
+
+    /// How long packets wait in queues on the best link in use. So one slow server delays no
+    /// request to another.
+    pub(super) fn queueing(&self) -> Span {
+        self.0.queueing.iter().map(Cell::get).min().unwrap_or_default()
     }
 
     pub(super) fn is_in_crowd(&self, now: Time) -> bool {
@@ -136,6 +154,17 @@ mod tests {
         restraint.on_answer();
         assert_eq!(restraint.patience(at(5_000), at(4_900)), long(100));
         assert_eq!(restraint.patience(at(8_100), at(8_100)), Patience::Brief, "the crowd is over");
+    }
+
+    #[test]
+    fn one_slow_server_is_no_congestion() {
+        let restraint = Restraint::default();
+        let queueing = |links: [u64; 3]| {
+            let answers = links.into_iter().cycle().take(QUEUEING_SAMPLES);
+            answers.for_each(|ms| restraint.on_queueing(Span::from_millis(ms)));
+            restraint.queueing().as_millis()
+        };
+        assert_eq!([[20, 0, 20], [20, 3, 20], [0, 0, 0]].map(queueing), [0, 3, 0]);
     }
 
     #[test]

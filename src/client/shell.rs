@@ -20,6 +20,7 @@ use tokio::time::sleep;
 
 use super::answers::result_of;
 use super::asks::{AskError, Asks};
+use super::batching::Batches;
 use super::finder::{Finder, VIEW_QUESTION};
 use super::mailbox::{Command, Mailbox, Terms, ViewReply};
 use super::options::ClientOptions;
@@ -67,6 +68,7 @@ pub(super) struct Shell<T: Transport> {
     waits: Waits,
     /// By slot; none once a session is closed.
     sessions: Vec<Option<Box<Hosted>>>,
+    batches: Batches,
     pipes: Pipes,
     /// Shared with the sessions while they know the same.
     view: Rc<View>,
@@ -80,22 +82,8 @@ pub(super) struct Shell<T: Transport> {
 /// Tells all pending operations that the client is closed.
 impl<T: Transport> Drop for Shell<T> {
     fn drop(&mut self) {
-        for hosted in self.sessions.drain(..).flatten() {
-            hosted.end(&mut self.pipes);
-        }
+        self.slots().into_iter().for_each(|slot| self.close(slot));
         self.pipes.land();
-    }
-}
-
-impl Hosted {
-    /// Ends the session, and what it has in flight.
-    fn end(self, pipes: &mut Pipes) {
-        for (call, reply_to) in self.pending_replies.into_all() {
-            // A dropped reply tells its receiver the same.
-            let ReplyTo::Piped { pipe, tag } = reply_to else { continue };
-            let Some(operation) = self.machine.operation(call) else { continue };
-            pipes.end(pipe, tag, result_of(operation, None));
-        }
     }
 }
 
@@ -117,6 +105,7 @@ impl<T: Transport> Shell<T> {
             waits: Waits::default(),
             asks: Asks::new(options.metaserver.clone()),
             sessions: Vec::new(),
+            batches: Batches::new(options.connections),
             pipes: Pipes::default(),
             view: Rc::default(),
             views: Vec::new(),
@@ -136,7 +125,6 @@ impl<T: Transport> Shell<T> {
         let (mut timer, mut set_for) = (pin!(sleep(Duration::ZERO)), None);
         loop {
             mailbox.take(&mut posted);
-            commands.extend(posted.drain(..));
             events.take(&mut reported);
             let turn = now();
             if let Some(due) = set_for.take_if(|due| timer.is_elapsed() || *due <= turn) {
@@ -159,6 +147,7 @@ impl<T: Transport> Shell<T> {
                 self.note_failure(mailbox, &event);
                 self.on_event(turn, event);
             }
+            self.batches.pass((turn, self.restraint.queueing()), posted.drain(..), &mut commands);
             let mut operations = 0;
             while operations < TURN_OPERATIONS_MAX
                 && let Some(command) = commands.pop_front()
@@ -204,7 +193,12 @@ impl<T: Transport> Shell<T> {
 
     fn deadline(&self) -> Option<Time> {
         let views = self.views.iter().map(|&(by, _)| by);
-        let others = [self.sessions_due, self.finder.deadline(), self.asks.deadline()];
+        let others = [
+            self.sessions_due,
+            self.finder.deadline(),
+            self.asks.deadline(),
+            self.batches.deadline(),
+        ];
         views.chain(others.into_iter().flatten()).min()
     }
 
@@ -223,10 +217,7 @@ impl<T: Transport> Shell<T> {
                 }
             }
             Command::Close { slot } => {
-                if let Some(hosted) = self.sessions.get_mut(slot.0 as usize).and_then(Option::take)
-                {
-                    hosted.end(&mut self.pipes);
-                }
+                self.close(slot);
                 self.pool.forget(slot);
             }
             Command::Ask { request, set: None, by, reply } => {
@@ -267,6 +258,20 @@ impl<T: Transport> Shell<T> {
             Some(Box::new(Hosted { machine, pending_replies: PendingReplies::default() }));
     }
 
+    /// Ends a session, and what it has in flight.
+    fn close(&mut self, slot: SessionSlot) {
+        let hosted = self.sessions.get_mut(slot.0 as usize).and_then(Option::take);
+        let Some(hosted) = hosted else { return };
+        for (call, reply_to) in hosted.pending_replies.into_all() {
+            let Some(operation) = hosted.machine.operation(call) else { continue };
+            self.batches.on_end(slot, operation);
+            // A dropped reply tells its receiver the same.
+            if let ReplyTo::Piped { pipe, tag } = reply_to {
+                self.pipes.end(pipe, tag, result_of(operation, None));
+            }
+        }
+    }
+
     fn submit(
         &mut self,
         now: Time,
@@ -279,6 +284,7 @@ impl<T: Transport> Shell<T> {
         match (hosted, reply_to) {
             (Some(hosted), reply_to) => {
                 let call = hosted.pending_replies.register(reply_to);
+                self.batches.on_begin(slot, &operation);
                 self.feed(now, slot, terms.submit(call, operation, by));
             }
             // The session is closed, and has no handles. A dropped reply tells its receiver that.
@@ -417,6 +423,7 @@ impl<T: Transport> Shell<T> {
             pool: &mut self.pool,
             finder: &mut self.finder,
             restraint: &self.restraint,
+            batches: &mut self.batches,
             pipes: &mut self.pipes,
             pending_replies,
             found: &mut self.found,
@@ -447,6 +454,7 @@ struct Host<'a, T> {
     pool: &'a mut Pool,
     finder: &'a mut Finder,
     restraint: &'a Restraint,
+    batches: &'a mut Batches,
     pipes: &'a mut Pipes,
     pending_replies: &'a mut PendingReplies,
     /// Links that dials found already up.
@@ -484,6 +492,7 @@ impl<T: Transport> SessionHost for Host<'_, T> {
         if let Outcome::Done(_) | Outcome::NotDone(NotDone::Refused(_)) = outcome {
             self.restraint.on_answer();
         }
+        self.batches.on_end(self.slot, operation);
         match self.pending_replies.settle(call) {
             // The caller may have dropped its future.
             Some(ReplyTo::One(reply)) => drop(reply.send(outcome)),

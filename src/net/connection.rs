@@ -26,6 +26,7 @@ use super::outgoing::Outgoing;
 use super::reason::CloseReason;
 use crate::identity::Identity;
 use crate::protocol::message::{Hello, HelloAck};
+use crate::protocol::time::Span;
 use crate::protocol::types::KeySet;
 use crate::wire::{DATAGRAM_BYTES_MAX, Frame, Limits, WireError};
 
@@ -236,6 +237,13 @@ impl Connection {
     #[must_use]
     pub fn received_packets(&self) -> u64 {
         self.shared.quinn.stats().udp_rx.datagrams
+    }
+
+    /// How much longer a round trip takes than the shortest one did. Packets spend that time in the
+    /// queues of the network, and of both sides' sockets.
+    #[must_use]
+    pub fn queueing(&self) -> Span {
+        self.shared.quinn.rtt().saturating_sub(self.shared.quinn.min_rtt()).into()
     }
 
     /// The name of a request in the logs of both sides.

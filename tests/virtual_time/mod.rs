@@ -6,6 +6,7 @@
 //! minutes of faults in a second. `TANDEM_VIRTUAL_SEED` runs one seed of the random worlds again;
 //! `TANDEM_VIRTUAL_SEEDS` sets the number of seeds.
 
+mod batching;
 mod crowd;
 mod faults;
 mod hostile;
