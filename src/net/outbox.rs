@@ -197,7 +197,7 @@ fn watch(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>
 #[cfg(test)]
 mod tests {
     //! Goal: packets arrive whole, in order and without a further call; one that the system refuses
-    //! holds up no other; a full socket loses none; a packet that needs its own source is not taken.
+    //! holds up no other; a full socket loses none; one that needs its own source is not taken.
     //! Method: two sockets on the loopback. Those are never full, so a pair of local sockets stands
     //! in for a slow network.
 
