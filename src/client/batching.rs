@@ -70,7 +70,7 @@ impl Batches {
     }
 
     fn index(&self, slot: SessionSlot) -> usize {
-        (slot.0 % self.groups.len() as u32) as usize
+        slot.link_number(self.groups.len() as u32) as usize
     }
 
     /// A session begins an operation.

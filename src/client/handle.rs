@@ -174,8 +174,8 @@ impl Drop for Open {
 /// concurrently; if one depends on another, the caller has to await that one first.
 ///
 /// Dropping a future gives up its operation: it is not retried. If it is already on its way to a
-/// server, or waits for the first connection, it may still be done, even after a later write. To
-/// rule that out, write with `cas` and the revision that was read.
+/// server, or waits in a batch or for the first connection, it may still be done, even after a
+/// later write. To rule that out, write with `cas` and the revision that was read.
 #[derive(Clone)]
 pub struct Session {
     open: Arc<Open>,

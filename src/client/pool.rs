@@ -14,6 +14,13 @@ use crate::protocol::types::{KeySet, LinkId, Member, Revision, WorkerId};
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub(super) struct SessionSlot(pub(super) u32);
 
+impl SessionSlot {
+    /// Which of so many links to each worker the session uses.
+    pub(super) fn link_number(self, connections: u32) -> u32 {
+        self.0 % connections
+    }
+}
+
 /// A session that needs a link to a worker.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Asker {
@@ -81,7 +88,7 @@ impl Pool {
         endpoint: &Endpoint,
         asker: Asker,
     ) -> Wish {
-        let number = LinkNumber(asker.slot.0 % self.connections);
+        let number = LinkNumber(asker.slot.link_number(self.connections));
         let wish = self.find(transport, endpoint, Some(asker.peer), number);
         let (Wish::Dialling(link) | Wish::Up(link)) = wish;
         self.share(link, asker);

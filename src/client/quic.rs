@@ -319,6 +319,8 @@ impl FrameHandler for Handler {
     }
 
     fn on_batch_end(&mut self) {
-        self.events.restraint.on_queueing(self.connection.queueing());
+        if let Some(from) = self.connection.ack().from {
+            self.events.restraint.on_queueing(from.server, self.connection.queueing());
+        }
     }
 }

@@ -10,6 +10,7 @@ use std::rc::Rc;
 use crate::net::Patience;
 use crate::protocol::session::Waits;
 use crate::protocol::time::{Span, Time};
+use crate::protocol::types::ServerId;
 
 /// How long a client counts as part of a crowd after the last sign.
 const CROWDED: Span = Span::from_millis(8_000);
@@ -38,7 +39,7 @@ const LINK_STEPS: u64 = 24;
 /// queue behind all those that return to a restarted server.
 const HEAD_START: Span = Span::from_millis(20_000);
 
-/// The client is congested if the links of so many answers in a row are.
+/// The client is congested if so many samples in a row show it.
 const QUEUEING_SAMPLES: usize = 16;
 
 /// The signs of overload that a client has seen. Clones share them.
@@ -55,9 +56,10 @@ struct Signs {
     /// The first dial since the last answer.
     waits_since: Cell<Option<Time>>,
     was_served: Cell<bool>,
-    /// How long packets queue on the links that brought the last answers, and the oldest entry.
+    /// How long packets queue on the links that brought the last answers.
     queueing: [Cell<Span>; QUEUEING_SAMPLES],
-    oldest: Cell<usize>,
+    /// The index of the newest sample, and its server.
+    newest: Cell<(usize, Option<ServerId>)>,
 }
 
 impl Restraint {
@@ -80,10 +82,13 @@ impl Restraint {
         self.0.was_served.set(true);
     }
 
-    /// Packets of a link that has just brought answers wait so long in queues.
-    pub(super) fn on_queueing(&self, span: Span) {
-        self.0.queueing[self.0.oldest.get()].set(span);
-        self.0.oldest.update(|it| (it + 1) % QUEUEING_SAMPLES);
+    /// Packets to a server that has just answered wait so long in queues. The sample replaces the
+    /// newest one if that is of the same server, so one server alone cannot fill them all.
+    pub(super) fn on_queueing(&self, server: ServerId, span: Span) {
+        let (newest, from) = self.0.newest.get();
+        let index = (newest + usize::from(from != Some(server))) % QUEUEING_SAMPLES;
+        self.0.queueing[index].set(span);
+        self.0.newest.set((index, Some(server)));
     }
 
     /// How long packets wait in queues on the best link in use. So one slow server delays no
@@ -159,12 +164,15 @@ mod tests {
     #[test]
     fn one_slow_server_is_no_congestion() {
         let restraint = Restraint::default();
-        let queueing = |links: [u64; 3]| {
-            let answers = links.into_iter().cycle().take(QUEUEING_SAMPLES);
-            answers.for_each(|ms| restraint.on_queueing(Span::from_millis(ms)));
+        let queueing = |answers: &[(u16, u64)]| {
+            for &(server, ms) in answers.iter().cycle().take(2 * QUEUEING_SAMPLES) {
+                restraint.on_queueing(ServerId(server), Span::from_millis(ms));
+            }
             restraint.queueing().as_millis()
         };
-        assert_eq!([[20, 0, 20], [20, 3, 20], [0, 0, 0]].map(queueing), [0, 3, 0]);
+        assert_eq!(queueing(&[(1, 20), (2, 3), (3, 20)]), 3);
+        assert_eq!(queueing(&[(1, 20), (2, 0), (3, 0)]), 0);
+        assert_eq!(queueing(&[(1, 20)]), 0, "only the slow server has answered for a while");
     }
 
     #[test]
