@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use quinn::{ConnectionError, ReadError, TransportErrorCode};
 use rustls::pki_types::{CertificateDer, UnixTime};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::certificate::{Fault, PeerCertificate};
 use super::connection::{Agreed, Connection, LaneStream};
@@ -25,6 +25,12 @@ use crate::identity::Identity;
 use crate::protocol::message::{Hello, HelloAck, Purpose};
 use crate::protocol::time::Span;
 use crate::wire::{self, Decoder, HelloRefusal, Kind, WireError, check_party};
+
+/// QUIC takes a wait in the other side's line for a round trip, and repeats lost packets that much
+/// later. The other side drops a `Hello` that overtakes the last packet of the TLS handshake. So
+/// after such a wait, the `Hello` follows that packet only after a pause.
+const WAITED_IN_LINE: Duration = Duration::from_millis(100);
+const HELLO_PAUSE: Duration = Duration::from_millis(2);
 
 /// QUIC's transport errors from this number on carry TLS alerts (RFC 9001, section 4.8).
 const CRYPTO_ERROR_FIRST: u64 = 0x100;
@@ -74,6 +80,9 @@ impl Handshake<'_> {
             Some(party) if party == *expected => {}
             Some(_) => return Err(self.refuse(&quinn, certificate, Fault::WrongParty)),
             None => return Err(self.refuse(&quinn, certificate, Fault::NoParty)),
+        }
+        if quinn.rtt() > WAITED_IN_LINE {
+            sleep(HELLO_PAUSE).await;
         }
         let (mut send, mut recv) = quinn.open_bi().await.map_err(|error| self.failure(error))?;
         let mut frame = BytesMut::new();

@@ -17,8 +17,8 @@ use tokio::task::JoinSet;
 use super::world::{SERVERS, Settings, World, run};
 use super::{until_whole, wait};
 
-/// Enough to fill the line of brief diallers at each server.
-const CLIENTS: u16 = 300;
+/// Enough to fill the line of brief diallers at each server, and to make the others wait.
+const CLIENTS: u16 = 500;
 
 /// Half of a handshake.
 const PACKET: Span = Span::from_millis(1);
@@ -108,7 +108,7 @@ fn a_crowd_is_served_and_costs_no_failover() {
         };
         let back = all_write(&clients, heal).await;
         println!("{count} clients: gathered after {gathered:?}, back after {back:?}");
-        let most = Span::from_millis(2_000 + 4 * u64::from(count));
+        let most = Span::from_millis(500 + 3 * u64::from(count));
         assert!(gathered < most && back < most, "more than {most:?}");
         assert_eq!(until_whole(&observer).await.recoveries, []);
     });
