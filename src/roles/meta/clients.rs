@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc as std_mpsc;
 
 use anyhow::Result;
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_local;
 
@@ -194,7 +195,8 @@ impl FrameHandler for ClientReader {
         }
         let (reply, answered) = oneshot::channel();
         let asked = Asked { request, admin: self.admin, reply };
-        if self.requests.try_send(asked).is_err() {
+        // A queue that is closed drops the reply, as a metaserver does that stops.
+        if let Err(TrySendError::Full(_)) = self.requests.try_send(asked) {
             answer(&self.connection, id, ClusterAnswer::Refused(ClusterRefusal::Busy));
             return Ok(());
         }
