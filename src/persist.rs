@@ -125,12 +125,13 @@ pub fn written(bytes: &[u8]) -> usize {
 /// replacement. So a file that was replaced once can be replaced on a disk that is completely full.
 ///
 /// # Errors
-/// The disk refused; the old file is unchanged.
+/// The disk refused, or `path` is a directory; the old file is unchanged.
 pub fn replace(path: &Path, text: &str, access: Access, lasting: Lasting) -> io::Result<()> {
-    let mut name = OsString::from(".");
-    name.push(path.file_name().unwrap_or_default());
-    name.push(".new");
-    let new = path.with_file_name(name);
+    // Unlike a rename, an exchange would move a directory out of the way.
+    if path.is_dir() {
+        return Err(io::ErrorKind::IsADirectory.into());
+    }
+    let new = spare(path);
     write(&new, text, access, lasting)?;
     let is_kept = match renameat_with(CWD, new.as_path(), CWD, path, RenameFlags::EXCHANGE) {
         Ok(()) => true,
@@ -149,6 +150,20 @@ pub fn replace(path: &Path, text: &str, access: Access, lasting: Lasting) -> io:
         let _ = write(&new, text, access, lasting);
     }
     Ok(())
+}
+
+/// Whether `replace` has written `path`, even if its content is damaged now.
+#[must_use]
+pub fn was_replaced(path: &Path) -> bool {
+    spare(path).is_file()
+}
+
+/// The file that holds the space for the next replacement of `path`.
+fn spare(path: &Path) -> PathBuf {
+    let mut name = OsString::from(".");
+    name.push(path.file_name().unwrap_or_default());
+    name.push(".new");
+    path.with_file_name(name)
 }
 
 /// Overwrites the existing file within its space.

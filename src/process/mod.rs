@@ -26,6 +26,7 @@ pub mod inherited;
 pub mod memory;
 pub mod notify;
 pub mod open_files;
+mod ownership;
 pub mod proof;
 pub mod spawner;
 pub mod state_dir;

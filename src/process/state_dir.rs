@@ -32,7 +32,7 @@ use std::time::Duration;
 use rustix::rand::{GetRandomFlags, getrandom};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{ProcessRecord, fields, proof};
+use super::{ProcessRecord, fields, ownership, proof};
 use crate::persist::{self, Access, Lasting};
 use crate::protocol::types::{Age, ClusterId, Epoch, Incarnation, Member, Place, ServerId};
 
@@ -45,8 +45,8 @@ const OWN: u32 = 0o700;
 pub(super) const LOCK: &str = "lock";
 const AGE: &str = "age";
 const CLUSTER: &str = "cluster";
-const IDENTITY: &str = "identity";
-const RESET_SEED: &str = "reset-seed";
+pub(super) const IDENTITY: &str = "identity";
+pub(super) const RESET_SEED: &str = "reset-seed";
 const WORKERS: &str = "workers";
 pub(super) const PROCESS: &str = "process";
 pub(super) const SPAWNED: &str = "spawned";
@@ -91,6 +91,8 @@ pub enum StateError {
     Damaged { path: PathBuf },
     /// A file in it has what this program knows, and further fields.
     Foreign { path: PathBuf },
+    /// Tandem has never used the directory, and would overwrite or remove this entry of it.
+    NotOwned { path: PathBuf },
     /// The disk or the system refused.
     Io { path: PathBuf, error: io::Error },
 }
@@ -116,6 +118,12 @@ impl fmt::Display for StateError {
                 f,
                 "the file {} was written by another version of the program, and says what this \
                  one does not know: start that version; nothing was changed",
+                path.display()
+            ),
+            StateError::NotOwned { path } => write!(
+                f,
+                "{} was not created by Tandem and would be overwritten: set `state` to a \
+                 dedicated directory, or move it away",
                 path.display()
             ),
             StateError::Io { path, error } => write!(
@@ -331,6 +339,9 @@ fn says_more<T>(text: &str, parse: impl Fn(&str) -> Option<T>) -> bool {
 /// The directory's lock, or none if another process has it.
 fn try_lock(path: &Path) -> Result<Option<File>, StateError> {
     persist::make_folder(path).map_err(|error| failed(path, error))?;
+    if let Some(path) = ownership::foreign_entry(path).map_err(|error| failed(path, error))? {
+        return Err(StateError::NotOwned { path });
+    }
     let name = path.join(LOCK);
     let file = File::options().create(true).append(true).open(&name);
     let file = file.map_err(|error| failed(&name, error))?;

@@ -28,6 +28,7 @@ mod port;
 mod reply;
 mod request;
 mod script;
+mod socket_file;
 mod step;
 mod subscriptions;
 mod wave;

@@ -10,13 +10,14 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::TcpListener;
 use tokio::task::spawn_local;
 
 use super::connection::Connection;
 use super::keyspace::Notes;
 use super::reply::{Reply, Version};
 use super::request::Sizes;
+use super::socket_file::SocketFile;
 use super::wave::Wave;
 use crate::client::{Client, Session};
 use crate::clock;
@@ -84,7 +85,7 @@ pub struct Port {
 /// A socket that clients connect to.
 pub enum Socket {
     Tcp(TcpListener),
-    Unix(UnixListener, PathBuf),
+    Unix(SocketFile),
 }
 
 impl Socket {
@@ -95,16 +96,7 @@ impl Socket {
     pub async fn open(listen: &Listen) -> io::Result<Socket> {
         match listen {
             Listen::Tcp(address) => Ok(Socket::Tcp(TcpListener::bind(address).await?)),
-            Listen::Unix(path) => {
-                // A socket without a listener was left by a process that was killed.
-                if tokio::net::UnixStream::connect(path)
-                    .await
-                    .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
-                {
-                    std::fs::remove_file(path)?;
-                }
-                Ok(Socket::Unix(UnixListener::bind(path)?, path.clone()))
-            }
+            Listen::Unix(path) => Ok(Socket::Unix(SocketFile::bind(path).await?)),
         }
     }
 
@@ -115,15 +107,7 @@ impl Socket {
             Socket::Tcp(socket) => {
                 socket.local_addr().map_or_else(|_| String::new(), |it| it.to_string())
             }
-            Socket::Unix(_, path) => format!("unix:{}", path.display()),
-        }
-    }
-}
-
-impl Drop for Socket {
-    fn drop(&mut self) {
-        if let Socket::Unix(_, path) = self {
-            let _ = std::fs::remove_file(path);
+            Socket::Unix(file) => format!("unix:{}", file.path.display()),
         }
     }
 }
@@ -156,7 +140,7 @@ impl Port {
                     let _ = stream.set_nodelay(true);
                     spawn_local(self.clone().serve(stream));
                 }),
-                Socket::Unix(socket, _) => socket.accept().await.map(|(stream, _)| {
+                Socket::Unix(file) => file.listener.accept().await.map(|(stream, _)| {
                     spawn_local(self.clone().serve(stream));
                 }),
             };

@@ -42,6 +42,7 @@ mod rejoin;
 mod renewal;
 mod replaced;
 mod rolling;
+mod scratch;
 mod services;
 mod shell;
 mod silence;

@@ -43,9 +43,17 @@ pub fn add_ca(config: &ClusterConfig, validity: Duration) -> Result<()> {
         "{} holds {count} CAs already; end that change first: tools/certs retire-ca",
         files.certificate.display()
     );
+    let old_key = files.key.exists().then(|| read(&files.key)).transpose()?;
+    let saved = key_before(config);
+    // An interrupted run leaves a copy of the current key. Any other key may be the only copy.
+    ensure!(
+        !saved.exists() || Some(read(&saved)?) == old_key,
+        "{} exists and is not the key of the current CA; move it away first",
+        saved.display()
+    );
     let new = make_ca(config.name(), Validity::from_now(validity)?)?;
-    if files.key.exists() {
-        folder.write_key(&key_before(config), &read(&files.key)?)?;
+    if let Some(old_key) = &old_key {
+        folder.write_key(&saved, old_key)?;
     }
     folder.write_certificate(&files.certificate, &format!("{}{old}", new.pem().certificate))?;
     folder.write_key(&files.key, &new.pem().key)
@@ -73,7 +81,10 @@ pub fn retire_ca(config: &ClusterConfig) -> Result<usize> {
             );
         }
     }
+    // Only between `add_ca` and this step is the saved key known to be that of a retired CA.
+    if others > 0 {
+        folder.remove(&key_before(config))?;
+    }
     folder.write_certificate(&files.certificate, &authority.pem().certificate)?;
-    folder.remove(&key_before(config))?;
     Ok(others)
 }

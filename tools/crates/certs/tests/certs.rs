@@ -420,3 +420,13 @@ fn the_replacement_of_a_ca_can_be_cancelled() {
     place.done(&["check"]);
     assert_eq!(place.read("ca.pem").trim_end(), old.trim_end());
 }
+
+#[test]
+fn a_key_that_add_ca_did_not_save_is_kept() {
+    let place = Place::filled("foreign_key");
+    fs::write(place.certs("ca-before.key"), "another key").expect("written");
+    let said = place.failure(&["add-ca"]);
+    assert!(said.contains("ca-before.key exists"), "{said}");
+    place.done(&["retire-ca"]);
+    assert_eq!(place.read("ca-before.key"), "another key");
+}

@@ -102,15 +102,7 @@ pub fn run(arguments: &Arguments, seed: u64, verdict: &Verdict) -> Result<Summar
         arguments.cuts_power() || !arguments.lose_state,
         "the metaserver's state is lost where the power is cut: add --nemesis power"
     );
-    ensure!(
-        !folder.exists() || folder.join("cluster.toml").exists(),
-        "{} is not of a chaos: remove it, or name another folder",
-        folder.display()
-    );
-    if folder.exists() {
-        std::fs::remove_dir_all(folder)
-            .with_context(|| format!("removing {}", folder.display()))?;
-    }
+    tandem_local::scratch::clear(folder)?;
     let history = arguments.history.clone().unwrap_or_else(|| folder.join("history.jsonl"));
     let outcome = torture(arguments, seed, &history, verdict)?;
     for line in complaints(&folder.join("logs"))? {

@@ -52,10 +52,10 @@ impl Cluster {
     /// Writes `cluster.toml` and missing certificates into `directory`, without starting a process.
     ///
     /// # Errors
-    /// The folder cannot be written, or processes of an earlier cluster run from it.
+    /// The directory is not the tools' own or cannot be written, or an earlier cluster runs in it.
     pub fn create(binary: &Path, directory: &Path, plan: &Plan) -> Result<Cluster> {
         let show = directory.display();
-        std::fs::create_dir_all(directory).with_context(|| format!("creating {show}"))?;
+        crate::scratch::claim(directory)?;
         let directory = directory.canonicalize().with_context(|| format!("finding {show}"))?;
         let path = directory.join("cluster.toml");
         let running = Process::all(&path)?;

@@ -26,6 +26,7 @@ mod progress;
 mod resident;
 mod restart;
 mod runtime;
+pub mod scratch;
 pub mod stage;
 pub mod status;
 mod supervise;

@@ -12,7 +12,7 @@ use tandem::protocol::meta::{ServerStatus, Status};
 use tandem::protocol::time::{Span, Time};
 use tandem::protocol::types::{Epoch, KeySet, Member};
 
-use crate::{CLIENT, Cluster, Load, Plan, Process, Role, status, wait};
+use crate::{CLIENT, Cluster, Load, Plan, Process, Role, scratch, status, wait};
 
 /// Time until every key set has all its copies, after a start or a failure.
 pub const WHOLE: Duration = Duration::from_secs(60);
@@ -66,15 +66,7 @@ impl Stage {
             let running = Cluster::open(binary, folder)?.processes()?;
             ensure!(running.is_empty(), "another run has a cluster there: {running:?}");
         }
-        ensure!(
-            !folder.exists() || config.exists(),
-            "{} holds no cluster and is not cleared: remove it, or name another folder",
-            folder.display()
-        );
-        if folder.exists() {
-            std::fs::remove_dir_all(folder)
-                .with_context(|| format!("removing {}", folder.display()))?;
-        }
+        scratch::clear(folder)?;
         let mut cluster = Cluster::create(binary, folder, plan)?;
         cluster.start_all()?;
         let client = connect(&cluster)?;

@@ -95,6 +95,7 @@ fn create(binary: &Path, folder: &Path) -> Result<Cluster> {
     if config.exists() && !Cluster::open(binary, folder)?.processes()?.is_empty() {
         bail!("a cluster is up that --keep left; stop it first: tools/quickstart --stop");
     }
+    tandem_local::scratch::claim(folder)?;
     for stale in ["state", "logs"].map(|name| folder.join(name)).iter().filter(|it| it.exists()) {
         std::fs::remove_dir_all(stale).with_context(|| format!("removing {}", stale.display()))?;
     }
