@@ -6,7 +6,9 @@
 //! and note when. States of random moments are restored and compared with that.
 
 use std::collections::hash_map::RandomState;
+use std::fs;
 use std::hash::BuildHasher;
+use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Child;
 use std::sync::Arc;
@@ -161,4 +163,49 @@ fn any_moment_can_be_restored() {
     check(&other, &archive, to, &written);
     let early = run(&other, &["admin", "restore", folder, "--over", "--at", "2001-01-01"]);
     assert!(early.is_err_and(|it| it.contains("the archive does not know 2001-01-01")));
+}
+
+/// A cluster of one server, for tests that need no failover.
+fn small_cluster() -> TestCluster {
+    let plan = Plan { servers: 1, replicas: 1, key_sets: 4, durable: false, ..Plan::default() };
+    let made = TestCluster::start(&plan);
+    until_whole(&client(&made));
+    made
+}
+
+fn text(path: &Path) -> &str {
+    path.to_str().expect("test directories have plain names")
+}
+
+fn until_exists(path: &Path, exists: bool) {
+    wait::until("a change in the archive's directory", Duration::from_secs(60), || {
+        if path.exists() == exists { Ok(()) } else { Err(format!("{path:?}: not {exists}")) }
+    });
+}
+
+#[test]
+fn only_files_of_the_archive_are_deleted() {
+    let made = small_cluster();
+    let nightly = made.folder.join("nightly");
+    run(&made, &["admin", "backup", text(&nightly.join("20261224"))]).expect("a backup");
+    let refused = run(&made, &["admin", "archive", text(&nightly)]).expect_err("it has backups");
+    assert!(refused.contains("is not an archive and is not empty"), "{refused}");
+    assert_eq!(fs::read_dir(&nightly).expect("a directory").count(), 1, "it was changed");
+
+    let archive = made.folder.join("archive");
+    let first = archiving(&made, text(&archive));
+    until_exists(&archive.join("000001/based.json"), true);
+    end(first);
+    let foreign = ["202611/invoices.txt", "000001/notes.txt", "000001/backup/notes.txt"];
+    fs::create_dir(archive.join("202611")).expect("writable");
+    foreign.iter().for_each(|name| fs::write(archive.join(name), "mine").expect("writable"));
+    symlink(nightly.join("20261224"), archive.join("000000")).expect("writable");
+    let mut command = made.cluster.client("ops");
+    command.args(["admin", "archive", text(&archive), "--full-every", "1s", "--keep", "0s"]);
+    let second = command.spawn().expect("the binary runs");
+    until_exists(&archive.join("000001/changes.tandem"), false);
+    end(second);
+    for name in foreign.iter().chain(&["000000/manifest.json"]) {
+        assert!(archive.join(name).exists(), "{name} was deleted");
+    }
 }

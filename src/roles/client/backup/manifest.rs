@@ -12,7 +12,8 @@ use super::damaged;
 use crate::protocol::placement::Spread;
 use crate::protocol::types::{KeySet, LossEpoch, Op, Revision};
 
-const NAME: &str = "manifest.json";
+pub(super) const NAME: &str = "manifest.json";
+const TEMPORARY: &str = "manifest.unfinished";
 /// Changes when a field changes its meaning.
 const FORMAT: u32 = 1;
 
@@ -43,6 +44,13 @@ impl SetFile {
 /// The file of a key set.
 pub(super) fn path_of(folder: &Path, set: KeySet) -> PathBuf {
     folder.join(format!("set-{:05}.tandem", set.0))
+}
+
+/// Whether a backup writes a file of this name.
+pub(super) fn is_backup_file(name: &str) -> bool {
+    let set = name.strip_prefix("set-").and_then(|it| it.strip_suffix(".tandem"));
+    let is_set = set.is_some_and(|it| it.len() == 5 && it.bytes().all(|it| it.is_ascii_digit()));
+    is_set || name == NAME || name == TEMPORARY
 }
 
 /// A whole backup.
@@ -90,7 +98,7 @@ impl Manifest {
     pub(super) fn store(&self, folder: &Path) -> io::Result<()> {
         let xxh3 = self.seal()?;
         let text = serde_json::to_vec_pretty(&Sealed { manifest: self.clone(), xxh3 })?;
-        let unfinished = folder.join("manifest.unfinished");
+        let unfinished = folder.join(TEMPORARY);
         let mut file = File::create(&unfinished)?;
         file.write_all(&text)?;
         file.sync_all()?;

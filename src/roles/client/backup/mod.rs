@@ -7,17 +7,15 @@
 //!
 //! Each key set is as it was at its revision, however much was written meanwhile; there is no one
 //! instant over key sets, as there is none for readers. A directory without a manifest is no
-//! backup: it was not finished. An archive has backups with the changes after them (`segments`).
+//! backup: it was not finished. An archive has backups with the changes after them (`archive`).
 
 mod archive;
 mod file;
 mod lifetimes;
-mod log;
 mod manifest;
 mod moment;
 mod pace;
 mod restore;
-mod segments;
 mod take;
 mod verify;
 

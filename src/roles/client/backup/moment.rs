@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::super::Failure;
+use super::archive::directory;
+use super::archive::log::{self, Change, Logged};
+use super::archive::segment::Segment;
 use super::damaged;
 use super::file::{Reader, Stored};
-use super::log::{self, Change, Logged};
 use super::manifest::{Manifest, SetFile};
-use super::segments::{Based, Segment};
 use crate::protocol::types::{Key, KeySet, Record, Revision};
 
 /// What is restored.
@@ -23,7 +24,7 @@ pub(super) struct Opened {
 /// The changes after a backup, up to a moment.
 struct Moment {
     at: u64,
-    based: Based,
+    taken_ms: u64,
     changes: PathBuf,
     /// Where the changes of each key set stand.
     places: BTreeMap<KeySet, Vec<u64>>,
@@ -50,16 +51,16 @@ impl Opened {
             return Ok(Opened { folder: folder.to_owned(), manifest, moment: None });
         }
         let is_before =
-            |it: &&Segment| it.based.is_some_and(|based| at.is_none_or(|at| based.taken_ms <= at));
+            |it: &&Segment| it.taken_ms.is_some_and(|taken_ms| at.is_none_or(|at| taken_ms <= at));
         let segment = segments.iter().rfind(is_before).ok_or_else(|| missing(&segments, at))?;
-        let Some(based) = segment.based else { return Err(missing(&segments, at)) };
-        let (span, places) = read(segment, based)?;
+        let Some(taken_ms) = segment.taken_ms else { return Err(missing(&segments, at)) };
+        let (span, places) = read(segment, taken_ms)?;
         let at = at.unwrap_or(span.to);
         if at > span.to {
             return Err(missing(&segments, Some(at)));
         }
-        let changes = segment.changes();
-        let moment = Some(Moment { at, based, changes, places });
+        let changes = segment.log();
+        let moment = Some(Moment { at, taken_ms, changes, places });
         let folder = segment.backup();
         Ok(Opened { manifest: Manifest::load(&folder)?, folder, moment })
     }
@@ -103,7 +104,7 @@ impl Source<'_> {
             match (piece, &self.later) {
                 (Stored::End { .. }, Some(_)) => self.base = None,
                 (Stored::Lifetimes(lifetimes), Some(later)) => {
-                    let passed = later.moment.at.saturating_sub(later.moment.based.taken_ms);
+                    let passed = later.moment.at.saturating_sub(later.moment.taken_ms);
                     let left = |(key, left): (Key, u64)| (key, left.saturating_sub(passed).max(1));
                     let lifetimes = lifetimes.into_iter().map(left).collect();
                     return Ok((Stored::Lifetimes(lifetimes), bytes));
@@ -167,15 +168,14 @@ impl Later<'_> {
 
 /// The segments of an archive; none if the folder is something else.
 pub(super) fn segments(folder: &Path) -> Result<Vec<Segment>, Failure> {
-    let unreadable = |error| damaged(format!("cannot read {}: {error}", folder.display()));
-    Segment::all(folder).map_err(unreadable)
+    Ok(directory::segments(folder)?.unwrap_or_default())
 }
 
 /// The moments that can be restored, and where the changes of each key set stand.
-fn read(segment: &Segment, based: Based) -> Result<(Span, BTreeMap<KeySet, Vec<u64>>), Failure> {
-    let mut reader = log::Reader::open(&segment.changes())?;
+fn read(segment: &Segment, taken_ms: u64) -> Result<(Span, BTreeMap<KeySet, Vec<u64>>), Failure> {
+    let mut reader = log::Reader::open(&segment.log())?;
     let mut places: BTreeMap<KeySet, Vec<u64>> = BTreeMap::new();
-    let mut span = Span { from: based.taken_ms, to: based.taken_ms, changes: 0 };
+    let mut span = Span { from: taken_ms, to: taken_ms, changes: 0 };
     let mut changes_so_far = 0;
     loop {
         let place = reader.place();
@@ -194,8 +194,8 @@ fn read(segment: &Segment, based: Based) -> Result<(Span, BTreeMap<KeySet, Vec<u
 
 /// What each segment can restore.
 pub(super) fn spans(segments: &[Segment]) -> Result<Vec<Span>, Failure> {
-    let based = segments.iter().filter_map(|it| Some((it, it.based?)));
-    based.map(|(segment, based)| Ok(read(segment, based)?.0)).collect()
+    let based = segments.iter().filter_map(|it| Some((it, it.taken_ms?)));
+    based.map(|(segment, taken_ms)| Ok(read(segment, taken_ms)?.0)).collect()
 }
 
 fn missing(segments: &[Segment], at: Option<u64>) -> Failure {

@@ -10,10 +10,10 @@ use serde_json::json;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::super::{Failure, Format, report};
+use super::archive::segment::Segment;
 use super::file::{Reader, Stored};
 use super::manifest::{Manifest, SetFile};
 use super::moment::{Span, segments, shown, spans};
-use super::segments::Segment;
 use super::{bar, cores, damaged};
 use crate::protocol::placement::Spread;
 use crate::protocol::types::{Key, KeySet, Record};
@@ -63,7 +63,7 @@ pub(in super::super) fn run(folder: &Path, format: Format) -> Result<Exit, Failu
 
 /// Reads all of an archive, and tells which moments it can restore.
 fn archive(segments: &[Segment], format: Format) -> Result<Exit, Failure> {
-    for segment in segments.iter().filter(|it| it.based.is_some()) {
+    for segment in segments.iter().filter(|it| it.taken_ms.is_some()) {
         let folder = segment.backup();
         check(&folder, &Manifest::load(&folder)?)?;
     }

@@ -3,8 +3,11 @@
 //! A watch tells all changes. Beside it a backup is taken now and then. Once the changes are past
 //! what the backup has, both together tell what the cluster was at any later moment.
 
+pub(super) mod directory;
+pub(super) mod log;
+pub(super) mod segment;
+
 use std::collections::VecDeque;
-use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,17 +15,17 @@ use std::thread::{Scope, scope};
 use std::time::Duration;
 
 use indicatif::ProgressBar;
-use rustix::fs::{FlockOperation, flock};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
+use self::directory::Directory;
+use self::log::{Change, Logged, Reader, Writer};
+use self::segment::Segment;
 use super::super::{Context, Failure, Format, report};
-use super::log::{Change, Logged, Reader, Writer};
 use super::manifest::Manifest;
-use super::moment::{segments, shown};
-use super::segments::{Based, Segment, outdated};
+use super::moment::shown;
 use super::take::take;
 use super::{ms, now_ms, tell};
 use crate::client::{Session, Watch, WatchEvent, WatchFrom, WatchPosition};
@@ -63,7 +66,8 @@ pub(in super::super) fn run(
     keeping: Keeping,
 ) -> Result<Exit, Failure> {
     inherited::keep_private();
-    let _lock = lock(folder)?;
+    let directory = Directory::lock(folder)?;
+    directory.mark()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let over = AtomicBool::new(false);
     scope(|threads| {
@@ -71,6 +75,8 @@ pub(in super::super) fn run(
         let mut archive = Archive {
             context,
             folder,
+            directory: &directory,
+            cluster: String::new(),
             keeping,
             threads,
             over: &over,
@@ -105,25 +111,10 @@ fn unwritable(path: &Path, error: &io::Error) -> Failure {
     Failure::usage(format!("cannot write {}: {error}", path.display()))
 }
 
-/// One process writes an archive.
-fn lock(folder: &Path) -> Result<File, Failure> {
-    let path = folder.join("lock");
-    let failed = |error: io::Error| unwritable(&path, &error);
-    std::fs::create_dir_all(folder).map_err(failed)?;
-    if segments(folder)?.is_empty() {
-        let known = |name: &std::ffi::OsStr| name == "lock" || name == "lost+found";
-        let mut entries = std::fs::read_dir(folder).map_err(failed)?;
-        if entries.any(|it| it.is_ok_and(|it| !known(&it.file_name()))) {
-            let folder = folder.display();
-            let words = format!("{folder} is no archive, and not empty: name another directory");
-            return Err(Failure::usage(words));
-        }
-    }
-    let file = File::create(&path).map_err(failed)?;
-    flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(|_| {
-        Failure::usage(format!("another process writes this archive: it holds {}", path.display()))
-    })?;
-    Ok(file)
+/// The segments that are not needed to restore any moment after `since_ms`.
+fn outdated(segments: &[Segment], since_ms: u64) -> &[Segment] {
+    let reaches = |it: &Segment| it.taken_ms.is_some_and(|it| it <= since_ms);
+    &segments[..segments.iter().rposition(reaches).unwrap_or(0)]
 }
 
 /// What happens to the next backup.
@@ -131,12 +122,14 @@ enum Base {
     DueAt(Time),
     UnderWay,
     /// It is finished. It counts once everything before that is in the archive.
-    Taken(Based),
+    Taken(u64),
 }
 
 struct Archive<'scope, 'env> {
     context: &'env Context,
     folder: &'env Path,
+    directory: &'env Directory,
+    cluster: String,
     keeping: Keeping,
     threads: &'scope Scope<'scope, 'env>,
     over: &'env AtomicBool,
@@ -163,6 +156,9 @@ impl<'scope, 'env> Archive<'scope, 'env> {
         inherited::leave_signals_to_role();
         let session = self.context.session();
         self.spread = session.spread().await?;
+        let view = self.context.client.view(self.context.timeout).await;
+        let view = view.map_err(|words| Failure { exit: Exit::Unavailable, words })?;
+        self.cluster = view.cluster.to_string();
         let mut watch = self.resume(&session)?;
         let (tell, mut marks) = mpsc::unbounded_channel();
         tokio::spawn(mark(session.clone(), tell));
@@ -218,11 +214,12 @@ impl<'scope, 'env> Archive<'scope, 'env> {
 
     /// Goes on with the newest backup, if there is one that is not too old.
     fn resume(&mut self, session: &Session) -> Result<Watch, Failure> {
-        let last = segments(self.folder)?.into_iter().rfind(|it| it.based.is_some());
+        let last = self.directory.segments()?.into_iter().rfind(|it| !it.is_unfinished());
         if let Some(segment) = last
-            && let Some(based) = segment.based
+            && segment.is_owned()
+            && let Some(taken_ms) = segment.taken_ms
         {
-            let path = segment.changes();
+            let path = segment.log();
             let mut reader = Reader::open(&path)?;
             let mut end = None;
             while let Some(piece) = reader.next() {
@@ -234,7 +231,7 @@ impl<'scope, 'env> Archive<'scope, 'env> {
                 && let Ok(position) = position.parse()
             {
                 let log = Writer::reopen(&path, place).map_err(|error| self.failed(&error))?;
-                let age = Duration::from_millis(now_ms().saturating_sub(based.taken_ms));
+                let age = Duration::from_millis(now_ms().saturating_sub(taken_ms));
                 let left = self.keeping.full_every.saturating_sub(age);
                 self.base = Base::DueAt(clock::now() + left.into());
                 self.segments.push((segment, log));
@@ -273,12 +270,12 @@ impl<'scope, 'env> Archive<'scope, 'env> {
         self.append(&Logged::Complete { at, position: position.to_string() })?;
         let synced = self.segments.iter_mut().try_for_each(|(_, log)| log.sync());
         synced.map_err(|error| self.failed(&error))?;
-        if let Base::Taken(based) = self.base
-            && at >= based.taken_ms
+        if let Base::Taken(taken_ms) = self.base
+            && at >= taken_ms
         {
-            self.on_based(based)?;
+            self.on_based(taken_ms)?;
         }
-        if self.segments.iter().any(|(it, _)| it.based.is_some()) {
+        if self.segments.iter().any(|(it, _)| it.taken_ms.is_some()) {
             self.complete = Some(at);
             if at >= self.told_at + TOLD_EVERY_MS {
                 self.told_at = at;
@@ -293,15 +290,15 @@ impl<'scope, 'env> Archive<'scope, 'env> {
     /// Begins a segment, and its backup on another thread.
     fn begin_backup(&mut self) -> Result<(), Failure> {
         self.write_gathered()?;
-        let all = segments(self.folder)?;
         // What an earlier run did not finish.
-        for left in all.iter().filter(|it| it.based.is_none()) {
-            std::fs::remove_dir_all(&left.folder).map_err(|error| self.failed(&error))?;
+        for left in self.directory.segments()? {
+            if left.is_unfinished() && self.directory.owns(&left) {
+                left.delete().map_err(|error| self.failed(&error))?;
+            }
         }
-        let number = all.last().map_or(1, |it| it.number + 1);
-        let segment = Segment::new(self.folder, number);
-        let made = std::fs::create_dir(&segment.folder);
-        let log = made.and_then(|()| Writer::create(&segment.changes()));
+        let segment = Segment::create(self.folder, &self.cluster);
+        let segment = segment.map_err(|error| self.failed(&error))?;
+        let log = Writer::create(&segment.log());
         let log = log.map_err(|error| self.failed(&error))?;
         let (context, over, told) = (self.context, self.over, self.told.clone());
         let backup = segment.backup();
@@ -316,15 +313,15 @@ impl<'scope, 'env> Archive<'scope, 'env> {
 
     fn on_taken(&mut self, outcome: Result<Manifest, Failure>) -> Result<(), Failure> {
         match outcome {
-            Ok(_) if self.segments.last().is_some_and(|(it, _)| it.based.is_none()) => {
-                self.base = Base::Taken(Based { taken_ms: now_ms() });
+            Ok(_) if self.segments.last().is_some_and(|(it, _)| it.taken_ms.is_none()) => {
+                self.base = Base::Taken(now_ms());
             }
             // Its segment was given up meanwhile.
             Ok(_) => self.base = Base::DueAt(clock::now()),
             Err(failure) if failure.exit == Exit::Usage => return Err(failure),
             Err(failure) => {
                 say(format_args!("tandem: a backup failed, and is taken again: {}", failure.words));
-                self.segments.retain(|(it, _)| it.based.is_some());
+                self.segments.retain(|(it, _)| it.taken_ms.is_some());
                 self.base = Base::DueAt(clock::now() + AGAIN.into());
             }
         }
@@ -332,15 +329,17 @@ impl<'scope, 'env> Archive<'scope, 'env> {
     }
 
     /// The newest backup counts: older ones are needed only for the moments before it.
-    fn on_based(&mut self, based: Based) -> Result<(), Failure> {
+    fn on_based(&mut self, taken_ms: u64) -> Result<(), Failure> {
         if let Some((mut segment, log)) = self.segments.pop() {
-            segment.store(based).map_err(|error| self.failed(&error))?;
+            segment.finish(taken_ms).map_err(|error| self.failed(&error))?;
             self.segments = vec![(segment, log)];
         }
         self.base = Base::DueAt(clock::now() + self.keeping.full_every.into());
         let since = now_ms().saturating_sub(self.keeping.keep.as_millis() as u64);
-        for old in outdated(&segments(self.folder)?, since) {
-            std::fs::remove_dir_all(&old.folder).map_err(|error| self.failed(&error))?;
+        for old in outdated(&self.directory.segments()?, since) {
+            if self.directory.owns(old) {
+                old.delete().map_err(|error| self.failed(&error))?;
+            }
         }
         Ok(())
     }

@@ -15,19 +15,26 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::super::Failure;
-use super::damaged;
-use super::file::PIECE_BYTES_MAX;
+use super::super::super::Failure;
+use super::super::damaged;
+use super::super::file::PIECE_BYTES_MAX;
 use crate::protocol::types::{Key, KeySet, Revision, Value};
 
 const MAGIC: &[u8; 8] = b"TANDEMCH";
 /// Changes when a piece changes.
 const FORMAT: u32 = 1;
 const HEADER_BYTES: u64 = 16;
+/// The offset of the first record.
+pub const START: u64 = HEADER_BYTES;
+
+/// Whether the file is a change log.
+pub fn has_header(path: &Path) -> bool {
+    Reader::open(path).is_ok()
+}
 
 /// What the file consists of. Times are milliseconds since 1970.
 #[derive(Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) enum Logged {
+pub enum Logged {
     /// Changes of a key set, in the order of their ops.
     Changes { set: KeySet, changes: Vec<Change> },
     /// All that was committed before `at` stands above. A watch goes on from `position`.
@@ -35,24 +42,24 @@ pub(super) enum Logged {
 }
 
 #[derive(Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) struct Change {
-    pub(super) key: Key,
+pub struct Change {
+    pub key: Key,
     /// None = it was deleted.
-    pub(super) value: Option<Value>,
-    pub(super) revision: Revision,
-    pub(super) at: u64,
+    pub value: Option<Value>,
+    pub revision: Revision,
+    pub at: u64,
     /// How long the key was there from then on; none = for good.
-    pub(super) lifetime_ms: Option<u64>,
+    pub lifetime_ms: Option<u64>,
 }
 
 /// Writes at the end of the file.
-pub(super) struct Writer {
+pub struct Writer {
     out: BufWriter<File>,
     place: u64,
 }
 
 impl Writer {
-    pub(super) fn create(path: &Path) -> io::Result<Writer> {
+    pub fn create(path: &Path) -> io::Result<Writer> {
         let file = File::options().write(true).create_new(true).open(path)?;
         let mut out = BufWriter::new(file);
         out.write_all(MAGIC)?;
@@ -62,14 +69,14 @@ impl Writer {
     }
 
     /// Goes on at `place`. What stands behind it is dropped.
-    pub(super) fn reopen(path: &Path, place: u64) -> io::Result<Writer> {
+    pub fn reopen(path: &Path, place: u64) -> io::Result<Writer> {
         let mut file = File::options().write(true).open(path)?;
         file.set_len(place)?;
         file.seek(SeekFrom::End(0))?;
         Ok(Writer { out: BufWriter::new(file), place })
     }
 
-    pub(super) fn append(&mut self, piece: &Logged) -> io::Result<()> {
+    pub fn append(&mut self, piece: &Logged) -> io::Result<()> {
         let payload = postcard::to_stdvec(piece).map_err(io::Error::other)?;
         let length = u32::try_from(payload.len()).map_err(io::Error::other)?;
         self.out.write_all(&length.to_le_bytes())?;
@@ -80,21 +87,21 @@ impl Writer {
     }
 
     /// Waits until everything is on the disk.
-    pub(super) fn sync(&mut self) -> io::Result<()> {
+    pub fn sync(&mut self) -> io::Result<()> {
         self.out.flush()?;
         self.out.get_ref().sync_data()
     }
 }
 
 /// Reads the file.
-pub(super) struct Reader {
+pub struct Reader {
     input: BufReader<File>,
     path: PathBuf,
     place: u64,
 }
 
 impl Reader {
-    pub(super) fn open(path: &Path) -> Result<Reader, Failure> {
+    pub fn open(path: &Path) -> Result<Reader, Failure> {
         let unreadable = |error| damaged(format!("cannot read {}: {error}", path.display()));
         let mut input = BufReader::new(File::open(path).map_err(unreadable)?);
         let mut header = [0; HEADER_BYTES as usize];
@@ -107,12 +114,12 @@ impl Reader {
     }
 
     /// The place behind the last piece.
-    pub(super) fn place(&self) -> u64 {
+    pub fn place(&self) -> u64 {
         self.place
     }
 
     /// The next piece; none at the end of what is whole.
-    pub(super) fn next(&mut self) -> Option<Logged> {
+    pub fn next(&mut self) -> Option<Logged> {
         let (mut length, mut sum) = ([0; 4], [0; 8]);
         self.input.read_exact(&mut length).ok()?;
         self.input.read_exact(&mut sum).ok()?;
@@ -131,7 +138,7 @@ impl Reader {
     }
 
     /// The piece at `place`, which was read before.
-    pub(super) fn at(&mut self, place: u64) -> Result<Logged, Failure> {
+    pub fn at(&mut self, place: u64) -> Result<Logged, Failure> {
         let failed = |path: &Path| damaged(format!("{} changed or cannot be read", path.display()));
         // Pieces that are close to each other are read from the buffer.
         let by = place.cast_signed().wrapping_sub(self.place.cast_signed());
