@@ -187,6 +187,7 @@ impl Ask {
             | ClusterRequest::Drain { .. }
             | ClusterRequest::SetCopies { .. }
             | ClusterRequest::ChoosePrimary { .. }
+            | ClusterRequest::RaiseRevisions { .. }
             | ClusterRequest::Endings
             | ClusterRequest::BackedUp { .. }
             | ClusterRequest::Restart { .. }

@@ -11,16 +11,17 @@ use super::handle::Session;
 use super::update::is_done;
 use super::watch::{WatchEvent, WatchFrom};
 use crate::clock;
-use crate::protocol::message::{Action, Expect, Lifetime, Only, Update, When};
+use crate::protocol::message::{Action, Expect, Lifetime, Only, Rejection, Update, When};
 use crate::protocol::time::{Span, Time};
-use crate::protocol::types::{Key, Revision, Value};
+use crate::protocol::token::fencing_token;
+use crate::protocol::types::{Epoch, Key, Position, Revision, Value};
 
 /// A lock that this program holds. Dropped without `release`, it is free once its time is up.
 pub struct Lock {
     session: Session,
     key: Key,
     holder: Value,
-    revision: Revision,
+    token: u64,
     lifetime: Duration,
     /// Until then it is surely held.
     until: Time,
@@ -57,7 +58,13 @@ impl Session {
         };
         let until = surely_until(begun, lifetime);
         let session = self.clone();
-        Ok(Some(Lock { session, key, holder, revision, lifetime, until }))
+        let token = fencing_token(revision);
+        let lock = Lock { session, key, holder, token: token.unwrap_or(0), lifetime, until };
+        if token.is_none() {
+            lock.release().await?;
+            return Err(token_overflow(revision));
+        }
+        Ok(Some(lock))
     }
 
     /// Waits until the lock is free, and takes it. See `try_lock`.
@@ -92,7 +99,7 @@ impl Lock {
     /// numbers than it has seen is safe from a holder that was paused for too long.
     #[must_use]
     pub fn token(&self) -> u64 {
-        u64::from(self.revision.loss_epoch.0) << 48 | self.revision.op.0
+        self.token
     }
 
     /// How long it is held from each renewal on.
@@ -147,4 +154,14 @@ impl Lock {
 /// little faster.
 fn surely_until(begun: Time, lifetime: Duration) -> Time {
     begun + Span::from(lifetime).scaled(98, 100)
+}
+
+/// The error for a lock whose revision has no fencing token. A smaller token would be unsafe.
+fn token_overflow(Revision { loss_epoch, op }: Revision) -> Error {
+    let what = format!(
+        "acquiring the lock, whose fencing token would combine loss epoch {} and op {},",
+        loss_epoch.0, op.0
+    );
+    let position = Position { loss_epoch, epoch: Epoch(0), op };
+    Error::Rejected { what, position, why: Rejection::Overflow }
 }

@@ -16,6 +16,7 @@ use super::meta::durable::MetaRecord;
 use super::recovered_replica::PersistentState;
 use super::space::Space;
 use super::time::Span;
+use super::ttl_clock::TtlClock;
 use super::types::{
     Age, Changes, ClusterId, Entry, Expiry, Key, KeySet, LinkId, Member, Op, Record, Revision,
     RunId, ServerId, Value, WorkerId,
@@ -152,6 +153,9 @@ pub enum WorkerInput {
     WallClock {
         ahead_ms: u64,
     },
+    /// Workers other than worker 0, at the start: the TTL clock that worker 0 had when the process
+    /// was registered (rule 30).
+    InheritClock(TtlClock),
     /// The worker becomes idle once nothing has happened for this long (rule 27). Sent at the
     /// start.
     MayIdle {
@@ -231,6 +235,7 @@ pub enum WorkerEffect {
         member: Member,
         cluster: ClusterId,
         view: View,
+        clock: Option<TtlClock>,
     },
     /// This process must end: the metaserver refuses it.
     Deposed {
@@ -500,6 +505,7 @@ pub enum MetaEffect {
 ///   metaserver's state is old.
 /// - `StaysOutdated`: what prevents the metaserver from bringing its state up to date.
 /// - `CaughtUp`: the servers from whose reports the new state is made.
+/// - `Raised`: a key set continues with its data in a higher loss epoch.
 /// - `TakenBack`: a lost key set goes on from an old copy.
 /// - `Gone`: a key set is served without some of its acknowledged writes.
 /// - `Replaced`: in how many key sets other servers take the places of `server`.
@@ -519,6 +525,7 @@ pub enum MetaNote {
     Moving { set: KeySet, from: ServerId, to: ServerId },
     Replaced { server: ServerId, sets: u16 },
     Lost { set: KeySet },
+    Raised { set: KeySet, loss_epoch: super::types::LossEpoch },
     TakenBack { set: KeySet, from: Member, copy: LogEnd, committed: Op },
     Gone { set: KeySet, primary: Member, gone: super::meta::durable::Gone },
     Born { sets: u16 },

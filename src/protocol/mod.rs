@@ -28,6 +28,8 @@ pub mod session;
 pub mod space;
 pub mod time;
 pub mod timing;
+pub mod token;
+pub mod ttl_clock;
 pub mod types;
 pub mod view;
 pub mod worker;

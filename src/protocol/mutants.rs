@@ -159,6 +159,16 @@ mutants! {
         "an early write follows one of its key that no other copy has";
     ForbiddenJoins "forbidden-joins"
         "a forbidden server joins with its certificate";
+    ClockNotRelayed "clock-not-relayed"
+        "the metaserver does not send the TTL clock to a server that registers";
+    ClockNotAwaited "clock-not-awaited"
+        "a restarted metaserver registers servers before a survivor has reported the TTL clock";
+    RaisesUnsealed "raises-unsealed"
+        "the metaserver raises a loss epoch before the secondaries are sealed";
+    SealNotDurable "seal-not-durable"
+        "a replica reports a seal that a restart would lose";
+    TokenWraps "token-wraps"
+        "a fencing token drops the upper bits of its loss epoch";
     ScalesAtOnce "scales-at-once"
         "a load that does not last changes the number of servers";
 }

@@ -41,7 +41,7 @@ number!(
     /// Place of a write in its key set; the first write is 1.
     Op(u64), "op");
 number!(
-    /// Counts the times that a key set was reopened after losing data.
+    /// Grows when a key set is reopened after losing data, and before a restore (rule 31).
     LossEpoch(u32), "L");
 number!(
     /// One recovery, as the metaserver wrote it down.

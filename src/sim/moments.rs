@@ -57,6 +57,8 @@ fn of_a_word_to_meta(from: Node, message: &ToMeta) -> Option<Moment> {
         | ToMeta::Stored(_)
         | ToMeta::Load(_)
         | ToMeta::LostWrite { .. }
+        | ToMeta::Clock { .. }
+        | ToMeta::Sealed { .. }
         | ToMeta::Idle { .. }
         | ToMeta::Takes { .. } => None,
     }
@@ -87,6 +89,8 @@ fn of_an_order(to: Node, message: &ToServer) -> Option<Moment> {
         | ToServer::Access(_)
         | ToServer::OverQuota(_)
         | ToServer::Keys(_)
+        | ToServer::Clock { .. }
+        | ToServer::Seal { .. }
         | ToServer::StartOver
         | ToServer::Halt => None,
     }

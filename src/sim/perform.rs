@@ -107,7 +107,7 @@ impl World {
                 }
             }
             WorkerEffect::Reply { ticket, answer } => self.reply(server, process, ticket, answer),
-            WorkerEffect::Registered { member, cluster, view } => {
+            WorkerEffect::Registered { member, cluster, view, .. } => {
                 if let Some(it) = self.servers.get_mut(&server) {
                     it.directory.cluster = Some(cluster);
                     if let Some(server_disk) = &mut it.server_disk {
@@ -363,6 +363,7 @@ impl World {
             | MetaNote::Delayed { .. }
             | MetaNote::WentBack { .. }
             | MetaNote::TakenBack { .. }
+            | MetaNote::Raised { .. }
             | MetaNote::Outdated { .. }
             | MetaNote::StaysOutdated { .. }
             | MetaNote::CaughtUp { .. }

@@ -5,11 +5,11 @@ use std::borrow::Cow;
 
 use crate::protocol::message::{
     ClusterAnswer, ClusterRequest, ElasticRequest, FEATURE_ACCESS, FEATURE_CLOCK,
-    FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN, FEATURE_EARLY, FEATURE_ELASTIC,
-    FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEYS, FEATURE_LIFETIMES, FEATURE_LOSSES,
-    FEATURE_MEMBERSHIP, FEATURE_PATIENCE, FEATURE_POINTS, FEATURE_RESTART, FEATURE_SHORTAGES,
-    FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_TRANSACTIONS, FEATURE_WATCHES, MetaRefusal,
-    MoveCommand, PeerMessage, ToMeta,
+    FEATURE_CLOCK_RELAY, FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN, FEATURE_EARLY,
+    FEATURE_ELASTIC, FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEYS, FEATURE_LIFETIMES,
+    FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_PATIENCE, FEATURE_POINTS, FEATURE_RAISE,
+    FEATURE_RESTART, FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_TRANSACTIONS,
+    FEATURE_WATCHES, MetaRefusal, MoveCommand, PeerMessage, ToMeta, ToServer,
 };
 
 /// The features that this build has beyond the oldest version.
@@ -33,7 +33,9 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_ELASTIC
     | FEATURE_IDLE
     | FEATURE_KEYS
-    | FEATURE_MEMBERSHIP;
+    | FEATURE_MEMBERSHIP
+    | FEATURE_CLOCK_RELAY
+    | FEATURE_RAISE;
 
 /// The form of `message` for a metaserver with these features; none if that metaserver neither
 /// knows nor needs the message.
@@ -41,6 +43,8 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
 pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>> {
     match message {
         ToMeta::Stored(_) if features & FEATURE_ACCESS == 0 => None,
+        ToMeta::Clock { .. } if features & FEATURE_CLOCK_RELAY == 0 => None,
+        ToMeta::Sealed { .. } if features & FEATURE_RAISE == 0 => None,
         ToMeta::Idle { .. } if features & FEATURE_IDLE == 0 => None,
         ToMeta::LostWrite { .. } if features & FEATURE_KEYS == 0 => None,
         ToMeta::Load(_) if features & FEATURE_ELASTIC == 0 => None,
@@ -77,11 +81,22 @@ pub fn is_for_peer(features: u64, message: &PeerMessage) -> bool {
     }
 }
 
+/// Whether a server with these features understands this message of the metaserver.
+#[must_use]
+pub fn is_for_server(features: u64, message: &ToServer) -> bool {
+    match message {
+        ToServer::Clock { .. } => features & FEATURE_CLOCK_RELAY != 0,
+        ToServer::Seal { .. } => features & FEATURE_RAISE != 0,
+        _ => true,
+    }
+}
+
 /// The form of `request` for a metaserver with these features; none if it has no answer.
 #[must_use]
 pub fn request_for(features: u64, request: &ClusterRequest) -> Option<Cow<'_, ClusterRequest>> {
     match request {
         ClusterRequest::Credentials if features & FEATURE_CREDENTIALS == 0 => None,
+        ClusterRequest::RaiseRevisions { .. } if features & FEATURE_RAISE == 0 => None,
         ClusterRequest::Patience if features & FEATURE_PATIENCE == 0 => None,
         ClusterRequest::Drain { .. } | ClusterRequest::SetCopies { .. }
             if features & FEATURE_DRAIN == 0 =>
@@ -133,5 +148,34 @@ pub fn answer_for(features: u64, answer: ClusterAnswer) -> ClusterAnswer {
             ClusterAnswer::Refused(MetaRefusal::from(refusal).into())
         }
         answer => answer,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a side without a feature is never sent that feature's messages.
+    //! Method: the features of the last released version.
+
+    use super::*;
+    use crate::protocol::message::Seal;
+    use crate::protocol::types::{Epoch, Expiry, Incarnation, KeySet, LossEpoch, Op};
+
+    #[test]
+    fn clock_readings_and_seals_go_only_to_sides_that_know_them() {
+        let (now, origin) = (Expiry(1), Incarnation(1));
+        let seal = Seal { set: KeySet(0), epoch: Epoch(1), loss_epoch: LossEpoch(16) };
+        for (features, knows) in [(FEATURE_CLOCK_RELAY - 1, false), (FEATURES, true)] {
+            for message in
+                [ToMeta::Clock { now, origin }, ToMeta::Sealed { seal, committed: Op(0) }]
+            {
+                assert_eq!(for_metaserver(features, &message).is_some(), knows, "{message:?}");
+            }
+            let clock = ToServer::Clock { now, origin, source: origin };
+            for message in [clock, ToServer::Seal { seal, committed: None }] {
+                assert_eq!(is_for_server(features, &message), knows, "{message:?}");
+            }
+            let request = ClusterRequest::RaiseRevisions { floor: seal.loss_epoch };
+            assert_eq!(request_for(features, &request).is_some(), knows);
+        }
     }
 }

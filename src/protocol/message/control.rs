@@ -8,8 +8,8 @@ use super::{Access, CredentialFacts, KeyRules, Load, StateReport, StoredSet};
 use crate::protocol::space::Space;
 use crate::protocol::time::Span;
 use crate::protocol::types::{
-    Age, ClusterId, Configuration, Epoch, Incarnation, KeySet, LossEpoch, Member, Op, Place,
-    Position, RecoveryId, ServerId,
+    Age, ClusterId, Configuration, Epoch, Expiry, Incarnation, KeySet, LossEpoch, Member, Op,
+    Place, Position, RecoveryId, ServerId,
 };
 use crate::protocol::view::{Update, View};
 
@@ -206,6 +206,24 @@ pub enum ToMeta {
         set: KeySet,
         write: Position,
     },
+    /// This worker's reading of the TTL clock (rule 30). Requires `FEATURE_CLOCK_RELAY`.
+    Clock {
+        now: Expiry,
+        origin: Incarnation,
+    },
+    /// The answer to `Seal`, once the seal is durable. Requires `FEATURE_RAISE`.
+    Sealed {
+        seal: Seal,
+        committed: Op,
+    },
+}
+
+/// A member serves nothing more in `epoch`, and keeps its data in `loss_epoch` (rule 31).
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct Seal {
+    pub set: KeySet,
+    pub epoch: Epoch,
+    pub loss_epoch: LossEpoch,
 }
 
 /// The longest key and the longest value.
@@ -395,4 +413,17 @@ pub enum ToServer {
     OverQuota(BTreeSet<String>),
     /// On every link to a worker that has `FEATURE_KEYS`, and whenever they change.
     Keys(KeyRules),
+    /// The metaserver's reading of the TTL clock, which it follows from the server process
+    /// `source` (rule 30). Requires `FEATURE_CLOCK_RELAY`.
+    Clock {
+        now: Expiry,
+        origin: Incarnation,
+        source: Incarnation,
+    },
+    /// Seals a member. A secondary is also sent the commit point of its sealed primary. Requires
+    /// `FEATURE_RAISE`.
+    Seal {
+        seal: Seal,
+        committed: Option<Op>,
+    },
 }

@@ -88,6 +88,13 @@ pub const FEATURE_KEYS: u64 = 524_288;
 /// A metaserver that removes, forbids and allows servers.
 pub const FEATURE_MEMBERSHIP: u64 = 1_048_576;
 
+/// A metaserver that accepts `ToMeta::Clock`; a server that accepts `ToServer::Clock`.
+pub const FEATURE_CLOCK_RELAY: u64 = 1 << 21;
+
+/// A metaserver that accepts `ClusterRequest::RaiseRevisions`; a server that accepts
+/// `ToServer::Seal`.
+pub const FEATURE_RAISE: u64 = 1 << 22;
+
 /// The first frame on every connection, from the side that dialled. The other side answers with
 /// `HelloAck`; before that the link does not count as up.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]

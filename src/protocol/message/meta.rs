@@ -6,7 +6,7 @@ use super::{ElasticReport, ElasticRequest, LostWrites, Move, OldCopy};
 use crate::protocol::meta::durable::Gone;
 use crate::protocol::space::Space;
 use crate::protocol::time::Span;
-use crate::protocol::types::{Key, KeySet, Member, Op, Position, Revision, ServerId};
+use crate::protocol::types::{Key, KeySet, LossEpoch, Member, Op, Position, Revision, ServerId};
 use crate::protocol::view::View;
 
 /// Client or administrator to the metaserver; `View` also to any server.
@@ -70,6 +70,9 @@ pub enum ClusterRequest {
     RestartSelf { run: Option<u64> },
     /// Metaserver only.
     Elastic(ElasticRequest),
+    /// Moves key sets below the loss epoch `floor` up to it, with their data (rule 31). Repeat the
+    /// request until the answer is `Moving { left: 0 }`. Administrators only.
+    RaiseRevisions { floor: LossEpoch },
 }
 
 /// The answer to a `ClusterRequest`.
@@ -197,6 +200,10 @@ pub enum ClusterRefusal {
         server: ServerId,
         sets: u16,
     },
+    /// This server runs a version that lacks the feature.
+    OlderServer(ServerId),
+    /// Revisions of this loss epoch would have no fencing tokens.
+    LossEpochTooHigh(LossEpoch),
 }
 
 /// Copies that a server should have and that are missing.

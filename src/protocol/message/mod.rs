@@ -30,17 +30,17 @@ pub use client::{
 };
 pub use control::{
     Activity, ChangeId, ChangeKind, ChangeRefusal, Delay, Disk, LogEnd, OldCopy, ProbeReport,
-    Registration, RegistrationRefusal, SetReport, SizeLimits, ToMeta, ToServer,
+    Registration, RegistrationRefusal, Seal, SetReport, SizeLimits, ToMeta, ToServer,
 };
 pub use elastic::{
     Choice, Decision, ElasticReport, ElasticRequest, Load, Membership, Move, MoveCommand, Pressure,
 };
 pub use hello::{
-    FEATURE_ACCESS, FEATURE_CLOCK, FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN,
-    FEATURE_EARLY, FEATURE_ELASTIC, FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEYS,
+    FEATURE_ACCESS, FEATURE_CLOCK, FEATURE_CLOCK_RELAY, FEATURE_CREDENTIALS, FEATURE_DISKS,
+    FEATURE_DRAIN, FEATURE_EARLY, FEATURE_ELASTIC, FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEYS,
     FEATURE_LIFETIMES, FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_PATIENCE, FEATURE_POINTS,
-    FEATURE_RESTART, FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_TRANSACTIONS,
-    FEATURE_WATCHES, Hello, HelloAck, Purpose,
+    FEATURE_RAISE, FEATURE_RESTART, FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS,
+    FEATURE_TRANSACTIONS, FEATURE_WATCHES, Hello, HelloAck, Purpose,
 };
 pub use keys::{EARLY_BY_RULE, KeyRules, LostWrites, OnPending};
 pub use meta::{

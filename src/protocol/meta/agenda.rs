@@ -56,6 +56,7 @@ pub(super) fn names_its_sets(input: &MetaInput) -> bool {
             | ToMeta::RemovalConfirmed { .. }
             | ToMeta::Complaint { .. }
             | ToMeta::Resigned { .. }
+            | ToMeta::Sealed { .. }
             | ToMeta::RequestRemoval { .. }
     )
 }

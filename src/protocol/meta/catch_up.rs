@@ -153,6 +153,7 @@ impl MetaServer {
         renewed.outbox = std::mem::take(&mut self.outbox);
         renewed.spawning = std::mem::take(&mut self.spawning);
         renewed.nonce = self.nonce;
+        renewed.clock = self.clock;
         renewed.enrolling = std::mem::take(&mut self.enrolling);
         let links = std::mem::take(&mut self.links);
         *self = renewed;

@@ -98,7 +98,10 @@ impl MetaServer {
     /// Answers the registrations that need not wait any more. It decides about all of them before
     /// it answers any, so that their order does not matter after a power cut of the whole cluster.
     pub(super) fn admit_waiting(&mut self, now: Time) {
-        if self.enrolling.is_empty() || self.outdated || self.awaits_others(now) {
+        if self.enrolling.is_empty() || self.outdated {
+            return;
+        }
+        if self.awaits_others(now) || self.awaits_clock(now) {
             return;
         }
         let judged: Vec<_> =
@@ -130,9 +133,14 @@ impl MetaServer {
     /// server may know that this metaserver's state is old, and then nothing may be decided (rule
     /// 17).
     fn awaits_others(&self, now: Time) -> bool {
-        let registers = |id| self.enrolling.values().any(|it| it.registration.server == id);
-        let mut others = self.ledger.servers().filter(|it| !it.dead && !registers(it.entry.id));
+        let mut others =
+            self.ledger.servers().filter(|it| !it.dead && !self.is_enrolling(it.entry.id));
         now < self.settled_at() && others.any(|it| !self.is_heard(it.entry.member()))
+    }
+
+    /// Whether a new process of `server` waits for the answer to its registration.
+    pub(super) fn is_enrolling(&self, server: ServerId) -> bool {
+        self.enrolling.values().any(|it| it.registration.server == server)
     }
 
     fn admit(&mut self, now: Time, link: LinkId, recovered: bool) {

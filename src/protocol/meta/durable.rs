@@ -84,7 +84,8 @@ pub struct DiskRow {
 pub struct LossRow {
     pub set: KeySet,
     /// The server that was last asked to keep its old copy, and the loss epoch for it. No other
-    /// configuration gets that number, so a copy that was kept in vain is in none.
+    /// configuration gets that number, so a copy that was kept in vain is in none. Server 0 stands
+    /// for a number that is only reserved: by a rebuild, or for sealed replicas (rule 31).
     pub offered: Option<(ServerId, LossEpoch)>,
     /// The last op of a lost set that was reported as committed; 0 if none was.
     pub committed: Op,

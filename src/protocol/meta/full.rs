@@ -48,6 +48,7 @@ impl MetaServer {
             | ClusterRequest::Replace { .. }
             | ClusterRequest::Drain { .. }
             | ClusterRequest::SetCopies { .. }
+            | ClusterRequest::RaiseRevisions { .. }
             | ClusterRequest::ChoosePrimary { .. }
             | ClusterRequest::StopCluster { .. }
             | ClusterRequest::OwnSpace

@@ -91,6 +91,7 @@ impl MetaServer {
         }
         for (&link, &greeting) in &news.joined {
             if self.speaker(link).is_some() {
+                self.send_clock(link);
                 effects.push(MetaEffect::Send { link, message: self.greet(greeting) });
             }
         }

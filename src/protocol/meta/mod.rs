@@ -29,6 +29,7 @@
 //! | what administrators see and ask | `status`, `shortages`, `losses`, `requests`, `stop` |
 //! | a state that is old or lost | `outdated`, `catch_up`, `rebuild` |
 //! | early writes that are lost | `lost_writes` |
+//! | the TTL clock; revisions before a restore | `clock`; `raise` |
 
 mod agenda;
 mod asks;
@@ -36,6 +37,7 @@ mod balance;
 mod by_server;
 mod catch_up;
 mod changes;
+mod clock;
 mod copying;
 mod creation;
 mod disks;
@@ -54,6 +56,7 @@ mod outbox;
 mod outdated;
 mod plans;
 mod promotion;
+mod raise;
 pub mod rebuild;
 mod recovered;
 mod recovery;
@@ -89,12 +92,15 @@ use super::mutants::{Mutant, planted};
 use super::space::Thresholds;
 use super::time::{Span, Time};
 use super::timing::Timing;
-use super::types::{ClusterId, Epoch, KeySet, LinkId, Member, Op, RecoveryId, ServerId};
+use super::types::{
+    ClusterId, Epoch, Incarnation, KeySet, LinkId, Member, Op, RecoveryId, ServerId,
+};
 use super::view::View;
 use agenda::Agenda;
 use asks::Asks;
 use by_server::ByServer;
 use catch_up::CatchUp;
+use clock::RelayedClock;
 use disks::Enrollment;
 use durable::MetaRecord;
 use elastic::ElasticState;
@@ -176,6 +182,10 @@ pub struct MetaServer {
     /// The durable state was empty at the start.
     fresh: bool,
     started: Time,
+    /// The last incarnation that was issued before this process started.
+    incarnation_at_start: Incarnation,
+    /// None until a server reports the TTL clock.
+    clock: Option<RelayedClock>,
     /// When this process created the key sets.
     created: Option<Time>,
     registered_first: Option<Time>,
@@ -230,6 +240,8 @@ impl MetaServer {
             .collect();
         let mut meta = MetaServer {
             in_file: settings.servers.clone(),
+            incarnation_at_start: ledger.cluster().incarnation_last,
+            clock: None,
             settings,
             ledger,
             outbox: Outbox::default(),
@@ -349,6 +361,10 @@ impl MetaServer {
                 return self.on_enroll(now, link, Enrollment::with(registration, disk, sets));
             }
             ToMeta::StateReport(state_report) => return self.on_state_report(link, *state_report),
+            ToMeta::Clock { now: time, origin } => {
+                self.on_clock(now, link, time, origin);
+                return !self.enrolling.is_empty();
+            }
             message => message,
         };
         let Some(member) = self.speaker(link) else {
@@ -363,7 +379,9 @@ impl MetaServer {
             ToMeta::Register(_)
             | ToMeta::Enroll { .. }
             | ToMeta::EnrollWith { .. }
+            | ToMeta::Clock { .. }
             | ToMeta::StateReport(_) => false,
+            ToMeta::Sealed { seal, committed } => self.on_sealed(now, member, seal, committed),
             ToMeta::Aged { age } => self.on_aged(link, member, age),
             ToMeta::OldCopies { copies } => self.on_old_copies(member, copies),
             ToMeta::Kept { set, loss_epoch } => self.on_kept(member, set, loss_epoch),

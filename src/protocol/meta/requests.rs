@@ -69,6 +69,7 @@ impl MetaServer {
             | ClusterRequest::Replace { .. }
             | ClusterRequest::Drain { .. }
             | ClusterRequest::SetCopies { .. }
+            | ClusterRequest::RaiseRevisions { .. }
             | ClusterRequest::Elastic(_)
             | ClusterRequest::ChoosePrimary { .. }
                 if !admin =>
@@ -86,6 +87,7 @@ impl MetaServer {
             | ClusterRequest::Replace { .. }
             | ClusterRequest::Drain { .. }
             | ClusterRequest::SetCopies { .. }
+            | ClusterRequest::RaiseRevisions { .. }
             | ClusterRequest::Elastic(_)
             | ClusterRequest::ChoosePrimary { .. }
                 if self.stop.is_some() =>
@@ -96,6 +98,7 @@ impl MetaServer {
             ClusterRequest::Revive { sets } => (self.revive(sets), true),
             ClusterRequest::TakeBack { set, from } => (self.take_set_back(set, from), true),
             ClusterRequest::AcceptLoss { sets } => (self.accept_loss(&sets), false),
+            ClusterRequest::RaiseRevisions { floor } => (self.raise_revisions(now, floor), false),
             ClusterRequest::Replace { server } => (self.replace(now, server), true),
             ClusterRequest::Drain { server, drained } => (self.drain(server, drained), true),
             ClusterRequest::SetCopies { copies } => (self.set_copies(copies), true),

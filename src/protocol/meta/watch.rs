@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::raise::Raise;
 use crate::protocol::message::ProbeReport;
 use crate::protocol::time::{Span, Time};
 use crate::protocol::types::{LinkId, Member, Op, ServerId};
@@ -56,6 +57,7 @@ pub(super) struct Round {
     pub(super) complaints: BTreeMap<Member, Complaints>,
     pub(super) copy: Option<Order>,
     pub(super) handover: Option<Order>,
+    pub(super) raise: Option<Raise>,
     /// The member that was asked to keep its old copy of this lost set, and when it was last asked.
     pub(super) taking_back: Option<(Member, Option<Time>)>,
     /// When the primary was last told to resign, and its configuration sent again.

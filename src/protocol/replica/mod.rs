@@ -35,6 +35,7 @@ mod places;
 mod primary;
 pub mod recovered;
 mod roles;
+mod seal;
 mod space;
 mod transaction;
 mod watch;
@@ -51,8 +52,8 @@ use super::space::Level;
 use super::time::{Span, Time};
 use super::timing::Timing;
 use super::types::{
-    Changes, Configuration, Epoch, Expiry, Incarnation, KeySet, LinkId, LogId, Member, Op,
-    Position, Revision, ServerId,
+    Changes, Configuration, Epoch, Expiry, Incarnation, KeySet, LinkId, LogId, LossEpoch, Member,
+    Op, Position, Revision, ServerId,
 };
 use super::view::View;
 use crate::protocol::dedup::Dedup;
@@ -243,6 +244,8 @@ pub struct Replica {
     /// The replica started with its predecessor's log, and has not learned the newest configuration
     /// yet.
     inherits: bool,
+    /// The loss epoch in which this member keeps its data, while it is sealed (rule 31).
+    sealed_for: Option<LossEpoch>,
     memory: Memory,
     /// A copy's tombstones are kept until the committed point reaches the last chunk's op.
     settle_at: Option<Op>,
@@ -265,6 +268,7 @@ impl Replica {
             whole_from: None,
             base: Vec::new(),
             inherits: false,
+            sealed_for: None,
             memory: Memory::default(),
             settle_at: None,
             role: Role::Outside,

@@ -135,8 +135,12 @@ impl Replica {
 
     /// Has the engine store this replica's persistent state, if it changed.
     pub(super) fn remember(&mut self, ctx: &mut Context<'_>) {
+        let mut configuration = self.configuration.clone();
+        if let Some((stored, sealed_for)) = configuration.as_mut().zip(self.sealed_for) {
+            stored.loss_epoch = stored.loss_epoch.max(sealed_for);
+        }
         let persistent_state = PersistentState {
-            configuration: self.configuration.clone(),
+            configuration,
             persisted: self.promises.persisted(),
             whole_from: self.whole_from,
         };
@@ -162,6 +166,7 @@ impl Replica {
             return;
         }
         self.report_complete(ctx);
+        self.report_seal(ctx);
         self.mark_dirty(ctx);
     }
 

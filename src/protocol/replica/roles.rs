@@ -23,10 +23,9 @@ impl Replica {
         if configuration.epoch <= self.epoch() {
             return;
         }
-        let reopened = self
-            .configuration
-            .as_ref()
-            .is_none_or(|known| known.loss_epoch < configuration.loss_epoch);
+        let sealed_for = self.sealed_for.take();
+        let keeps_data_in = self.configuration.as_ref().map(|it| it.loss_epoch).max(sealed_for);
+        let reopened = keeps_data_in < Some(configuration.loss_epoch);
         let old_epoch = self.epoch();
         let recovered = std::mem::take(&mut self.inherits) && self.is_whole();
         let mut role = std::mem::replace(&mut self.role, Role::Outside);
@@ -38,15 +37,20 @@ impl Replica {
         let me = ctx.me;
         if reopened {
             self.start_empty(ctx, configuration.contains(me));
+            if matches!(role, Role::Learner(_)) {
+                // Late chunks of its run must not make the emptied replica a complete copy.
+                role = Role::Outside;
+            }
         }
         if configuration.primary == me {
             self.become_primary(ctx, role, old_epoch, reopened);
         } else if configuration.secondaries.contains(&me) {
-            self.become_secondary(ctx, role, old_epoch, reopened || recovered);
+            let entitled = reopened || recovered || sealed_for.is_some();
+            self.become_secondary(ctx, role, old_epoch, entitled);
         } else {
             self.become_outsider(ctx, role, old_epoch);
         }
-        if was_primary || self.is_primary() {
+        if was_primary || sealed_for.is_some() || self.is_primary() {
             ctx.pending_work.followers_changed = true;
         }
         let role = match self.role {
@@ -163,7 +167,7 @@ impl Replica {
                     self.role = Role::Secondary(Secondary::default());
                 }
             }
-            // A member of a new or reopened set, or a recovered replica.
+            // A member of a new or reopened set, or a recovered or sealed replica.
             Role::Outside => {
                 if entitled {
                     self.role = Role::Secondary(Secondary::default());

@@ -30,7 +30,6 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::age::Aging;
-use self::clock::Clock;
 use self::halt::Halt;
 use self::idle::Idling;
 use self::leave::Leave;
@@ -50,6 +49,7 @@ use super::replica::{Context, Held, Numbers, PendingWork, Replica};
 use super::space::{Level, Space};
 use super::time::Time;
 use super::timing::Timing;
+use super::ttl_clock::TtlClock;
 use super::types::{ClusterId, Incarnation, KeySet, LinkId, Member, Revision, ServerId, WorkerId};
 use super::view::{SetState, View};
 
@@ -122,7 +122,9 @@ pub struct Worker {
     meta_up: bool,
     meta_heard: Time,
     /// The clock by which keys expire, once it is known.
-    clock: Option<Clock>,
+    clock: Option<TtlClock>,
+    /// When the periodic reading of that clock was last sent.
+    clock_sent_at: Time,
     /// The bytes that all replicas hold.
     held: Held,
     pace: Pace,
@@ -176,6 +178,7 @@ impl Worker {
             meta_up: false,
             meta_heard: Time(0),
             clock: None,
+            clock_sent_at: Time(0),
             held: Held::default(),
             pace: Pace::default(),
             space: None,
@@ -490,6 +493,7 @@ impl Worker {
             effects.push(WorkerEffect::SendMeta { message });
         }
         self.heartbeat_at = now;
+        self.report_clock(now, effects);
         self.report_space(effects);
         self.report_age(effects);
         self.with_all(now, effects, |replica, ctx| replica.on_meta_up(ctx));
@@ -569,8 +573,9 @@ impl Machine for Worker {
                 self.with(set, now, effects, |it, ctx| it.on_chunk_stored(ctx, run, through));
             }
             WorkerInput::WallClock { ahead_ms } => {
-                self.clock.get_or_insert(Clock::read(ahead_ms));
+                self.clock.get_or_insert(TtlClock::from_wall_clock(ahead_ms));
             }
+            WorkerInput::InheritClock(clock) => self.clock = Some(clock),
             WorkerInput::MayIdle { after } => self.idling = Some(Idling::new(now, after)),
             WorkerInput::Space { space } => self.on_space(now, space, effects),
             WorkerInput::Stop => self.on_stop(now, effects),

@@ -1,6 +1,7 @@
 //! Messages of the metaserver: identity, updates of the view, questions and orders.
 
 use super::Worker;
+use super::clock::Reading;
 use crate::protocol::effect::{Note, WorkerEffect};
 use crate::protocol::limits::SETS_FEW;
 use crate::protocol::message::{RegistrationRefusal, ToMeta, ToServer};
@@ -53,6 +54,12 @@ impl Worker {
             // The server's links keep clients to the rules, and the process starts over.
             ToServer::Access(_) | ToServer::OverQuota(_) | ToServer::StartOver => {}
             ToServer::Keys(rules) => self.key_rules = rules,
+            ToServer::Clock { now: time, origin, source } => {
+                self.on_clock(now, Reading { time, origin, source }, effects);
+            }
+            ToServer::Seal { seal, committed } => {
+                self.with(seal.set, now, effects, |it, ctx| it.on_seal(ctx, seal, committed));
+            }
             ToServer::Released => self.on_released(now, effects),
             ToServer::NotInTarget { sets } => self.on_unplaced(now, &sets, effects),
             ToServer::ReportState { round } => self.report_state(now, round, effects),
@@ -109,10 +116,12 @@ impl Worker {
         self.view.cluster = cluster;
         self.heartbeat_at = now;
         let view = self.view.clone();
-        effects.push(WorkerEffect::Registered { member, cluster, view: view.clone() });
+        let clock = self.clock;
+        effects.push(WorkerEffect::Registered { member, cluster, view: view.clone(), clock });
         effects.push(WorkerEffect::ViewChanged { view });
         self.learn_view(now, effects);
         self.end_inheritance();
+        self.report_clock(now, effects);
         self.report_space(effects);
         self.report_old_copies(&self.view.sets, effects);
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Worker;
+use super::clock::Reading;
 use crate::protocol::effect::{Note, WorkerEffect};
 use crate::protocol::message::PeerMessage;
 use crate::protocol::placement;
@@ -101,7 +102,9 @@ impl Worker {
                     });
                 }
             }
-            PeerMessage::Clock { now: said, of } => self.on_clock(now, peer, said, of),
+            PeerMessage::Clock { now: time, of: origin } => {
+                self.on_clock(now, Reading { time, origin, source: peer.incarnation }, effects);
+            }
             other => {
                 let Some(set) = other.set() else { return };
                 let known = self.with(set, now, effects, |replica, ctx| {

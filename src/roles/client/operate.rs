@@ -123,6 +123,12 @@ fn refused(refusal: ClusterRefusal) -> String {
             "server {0} holds {sets} key sets; run `tandem admin drain {0}` first",
             server.0
         ),
+        ClusterRefusal::OlderServer(server) => {
+            format!("server {} runs an older version: upgrade it first", server.0)
+        }
+        ClusterRefusal::LossEpochTooHigh(loss_epoch) => {
+            format!("loss epoch {} is too high for 64-bit fencing tokens", loss_epoch.0)
+        }
         ClusterRefusal::NoProgram => {
             "the program file in its place does not run; it goes on as it is, and its log says more"
                 .to_owned()

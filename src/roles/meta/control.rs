@@ -32,7 +32,10 @@ use crate::net::{
 use crate::process::notify::Watchdog;
 use crate::process::{inherited, notify};
 use crate::protocol::effect::{MetaInput, Ticket};
-use crate::protocol::message::{Hello, HelloAck, SizeLimits, ToMeta, ToServer};
+use crate::protocol::message::{
+    ClusterAnswer, ClusterRefusal, ClusterRequest, FEATURE_RAISE, Hello, HelloAck, SizeLimits,
+    ToMeta, ToServer,
+};
 use crate::protocol::meta::durable::MetaRecord;
 use crate::protocol::meta::{MetaServer, MetaSettings};
 use crate::protocol::types::{LinkId, ServerId, WorkerId};
@@ -202,6 +205,15 @@ fn take_told(driver: &Driver, waits: &AtomicBool, told: Told) {
 }
 
 fn take_request(driver: &Driver, asked: Asked) {
+    // An older secondary is never sealed, so its key sets would stall until they fail over.
+    if asked.admin
+        && matches!(asked.request, ClusterRequest::RaiseRevisions { .. })
+        && let Some(server) = driver.with(|_, shell| shell.server_without(FEATURE_RAISE))
+    {
+        // The client may be gone.
+        let _ = asked.reply.send(ClusterAnswer::Refused(ClusterRefusal::OlderServer(server)));
+        return;
+    }
     let ticket = driver.with(|_, shell| {
         let ticket = Ticket { link: shell.next_link(), request: 0 };
         shell.waiting.insert(ticket, asked.reply);

@@ -144,6 +144,8 @@ impl Hearing {
             | ToMeta::Stored(_)
             | ToMeta::Load(_)
             | ToMeta::LostWrite { .. }
+            | ToMeta::Clock { .. }
+            | ToMeta::Sealed { .. }
             | ToMeta::Idle { .. }
             | ToMeta::Takes { .. } => return Ok(()),
         }

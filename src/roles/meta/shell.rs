@@ -120,6 +120,12 @@ impl MetaShell {
         }
     }
 
+    /// A connected server that lacks `feature`, if there is one.
+    pub fn server_without(&self, feature: u64) -> Option<ServerId> {
+        let hellos = self.servers.values().map(Connection::hello);
+        hellos.filter(|it| it.features & feature == 0).find_map(|it| Some(it.from?.server))
+    }
+
     /// A new link id. A process never uses one twice.
     pub fn next_link(&mut self) -> LinkId {
         self.links_last += 1;
@@ -128,6 +134,9 @@ impl MetaShell {
 
     pub fn send(&self, link: LinkId, message: &ToServer, datagram: bool) {
         let Some(connection) = self.servers.get(&link) else { return };
+        if !wire::is_for_server(connection.hello().features, message) {
+            return;
+        }
         let sent = if datagram {
             connection
                 .send_datagram(|buffer, limits| wire::encode_to_server(buffer, limits, message))
@@ -207,6 +216,9 @@ fn log_note(note: MetaNote) {
             "LOST: all copies are gone; `tandem --role client status` names servers that hold an \
              old one, and what to do"
         ),
+        MetaNote::Raised { set, loss_epoch } => {
+            tracing::info!(%set, %loss_epoch, "revisions raised for a restore");
+        }
         MetaNote::TakenBack { set, from, copy, committed } => tracing::warn!(
             %set, %from, op = copy.op.0, committed = committed.0,
             "taken back from an old copy: writes above this op are gone, where there were any"

@@ -42,6 +42,7 @@ use crate::process::{
     self, KnownCluster, OwnIdentity, StateDir, StateError, inherited, notify, open_files,
 };
 use crate::protocol::message::{RegistrationRefusal, StoredSet};
+use crate::protocol::ttl_clock::TtlClock;
 use crate::protocol::types::{
     Age, ClusterId, Epoch, Incarnation, KeySet, Member, ServerId, WorkerId,
 };
@@ -66,6 +67,7 @@ pub(super) enum Report {
         member: Member,
         cluster: ClusterId,
         view: View,
+        clock: Option<TtlClock>,
     },
     /// The worker has seen an epoch above 0 for the first time.
     KnowsEpoch {
@@ -240,7 +242,7 @@ impl Main {
                     notify::status("asks the metaserver to be registered");
                 }
             }
-            Report::Registered { member, cluster, view } => {
+            Report::Registered { member, cluster, view, clock } => {
                 self.state.store_cluster(KnownCluster { cluster, highest_epoch: Epoch(0) })?;
                 let oldest = self.found.values().copied().min().flatten();
                 let memory = oldest.filter(|_| self.inherits.is_some());
@@ -248,7 +250,8 @@ impl Main {
                 self.state.store_identity(OwnIdentity { member, memory })?;
                 tracing::info!(%member, %cluster, "registered");
                 notify::status(&format!("serves as {member}"));
-                self.workers.attach(member, cluster, &view, self.inherits);
+                let inherits = self.inherits;
+                self.workers.attach(&worker::Identified { member, cluster, view, inherits, clock });
             }
             Report::KnowsEpoch { cluster, epoch } => {
                 self.state.store_cluster(KnownCluster { cluster, highest_epoch: epoch })?;
@@ -436,17 +439,10 @@ impl Workers {
         }
     }
 
-    fn attach(
-        &mut self,
-        member: Member,
-        cluster: ClusterId,
-        view: &View,
-        inherits: Option<Incarnation>,
-    ) {
+    fn attach(&mut self, identified: &worker::Identified) {
         for start in self.starts.drain(..) {
-            let view = view.clone();
             // A worker that failed has reported it.
-            let _ = start.send(worker::Identified { member, cluster, view, inherits });
+            let _ = start.send(identified.clone());
         }
     }
 

@@ -373,14 +373,14 @@ impl Shell<Worker> for ServerShell {
             WorkerEffect::SendMeta { message } => self.send_meta(&message, false),
             WorkerEffect::SendMetaDatagram { message } => self.send_meta(&message, true),
             WorkerEffect::Reply { ticket, answer } => self.reply(ticket, &answer),
-            WorkerEffect::Registered { member, cluster, view } => {
+            WorkerEffect::Registered { member, cluster, view, clock } => {
                 self.look_at(&view);
                 if self.failed {
                     return;
                 }
                 self.member = Some(member);
                 self.engine.become_incarnation(member.incarnation);
-                self.report(Report::Registered { member, cluster, view });
+                self.report(Report::Registered { member, cluster, view, clock });
             }
             WorkerEffect::GrowOlder { last } => {
                 self.report(Report::GrowsOlder { worker: self.worker, last });

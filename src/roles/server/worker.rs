@@ -20,6 +20,7 @@ use crate::driver::{Handle, Ticks};
 use crate::net::{self, Endpoint, EndpointOptions};
 use crate::protocol::effect::WorkerInput;
 use crate::protocol::message::{Registration, StoredSet, ToServer};
+use crate::protocol::ttl_clock::TtlClock;
 use crate::protocol::types::{Age, ClusterId, Incarnation, Member, WorkerId};
 use crate::protocol::view::View;
 use crate::protocol::worker::{Start, Worker, WorkerSettings};
@@ -29,12 +30,14 @@ use crate::wire;
 const LAST_ANSWERS: Duration = Duration::from_millis(100);
 
 /// The identity that worker 0's registration gave the process.
+#[derive(Clone)]
 pub struct Identified {
     pub member: Member,
     pub cluster: ClusterId,
     pub view: View,
     /// The incarnation whose memory the process has, if any.
     pub inherits: Option<Incarnation>,
+    pub clock: Option<TtlClock>,
 }
 
 /// A worker's driver.
@@ -128,17 +131,17 @@ async fn serve(body: Body) -> Result<()> {
     });
     let mut all_stored = Vec::new();
     spawn_local(plan.watchdog.clone().follow(usize::from(worker.0)));
-    let (start, inherits) = match start {
+    let (start, inherits, ttl_clock) = match start {
         Starting::Registers(found) => {
             let Ok(Recovered { inherits, stored }) = found.await else { return Ok(()) };
             all_stored = stored;
             let registration = Registration { inherits, ..plan.registration.clone() };
-            (Start::Register(registration), inherits)
+            (Start::Register(registration), inherits, None)
         }
         Starting::Attaches(identified) => {
             let Ok(known) = identified.await else { return Ok(()) };
-            let Identified { member, cluster, view, inherits } = known;
-            (Start::Attached { member, cluster, view }, inherits)
+            let Identified { member, cluster, view, inherits, clock } = known;
+            (Start::Attached { member, cluster, view }, inherits, clock)
         }
     };
     if inherits.is_none() {
@@ -162,6 +165,9 @@ async fn serve(body: Body) -> Result<()> {
     let shell = ServerShell::new(plan.clone(), worker, endpoint_here, reports_here, done, engine);
     let driver = Handle::new(machine, shell);
     driver.with(|machine, shell| shell.begin(&driver, machine));
+    if let Some(clock) = ttl_clock {
+        driver.input(WorkerInput::InheritClock(clock));
+    }
     spawn_tasks(&driver, &plan, &endpoint, worker, told);
     loop {
         tokio::select! {

@@ -11,10 +11,12 @@ use crate::protocol::types::*;
 use crate::protocol::view::{Resignation, ServerEntry, SetEntry, SetState, Update, View};
 use crate::wire::*;
 
+mod clock;
 mod data;
 mod disks;
 mod losses;
 mod meta;
+mod revisions;
 mod shortages;
 
 const CREDENTIALS: CredentialFacts =
@@ -187,6 +189,8 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     samples.extend(disks::all());
     samples.extend(losses::all());
     samples.extend(shortages::all());
+    samples.extend(clock::all());
+    samples.extend(revisions::all());
     samples
 }
 

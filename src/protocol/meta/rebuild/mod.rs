@@ -80,6 +80,10 @@ pub use newcomers::Newcomer;
 /// How far new numbers are above all reported ones, if the calendar is behind those.
 pub const JUMP: u64 = 1_000_000;
 
+/// How many loss epochs of a lost key set are skipped, because the lost state may have used them.
+/// Each one takes an administrator's command, and fencing tokens have room for few (rule 32).
+pub const LOSS_EPOCH_JUMP: u32 = 10;
+
 /// What `cluster.toml` and the administrator say.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct RebuildSettings {
@@ -305,7 +309,8 @@ impl Rebuild {
             let told = told.map(|(entry, _)| entry);
             let stored =
                 self.started_anew().filter_map(|it| it.stored(set)?.configuration.as_ref());
-            match stored.max_by_key(|it| it.epoch) {
+            // A sealed replica stores a loss epoch that other members may lack (rule 31).
+            match stored.max_by_key(|it| (it.epoch, std::cmp::Reverse(it.loss_epoch))) {
                 Some(stored) if told.and_then(epoch) < Some(stored.epoch) => {
                     let (configuration, state) = (Some(stored.clone()), SetState::Available);
                     Some(SetEntry { set, configuration, state })

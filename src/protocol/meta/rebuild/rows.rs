@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{JUMP, Newcomer, Rebuild, Rebuilt};
+use super::{JUMP, LOSS_EPOCH_JUMP, Newcomer, Rebuild, Rebuilt};
 use crate::protocol::meta::durable::{ClusterRow, DiskRow, LossRow, MetaRecord, ServerRow, SetRow};
 use crate::protocol::types::{
     ClusterId, Configuration, Epoch, Incarnation, KeySet, LossEpoch, Member, RecoveryId, ServerId,
@@ -17,7 +17,7 @@ type GivenUp = (KeySet, Member);
 /// have done so. So no other server is asked under a number that is near.
 fn offered(row: &SetRow) -> Option<LossRow> {
     let known = row.configuration.as_ref().filter(|_| row.state == SetState::Lost)?;
-    let last = LossEpoch(known.loss_epoch.0.saturating_add(JUMP as u32));
+    let last = LossEpoch(known.loss_epoch.0.saturating_add(LOSS_EPOCH_JUMP));
     Some(LossRow { set: row.set, offered: Some((ServerId(0), last)), ..LossRow::default() })
 }
 

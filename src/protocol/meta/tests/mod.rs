@@ -5,6 +5,7 @@
 
 use super::stage as cluster;
 
+mod clock;
 mod copies;
 mod disks;
 mod durability;
@@ -15,6 +16,7 @@ mod halting;
 mod losses;
 mod membership;
 mod moves;
+mod raise;
 mod registering;
 mod space;
 mod stopping;

@@ -1,6 +1,7 @@
 //! Goal: a replica keeps the rules in cases that are easy to get wrong, one test for each case.
 //! Method: one worker; the test plays its peers, metaserver and store.
 
+mod clock;
 mod confirm;
 mod early;
 mod halting;
@@ -14,6 +15,7 @@ mod pace;
 mod recovered;
 mod report_state;
 mod scans;
+mod seal;
 mod space;
 mod updates;
 

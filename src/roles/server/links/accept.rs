@@ -261,6 +261,7 @@ impl ClientReader {
             | ClusterRequest::Restart { .. }
             | ClusterRequest::Elastic(_)
             | ClusterRequest::RestartSelf { .. }
+            | ClusterRequest::RaiseRevisions { .. }
             | ClusterRequest::Patience
             | ClusterRequest::Replace { .. } => {
                 ClusterAnswer::Refused(ClusterRefusal::NotMetaserver)

@@ -328,6 +328,8 @@ impl World {
             | ToMeta::Stored(_)
             | ToMeta::Load(_)
             | ToMeta::LostWrite { .. }
+            | ToMeta::Clock { .. }
+            | ToMeta::Sealed { .. }
             | ToMeta::Idle { .. }
             | ToMeta::Takes { .. } => {}
         }

@@ -3,11 +3,13 @@
 //! Each case takes the production state machines through one history. It passes for the correct
 //! protocol and fails with its mutant.
 
+mod clock;
 mod disks;
 mod member;
 mod metaserver;
 mod moves;
 mod near;
+mod revisions;
 
 use tandem::mutants::Mutant;
 
@@ -182,6 +184,36 @@ pub const ALL: &[Case] = &[
         against: Mutant::ForbiddenJoins,
         check: "configuration",
         run: moves::forbidden_server,
+    },
+    Case {
+        name: "server-restarts",
+        against: Mutant::ClockNotRelayed,
+        check: "ttl",
+        run: clock::server_restarts,
+    },
+    Case {
+        name: "metaserver-restarts-too",
+        against: Mutant::ClockNotAwaited,
+        check: "ttl",
+        run: clock::metaserver_restarts_too,
+    },
+    Case {
+        name: "only-the-primary-is-sealed",
+        against: Mutant::RaisesUnsealed,
+        check: "acknowledged-kept",
+        run: revisions::only_the_primary_is_sealed,
+    },
+    Case {
+        name: "seal-on-a-slow-disk",
+        against: Mutant::SealNotDurable,
+        check: "acknowledged-kept",
+        run: revisions::seal_on_a_slow_disk,
+    },
+    Case {
+        name: "fourth-rebuild",
+        against: Mutant::TokenWraps,
+        check: "monotonic",
+        run: revisions::fourth_rebuild,
     },
     Case {
         name: "short-peak",

@@ -1,0 +1,52 @@
+//! Cases of the TTL clock. The metaserver has fake servers around it.
+
+use tandem::protocol::message::{Disk, ToMeta, ToServer};
+use tandem::protocol::meta::stage::{Cluster, settings};
+use tandem::protocol::time::Span;
+use tandem::protocol::types::{Expiry, Incarnation, ServerId};
+
+use super::demand;
+
+fn report_clock(cluster: &mut Cluster) {
+    cluster.say(1, ToMeta::Clock { now: Expiry(5_000_000), origin: Incarnation(1) });
+}
+
+/// A process of server 2 registers with a disk.
+fn enroll(cluster: &mut Cluster) {
+    let server = ServerId(2);
+    let registration = cluster.registration(server, 200);
+    let disk = Disk::default();
+    cluster.start_with(server, 200, ToMeta::Enroll { registration, disk, logs: Vec::new() });
+}
+
+fn has_clock_before_identity(cluster: &mut Cluster) -> Result<(), String> {
+    let link = cluster.fake(2).link;
+    let mut sent = cluster.sent.iter().filter(|it| it.0 == link).map(|it| &it.1);
+    let first = sent.find(|it| matches!(it, ToServer::Clock { .. } | ToServer::Registered { .. }));
+    demand(matches!(first, Some(ToServer::Clock { .. })), "lets a server use its own wall clock")
+}
+
+/// The metaserver knows the clock when a server starts.
+pub fn server_restarts() -> Result<(), String> {
+    let mut cluster = only_server_1();
+    report_clock(&mut cluster);
+    enroll(&mut cluster);
+    has_clock_before_identity(&mut cluster)
+}
+
+/// The heartbeat of the surviving server overtakes its report of the clock.
+pub fn metaserver_restarts_too() -> Result<(), String> {
+    let mut cluster = only_server_1();
+    cluster.restart_meta();
+    enroll(&mut cluster);
+    cluster.step();
+    report_clock(&mut cluster);
+    has_clock_before_identity(&mut cluster)
+}
+
+fn only_server_1() -> Cluster {
+    let mut cluster = Cluster::empty(settings(2, 1, 2));
+    cluster.start(ServerId(1));
+    cluster.run(Span::from_millis(1_000));
+    cluster
+}

@@ -1,0 +1,37 @@
+//! Cases of raised revisions and of fencing tokens.
+
+use tandem::protocol::effect::{WorkerEffect, WorkerInput};
+use tandem::protocol::limits::Limits;
+use tandem::protocol::message::{ClusterRequest, Seal, ToMeta, ToServer};
+use tandem::protocol::meta::stage::{Cluster, settings};
+use tandem::protocol::token::fencing_token;
+use tandem::protocol::types::{Epoch, LossEpoch, Op, Revision};
+use tandem::protocol::worker::stage::{SET, open_primary};
+
+use super::demand;
+
+const SEAL: Seal = Seal { set: SET, epoch: Epoch(1), loss_epoch: LossEpoch(16) };
+
+/// The secondary would drop its data in the new loss epoch.
+pub fn only_the_primary_is_sealed() -> Result<(), String> {
+    let mut cluster = Cluster::born(settings(2, 1, 2));
+    cluster.ask(ClusterRequest::RaiseRevisions { floor: SEAL.loss_epoch });
+    let before = cluster.configuration(0);
+    cluster.say(before.primary.server.0, ToMeta::Sealed { seal: SEAL, committed: Op(1) });
+    demand(cluster.configuration(0) == before, "makes a secondary drop acknowledged writes")
+}
+
+/// After a crash the replica would drop its data in the new loss epoch.
+pub fn seal_on_a_slow_disk() -> Result<(), String> {
+    let mut stage = open_primary(Limits::default());
+    stage.forgetful = true;
+    stage.input(WorkerInput::FromMeta(ToServer::Seal { seal: SEAL, committed: None }));
+    let is_report = |it| matches!(it, &WorkerEffect::SendMeta { message: ToMeta::Sealed { .. } });
+    demand(!stage.effects.iter().any(is_report), "reports a seal that is not durable")
+}
+
+/// Each rebuild by a released version has raised the loss epoch by 1,000,001.
+pub fn fourth_rebuild() -> Result<(), String> {
+    let token = |number| fencing_token(Revision { loss_epoch: LossEpoch(number), op: Op(1) });
+    demand(token(4_000_004) > token(3_000_003), "issues a lower fencing token than before")
+}
