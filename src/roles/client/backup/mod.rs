@@ -16,6 +16,7 @@ mod manifest;
 mod moment;
 mod pace;
 mod restore;
+mod revisions;
 mod take;
 mod verify;
 

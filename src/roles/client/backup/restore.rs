@@ -66,6 +66,7 @@ pub(in super::super) fn run(
                      replaces the keys that the backup has and leaves all others";
         return Err(Failure { exit: Exit::Refused, words: words.to_owned() });
     }
+    let revisions_raised = super::revisions::raise_above(context, manifest);
     let rate = rate.unwrap_or(if is_used { RATE_BESIDE_OTHERS } else { 0 });
     let limits = &context.limits;
     let threads = if rate == 0 { threads(limits) } else { threads_beside_others(limits) };
@@ -103,6 +104,7 @@ pub(in super::super) fn run(
     match context.format {
         Format::Json => {
             let mut said = json!({ "keys": keys, "bytes": bytes, "writes": writes });
+            said["revisions_above_backup"] = revisions_raised.into();
             if let Some(at) = opened.at() {
                 said["at"] = at.into();
             }

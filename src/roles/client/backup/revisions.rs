@@ -1,0 +1,67 @@
+//! Raises the target cluster's revisions above those of a backup, before a restore (rule 31).
+//!
+//! Otherwise a revision or fencing token from the old cluster could match, or exceed, a new one.
+
+use std::thread;
+use std::time::Duration;
+
+use super::super::operate::{ask, misfit};
+use super::super::{Context, Failure};
+use super::manifest::Manifest;
+use crate::client::block_on;
+use crate::clock;
+use crate::protocol::message::{ClusterAnswer, ClusterRequest};
+use crate::protocol::time::Span;
+use crate::protocol::types::LossEpoch;
+use crate::roles::Exit;
+use crate::roles::logs::say;
+
+/// Loss epochs above the backup's highest. The old cluster may have used some after the backup:
+/// this covers one rebuild and five more reopenings.
+const MARGIN: u32 = 16;
+
+/// The interval between requests. Each request starts the next key sets.
+const POLL: Duration = Duration::from_millis(20);
+
+/// Returns whether all new revisions will be above those of the backup. If not, it has printed a
+/// warning: a restore must also work with older versions, and without the metaserver.
+pub(super) fn raise_above(context: &Context, backup: &Manifest) -> bool {
+    let outcome = raise(context, backup);
+    if let Err(Failure { words, .. }) = &outcome {
+        say(format_args!(
+            "tandem: warning: revisions were not raised above those of the backup: {words}. The \
+             keys are restored anyway, but revisions and fencing tokens of the old cluster may \
+             be issued again. Fix the cause, then repeat the restore with --over"
+        ));
+    }
+    outcome.is_ok()
+}
+
+fn raise(context: &Context, backup: &Manifest) -> Result<(), Failure> {
+    let unavailable = |words| Failure { exit: Exit::Unavailable, words };
+    let view = block_on(context.client.view(context.timeout)).map_err(unavailable)?;
+    if view.cluster.to_string() == backup.cluster {
+        // Within one cluster revisions only grow.
+        return Ok(());
+    }
+    let highest = backup.sets.iter().map(|it| it.loss_epoch).max().unwrap_or(0);
+    let floor = LossEpoch(highest.saturating_add(MARGIN));
+    let (mut fewest_left, mut progressed_at) = (u16::MAX, clock::now());
+    loop {
+        let request = ClusterRequest::RaiseRevisions { floor };
+        let ClusterAnswer::Moving { left } = block_on(ask(context, request, context.timeout))?
+        else {
+            return misfit();
+        };
+        if left == 0 {
+            return Ok(());
+        }
+        if left < fewest_left {
+            (fewest_left, progressed_at) = (left, clock::now());
+        } else if clock::now().since(progressed_at) > Span::from(context.timeout) {
+            let words = format!("{left} key sets are unavailable or being copied (see `status`)");
+            return Err(unavailable(words));
+        }
+        thread::sleep(POLL);
+    }
+}
