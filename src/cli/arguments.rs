@@ -403,13 +403,13 @@ pub(super) enum Command {
         /// Watch all keys that start with PREFIX.
         #[arg(long, value_name = "PREFIX")]
         prefix: Option<OsString>,
-        /// Go on after an earlier watch, which has told POSITION.
+        /// Resume from the POSITION that an earlier watch printed when it exited.
         #[arg(long, value_name = "POSITION", conflicts_with = "state")]
         from: Option<WatchPosition>,
-        /// First print the keys that are there.
+        /// Print the existing keys first.
         #[arg(long)]
         state: bool,
-        /// End after that many lines.
+        /// Exit after N events. A transaction is always printed completely.
         #[arg(long, value_name = "N")]
         limit: Option<u64>,
     },

@@ -194,6 +194,7 @@ impl Ask {
             | ClusterRequest::Elastic(_)
             | ClusterRequest::RestartSelf { .. }
             | ClusterRequest::Lifetimes { .. }
+            | ClusterRequest::AwaitFailover { .. }
             | ClusterRequest::Fate { .. }
             | ClusterRequest::Patience => false,
             ClusterRequest::Revive { .. }

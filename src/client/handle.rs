@@ -14,13 +14,14 @@ use tokio::sync::{Semaphore, oneshot};
 use super::answers::{CasAnswer, Count, Deleted, Read, Subject, Write};
 use super::asks::AskError;
 use super::error::Result;
-use super::mailbox::{Command, Mailbox, Terms};
+use super::mailbox::{Command, Mailbox, SessionUse, Terms};
 use super::pipeline::{Batch, Pipeline};
 use super::pool::SessionSlot;
 use super::scan::{Scan, ScanOptions};
 use super::shell::SLOTS_MAX;
 use super::snapshot::Snapshot;
 use crate::clock;
+use crate::protocol::limits::KEY_SETS_MAX;
 use crate::protocol::message::{
     Answer, ClusterAnswer, ClusterRequest, Expect, Fate, MetaAnswer, MetaRequest, Operation,
 };
@@ -60,13 +61,20 @@ impl Client {
     /// After 16 million sessions of one client.
     #[must_use]
     pub fn session(&self) -> Session {
+        self.open(SessionUse::Operations)
+    }
+
+    fn open(&self, used_for: SessionUse) -> Session {
         let slot = self.shared.sessions.fetch_add(1, Ordering::Relaxed);
         assert!(slot < SLOTS_MAX, "a client opens at most {SLOTS_MAX} sessions in its life");
         let id = SessionId(self.shared.origin | u128::from(slot));
         let mut settings = SessionSettings::new(id, (id.0 ^ (id.0 >> 64)) as u64);
-        settings.outstanding_max = self.shared.outstanding_max;
+        settings.outstanding_max = match used_for {
+            SessionUse::Operations => self.shared.outstanding_max,
+            SessionUse::Watch => KEY_SETS_MAX.into(),
+        };
         let slot = SessionSlot(slot);
-        self.shared.mailbox.post(Command::Open { slot, settings });
+        self.shared.mailbox.post(Command::Open { slot, settings, used_for });
         let room = Semaphore::new((self.shared.outstanding_max / 2).max(1));
         let open = Arc::new(Open { client: self.clone(), slot, room });
         Session { open, timeout: self.shared.timeout, terms: Terms::default() }
@@ -130,10 +138,18 @@ impl Client {
     }
 
     /// Why the last dial failed, if one did. This is the reason if an operation timed out because
-    /// it had no connection.
+    /// it had no connection. After the client has stopped by itself, it is the reason for that.
     #[must_use]
     pub fn last_failure(&self) -> Option<String> {
         self.shared.mailbox.failure()
+    }
+
+    /// Waits until the client has stopped, and returns why. A client stops by itself only if its
+    /// cluster was re-created: revisions, locks and watch positions of the old cluster mean nothing
+    /// in the new one. All its operations then fail with `Error::Closed`.
+    pub async fn stopped(&self) -> String {
+        self.shared.mailbox.closed().await;
+        self.last_failure().unwrap_or_else(|| "the client was closed".to_owned())
     }
 
     /// Closes the client and its connections; operations in flight end as `Error::Closed`.
@@ -204,7 +220,7 @@ pub enum ReadFrom {
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum WriteTo {
-    /// Every copy, except for keys for which `[[keys]]` of the cluster says `ack = "primary"`.
+    /// Every copy, except for unconditional writes under a `[[keys]]` rule with `ack = "primary"`.
     #[default]
     Every,
     /// The primary only; the others get it a moment later. A write is lost if its server fails in
@@ -226,9 +242,9 @@ impl Session {
         Session { timeout: timeout.into(), ..self.clone() }
     }
 
-    /// Another session of the same client.
-    pub(super) fn another(&self) -> Session {
-        self.open.client.session()
+    /// Another session of the same client, for the queries of one watch.
+    pub(super) fn for_watch(&self) -> Session {
+        self.open.client.open(SessionUse::Watch)
     }
 
     /// The same session, whose single reads are answered by these copies.
@@ -462,13 +478,20 @@ impl Session {
 
     /// How the cluster spreads its keys.
     pub(crate) async fn spread(&self) -> Result<Spread> {
-        let what = "scan".to_owned();
-        let view = self.open.client.view(self.timeout.into()).await.map_err(|_| {
+        Ok(self.view("scan").await?.spread())
+    }
+
+    /// The client's view, which the operation `what` needs.
+    pub(super) async fn view(&self, what: &str) -> Result<View> {
+        let client = &self.open.client;
+        client.view(self.timeout.into()).await.map_err(|_| {
+            let what = what.to_owned();
+            if client.shared.mailbox.is_closed() {
+                return super::Error::Closed { what, sent: false };
+            }
             let waiting = crate::protocol::session::Waiting::Primary;
-            let why = NotDone::Deadline { waiting, refusal: None };
-            super::Error::NotDone { what, why }
-        })?;
-        Ok(view.spread())
+            super::Error::NotDone { what, why: NotDone::Deadline { waiting, refusal: None } }
+        })
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::answers::CasAnswer;
 use super::error::{Error, Result};
-use super::handle::Session;
+use super::handle::{Session, WriteTo};
 use super::pipeline::Pipeline;
 use super::scan::ScanOptions;
 use super::update::is_done;
@@ -45,8 +45,9 @@ impl Session {
     ) -> Result<Option<Lease>> {
         let name = name.into();
         let value = lifetime.as_millis().to_string();
-        let granted = self.cas_for(key_of(&name), Expect::Absent, value, lifetime).await?;
-        let lease = Lease { session: self.clone(), name, lifetime, keys: BTreeSet::new() };
+        let session = self.with_writes(WriteTo::Every);
+        let granted = session.cas_for(key_of(&name), Expect::Absent, value, lifetime).await?;
+        let lease = Lease { session, name, lifetime, keys: BTreeSet::new() };
         Ok(matches!(granted, CasAnswer::Swapped { .. }).then_some(lease))
     }
 
@@ -80,7 +81,8 @@ impl Lease {
         let mut lines = value.split(|&byte| byte == b'\n');
         let length = std::str::from_utf8(lines.next()?).ok()?.parse().ok()?;
         let keys = lines.map(|line| Some(Key::from(text::read(line).ok()?.into_owned())));
-        let (session, lifetime) = (session.clone(), Duration::from_millis(length));
+        let (session, lifetime) =
+            (session.with_writes(WriteTo::Every), Duration::from_millis(length));
         Some(Lease { session, name, lifetime, keys: keys.collect::<Option<_>>()? })
     }
 
@@ -115,8 +117,21 @@ impl Lease {
             return Ok(false);
         }
         self.keys.insert(key.clone());
-        self.session.put_for(key, value, self.lifetime).await?;
-        Ok(true)
+        self.store(key, value.into()).await.map(|()| true)
+    }
+
+    /// Stores a key with the lease's TTL. The write has a condition, so that no `[[keys]]` rule
+    /// acknowledges it before all replicas have it.
+    async fn store(&self, key: Key, value: Value) -> Result<()> {
+        let action = Action::Put(Lifetime::Milliseconds((self.lifetime.as_millis() as u64).max(1)));
+        loop {
+            for only in [Only::Absent, Only::Present] {
+                let put = Update { only, action: action.clone() };
+                if is_done(self.session.update(key.clone(), &put, value.clone()).await)? {
+                    return Ok(());
+                }
+            }
+        }
     }
 
     /// Lets the lease and its keys last for its lifetime from now on; false if it has ended. Do so
@@ -143,10 +158,9 @@ impl Lease {
         if let Some(known) = self.session.lease(self.name.clone()).await? {
             self.keys = known.keys;
         }
-        match self.session.delete(key_of(&self.name)).await {
-            Err(error) if !error.is_unmet_at_last() => Err(error),
-            Ok(_) | Err(_) => self.expire(Lifetime::Milliseconds(0)).await,
-        }
+        let delete = Update { only: Only::Present, action: Action::Delete };
+        is_done(self.session.update(key_of(&self.name), &delete, Value::new()).await)?;
+        self.expire(Lifetime::Milliseconds(0)).await
     }
 
     /// Has the keys end after this time. One that was stored for good since then has left the

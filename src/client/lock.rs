@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::answers::CasAnswer;
 use super::error::{Error, Result};
-use super::handle::Session;
+use super::handle::{Session, WriteTo};
 use super::update::is_done;
 use super::watch::{WatchEvent, WatchFrom};
 use crate::clock;
@@ -41,8 +41,9 @@ impl Session {
         lifetime: Duration,
     ) -> Result<Option<Lock>> {
         let (key, holder) = (key.into(), holder.into());
+        let session = self.with_writes(WriteTo::Every);
         let begun = clock::now();
-        let taken = self.cas_for(key.clone(), Expect::Absent, holder.clone(), lifetime).await;
+        let taken = session.cas_for(key.clone(), Expect::Absent, holder.clone(), lifetime).await;
         let revision = match taken {
             Ok(CasAnswer::Swapped { position }) => position.revision(),
             Ok(CasAnswer::Mismatch { .. }) => return Ok(None),
@@ -57,7 +58,6 @@ impl Session {
             Err(error) => return Err(error),
         };
         let until = surely_until(begun, lifetime);
-        let session = self.clone();
         let token = fencing_token(revision);
         let lock = Lock { session, key, holder, token: token.unwrap_or(0), lifetime, until };
         if token.is_none() {

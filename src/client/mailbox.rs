@@ -47,11 +47,19 @@ impl Terms {
     }
 }
 
+/// What a session is opened for.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum SessionUse {
+    Operations,
+    Watch,
+}
+
 /// A command from a handle to the loop.
 pub(super) enum Command {
     Open {
         slot: SessionSlot,
         settings: SessionSettings,
+        used_for: SessionUse,
     },
     Submit {
         slot: SessionSlot,
@@ -110,6 +118,7 @@ pub(super) struct Mailbox {
     /// None once the loop has ended. Later commands are dropped, and their replies with them.
     commands: Mutex<Option<Vec<Command>>>,
     pub(super) notify: Notify,
+    on_close: Notify,
     /// Why the last dial failed.
     failure: Mutex<Option<String>>,
 }
@@ -119,6 +128,7 @@ impl Default for Mailbox {
         Mailbox {
             commands: Mutex::new(Some(Vec::new())),
             notify: Notify::new(),
+            on_close: Notify::new(),
             failure: Mutex::default(),
         }
     }
@@ -133,6 +143,7 @@ impl Drop for Reader {
         let unread = commands.lock().unwrap_or_else(PoisonError::into_inner).take();
         // Dropped without the lock, because a command may own the last handle of something.
         drop(unread);
+        self.0.on_close.notify_waiters();
     }
 }
 
@@ -149,6 +160,18 @@ impl Mailbox {
             self.notify.notify_one();
         }
         queue.push(command);
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.commands.lock().unwrap_or_else(PoisonError::into_inner).is_none()
+    }
+
+    /// Waits until the loop has ended.
+    pub(super) async fn closed(&self) {
+        let notified = self.on_close.notified();
+        if !self.is_closed() {
+            notified.await;
+        }
     }
 
     pub(super) fn failure(&self) -> Option<String> {

@@ -39,6 +39,7 @@ mod asks;
 mod batching;
 mod dials;
 mod error;
+mod failovers;
 mod finder;
 mod handle;
 mod lease;
@@ -62,6 +63,7 @@ mod transaction;
 mod transport;
 mod update;
 mod watch;
+mod watch_position;
 
 pub use answers::{CasAnswer, Count, Deleted, Item, Read, Write};
 pub use asks::AskError;
@@ -79,9 +81,10 @@ pub use transaction::{Commit, CommitError, Transaction};
 pub use transport::{Endpoint, Event, Events, Transport};
 pub use update::{Look, Measure, UpdateAnswer};
 pub(crate) use update::{measure, update_answer};
-pub use watch::{Watch, WatchEvent, WatchFrom, WatchPosition};
+pub use watch::{Watch, WatchEvent, WatchFrom};
 
 pub use crate::protocol::message::{
     Action, Answer, Expect, Fate, Lifetime, Only, Operation, Update, When,
 };
 pub use crate::protocol::session::{NotDone, Unknown};
+pub use crate::protocol::watch::{RestartReason, WatchPosition};

@@ -8,6 +8,7 @@
 //! An operation that is awaited by itself costs a channel of its own and a wake-up. A pipeline
 //! submits all operations that have gathered at once, and takes back all results at once.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -17,7 +18,9 @@ use slab::Slab;
 use super::answers::result_of;
 use super::error::Result;
 use super::handle::Session;
+use crate::clock;
 use crate::protocol::message::{Answer, Operation, UPDATE, Update, WATCH, WITHOUT_VALUE};
+use crate::protocol::time::Time;
 use crate::protocol::types::{Key, Value};
 
 /// An operation's tag in its pipeline, and its result.
@@ -61,6 +64,22 @@ pub struct Pipeline {
 impl Pipeline {
     pub(super) fn new(session: Session) -> Pipeline {
         Pipeline { session, landing: Arc::default(), gathered: Vec::new(), in_flight: 0 }
+    }
+
+    /// Records when each result arrives, for `next_timed_batch`.
+    pub(super) fn with_times(self) -> Pipeline {
+        self.landing.lock().times = Some(VecDeque::new());
+        self
+    }
+
+    /// Like `next_batch`, with the time at which the client's loop received each result. That time
+    /// does not depend on when the caller asks. The pipeline must be `with_times`.
+    pub(super) async fn next_timed_batch(&mut self) -> Vec<(Time, Ended)> {
+        let mut ended = Vec::new();
+        self.next_batch(&mut ended).await;
+        let mut landed = self.landing.lock();
+        let times = landed.times.as_mut().expect("the pipeline records times");
+        times.drain(..ended.len()).zip(ended).collect()
     }
 
     /// Adds an operation, which the next `next_batch` or `poll_done` sends.
@@ -162,6 +181,8 @@ pub(super) struct Landing {
 #[derive(Debug, Default)]
 struct Landed {
     ended: Vec<Ended>,
+    /// When each result arrived, if the pipeline asks for that.
+    times: Option<VecDeque<Time>>,
     waker: Option<Waker>,
 }
 
@@ -173,6 +194,9 @@ impl Landing {
     /// Moves the results out of `ended`, and wakes the pipeline.
     fn land(&self, ended: &mut Vec<Ended>) {
         let mut landed = self.lock();
+        if let Some(times) = &mut landed.times {
+            times.extend(std::iter::repeat_n(clock::now(), ended.len()));
+        }
         if landed.ended.is_empty() {
             std::mem::swap(&mut landed.ended, ended);
         } else {

@@ -155,6 +155,11 @@ impl Pool {
         self.links.get(&link).is_some_and(|it| matches!(it.state, State::Up { .. }))
     }
 
+    /// Whether a link that is up leads to the metaserver.
+    pub(super) fn is_metaserver(&self, link: LinkId, metaserver: &Endpoint) -> bool {
+        self.links.get(&link).is_some_and(|it| it.address == metaserver.address)
+    }
+
     /// The link that `want_any` finds without a dial.
     pub(super) fn any_link(&self, endpoint: &Endpoint) -> Option<LinkId> {
         let fits =

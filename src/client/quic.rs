@@ -12,6 +12,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::dials::Dials;
+use super::failovers::FAILOVER_POLL;
 use super::places;
 use super::probe::{PROBE, Traffic};
 use super::transport::{Endpoint, Event, Events, Transport};
@@ -20,10 +21,10 @@ use crate::net::{
     self, CloseReason, Connection, EndpointOptions, FrameHandler, Lane, LiveCredentials, SendError,
 };
 use crate::protocol::message::{
-    Answer, ClusterAnswer, ClusterRefusal, ClusterRequest, MetaRequest, Refusal, Request,
+    Answer, ClusterAnswer, ClusterRefusal, ClusterRequest, HelloAck, MetaRequest, Refusal, Request,
 };
 use crate::protocol::time::{Span, Time};
-use crate::protocol::types::{LinkId, Member};
+use crate::protocol::types::{ClusterId, LinkId, Member};
 use crate::wire::{self, Frame, HelloRefusal, Kind, Limits};
 
 /// If a connection has more unsent bytes than this, further requests are refused as busy and
@@ -148,6 +149,14 @@ impl Transport for QuicTransport {
                     connection.close(CloseReason::Done);
                     say(&HelloRefusal::NotReady)
                 }
+                // Its incarnations and positions only look like those of the client's cluster.
+                Ok(connection) if is_of_other_cluster(connection.ack(), events.cluster.get()) => {
+                    connection.close(CloseReason::Done);
+                    say(&format_args!(
+                        "it belongs to another cluster, {}",
+                        connection.ack().cluster
+                    ))
+                }
                 Ok(connection) => {
                     let ack = connection.ack();
                     let (from, bases) = (ack.from, ack.bases.clone());
@@ -226,12 +235,17 @@ impl Transport for QuicTransport {
         let Some(request) = wire::request_for(connection.ack().features, request) else {
             return refused(ClusterRefusal::Older);
         };
-        self.questions.borrow_mut().entry(link).or_insert_with(clock::now);
+        // A long poll is not expected to be answered soon.
+        let is_awaited = id != FAILOVER_POLL;
+        if is_awaited {
+            self.questions.borrow_mut().entry(link).or_insert_with(clock::now);
+        }
         let sent = connection.send(Lane::Control, |buffer, limits| {
             wire::encode_cluster_request(buffer, limits, id, &request)
         });
         match sent {
-            Ok(()) | Err(SendError::Closed(_)) => traffic.on_sent(),
+            Ok(()) | Err(SendError::Closed(_)) if is_awaited => traffic.on_sent(),
+            Ok(()) | Err(SendError::Closed(_)) => {}
             Err(SendError::Frame(_) | SendError::DatagramTooLarge { .. }) => {
                 // Only a request with absurdly many key sets is that large.
                 refused(ClusterRefusal::NotMetaserver);
@@ -245,6 +259,11 @@ impl Transport for QuicTransport {
             let _ = tokio::time::timeout(FAREWELL_MAX, socket.shutdown()).await;
         }
     }
+}
+
+/// Whether a registered server of another cluster than `known` has answered a dial.
+fn is_of_other_cluster(ack: &HelloAck, known: Option<ClusterId>) -> bool {
+    ack.from.is_some() && known.is_some_and(|known| known != ack.cluster)
 }
 
 /// The refusal that a server would give to a request that does not fit into a frame.
@@ -283,7 +302,9 @@ impl FrameHandler for Handler {
         if id == PROBE {
             return Ok(());
         }
-        self.traffic.on_answer();
+        if id != FAILOVER_POLL {
+            self.traffic.on_answer();
+        }
         match frame.kind {
             Kind::Answer => {
                 let answer = wire::decode_answer(frame).map_err(CloseReason::Wire)?;

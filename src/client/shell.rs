@@ -21,8 +21,9 @@ use tokio::time::sleep;
 use super::answers::result_of;
 use super::asks::{AskError, Asks};
 use super::batching::Batches;
+use super::failovers::{FAILOVER_POLL, FailoverPolls};
 use super::finder::{Finder, VIEW_QUESTION};
-use super::mailbox::{Command, Mailbox, Terms, ViewReply};
+use super::mailbox::{Command, Mailbox, SessionUse, Terms, ViewReply};
 use super::options::ClientOptions;
 use super::pending_replies::{PendingReplies, ReplyTo};
 use super::pipeline::{Pipes, Submitted};
@@ -50,6 +51,7 @@ pub(super) const SLOTS_MAX: u32 = 1 << (64 - ATTEMPT_BITS);
 struct Hosted {
     machine: SessionMachine,
     pending_replies: PendingReplies,
+    used_for: SessionUse,
 }
 
 /// A turn begins this many operations, and the rest of the batch that exceeds the limit. Their
@@ -62,6 +64,10 @@ pub(super) struct Shell<T: Transport> {
     cluster: String,
     pool: Pool,
     finder: Finder,
+    failovers: FailoverPolls,
+    metaserver: Endpoint,
+    /// Why the client stops: the metaserver runs another cluster than the client has used.
+    replaced: Option<String>,
     asks: Asks,
     restraint: Restraint,
     /// What `restraint` says in this turn.
@@ -101,6 +107,9 @@ impl<T: Transport> Shell<T> {
             cluster: options.cluster.clone(),
             pool: Pool::new(options.connections),
             finder: Finder::new(options.endpoints.clone(), turn, restraint.clone()),
+            failovers: FailoverPolls::new(turn),
+            metaserver: options.metaserver.clone(),
+            replaced: None,
             restraint,
             waits: Waits::default(),
             asks: Asks::new(options.metaserver.clone()),
@@ -136,7 +145,7 @@ impl<T: Transport> Shell<T> {
                 self.finder.on_turned_away(&self.pool);
             }
             if events.take_silence() {
-                // A watch wants no view by itself, and its key set may have another primary.
+                // Servers of older versions do not notify a watch of a failover.
                 self.finder.begin(turn);
             }
             // Before the events, because one of them may be the end of the answer's link.
@@ -147,6 +156,11 @@ impl<T: Transport> Shell<T> {
                 self.note_failure(mailbox, &event);
                 self.on_event(turn, event);
             }
+            if let Some(reason) = self.replaced.take() {
+                mailbox.set_failure(Some(reason));
+                return self.transport.shutdown().await;
+            }
+            events.cluster.set((!self.view.sets.is_empty()).then_some(self.view.cluster));
             self.batches.pass((turn, self.restraint.queueing()), posted.drain(..), &mut commands);
             let mut operations = 0;
             while operations < TURN_OPERATIONS_MAX
@@ -196,6 +210,7 @@ impl<T: Transport> Shell<T> {
         let others = [
             self.sessions_due,
             self.finder.deadline(),
+            self.failovers.deadline(),
             self.asks.deadline(),
             self.batches.deadline(),
         ];
@@ -204,7 +219,7 @@ impl<T: Transport> Shell<T> {
 
     fn on_command(&mut self, now: Time, command: Command) {
         match command {
-            Command::Open { slot, settings } => self.open(now, slot, settings),
+            Command::Open { slot, settings, used_for } => self.open(now, slot, settings, used_for),
             Command::Submit { slot, operation, terms, by, reply } => {
                 self.submit(now, slot, (operation, terms), by, ReplyTo::One(reply));
             }
@@ -244,7 +259,16 @@ impl<T: Transport> Shell<T> {
         }
     }
 
-    fn open(&mut self, now: Time, slot: SessionSlot, settings: SessionSettings) {
+    fn open(
+        &mut self,
+        now: Time,
+        slot: SessionSlot,
+        settings: SessionSettings,
+        used_for: SessionUse,
+    ) {
+        if used_for == SessionUse::Watch {
+            self.failovers.on_watch_opened(now);
+        }
         let mut machine = SessionMachine::new(settings);
         if !self.view.sets.is_empty() {
             // A session without calls has no effects when it learns a view.
@@ -254,14 +278,17 @@ impl<T: Transport> Shell<T> {
         if self.sessions.len() <= index {
             self.sessions.resize_with(index + 1, || None);
         }
-        self.sessions[index] =
-            Some(Box::new(Hosted { machine, pending_replies: PendingReplies::default() }));
+        let pending_replies = PendingReplies::default();
+        self.sessions[index] = Some(Box::new(Hosted { machine, pending_replies, used_for }));
     }
 
     /// Ends a session, and what it has in flight.
     fn close(&mut self, slot: SessionSlot) {
         let hosted = self.sessions.get_mut(slot.0 as usize).and_then(Option::take);
         let Some(hosted) = hosted else { return };
+        if hosted.used_for == SessionUse::Watch {
+            self.failovers.on_watch_closed();
+        }
         for (call, reply_to) in hosted.pending_replies.into_all() {
             let Some(operation) = hosted.machine.operation(call) else { continue };
             self.batches.on_end(slot, operation);
@@ -310,6 +337,7 @@ impl<T: Transport> Shell<T> {
                     self.feed(now, slot, SessionInput::ConnectFailed { peer, worker });
                 }
                 self.finder.on_up(now, link, &mut self.transport);
+                self.failovers.on_up(now, link);
                 self.asks.on_up(link, &mut self.transport);
             }
             Event::Down { link, reason } => {
@@ -326,6 +354,7 @@ impl<T: Transport> Shell<T> {
                     self.finder.on_dial_failed(now, &self.pool);
                 }
                 self.finder.on_down(now, link, &reason);
+                self.failovers.on_down(now, link);
                 self.asks.on_down(now, link, &reason);
             }
             Event::Answer { link, id, answer } => {
@@ -339,14 +368,42 @@ impl<T: Transport> Shell<T> {
 
     fn on_answer(&mut self, now: Time, link: LinkId, id: u64, answer: ClusterAnswer) {
         match answer {
+            answer if id == FAILOVER_POLL => {
+                self.failovers.on_answer(now, link, matches!(answer, ClusterAnswer::View(_)));
+                if let ClusterAnswer::View(view) = answer {
+                    self.on_answer(now, link, VIEW_QUESTION, ClusterAnswer::View(view));
+                }
+            }
             answer if id != VIEW_QUESTION => self.asks.on_answer(id, answer, &mut self.transport),
-            ClusterAnswer::View(view) if !view.sets.is_empty() => self.on_view(now, view),
+            ClusterAnswer::View(view) if !view.sets.is_empty() => {
+                if self.view.sets.is_empty() || view.cluster == self.view.cluster {
+                    self.on_view(now, view);
+                } else {
+                    self.on_other_cluster(now, link, &view);
+                }
+            }
             // This endpoint knows no view yet. The next one may.
             _ => self.finder.on_down(now, link, "the cluster is not created yet"),
         }
     }
 
+    /// An endpoint has a view of another cluster. A metaserver that merely lost its state has none:
+    /// the servers refuse it, so it creates no key sets.
+    fn on_other_cluster(&mut self, now: Time, link: LinkId, view: &View) {
+        let (old, new) = (self.view.cluster, view.cluster);
+        let reason = format!(
+            "the cluster was re-created (its id changed from {old} to {new}): restart this client"
+        );
+        let is_created = view.sets.iter().any(|it| it.configuration.is_some());
+        if is_created && self.pool.is_metaserver(link, &self.metaserver) {
+            self.replaced = Some(reason);
+        } else {
+            self.finder.on_down(now, link, &reason);
+        }
+    }
+
     fn on_view(&mut self, now: Time, view: View) {
+        self.failovers.on_view(now);
         self.finder.on_view(now, self.view.sets.is_empty() || view.version > self.view.version);
         if *self.view == view {
             // The view is not new. Sessions that share it notice that at once.
@@ -387,6 +444,7 @@ impl<T: Transport> Shell<T> {
             self.finder.begin(now);
         }
         self.finder.step(now, &mut self.pool, &mut self.transport);
+        self.failovers.step(now, &self.cluster, &self.view, &mut self.pool, &mut self.transport);
         self.asks.step(now, &mut self.pool, &mut self.transport);
         if self.views.is_empty() {
             return;
@@ -414,7 +472,7 @@ impl<T: Transport> Shell<T> {
     fn feed(&mut self, now: Time, slot: SessionSlot, input: SessionInput) {
         let hosted = self.sessions.get_mut(slot.0 as usize).and_then(Option::as_mut);
         let Some(hosted) = hosted else { return };
-        let Hosted { machine, pending_replies } = &mut **hosted;
+        let Hosted { machine, pending_replies, .. } = &mut **hosted;
         let mut host = Host {
             now,
             slot,

@@ -14,7 +14,7 @@ use crate::identity::{Identity, PartyRole};
 use crate::protocol::message::{
     Answer, ClusterAnswer, ClusterRequest, MetaAnswer, MetaRequest, Request,
 };
-use crate::protocol::types::{KeySet, LinkId, Member, Revision, ServerId};
+use crate::protocol::types::{ClusterId, KeySet, LinkId, Member, Revision, ServerId};
 
 /// An address to dial, and the identity that must answer there.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -92,6 +92,8 @@ pub struct Events {
     delay: Rc<RefCell<Option<String>>>,
     answers: Rc<RefCell<Vec<(LinkId, u64, ClusterAnswer)>>>,
     silence: Rc<Cell<bool>>,
+    /// The cluster of the client's first view.
+    pub(super) cluster: Rc<Cell<Option<ClusterId>>>,
     pub(super) restraint: Restraint,
 }
 

@@ -78,6 +78,7 @@ pub struct ClusterConfig {
     min_write_copies: usize,
     engine: Engine,
     checkpoint_log: u32,
+    watch_history: Option<u32>,
     timing: Timing,
     replace_after: Span,
     idle_after: Span,
@@ -338,11 +339,15 @@ impl ClusterConfig {
     /// All limits of servers' machines, which follow from those of the file.
     #[must_use]
     pub fn machine_limits(&self) -> limits::Limits {
+        let usual = limits::Limits::default();
+        // By default the history holds at least two values of the largest size.
+        let history = usual.watch_history_bytes_max.max(3 * self.limits.value_bytes_max as usize);
         limits::Limits {
+            watch_history_bytes_max: self.watch_history.map_or(history, |it| it as usize),
             key_bytes_max: self.limits.key_bytes_max,
             value_bytes_max: self.limits.value_bytes_max,
             min_write_copies: u16::try_from(self.min_write_copies).unwrap_or(u16::MAX),
-            ..limits::Limits::default()
+            ..usual
         }
     }
 

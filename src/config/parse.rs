@@ -35,6 +35,10 @@ const VALUE_BYTES_BOUND: u32 = 64 << 20;
 const CHECKPOINT_LOG_MIN: u32 = 16 << 10;
 const CHECKPOINT_LOG_MAX: u32 = 1 << 30;
 
+/// Bounds of a worker's watch history.
+const WATCH_HISTORY_MIN: u32 = 64 << 10;
+const WATCH_HISTORY_MAX: u32 = 3 << 30;
+
 /// The metaserver's port for metrics, unless another is named.
 const METRICS_PORT: u16 = 9_700;
 
@@ -56,6 +60,7 @@ const CLUSTER: &[&str] = &[
     "min_write_copies",
     "engine",
     "checkpoint_log",
+    "watch_history",
     "heartbeat",
     "lease",
     "grace",
@@ -126,6 +131,7 @@ pub(super) fn cluster(source: Source<'_>) -> Result<ClusterConfig, ConfigError> 
         checkpoint_log: cluster
             .size("checkpoint_log", CHECKPOINT_LOG_MIN, CHECKPOINT_LOG_MAX)?
             .unwrap_or(CHECKPOINT_LOG),
+        watch_history: cluster.size("watch_history", WATCH_HISTORY_MIN, WATCH_HISTORY_MAX)?,
         timing,
         replace_after: cluster
             .duration_within("replace_after", NEVER)?

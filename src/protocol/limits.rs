@@ -80,6 +80,11 @@ pub struct Limits {
     /// Most records, and bytes of records, in one page of a scan.
     pub page_items_max: u32,
     pub page_bytes_max: u32,
+    /// Most uncommitted writes of a key set that are acknowledged by the primary alone. A new
+    /// primary skips as many ops, so this must be the same on all servers (rule 20).
+    pub early_ops_max: usize,
+    /// Most bytes in the watch histories of all key sets of a worker.
+    pub watch_history_bytes_max: usize,
     /// Sets in one heartbeat or beacon datagram, so that it fits in a packet.
     pub datagram_sets_max: usize,
     /// Members that a write needs; below it a set serves reads and refuses writes.
@@ -109,6 +114,8 @@ impl Default for Limits {
             prepare_bytes_max: 256 << 10,
             page_items_max: 4_096,
             page_bytes_max: 256 << 10,
+            early_ops_max: 128,
+            watch_history_bytes_max: 64 << 20,
             datagram_sets_max: 64,
             min_write_copies: 1,
         }

@@ -32,6 +32,7 @@ pub mod token;
 pub mod ttl_clock;
 pub mod types;
 pub mod view;
+pub mod watch;
 pub mod worker;
 
 use time::Time;

@@ -35,6 +35,12 @@ macro_rules! mutants {
 mutants! {
     AckBeforeSecondary "ack-before-secondary"
         "a primary acknowledges what its secondaries do not have";
+    WatchSkipsEvicted "watch-skips-evicted"
+        "a watch is answered from a history that has lost some of its changes";
+    RevisionReused "revision-reused"
+        "a new primary reuses the ops of primary-only writes that were lost";
+    TransactionAnsweredEarly "transaction-answered-early"
+        "a rule for primary-only writes also applies to transactions and conditional writes";
     LeaseRelation "lease-relation"
         "a promise ends long before the lease that it covers";
     NoDriftMargin "no-drift-margin"

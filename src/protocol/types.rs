@@ -318,6 +318,19 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// An entry that only uses up an op (rule 20). It deletes the empty key, which cannot exist, so
+    /// replicas and logs of every version take it and change nothing.
+    #[must_use]
+    pub fn no_op(epoch: Epoch, op: Op) -> Entry {
+        let (key, change, written) = (Key::new(), Change::Delete, Written::Deleted);
+        Entry { epoch, born: epoch, op, origin: None, key, change, written }
+    }
+
+    #[must_use]
+    pub fn is_no_op(&self) -> bool {
+        self.key.is_empty()
+    }
+
     /// What it does to each key that it changes.
     #[inline]
     pub fn changes(&self) -> impl Iterator<Item = KeyChange<'_>> + Clone {

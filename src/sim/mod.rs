@@ -125,7 +125,7 @@ impl Settings {
             key_sets,
             min_write_copies: 1,
             timing: Timing::default(),
-            limits: Limits::default(),
+            limits: Limits { early_ops_max: 0, ..Limits::default() },
             spawn: false,
             durable: false,
             network: NetworkSettings::quiet(),

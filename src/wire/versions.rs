@@ -6,10 +6,10 @@ use std::borrow::Cow;
 use crate::protocol::message::{
     ClusterAnswer, ClusterRequest, ElasticRequest, FEATURE_ACCESS, FEATURE_CLOCK,
     FEATURE_CLOCK_RELAY, FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN, FEATURE_EARLY,
-    FEATURE_ELASTIC, FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEYS, FEATURE_LIFETIMES,
-    FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_PATIENCE, FEATURE_POINTS, FEATURE_RAISE,
-    FEATURE_RESTART, FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_TRANSACTIONS,
-    FEATURE_WATCHES, MetaRefusal, MoveCommand, PeerMessage, ToMeta, ToServer,
+    FEATURE_ELASTIC, FEATURE_FAILOVER_POLL, FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEYS,
+    FEATURE_LIFETIMES, FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_PATIENCE, FEATURE_POINTS,
+    FEATURE_RAISE, FEATURE_RESTART, FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS,
+    FEATURE_TRANSACTIONS, FEATURE_WATCHES, MetaRefusal, MoveCommand, PeerMessage, ToMeta, ToServer,
 };
 
 /// The features that this build has beyond the oldest version.
@@ -31,6 +31,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_ACCESS
     | FEATURE_RESTART
     | FEATURE_ELASTIC
+    | FEATURE_FAILOVER_POLL
     | FEATURE_IDLE
     | FEATURE_KEYS
     | FEATURE_MEMBERSHIP
@@ -114,6 +115,7 @@ pub fn request_for(features: u64, request: &ClusterRequest) -> Option<Cow<'_, Cl
         {
             None
         }
+        ClusterRequest::AwaitFailover { .. } if features & FEATURE_FAILOVER_POLL == 0 => None,
         ClusterRequest::Lifetimes { .. } if features & FEATURE_LIFETIMES == 0 => None,
         ClusterRequest::Fate { .. } | ClusterRequest::ChoosePrimary { .. }
             if features & FEATURE_EARLY == 0 =>

@@ -37,6 +37,7 @@ mod network;
 mod odd_disks;
 mod power;
 mod rebuild;
+mod recreated;
 mod redis;
 mod rejoin;
 mod renewal;

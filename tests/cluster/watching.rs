@@ -181,3 +181,25 @@ fn a_watch_goes_on_after_every_server_has_restarted() {
         assert_eq!(value, expected.to_string());
     }
 }
+
+#[test]
+fn a_limit_ends_neither_a_listing_nor_a_transaction_early() {
+    let made =
+        TestCluster::start(&Plan { servers: 1, replicas: 1, key_sets: 1, ..Plan::default() });
+    until_whole(&client(&made));
+    let run = |arguments: &[&str]| {
+        let output = made.cluster.client(CLIENT).args(arguments).output().expect("it runs");
+        assert!(output.status.success(), "{output:?}");
+        [output.stdout, output.stderr].map(|it| String::from_utf8(it).expect("text"))
+    };
+    let watch = |start: &[&str]| {
+        let [events, notes] = run(&[&["watch", "--prefix", "", "--limit", "1"], start].concat());
+        (events, notes.split_once("--from ").expect("a position").1.trim().to_owned())
+    };
+    run(&["txn", "put a 1", "put b 1"]);
+    let (first, position) = watch(&["--state"]);
+    let (second, position) = watch(&["--from", &position]);
+    assert_eq!([first, second], ["present\ta\t1\n", "present\tb\t1\n"]);
+    run(&["txn", "put a 2", "put b 2"]);
+    assert_eq!(watch(&["--from", &position]).0, "put\ta\t2\nput\tb\t2\n");
+}

@@ -163,8 +163,8 @@ fn a_quiet_watch_finds_out_that_its_server_is_dead() {
         let configuration = view.configuration(view.spread().key_set(b"key"));
         world.kill_server(configuration.expect("it is served").primary.server);
         writer.session().put("key", "value").await.expect("the next primary takes it");
-        // The connection itself would time out after 30 s.
-        let told = timeout(Span::from_millis(12_000).into(), watch.next()).await;
+        // This is virtual time. Without a notification, the watch would wait for 7 s.
+        let told = timeout(Span::from_millis(100).into(), watch.next()).await;
         assert!(matches!(told, Ok(Ok(WatchEvent::Changed { .. }))), "{told:?}");
     });
 }

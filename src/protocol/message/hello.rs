@@ -95,6 +95,9 @@ pub const FEATURE_CLOCK_RELAY: u64 = 1 << 21;
 /// `ToServer::Seal`.
 pub const FEATURE_RAISE: u64 = 1 << 22;
 
+/// A server that takes `ClusterRequest::AwaitFailover`.
+pub const FEATURE_FAILOVER_POLL: u64 = 1 << 23;
+
 /// The first frame on every connection, from the side that dialled. The other side answers with
 /// `HelloAck`; before that the link does not count as up.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]

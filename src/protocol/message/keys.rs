@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Refusal, Request, TRANSACTION};
+use super::{Only, Operation, Refusal, Request, Update};
+use crate::protocol::mutants::{Mutant, planted};
 use crate::protocol::types::{Epoch, Key, KeySet};
 
 /// A server sets this bit in the id of an answer if a rule let it answer early. No client with
@@ -30,18 +31,27 @@ pub struct LostWrites {
 }
 
 impl KeyRules {
-    /// The rule of the longest prefix, if that answers `request` early. No transaction is.
+    /// The rule of the longest prefix, if that answers `request` early.
     #[must_use]
     #[inline]
     pub fn early(&self, request: &Request) -> Option<OnPending> {
-        if self.0.is_empty()
-            || !request.operation.is_write()
-            || request.expiry_ms == Some(TRANSACTION)
-        {
+        if self.0.is_empty() || !request.operation.is_write() {
+            return None;
+        }
+        if is_conditional(request) && !planted(Mutant::TransactionAnsweredEarly) {
             return None;
         }
         let key = request.operation.key()?;
         self.0.iter().filter(|it| key.starts_with(&it.0)).max_by_key(|it| it.0.len())?.1
+    }
+}
+
+/// Whether a write is a transaction or has a condition. Clients of every version build single-key
+/// transactions, locks and leases from such writes, so no rule weakens their acknowledgement.
+fn is_conditional(request: &Request) -> bool {
+    match Update::of(request) {
+        Some(update) => update.only != Only::Always,
+        None => matches!(request.operation, Operation::Cas { .. } | Operation::CasFor { .. }),
     }
 }
 

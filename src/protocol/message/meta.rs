@@ -6,7 +6,9 @@ use super::{ElasticReport, ElasticRequest, LostWrites, Move, OldCopy};
 use crate::protocol::meta::durable::Gone;
 use crate::protocol::space::Space;
 use crate::protocol::time::Span;
-use crate::protocol::types::{Key, KeySet, LossEpoch, Member, Op, Position, Revision, ServerId};
+use crate::protocol::types::{
+    Key, KeySet, LossEpoch, Member, Op, Position, Revision, ServerId, ViewVersion,
+};
 use crate::protocol::view::View;
 
 /// Client or administrator to the metaserver; `View` also to any server.
@@ -73,6 +75,9 @@ pub enum ClusterRequest {
     /// Moves key sets below the loss epoch `floor` up to it, with their data (rule 31). Repeat the
     /// request until the answer is `Moving { left: 0 }`. Administrators only.
     RaiseRevisions { floor: LossEpoch },
+    /// A long poll: answered with the view once a key set has lost its primary in a version later
+    /// than `after`. Servers only.
+    AwaitFailover { after: ViewVersion },
 }
 
 /// The answer to a `ClusterRequest`.

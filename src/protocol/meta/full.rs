@@ -54,6 +54,7 @@ impl MetaServer {
             | ClusterRequest::OwnSpace
             | ClusterRequest::Credentials
             | ClusterRequest::Lifetimes { .. }
+            | ClusterRequest::AwaitFailover { .. }
             | ClusterRequest::Fate { .. }
             | ClusterRequest::BackedUp { .. }
             | ClusterRequest::Restart { .. }

@@ -58,6 +58,7 @@ impl MetaServer {
             | ClusterRequest::Restart { .. }
             | ClusterRequest::RestartSelf { .. }
             | ClusterRequest::Lifetimes { .. }
+            | ClusterRequest::AwaitFailover { .. }
             | ClusterRequest::Fate { .. } => {
                 (ClusterAnswer::Refused(ClusterRefusal::NotMetaserver), false)
             }

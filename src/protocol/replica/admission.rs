@@ -11,7 +11,7 @@ use super::evaluate::Verdict;
 use super::places::Places;
 use super::primary::{Phase, Primary};
 use super::transaction::Gathering;
-use super::watch::Watchers;
+use super::watch::WaitingWatches;
 use super::{Context, Replica, Role};
 use crate::protocol::effect::{PageSize, ReadToken, StoreRead, Ticket, WorkerEffect};
 use crate::protocol::limits::LARGE_BYTES;
@@ -105,7 +105,7 @@ pub struct Requests {
     pub early: EarlyWrites,
     /// Keys with a write whose evaluation waits for a read, and the later writes of each key.
     pub holds: BTreeMap<Key, VecDeque<Waiting>>,
-    pub watchers: Watchers,
+    pub watches: WaitingWatches,
     /// Transactions whose keys are being read.
     pub gathering: Vec<Gathering>,
     /// Reads under way, by token. An engine in memory never has two of them.
@@ -242,7 +242,7 @@ impl Requests {
         self.take_queued(|it| it.ticket.link == link);
         self.waiters.retain(|(_, it)| !matches!(it, Waiter::Write(ticket) if ticket.link == link));
         self.early.forget_link(link);
-        self.watchers.forget_link(link);
+        self.watches.forget_link(link);
     }
 
     /// Notes a read that the store was asked for. Tokens ascend.
@@ -383,6 +383,9 @@ impl Replica {
     }
 
     fn read_for_client(&mut self, ctx: &mut Context<'_>, waiting: Waiting) {
+        if waiting.page_of().is_some() && waiting.request.expiry_ms == Some(WATCH) {
+            return self.answer_position(ctx, waiting.ticket);
+        }
         let at = self.log.committed();
         let (set, position) = (self.set, self.position());
         let Role::Primary(primary) = &mut self.role else { return };
@@ -574,9 +577,11 @@ impl Replica {
             Some(Read::Scan { waiting, at }) if serves => {
                 position.op = at;
                 let ticket = waiting.ticket;
-                let Some(Changes { records, deleted, through: ends }) = found else {
+                let Some(Changes { records, mut deleted, through: ends }) = found else {
                     return reject_changes(ctx, ticket, position);
                 };
+                // See `Entry::no_op`.
+                deleted.retain(|key| !key.is_empty());
                 let answer = Answer::Changes { position, ends, records, deleted };
                 ctx.effect(WorkerEffect::Reply { ticket, answer });
             }
@@ -665,7 +670,7 @@ impl Replica {
             return self.refuse_near_reads(ctx, &mut near);
         }
         let Role::Primary(primary) = &mut self.role else { return };
-        let watches = std::mem::take(&mut primary.requests.watchers).into_tickets();
+        let watches = std::mem::take(&mut primary.requests.watches).into_tickets();
         watches.for_each(|ticket| refuse(ctx, ticket, Refusal::Busy));
         for waiting in primary.requests.take_queued(|_| true) {
             refuse(ctx, waiting.ticket, Refusal::Busy);
@@ -706,7 +711,7 @@ impl Replica {
             requests.pages_waiting,
             requests.writes_waiting,
         ];
-        let watches = requests.watchers.into_tickets();
+        let watches = requests.watches.into_tickets();
         for ticket in
             watches.chain(reads).chain(held.chain(queued.into_iter().flatten()).map(|it| it.ticket))
         {

@@ -4,7 +4,8 @@
 //! then it obeys both outcomes: it needs the acknowledgements and leases of a proposed learner as
 //! well as those of the secondaries.
 
-use super::primary::Phase;
+use super::primary::{Follower, Phase};
+use super::watch::Backfill;
 use super::{Context, Replica, Role};
 use crate::protocol::effect::WorkerEffect;
 use crate::protocol::message::{ChangeId, ChangeKind, ChangeRefusal, ReplicaStateReport, ToMeta};
@@ -84,7 +85,10 @@ impl Replica {
             return;
         }
         let Role::Primary(primary) = &mut self.role else { return };
-        let known = primary.followers.get(&to).is_some_and(|it| it.run.is_none() && it.greeted);
+        // The metaserver repeats the order until the successor has the watch history.
+        let is_ready =
+            |it: &Follower| it.run.is_none() && it.greeted && it.backfill == Backfill::Done;
+        let known = primary.followers.get(&to).is_some_and(is_ready);
         let free = primary.pending.is_none() && primary.drain.is_none();
         if primary.phase == Phase::Open && known && free {
             primary.drain = Some(Drain { to, since: ctx.now });

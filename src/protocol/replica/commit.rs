@@ -88,6 +88,7 @@ impl Replica {
         // A member that acknowledges this epoch serves nothing in an older one.
         self.promises.resign(peer, Epoch(epoch.0.saturating_sub(1)));
         self.on_run_progress(ctx, peer);
+        self.continue_backfill(ctx, peer, sent);
         self.advance(ctx);
     }
 
@@ -160,7 +161,7 @@ impl Replica {
         let entry = self.log.commit_next()?;
         self.dedup.record(&entry, loss_epoch, ctx.limits.dedup_records_max);
         self.expiries.record(&entry);
-        self.note_for_watches(ctx, &entry);
+        self.record_for_watches(ctx, &entry);
         ctx.effect(StoreEffect::Apply {
             set: self.set,
             revision: Revision { loss_epoch, op: entry.op },

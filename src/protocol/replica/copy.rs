@@ -20,6 +20,7 @@ use super::admission::Read;
 use super::expire::parts;
 use super::log::Log;
 use super::primary::{Follower, Phase, Primary};
+use super::watch::Backfill;
 use super::{Context, Replica, Role, Sender};
 use crate::protocol::effect::{Copied, Lane, Note, PageSize, ReadToken, StoreRead, WorkerEffect};
 use crate::protocol::message::PeerMessage;
@@ -204,6 +205,7 @@ impl Replica {
         follower.accepted = committed;
         follower.leased_from = None;
         follower.heard = ctx.now;
+        follower.backfill = Backfill::Needed;
         let (run, ask) = (run.id, ctx.ask());
         let message = PeerMessage::RunStart { set, run, configuration, committed, dedup, ask };
         ctx.effect(WorkerEffect::SendPeer { link, lane: Lane::Set(set), message });
@@ -211,8 +213,7 @@ impl Replica {
             let message = PeerMessage::RunExpiries { set, run, keys };
             ctx.effect(WorkerEffect::SendPeer { link, lane: Lane::Set(set), message });
         }
-        self.share_watches(ctx, link);
-        self.share_changes(ctx, link);
+        self.share_watches(ctx, learner);
         ctx.note(Note::RunStarted { set, learner });
         // The window is sent at once: commits do not wait for a learner, so entries may leave the
         // window before the batch ends.

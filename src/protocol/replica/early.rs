@@ -7,8 +7,13 @@
 //!
 //! Such a write is in the log like all others, and commits like them. It is lost if its primary
 //! fails before another copy has it. Until it commits, the primary's reads of its key return it.
+//!
+//! Clients therefore know revisions that the next primary does not have. They are at most
+//! `early_ops_max` ops above the commit point, and the next primary fills that many ops with no-op
+//! entries before its first write. So the revision of a lost write never names another value.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
 
 use super::primary::{Follower, Phase};
 use super::{Context, Replica, Role};
@@ -18,10 +23,6 @@ use crate::protocol::mutants::{Mutant, planted};
 use crate::protocol::time::Time;
 use crate::protocol::timing::Timing;
 use crate::protocol::types::{Entry, Key, KeyChange, LinkId, Op, Origin, Position, Revision};
-
-/// With more writes in the window, the next ones are answered when they commit. So a failure loses
-/// no more writes of a key set than this.
-const EARLY_MAX: usize = 1_024;
 
 /// Whose write it is, and when it is answered.
 #[derive(Clone, Copy, Debug)]
@@ -80,8 +81,23 @@ impl EarlyWrites {
 
 impl Replica {
     /// Whether a write is answered before other copies have it.
-    pub(super) fn is_early(&self, asker: &Asker) -> bool {
-        asker.ack_level == AckLevel::Primary && self.log.window_ops() < EARLY_MAX
+    pub(super) fn is_early(&self, ctx: &Context<'_>, asker: &Asker) -> bool {
+        asker.ack_level == AckLevel::Primary && self.log.window_ops() < ctx.limits.early_ops_max
+    }
+
+    /// The op of the next write. A new primary first skips the ops that an earlier primary may have
+    /// acknowledged without replicating them.
+    pub(super) fn next_op(&mut self, ctx: &Context<'_>) -> Op {
+        let epoch = self.epoch();
+        if let Role::Primary(primary) = &mut self.role
+            && std::mem::take(&mut primary.must_skip)
+            && !planted(Mutant::RevisionReused)
+        {
+            for _ in 0..ctx.limits.early_ops_max {
+                self.log.push(Rc::new(Entry::no_op(epoch, self.log.prepared().next())));
+            }
+        }
+        self.log.prepared().next()
     }
 
     /// Keeps an early write from following one of its key that no other copy has, if a rule says

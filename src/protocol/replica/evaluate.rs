@@ -260,17 +260,9 @@ impl Replica {
         change: Change,
         written: Written,
     ) {
-        let epoch = self.epoch();
-        let entry = Entry {
-            epoch,
-            born: epoch,
-            op: self.log.prepared().next(),
-            origin: asker.origin,
-            key,
-            change,
-            written,
-        };
-        let early = self.is_early(asker);
+        let (epoch, op) = (self.epoch(), self.next_op(ctx));
+        let entry = Entry { epoch, born: epoch, op, origin: asker.origin, key, change, written };
+        let early = self.is_early(ctx, asker);
         let Role::Primary(primary) = &mut self.role else { return };
         primary.requests.placed(&entry, asker, early);
         self.log.push(Rc::new(entry));

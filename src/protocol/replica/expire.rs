@@ -77,7 +77,7 @@ impl Replica {
             if !self.may_write(ctx) {
                 break;
             }
-            let op = self.log.prepared().next();
+            let op = self.next_op(ctx);
             let (change, written) = (Change::Delete, Written::Deleted);
             let entry = Entry { epoch, born: epoch, op, origin: None, key, change, written };
             self.log.push(Rc::new(entry));

@@ -236,7 +236,8 @@ impl Replica {
         if current {
             following.due = Some(ask);
         }
-        if !fresh.is_empty() {
+        if let Some((first, last)) = fresh.first().zip(fresh.last()) {
+            self.note_arrival(ctx.now, first.op, last.op);
             ctx.effect(StoreEffect::Append { set: self.set, entries: fresh });
         }
         self.follow_commit_point(ctx, commit);

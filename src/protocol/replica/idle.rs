@@ -25,7 +25,7 @@ impl Replica {
                     && self.expiries.due(until).next().is_none()
             }
         };
-        is_settled && self.recent.is_none() && self.owes_nothing()
+        is_settled && self.watched.is_none() && self.owes_nothing()
     }
 
     /// Followers were silent and leases have ended for no fault: neither is reported.

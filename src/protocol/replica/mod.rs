@@ -120,6 +120,8 @@ pub struct Held {
     pub leading: usize,
     /// In requests that wait for admission.
     pub queued: usize,
+    /// In watch histories.
+    pub watch_history: usize,
 }
 
 impl Held {
@@ -131,6 +133,7 @@ impl Held {
             large: self.large + after.large - before.large,
             leading: self.leading + after.leading - before.leading,
             queued: self.queued + after.queued - before.queued,
+            watch_history: self.watch_history + after.watch_history - before.watch_history,
         }
     }
 }
@@ -141,6 +144,8 @@ pub struct Numbers {
     pub token: u64,
     pub run: u64,
     pub change: u64,
+    /// The bytes that were ever recorded in the worker's watch histories.
+    pub watch_bytes: u64,
 }
 
 /// What replicas ask of their worker.
@@ -251,8 +256,8 @@ pub struct Replica {
     settle_at: Option<Op>,
     role: Role,
     dirty: bool,
-    /// The last changes, while there are watches.
-    recent: Option<Box<watch::Recent>>,
+    /// The watch history, while the key set is watched.
+    watched: Option<Box<watch::Watched>>,
 }
 
 impl Replica {
@@ -273,7 +278,7 @@ impl Replica {
             settle_at: None,
             role: Role::Outside,
             dirty: false,
-            recent: None,
+            watched: None,
         }
     }
 
@@ -387,7 +392,8 @@ impl Replica {
             Role::Primary(primary) => (small, primary.requests.queued_bytes()),
             Role::Outside | Role::Secondary(_) | Role::Learner(_) => (0, 0),
         };
-        Held { small, large, leading, queued }
+        let watch_history = self.watched.as_ref().map_or(0, |it| it.bytes());
+        Held { small, large, leading, queued, watch_history }
     }
 
     /// Reads the fields that most inputs need, to bring them into the processor's cache. The value
@@ -502,7 +508,7 @@ impl Replica {
             }
             PeerMessage::Watched { keep, .. } => self.on_watched(ctx, keep),
             PeerMessage::Told { after, through, changes, .. } => {
-                self.on_told(ctx, after, through, changes);
+                self.on_backfill(ctx, after, through, changes);
             }
             PeerMessage::Space { level, .. } => self.on_level(ctx, sender, level),
             PeerMessage::Beacon { .. }
@@ -567,7 +573,7 @@ impl Replica {
         let view = ctx.view;
         self.promises.release(ctx.now, |member| member != me && view.is_dead(member));
         self.tend_near_reads(ctx);
-        self.tend_watches(ctx);
+        self.maintain_watches(ctx);
         if self.is_primary() {
             self.expire_requests(ctx);
             self.try_open(ctx);

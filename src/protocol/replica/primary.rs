@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 use super::admission::Requests;
 use super::changes::{Drain, Pending};
 use super::copy::Run;
+use super::watch::Backfill;
 use super::{Context, Replica, Role};
 use crate::protocol::effect::{Lane, Note, WorkerEffect};
 use crate::protocol::members::Members;
@@ -54,6 +55,7 @@ pub struct Follower {
     pub level: Level,
     /// A learner's copy; none for a secondary.
     pub run: Option<Run>,
+    pub backfill: Backfill,
 }
 
 impl Follower {
@@ -71,6 +73,7 @@ impl Follower {
             moved: now,
             level: Level::Ok,
             run,
+            backfill: Backfill::Done,
         }
     }
 
@@ -120,6 +123,9 @@ pub struct Primary {
     pub since: Time,
     /// What must be committed before this primary opens.
     pub reconcile_to: Op,
+    /// An earlier primary may have acknowledged the next ops to clients and lost them, so this one
+    /// skips them before its first write (rule 20).
+    pub must_skip: bool,
     pub followers: Members<Follower>,
     /// Entries up to here were handed to the engine in this epoch.
     pub appending: Op,
@@ -150,6 +156,7 @@ impl Primary {
             phase: Phase::Reconciling,
             since: now,
             reconcile_to: Op(0),
+            must_skip: true,
             followers: Members::default(),
             appending: Op(0),
             stored_at: now,
@@ -227,10 +234,13 @@ impl Replica {
             .filter(|(_, it)| it.run.is_some() && it.link.is_none())
             .map(|(&member, _)| member)
             .collect();
+        let is_open = primary.phase == Phase::Open;
         for &member in &configuration.secondaries {
             let link = ctx.dialled.get(&member).copied();
-            let follower =
-                primary.followers.entry_or(member, || Follower::new(ctx.now, link, None));
+            // A new secondary of a primary that was already open is a restarted process.
+            let backfill = if is_open { Backfill::Needed } else { Backfill::Done };
+            let new = || Follower { backfill, ..Follower::new(ctx.now, link, None) };
+            let follower = primary.followers.entry_or(member, new);
             follower.run = None;
             follower.greeted = false;
             follower.accepted = committed;
@@ -271,7 +281,7 @@ impl Replica {
             let message = PeerMessage::History { set, epoch, starts };
             ctx.effect(WorkerEffect::SendPeer { link, lane: Lane::Set(set), message });
         }
-        self.share_watches(ctx, link);
+        self.share_watches(ctx, member);
         self.mark_dirty(ctx);
     }
 
@@ -280,6 +290,10 @@ impl Replica {
         let Role::Primary(primary) = &mut self.role else { return };
         let Some(follower) = primary.followers.entry(&peer) else { return };
         follower.link = Some(link);
+        if follower.backfill != Backfill::Done {
+            // Its pages may have been lost with the old link.
+            follower.backfill = Backfill::Needed;
+        }
         match &follower.run {
             Some(run) if !run.is_started() => self.start_run(ctx, peer),
             // A proposed learner keeps its run on a new link, and continues after what it has

@@ -69,6 +69,7 @@ impl Replica {
     /// dropped. For a `member`, the empty replica is a complete copy.
     fn start_empty(&mut self, ctx: &mut Context<'_>, member: bool) {
         self.log = Log::default();
+        self.watched = None;
         self.dedup = Dedup::default();
         self.expiries = Expiries::default();
         self.whole_from = member.then_some(Op(0));
@@ -138,6 +139,7 @@ impl Replica {
             primary.phase = Phase::Reconciling;
             primary.followers.retain(|_, follower| follower.run.is_none());
             primary.reconcile_to = self.log.prepared();
+            primary.must_skip = !reopened;
         }
         primary.since = ctx.now;
         self.log.readopt(epoch);
@@ -274,6 +276,7 @@ impl Replica {
         }
         self.whole_from = None;
         self.log = Log::starting_at(committed, &dedup);
+        self.watched = None;
         self.dedup = Dedup::from_snapshot(dedup);
         self.expiries = Expiries::default();
         self.settle_at = Some(committed);

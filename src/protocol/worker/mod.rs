@@ -26,6 +26,7 @@ mod report_state;
 pub mod stage;
 #[cfg(test)]
 mod tests;
+mod watch_budget;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -395,6 +396,7 @@ impl Worker {
         for set in dirty.drain(..) {
             self.with(set, now, effects, |replica, ctx| replica.flush(ctx));
         }
+        self.enforce_watch_budget();
         if self.pending_work.dirty.is_empty() {
             // Reuses the allocation.
             self.pending_work.dirty = dirty;

@@ -1,17 +1,21 @@
 //! `watch`: prints changes as they happen, until it is interrupted.
 
 use std::io::{self, Write};
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::{Value as Json, json};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{Context, Failure, Format, report};
-use crate::client::{Watch, WatchEvent, WatchFrom};
+use crate::client::{Error, NotDone, RestartReason, Watch, WatchEvent, WatchFrom};
 use crate::process::inherited;
+use crate::protocol::message::Refusal;
 use crate::protocol::types::{Revision, Value};
 use crate::roles::{Exit, say};
 use crate::text;
+
+const LOST_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 pub(super) fn run(
     context: &Context,
@@ -38,15 +42,44 @@ pub(super) fn run(
     let position = watch.position();
     match context.format {
         Format::Json => report::print(&json!({ "position": position.to_string() }))?,
-        Format::People => say(format_args!("to go on from here: --from {position}")),
+        Format::People => say(format_args!("to resume: --from {position}")),
     }
     ended.map(|()| Exit::Done)
 }
 
-/// Prints so many lines.
-async fn print(context: &Context, watch: &mut Watch, limit: u64) -> Result<(), Failure> {
-    for _ in 0..limit {
-        let event = watch.next().await?;
+/// Waits for the next event. A lost key set does not end the watch: it restarts once an
+/// administrator has reopened the key set.
+async fn next(watch: &mut Watch) -> Result<WatchEvent, Error> {
+    let mut is_reported = false;
+    loop {
+        match watch.next().await {
+            Err(error @ Error::NotDone { why: NotDone::Refused(Refusal::Lost), .. }) => {
+                if !std::mem::replace(&mut is_reported, true) {
+                    say(format_args!("tandem: {error}; retrying"));
+                }
+                tokio::time::sleep(LOST_RETRY_DELAY).await;
+            }
+            other => return other,
+        }
+    }
+}
+
+fn explain(reason: RestartReason) -> &'static str {
+    match reason {
+        RestartReason::HistoryLost => "the servers no longer have all changes since its position",
+        RestartReason::OtherCluster => "its position is from another cluster",
+        RestartReason::OtherScope => "its position is from a watch of other keys",
+    }
+}
+
+/// Prints `limit` events, and the rest of the last one's transaction.
+async fn print(context: &Context, watch: &mut Watch, mut limit: u64) -> Result<(), Failure> {
+    while limit > 0 || watch.is_in_transaction() {
+        limit = limit.saturating_sub(1);
+        let event = next(watch).await?;
+        if let Some(reason) = watch.restart_reason().filter(|_| event == WatchEvent::Restarted) {
+            say(format_args!("tandem: the watch restarts: {}", explain(reason)));
+        }
         let mut out = io::stdout().lock();
         let (kind, key, value, revision) = match &event {
             WatchEvent::Changed { key, value: Some(value), revision, .. } => {

@@ -27,7 +27,7 @@ pub struct Resp {
 /// Serves until a signal asks to stop.
 ///
 /// # Errors
-/// The port cannot be opened, or may not be open to others.
+/// The port cannot be opened, or may not be open to others, or the cluster was re-created.
 pub fn serve_resp(
     config: &ClusterConfig,
     name: Option<&str>,
@@ -63,14 +63,15 @@ pub fn serve_resp(
         notify::ready();
         let port = Port::new(client.clone(), serving);
         let [terminate, interrupt] = &mut ends;
-        tokio::select! {
-            () = port.accept(socket) => {}
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
+        let failure = tokio::select! {
+            () = port.accept(socket) => None,
+            _ = terminate.recv() => None,
+            _ = interrupt.recv() => None,
+            reason = client.stopped() => Some(reason),
+        };
         notify::stopping();
         client.close().await;
-        Ok(())
+        failure.map_or(Ok(()), |reason| bail!(reason))
     })?
 }
 

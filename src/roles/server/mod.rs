@@ -10,6 +10,7 @@
 
 mod access;
 mod export;
+mod failovers;
 mod figures;
 mod files;
 mod links;

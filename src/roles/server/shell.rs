@@ -10,7 +10,9 @@ use std::sync::Arc;
 use tokio::sync::mpsc as queue;
 use tokio::task::spawn_local;
 
+use super::failovers::FailoverWaiters;
 use super::figures::Figures;
+use super::links::accept::send_cluster_answer;
 use super::links::bulk::{Bulk, keep_bulk_link};
 use super::links::dial;
 use super::load::Counts;
@@ -25,7 +27,7 @@ use crate::driver::Shell;
 use crate::net::{self, CloseReason, Connection, Endpoint};
 use crate::process;
 use crate::protocol::effect::{Copied, Lane, Note, StoreRead, Ticket, WorkerEffect, WorkerInput};
-use crate::protocol::message::{Answer, Delay, PeerMessage, Refusal, ToMeta};
+use crate::protocol::message::{Answer, ClusterAnswer, Delay, PeerMessage, Refusal, ToMeta};
 use crate::protocol::types::{Epoch, KeySet, LinkId, Member, WorkerId};
 use crate::protocol::view::View;
 use crate::protocol::worker::Worker;
@@ -58,6 +60,7 @@ pub struct ServerShell {
     pub usage: Usage,
     pub member: Option<Member>,
     pub view: Rc<View>,
+    pub failover_waiters: FailoverWaiters,
     links_last: u64,
     /// Replication links, dialled and accepted.
     pub peers: BTreeMap<LinkId, Connection>,
@@ -100,6 +103,7 @@ impl ServerShell {
             usage: Usage::default(),
             member: None,
             view: Rc::new(View::default()),
+            failover_waiters: FailoverWaiters::default(),
             links_last: 0,
             peers: BTreeMap::new(),
             bulk: BTreeMap::new(),
@@ -122,6 +126,7 @@ impl ServerShell {
             self.member = Some(member);
         }
         self.view = Rc::new(machine.view().clone());
+        self.failover_waiters = FailoverWaiters::new(&self.view);
     }
 
     pub fn plan(&self) -> &Arc<Plan> {
@@ -337,6 +342,15 @@ impl ServerShell {
         if let Some(epoch) = epoch.filter(|&epoch| !self.knows_epoch && epoch > Epoch(0)) {
             self.knows_epoch = true;
             self.report(Report::KnowsEpoch { cluster: view.cluster, epoch });
+        }
+        let polls = self.failover_waiters.on_view(&self.view, &view);
+        if !polls.is_empty() {
+            let answer = ClusterAnswer::View(view.clone());
+            for (link, request) in polls {
+                if let Some(connection) = self.clients.get(&link) {
+                    send_cluster_answer(connection, request, &answer);
+                }
+            }
         }
         self.view = Rc::new(view);
     }

@@ -2,7 +2,9 @@
 //! Method: one worker as primary, whose secondary acknowledges when the test says so.
 
 use super::*;
-use crate::protocol::message::{Fate, OnPending};
+use crate::protocol::message::{
+    Action, Expect, Fate, KeyRules, OnPending, Only, Request, UPDATE, Update,
+};
 use crate::protocol::types::Position;
 
 /// The position of the answer to a write, if there is one.
@@ -58,9 +60,9 @@ fn a_primary_without_its_leases_answers_no_write_early() {
 #[test]
 fn a_failure_loses_a_bounded_number_of_early_writes() {
     let mut stage = open_primary(Limits::default());
-    let writes: Vec<u64> = (0..1_100).map(|_| stage.put_early("1")).collect();
+    let writes: Vec<u64> = (0..200).map(|_| stage.put_early("1")).collect();
     let answered = writes.iter().filter(|&&it| written(&stage, it).is_some()).count();
-    assert_eq!(answered, 1_024);
+    assert_eq!(answered, Limits::default().early_ops_max);
 }
 
 #[test]
@@ -73,9 +75,42 @@ fn a_later_primary_tells_which_writes_are_lost() {
         stage.worker.fate(stage.now, SET, write)
     };
     assert_eq!((fate(&stage, 1), fate(&stage, 2)), (Some(Fate::Kept), Some(Fate::Lost)));
-    // Another write has its op now.
+    // A no-op entry has its op now.
     stage.put("other");
     assert_eq!(fate(&stage, 2), Some(Fate::Lost));
+}
+
+#[test]
+fn a_later_primary_does_not_reuse_the_revision_of_a_lost_write() {
+    let skipped = Limits::default().early_ops_max as u64;
+    let mut stage = successor_with_a_write();
+    let ack = stage.ack(2, 1);
+    stage.peer(30, ack);
+    let (first, second) = (stage.put("first"), stage.put("second"));
+    let ack = stage.ack(2, skipped + 3);
+    stage.peer(30, ack);
+    let ops = [first, second].map(|it| written(&stage, it).map(|it| it.op.0));
+    assert_eq!(ops, [Some(skipped + 2), Some(skipped + 3)]);
+}
+
+#[test]
+fn a_rule_does_not_apply_to_conditional_writes() {
+    let rules = KeyRules(vec![(Bytes::new(), Some(OnPending::Wait))]);
+    let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"v"));
+    let is_early = |operation, expiry_ms| {
+        rules.early(&Request { expiry_ms, ..Request::read(operation) }).is_some()
+    };
+    let update = |only| {
+        let update = Update { only, action: Action::Append };
+        is_early(update.operation(key.clone(), value.clone()), Some(UPDATE))
+    };
+    assert!(update(Only::Always));
+    assert!(is_early(Operation::Put { key: key.clone(), value: value.clone() }, None));
+    for only in [Only::Absent, Only::Present, Only::Revision(Default::default())] {
+        assert!(!update(only));
+    }
+    let lock = Operation::CasFor { key, expect: Expect::Absent, value, lifetime_ms: 1 };
+    assert!(!is_early(lock, None));
 }
 
 #[test]

@@ -18,6 +18,7 @@ mod scans;
 mod seal;
 mod space;
 mod updates;
+mod watches;
 
 use bytes::Bytes;
 

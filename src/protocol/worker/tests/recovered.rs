@@ -43,7 +43,7 @@ pub(super) fn come_back(recovered_replica: RecoveredReplica, newest: Configurati
         worker: WorkerId(0),
         workers: 1,
         timing: Timing::default(),
-        limits: Limits::default(),
+        limits: Limits { early_ops_max: 0, ..Limits::default() },
         start: Start::Register(registration),
         recovered_replica: vec![recovered_replica],
         disk: None,

@@ -78,7 +78,10 @@ impl LinkAcceptor {
             };
             let reason = connection.run(reader).await;
             tracing::debug!(party, "client link ended: {reason}");
-            driver.with(|_, shell| shell.clients.remove(&link));
+            driver.with(|_, shell| {
+                shell.clients.remove(&link);
+                shell.failover_waiters.forget_link(link);
+            });
             driver.submit(WorkerInput::ClientGone { link });
         });
     }
@@ -215,7 +218,14 @@ impl ClientReader {
     /// the metaserver.
     fn answer(&mut self, frame: Frame<'_>) -> Result<(), CloseReason> {
         let answer = match wire::decode_cluster_request(frame).map_err(CloseReason::Wire)? {
-            ClusterRequest::View => {
+            ClusterRequest::AwaitFailover { after }
+                if self.driver.with(|_, shell| {
+                    shell.failover_waiters.hold(self.link, frame.request, after)
+                }) =>
+            {
+                return Ok(());
+            }
+            ClusterRequest::View | ClusterRequest::AwaitFailover { .. } => {
                 let view = self.driver.with(|_, shell| shell.view.clone());
                 ClusterAnswer::View((*view).clone())
             }
@@ -267,13 +277,17 @@ impl ClientReader {
                 ClusterAnswer::Refused(ClusterRefusal::NotMetaserver)
             }
         };
-        let sent = self.connection.send(net::Lane::Control, |buffer, limits| {
-            wire::encode_cluster_answer(buffer, limits, frame.request, &answer)
-        });
-        if let Err(error) = sent {
-            tracing::debug!("an answer was not sent: {error}");
-        }
+        send_cluster_answer(&self.connection, frame.request, &answer);
         Ok(())
+    }
+}
+
+pub fn send_cluster_answer(connection: &Connection, request: u64, answer: &ClusterAnswer) {
+    let sent = connection.send(net::Lane::Control, |buffer, limits| {
+        wire::encode_cluster_answer(buffer, limits, request, answer)
+    });
+    if let Err(error) = sent {
+        tracing::debug!("an answer was not sent: {error}");
     }
 }
 

@@ -12,6 +12,10 @@ pub(super) fn requests() -> Vec<(&'static str, ClusterRequest)> {
         ("meta_request.fence", ClusterRequest::Fence { member: member(2) }),
         ("meta_request.space", ClusterRequest::Space),
         ("meta_request.stop_cluster", ClusterRequest::StopCluster { accept_loss: true }),
+        (
+            "meta_request.await_failover",
+            ClusterRequest::AwaitFailover { after: crate::protocol::types::ViewVersion(9) },
+        ),
         ("meta_request.own_space", ClusterRequest::OwnSpace),
         ("meta_request.credentials", ClusterRequest::Credentials),
     ]

@@ -173,7 +173,9 @@ impl World {
     }
 
     fn limits(&self) -> Limits {
-        Limits { dedup_records_max: self.plan.dedup_records_max, ..Limits::default() }
+        let dedup_records_max = self.plan.dedup_records_max;
+        // These worlds have no primary-only writes, so new primaries need not skip ops.
+        Limits { dedup_records_max, early_ops_max: 0, ..Limits::default() }
     }
 
     /// A server does what is due by its clock.

@@ -1,0 +1,432 @@
+//! The client's side of a watch, as a state machine (rule 24).
+//!
+//! ```text
+//!   Detached --attach--> Starting --all positions--> Listing --last key--> Following
+//!       |                   ^                                                 |
+//!       |                   +---------------- history lost -------------------+
+//!       +--attach, with a position that fits--> Listing or Following
+//! ```
+//!
+//! The watcher keeps one query in flight for each key set, which asks the primary for the changes
+//! after a position. So a broken connection or a failover loses nothing. The host submits queries
+//! through a session, marked with `WATCH`, and scans the existing keys while `listing` asks for
+//! them.
+//!
+//! Invariant: `position` describes exactly the events that `next_event` has returned. A watcher
+//! that resumes from it delivers all other events, and none of these.
+
+mod position;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::message::{Answer, Operation, ToldChange, watch};
+use super::placement::Spread;
+use super::time::{Span, Time};
+use super::types::{ClusterId, KeySet, Position, Record};
+pub use position::{Listing, RestartReason, Scope, WatchPosition};
+use position::{PartialTransaction, Source};
+
+/// The bytes of changes in one answer. The last op of an answer may exceed them.
+const PAGE_BYTES_MAX: u32 = 256 << 10;
+
+/// With precise times: a page that took longer than this may have been delayed on its way, so the
+/// watcher probes for the age of its first change, at most `PROBES_MAX` times.
+const ROUND_TRIP_MAX: Span = Span::from_millis(50);
+const PROBES_MAX: u32 = 2;
+
+/// Where a watch starts.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Start {
+    /// With the changes from now on.
+    Now,
+    /// With the existing keys, and the changes after them.
+    State,
+    Resume(WatchPosition),
+}
+
+/// What a watch delivers.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Event {
+    /// A committed change. Its age and its remaining TTL are as of `served_at`, or slightly before.
+    Changed { change: ToldChange, served_at: Time },
+    /// Changes were missed. The existing keys follow.
+    Restarted(RestartReason),
+    /// An existing key. A key that changes during the listing is delivered as a change instead.
+    Present(Record),
+}
+
+/// Identifies a query of one watcher.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
+pub struct QueryId(pub u64);
+
+/// A watch operation that the host has to submit.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Query {
+    pub id: QueryId,
+    pub operation: Operation,
+}
+
+/// An answer that is not a page of changes.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct MalformedAnswer;
+
+#[derive(Clone, Debug)]
+enum Phase {
+    /// The cluster is not known yet.
+    Detached(Start),
+    /// The current positions of the key sets are being read. `next` is the position that the watch
+    /// will start from.
+    Starting {
+        next: WatchPosition,
+        sets: usize,
+        restart: Option<RestartReason>,
+    },
+    /// The host scans the existing keys, and has got this far.
+    Listing(Listing),
+    Following,
+}
+
+/// What to ask a key set's primary for.
+#[derive(Clone, Debug)]
+enum Ask {
+    CurrentPosition,
+    ChangesAfter(Position),
+    /// The age of the first change of a page that came after `from`.
+    Probe {
+        from: Position,
+        page: Page,
+        probes: u32,
+    },
+}
+
+#[derive(Clone, Debug)]
+struct Page {
+    changes: Vec<ToldChange>,
+    end: Position,
+    /// The primary read the page no later than this.
+    served_at: Time,
+}
+
+#[derive(Clone, Debug)]
+struct InFlight {
+    set: KeySet,
+    ask: Ask,
+    sent_at: Time,
+}
+
+/// An event that was not delivered yet, or a step of the position between events.
+#[derive(Clone, Debug)]
+enum Step {
+    Change { set: KeySet, change: ToldChange, served_at: Time },
+    Advance(KeySet, Position),
+    Present(Record),
+    EndOfListing,
+    Restart(RestartReason, WatchPosition),
+}
+
+/// One watch; see the module's page.
+#[derive(Clone, Debug)]
+pub struct Watcher {
+    scope: Scope,
+    cluster: ClusterId,
+    spread: Spread,
+    has_precise_times: bool,
+    phase: Phase,
+    /// Where the changes begin that follow the listing.
+    start: BTreeMap<KeySet, Position>,
+    unsent: VecDeque<(KeySet, Ask)>,
+    in_flight: BTreeMap<QueryId, InFlight>,
+    last_query: QueryId,
+    restarts: u64,
+    steps: VecDeque<Step>,
+    position: WatchPosition,
+}
+
+impl Watcher {
+    /// A watcher that does nothing until it is attached to a cluster.
+    #[must_use]
+    pub fn new(scope: Scope, start: Start) -> Watcher {
+        let position = match &start {
+            Start::Now | Start::State => WatchPosition::default(),
+            Start::Resume(position) => position.clone(),
+        };
+        Watcher {
+            scope,
+            cluster: ClusterId::default(),
+            spread: Spread::from(1),
+            has_precise_times: false,
+            phase: Phase::Detached(start),
+            start: BTreeMap::new(),
+            unsent: VecDeque::new(),
+            in_flight: BTreeMap::new(),
+            last_query: QueryId(0),
+            restarts: 0,
+            steps: VecDeque::new(),
+            position,
+        }
+    }
+
+    /// Makes `served_at` accurate even if an answer is delayed. A change after a pause then takes
+    /// one more round trip.
+    pub fn use_precise_times(&mut self) {
+        self.has_precise_times = true;
+    }
+
+    #[must_use]
+    pub fn scope(&self) -> &Scope {
+        &self.scope
+    }
+
+    #[must_use]
+    pub fn is_attached(&self) -> bool {
+        !matches!(self.phase, Phase::Detached(_))
+    }
+
+    /// Whether every change from now on will be delivered.
+    #[must_use]
+    pub fn has_started(&self) -> bool {
+        matches!(self.phase, Phase::Listing(_) | Phase::Following)
+    }
+
+    /// Grows when the queries in flight and the scan of the host become obsolete.
+    #[must_use]
+    pub fn restarts(&self) -> u64 {
+        self.restarts
+    }
+
+    #[must_use]
+    pub fn position(&self) -> &WatchPosition {
+        &self.position
+    }
+
+    /// Whether the next event belongs to the same transaction as the last one.
+    #[must_use]
+    pub fn is_in_transaction(&self) -> bool {
+        matches!(self.steps.front(), Some(Step::Change { set, change, .. })
+            if self.position.partial.get(set).is_some_and(|it| it.op == change.revision.op))
+    }
+
+    /// Starts the watch on this cluster. Later calls do nothing.
+    pub fn attach(&mut self, cluster: ClusterId, spread: Spread) {
+        let Phase::Detached(start) = &self.phase else { return };
+        (self.cluster, self.spread) = (cluster, spread);
+        match start {
+            Start::Now => self.read_positions(None, None),
+            Start::State => self.read_positions(Some(Listing::default()), None),
+            Start::Resume(position) => {
+                let mut position = position.clone();
+                match position.adopt(self.source(), &self.scope.key_sets(spread)) {
+                    Ok(()) => self.start_from(position, None),
+                    Err(reason) => self.restart(reason),
+                }
+            }
+        }
+    }
+
+    fn source(&self) -> Source {
+        Source { cluster: self.cluster, scope: self.scope.clone() }
+    }
+
+    fn restart(&mut self, reason: RestartReason) {
+        self.restarts += 1;
+        self.in_flight.clear();
+        self.read_positions(Some(Listing::default()), Some(reason));
+    }
+
+    fn read_positions(&mut self, listing: Option<Listing>, restart: Option<RestartReason>) {
+        let sets = self.scope.key_sets(self.spread).into_iter();
+        self.unsent = sets.map(|set| (set, Ask::CurrentPosition)).collect();
+        let next = WatchPosition { source: Some(self.source()), listing, ..Default::default() };
+        self.phase = Phase::Starting { next, sets: self.unsent.len(), restart };
+    }
+
+    fn start_from(&mut self, position: WatchPosition, restart: Option<RestartReason>) {
+        self.start = position.sets.clone();
+        match &position.listing {
+            Some(listing) => self.phase = Phase::Listing(listing.clone()),
+            None => self.follow(),
+        }
+        match restart {
+            Some(reason) => self.steps.push_back(Step::Restart(reason, position)),
+            None => self.position = position,
+        }
+    }
+
+    fn follow(&mut self) {
+        let start = std::mem::take(&mut self.start).into_iter();
+        self.unsent = start.map(|(set, from)| (set, Ask::ChangesAfter(from))).collect();
+        self.phase = Phase::Following;
+    }
+
+    /// While this is some, the host scans the keys of the scope after `after`, in key order, and
+    /// calls `on_listed` with each.
+    #[must_use]
+    pub fn listing(&self) -> Option<&Listing> {
+        if let Phase::Listing(listing) = &self.phase { Some(listing) } else { None }
+    }
+
+    /// The next record of the host's scan; none at its end.
+    pub fn on_listed(&mut self, record: Option<Record>) {
+        let Phase::Listing(listing) = &mut self.phase else { return };
+        // A watched key sorts before all other keys that it is a prefix of.
+        let record = record.filter(|it| self.scope.contains(&it.key));
+        let is_last = record.is_none() || matches!(self.scope, Scope::Key(_));
+        if let Some(record) = record {
+            listing.after = Some(record.key.clone());
+            // A newer value comes with the changes, after the changes that preceded it.
+            let start = self.start.get(&self.spread.key_set(&record.key));
+            if start.is_some_and(|it| record.revision <= it.revision()) {
+                self.steps.push_back(Step::Present(record));
+            }
+        }
+        if is_last {
+            self.steps.push_back(Step::EndOfListing);
+            self.follow();
+        }
+    }
+
+    /// The next query, which the host submits now.
+    pub fn next_query(&mut self, now: Time) -> Option<Query> {
+        let (set, ask) = self.unsent.pop_front()?;
+        let (from, bytes_max) = match ask {
+            Ask::CurrentPosition => (None, 1),
+            Ask::ChangesAfter(from) => (Some(from), PAGE_BYTES_MAX),
+            Ask::Probe { from, .. } => (Some(from), 1),
+        };
+        self.last_query.0 += 1;
+        self.in_flight.insert(self.last_query, InFlight { set, ask, sent_at: now });
+        let operation = watch(set, self.scope.prefix().clone(), from, bytes_max);
+        Some(Query { id: self.last_query, operation })
+    }
+
+    /// A query timed out or was refused. `next_query` returns it again.
+    pub fn on_failure(&mut self, id: QueryId) {
+        self.unsent.extend(self.in_flight.remove(&id).map(|it| (it.set, it.ask)));
+    }
+
+    /// The answer to a query, which the host received at `now`.
+    ///
+    /// # Errors
+    /// The server misbehaved. `next_query` returns the query again.
+    pub fn on_answer(
+        &mut self,
+        now: Time,
+        id: QueryId,
+        answer: Answer,
+    ) -> Result<(), MalformedAnswer> {
+        let page = match answer {
+            Answer::Page { position, records, .. } => {
+                let changes: Option<_> = records.into_iter().map(ToldChange::of).collect();
+                changes.map(|changes| Some(Page { changes, end: position, served_at: now }))
+            }
+            Answer::Rejected { .. } => Some(None),
+            _ => None,
+        };
+        let Some(page) = page else {
+            self.on_failure(id);
+            return Err(MalformedAnswer);
+        };
+        let Some(InFlight { set, ask, sent_at }) = self.in_flight.remove(&id) else {
+            return Ok(());
+        };
+        let needs_probe = self.has_precise_times && now.since(sent_at) > ROUND_TRIP_MAX;
+        match (ask, page) {
+            (Ask::CurrentPosition, Some(page)) => self.on_position(set, page.end),
+            (ask @ Ask::CurrentPosition, None) => {
+                self.unsent.push_back((set, ask));
+                return Err(MalformedAnswer);
+            }
+            (Ask::ChangesAfter(_), None) => self.restart(RestartReason::HistoryLost),
+            (Ask::ChangesAfter(from), Some(page)) if needs_probe && !page.changes.is_empty() => {
+                self.unsent.push_back((set, Ask::Probe { from, page, probes: 1 }));
+            }
+            (Ask::ChangesAfter(_), Some(page)) => self.on_page(set, page),
+            (Ask::Probe { from, mut page, probes }, probe) => {
+                probe.inspect(|probe| page.calibrate(probe));
+                if needs_probe && probes < PROBES_MAX {
+                    self.unsent.push_back((set, Ask::Probe { from, page, probes: probes + 1 }));
+                } else {
+                    self.on_page(set, page);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn on_position(&mut self, set: KeySet, position: Position) {
+        let Phase::Starting { next, sets, restart } = &mut self.phase else { return };
+        next.sets.insert(set, position);
+        if next.sets.len() == *sets {
+            let (next, restart) = (std::mem::take(next), *restart);
+            self.start_from(next, restart);
+        }
+    }
+
+    fn on_page(&mut self, set: KeySet, Page { mut changes, end, served_at }: Page) {
+        changes.retain(|it| {
+            self.scope.contains(&it.key) && !self.position.has_part(set, it.revision.op, &it.key)
+        });
+        changes.sort_by(|one, other| (one.revision, &one.key).cmp(&(other.revision, &other.key)));
+        let mut changes = changes.into_iter().peekable();
+        while let Some(change) = changes.next() {
+            let op = change.revision.op;
+            self.steps.push_back(Step::Change { set, change, served_at });
+            if changes.peek().is_some_and(|next| next.revision.op != op) {
+                self.steps.push_back(Step::Advance(set, Position { op, ..end }));
+            }
+        }
+        self.steps.push_back(Step::Advance(set, end));
+        self.unsent.push_back((set, Ask::ChangesAfter(end)));
+    }
+
+    /// The next event; none until the host has fed the watcher more.
+    pub fn next_event(&mut self) -> Option<Event> {
+        self.take_silent_steps();
+        let event = match self.steps.pop_front()? {
+            Step::Change { set, change, served_at } => {
+                if matches!(self.steps.front(), Some(Step::Change { .. })) {
+                    let (op, key) = (change.revision.op, change.key.clone());
+                    self.position.partial.insert(set, PartialTransaction { op, key });
+                }
+                Event::Changed { change, served_at }
+            }
+            Step::Present(record) => {
+                self.position.listing = Some(Listing { after: Some(record.key.clone()) });
+                Event::Present(record)
+            }
+            Step::Restart(reason, position) => {
+                self.position = position;
+                Event::Restarted(reason)
+            }
+            Step::Advance(..) | Step::EndOfListing => return None,
+        };
+        self.take_silent_steps();
+        Some(event)
+    }
+
+    /// Moves the position over the steps at the front that are not events.
+    fn take_silent_steps(&mut self) {
+        loop {
+            match self.steps.front() {
+                Some(&Step::Advance(set, position)) => self.position.advance(set, position),
+                Some(Step::EndOfListing) => self.position.listing = None,
+                Some(Step::Change { .. } | Step::Present(_) | Step::Restart(..)) | None => return,
+            }
+            self.steps.pop_front();
+        }
+    }
+}
+
+impl Page {
+    /// Tightens `served_at` with a later page that starts with the same change. The change has aged
+    /// by exactly the time between the two reads.
+    fn calibrate(&mut self, later: &Page) {
+        let Some((own, other)) = self.changes.first().zip(later.changes.first()) else { return };
+        if own.revision == other.revision {
+            let between = Span::from_millis(other.age_ms.saturating_sub(own.age_ms).into());
+            self.served_at = self.served_at.min(later.served_at - between);
+        }
+    }
+}

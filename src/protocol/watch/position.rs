@@ -1,0 +1,146 @@
+//! The position of a watch: exactly what it has delivered, so that another watch can resume it.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::placement::Spread;
+use crate::protocol::types::{ClusterId, Key, KeySet, Op, Position};
+
+/// The keys that a watch follows.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum Scope {
+    Key(Key),
+    Prefix(Key),
+}
+
+impl Scope {
+    /// The prefix that all keys of the scope have.
+    #[must_use]
+    pub fn prefix(&self) -> &Key {
+        let (Scope::Key(prefix) | Scope::Prefix(prefix)) = self;
+        prefix
+    }
+
+    #[must_use]
+    pub fn contains(&self, key: &[u8]) -> bool {
+        match self {
+            Scope::Key(own) => own == key,
+            Scope::Prefix(prefix) => key.starts_with(prefix),
+        }
+    }
+
+    fn covers(&self, other: &Scope) -> bool {
+        match self {
+            Scope::Key(_) => self == other,
+            Scope::Prefix(_) => self.contains(other.prefix()),
+        }
+    }
+
+    /// The key sets that can hold a key of the scope.
+    #[must_use]
+    pub fn key_sets(&self, spread: Spread) -> Vec<KeySet> {
+        match self {
+            Scope::Key(key) => vec![spread.key_set(key)],
+            Scope::Prefix(_) => (0..spread.count).map(KeySet).collect(),
+        }
+    }
+}
+
+/// The watch that a position belongs to.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(super) struct Source {
+    pub(super) cluster: ClusterId,
+    pub(super) scope: Scope,
+}
+
+/// An unfinished listing of the existing keys.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub struct Listing {
+    /// The keys up to this one were delivered.
+    pub after: Option<Key>,
+}
+
+/// A transaction of which only the changes up to `key` were delivered.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(super) struct PartialTransaction {
+    pub(super) op: Op,
+    pub(super) key: Key,
+}
+
+/// Why a watch could not continue, and lists the existing keys again.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum RestartReason {
+    /// The servers no longer have all changes since the position.
+    HistoryLost,
+    /// The position is from another cluster.
+    OtherCluster,
+    /// The position is from a watch that did not cover all keys of this one.
+    OtherScope,
+}
+
+/// What a watch has delivered. Its text can be stored to resume the watch later.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub struct WatchPosition {
+    /// None in a position of format 1.
+    pub(super) source: Option<Source>,
+    /// The changes of each key set up to here were delivered. Empty until the watch has started.
+    pub(super) sets: BTreeMap<KeySet, Position>,
+    pub(super) partial: BTreeMap<KeySet, PartialTransaction>,
+    pub(super) listing: Option<Listing>,
+}
+
+impl WatchPosition {
+    /// A position of format 1, which names neither its cluster nor its scope.
+    #[must_use]
+    pub fn of_key_sets(sets: BTreeMap<KeySet, Position>) -> WatchPosition {
+        WatchPosition { sets, ..WatchPosition::default() }
+    }
+
+    /// How far the changes of each key set were delivered; empty before the watch has started.
+    #[must_use]
+    pub fn key_sets(&self) -> &BTreeMap<KeySet, Position> {
+        &self.sets
+    }
+
+    /// Whether a watch at this position has delivered every change up to `other`.
+    #[must_use]
+    pub fn is_past(&self, other: &WatchPosition) -> bool {
+        let is_past = |set: &KeySet, it: &Position| {
+            self.sets.get(set).is_some_and(|own| own.loss_epoch == it.loss_epoch && own.op >= it.op)
+        };
+        let mut sources = self.source.iter().zip(&other.source);
+        sources.all(|(own, other)| own.cluster == other.cluster)
+            && other.sets.iter().all(|(set, position)| is_past(set, position))
+    }
+
+    /// Makes this the position of the watch `source`, whose key sets are `sets`.
+    pub(super) fn adopt(&mut self, source: Source, sets: &[KeySet]) -> Result<(), RestartReason> {
+        match &self.source {
+            Some(own) if own.cluster != source.cluster => return Err(RestartReason::OtherCluster),
+            Some(own) if !own.scope.covers(&source.scope) => return Err(RestartReason::OtherScope),
+            Some(_) | None => {}
+        }
+        if !sets.iter().all(|set| self.sets.contains_key(set)) {
+            return Err(RestartReason::OtherScope);
+        }
+        self.sets.retain(|set, _| sets.binary_search(set).is_ok());
+        self.partial.retain(|set, _| self.sets.contains_key(set));
+        self.source = Some(source);
+        Ok(())
+    }
+
+    /// All changes of `set` up to `position` were delivered.
+    pub(super) fn advance(&mut self, set: KeySet, position: Position) {
+        self.sets.insert(set, position);
+        if self.partial.get(&set).is_some_and(|it| it.op <= position.op) {
+            self.partial.remove(&set);
+        }
+    }
+
+    /// Whether this change is in the delivered part of a partly delivered transaction.
+    pub(super) fn has_part(&self, set: KeySet, op: Op, key: &Key) -> bool {
+        self.partial.get(&set).is_some_and(|it| it.op == op && *key <= it.key)
+    }
+}
