@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::Path;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -208,6 +209,11 @@ impl Stage {
         let mut shared = self.lock();
         shared.expected.clear();
         shared.cluster.stop()
+    }
+
+    /// A command of the client role with the administrator's certificate.
+    pub fn admin_command(&self) -> Command {
+        self.lock().cluster.client(ADMIN)
     }
 
     /// A client whose sockets are in the network of `node`.

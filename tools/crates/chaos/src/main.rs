@@ -5,6 +5,7 @@
 //! for the end of the run, a signal or the time limit, and then ends all processes. If this process
 //! is killed, the kernel ends them.
 
+mod audit;
 mod cluster;
 mod disks;
 mod judge;
@@ -40,6 +41,11 @@ use crate::verdict::Verdict;
 /// loses, delays, reorders, duplicates and corrupts packets, for each direction by itself. Servers
 /// are killed, paused and restarted, the metaserver too, all at random from a seed. Clients write
 /// and read few keys, so that they meet; their history is checked for linearizability.
+///
+/// A watch of all keys and an `admin archive` process run throughout. The watch must deliver every
+/// write exactly once and in order, and the archive must have no gap, unless all replicas of a key
+/// set restarted or `watch_history` overflowed. Afterwards `--restores` random moments are restored
+/// into new clusters and compared with the history.
 ///
 /// With `--nemesis power` the power is cut `--rounds` times, often shortly after some or all
 /// processes were killed: nothing that was acknowledged may be gone when they are back. As root
@@ -85,6 +91,9 @@ pub struct Arguments {
     /// With `--nemesis power`: what state directories are on.
     #[arg(long, value_enum, default_value = "auto")]
     disks: DiskKind,
+    /// Random moments of the archive that are restored and checked after the run.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(..=1_000))]
+    restores: u16,
     /// Of the schedule and the load; a new one unless told.
     #[arg(long)]
     seed: Option<u64>,
@@ -185,7 +194,8 @@ impl Arguments {
     /// Time limit of the run.
     fn time_max(&self) -> Duration {
         let rounds = if self.cuts_power() { u64::from(self.rounds) } else { 0 };
-        Duration::from_secs(420 + 2 * u64::from(self.seconds) + 10 * rounds)
+        let restores = u64::from(self.restores);
+        Duration::from_secs(600 + 2 * u64::from(self.seconds) + 10 * rounds + 60 * restores)
     }
 }
 

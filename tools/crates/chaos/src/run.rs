@@ -15,6 +15,7 @@ use tandem::protocol::types::KeySet;
 use tandem_history::History;
 use tandem_local::{Plan, wait};
 
+use crate::audit::{self, Followers, Recording};
 use crate::cluster::{Stage, complaints};
 use crate::disks::{self, Disks, Syncs};
 use crate::judge;
@@ -104,12 +105,13 @@ pub fn run(arguments: &Arguments, seed: u64, verdict: &Verdict) -> Result<Summar
     );
     tandem_local::scratch::clear(folder)?;
     let history = arguments.history.clone().unwrap_or_else(|| folder.join("history.jsonl"));
-    let outcome = torture(arguments, seed, &history, verdict)?;
+    let (outcome, recording) = torture(arguments, seed, &history, verdict)?;
     for line in complaints(&folder.join("logs"))? {
         verdict.note(format!("a log tells of what must not be: {line}"));
     }
     let findings = judge::judge(&outcome, verdict);
-    let summary = Summary::new(arguments, &outcome, &findings, verdict.broken());
+    let audit = recording.map(|it| audit::audit(arguments, &outcome, it, verdict)).transpose()?;
+    let summary = Summary::new(arguments, &outcome, &findings, audit.as_ref(), verdict.broken());
     if let Some(path) = &arguments.report {
         std::fs::write(path, picture::draw(&outcome, &findings, &summary))
             .with_context(|| format!("writing {}", path.display()))?;
@@ -118,8 +120,14 @@ pub fn run(arguments: &Arguments, seed: u64, verdict: &Verdict) -> Result<Summar
     Ok(summary)
 }
 
-/// Builds the network and the cluster, and runs the load under faults.
-fn torture(arguments: &Arguments, seed: u64, history: &Path, verdict: &Verdict) -> Result<Outcome> {
+/// Builds the network and the cluster, and runs the load under faults. A run that has already
+/// failed has no recording to audit.
+fn torture(
+    arguments: &Arguments,
+    seed: u64,
+    history: &Path,
+    verdict: &Verdict,
+) -> Result<(Outcome, Option<Recording>)> {
     let stop = Arc::new(AtomicBool::new(false));
     let board = Board::default();
     let stage = build(arguments, seed, &board)?;
@@ -129,6 +137,7 @@ fn torture(arguments: &Arguments, seed: u64, history: &Path, verdict: &Verdict) 
     wait::until("a whole cluster at the start", WHOLE, || is_whole(&observer.status()?))?;
     stage.watch(verdict.clone(), stop.clone())?;
     let mut load = Load::new(history, arguments.key_sets, seed, verdict.clone())?;
+    let followers = Followers::start(arguments, seed, &stage, verdict)?;
     let begin = clock::now();
     populate(arguments, &stage, &mut load)?;
     let length = Duration::from_secs(u64::from(arguments.seconds));
@@ -167,9 +176,13 @@ fn torture(arguments: &Arguments, seed: u64, history: &Path, verdict: &Verdict) 
     let (aged, old) = load.aged_reads();
     println!("  {aged} reads allowed an old value, and {old} got one");
     read_all(&stage, &load, verdict)?;
+    let recording = Some(followers).filter(|_| !verdict.is_broken()).and_then(|followers| {
+        let finished = followers.finish(&stage, load.take_other_writes());
+        finished.inspect_err(|error| verdict.note(format!("{error:#}"))).ok()
+    });
     stop.store(true, Ordering::Relaxed);
     stage.stop()?;
-    Ok(Outcome {
+    let outcome = Outcome {
         seed,
         key_sets: arguments.key_sets,
         begin,
@@ -185,7 +198,8 @@ fn torture(arguments: &Arguments, seed: u64, history: &Path, verdict: &Verdict) 
         recoveries: observer.recoveries(),
         traffic: board.traffic(),
         history: load.close()?,
-    })
+    };
+    Ok((outcome, recording))
 }
 
 /// Injects faults until `end`, or does the requested power cuts.

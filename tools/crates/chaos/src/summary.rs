@@ -7,6 +7,7 @@ use tandem::protocol::time::{Span, Time};
 use tandem_history::Tally;
 
 use crate::Arguments;
+use crate::audit::Report;
 use crate::judge::{Findings, Pause, longest};
 use crate::load::Ending;
 use crate::nemesis::Cuts;
@@ -28,10 +29,16 @@ impl Summary {
         arguments: &Arguments,
         outcome: &Outcome,
         findings: &Findings,
+        audit: Option<&Report>,
         broken: Vec<String>,
     ) -> Summary {
-        let value = value(arguments, outcome, findings, &broken);
-        let lines = lines(outcome, findings);
+        let mut value = value(arguments, outcome, findings, &broken);
+        value["audit"] = audit.map(Report::value).into();
+        let mut lines = lines(outcome, findings);
+        match audit {
+            Some(audit) => lines.extend(audit.lines()),
+            None => lines.push("watch and archive: not checked, because the run failed".to_owned()),
+        }
         let config = format!(
             "seed {} \u{b7} {} \u{b7} {} servers ({}), {} copies of {} key sets, {} clients with \
              {} sessions \u{b7} one network namespace a process, every packet through the relay",

@@ -6,11 +6,13 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tandem::client::{Client, ReadFrom, block_on};
+use tandem::client::{Client, ReadFrom, Session, block_on};
 use tandem::clock;
+use tandem::protocol::placement;
 use tandem::protocol::time::{Span, Time};
 
 use super::Shared;
+use crate::audit::{Acknowledgement, Change, Effect, Write};
 
 pub const COUNTER: &str = "~ages";
 
@@ -70,9 +72,7 @@ pub fn run(client: &Client, shared: &Shared) {
     let (writer, from) = (session(), ReadFrom::Any { age_max: AGE_MAX.into() });
     let mut readers = [(); READERS].map(|()| (session().with_reads(from), 0));
     while shared.goes_on() {
-        if let Ok(counted) = block_on(writer.incr(COUNTER, 1)) {
-            shared.ages.lock().on_written(clock::now(), counted.value);
-        }
+        increment(&writer, shared);
         for (reader, seen) in &mut readers {
             let sent = clock::now();
             let Ok(read) = block_on(reader.get(COUNTER)) else { continue };
@@ -84,6 +84,22 @@ pub fn run(client: &Client, shared: &Shared) {
         }
         std::thread::sleep(THINK);
     }
+}
+
+fn increment(session: &Session, shared: &Shared) {
+    let invoked = clock::now();
+    let (effect, acknowledgement) = match block_on(session.incr(COUNTER, 1)) {
+        Ok(counted) => {
+            shared.ages.lock().on_written(clock::now(), counted.value);
+            let (received, revision) = (clock::now(), counted.position.revision());
+            (Effect::put(&counted.value.to_string()), Some(Acknowledgement { received, revision }))
+        }
+        Err(error) if error.is_surely_not_done() => return,
+        Err(_) => (Effect::Add(1), None),
+    };
+    let set = placement::key_set(COUNTER.as_bytes(), shared.keys.key_sets);
+    let changes = vec![Change { key: COUNTER.into(), effect }];
+    shared.record(Write { set, invoked, changes, acknowledgement });
 }
 
 #[cfg(test)]

@@ -86,17 +86,26 @@ pub fn named(key: &str, value: Bytes) -> Bytes {
     Bytes::from(format!("{} bytes that nobody wrote", value.len()))
 }
 
-/// The value with this name: one in 64 has the largest allowed size, most have a few thousand
-/// bytes.
-fn padded(name: &Bytes) -> Bytes {
+/// The size of the value that the history records as `name` for `key`.
+pub fn value_bytes(key: &str, name: &str) -> usize {
+    if Use::Big.is_of(key) { padded_bytes(name.as_bytes()) } else { name.len() }
+}
+
+/// One value in 64 has the largest allowed size, most have a few thousand bytes.
+fn padded_bytes(name: &[u8]) -> usize {
     let sum = name.iter().fold(7_usize, |sum, &it| (sum * 31 + usize::from(it)) % 1_000_003);
     let length = match sum % 64 {
         0 => VALUE_BYTES_MAX,
         1..=4 => 60_000 + sum % 60_000,
         _ => 1_000 + sum % 4_000,
     };
-    let piece = [&name[..], &[END]].concat();
-    Bytes::from(piece.iter().copied().cycle().take(length.max(piece.len())).collect::<Vec<u8>>())
+    length.max(name.len() + 1)
+}
+
+/// The large value with this name.
+pub fn padded(name: &[u8]) -> Bytes {
+    let (piece, length) = ([name, &[END]].concat(), padded_bytes(name));
+    Bytes::from(piece.repeat(length.div_ceil(piece.len()))).slice(..length)
 }
 
 #[cfg(test)]

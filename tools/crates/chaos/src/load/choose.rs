@@ -12,6 +12,9 @@ use super::keys::Use;
 /// Shares of the slots: large values are rare, because all packets share the links.
 const SHARES: [u64; 5] = [22, 26, 22, 6, 24];
 
+/// A TTL that outlasts every run, so that a restore must contain the key.
+pub const LONG_TTL_MS: u64 = 7 * 86_400_000;
+
 /// What a session last saw at a slot.
 pub struct Seen {
     key: Text,
@@ -54,9 +57,13 @@ impl Memory {
     }
 }
 
-/// Most lifetimes end while a client reads the key, some are longer than a failover.
+/// Most TTLs end while a client reads the key, some are longer than a failover.
 fn lifetime_ms(rng: &mut Rng) -> u64 {
-    if rng.below(8) == 0 { rng.between(1_000, 4_000) } else { rng.between(5, 300) }
+    match rng.below(8) {
+        0 => LONG_TTL_MS,
+        1 => rng.between(1_000, 4_000),
+        _ => rng.between(5, 300),
+    }
 }
 
 fn choose(slot: usize, known: Option<&Seen>, value: &str, rng: &mut Rng) -> What {

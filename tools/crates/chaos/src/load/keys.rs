@@ -55,6 +55,11 @@ impl Use {
     }
 }
 
+/// Whether the load ever stores `key` with a TTL.
+pub fn may_have_ttl(key: &str) -> bool {
+    Use::Timed.is_of(key)
+}
+
 /// Operations after which a new key replaces a key; up to a tenth more or fewer, so that not all
 /// change at once.
 const USES: u64 = 300;

@@ -3,7 +3,7 @@
 //!
 //! The operations are put, cas, incr and delete. Some values have the largest allowed size, some
 //! expire. Sessions scan, have several operations in flight, and often have a timeout that is too
-//! short to learn the outcome.
+//! short to learn the outcome. Each client also runs transactions.
 //!
 //! Every client node has one session for each key set, so that a blocked key set delays no other
 //! one. In addition, pinned readers each ask one server, whichever server is primary: they would
@@ -16,10 +16,11 @@ mod keys;
 mod pinned;
 mod scan;
 mod session;
+mod transactions;
 
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
 use anyhow::{Context, Result, anyhow};
@@ -29,12 +30,17 @@ use tandem::protocol::time::Time;
 use tandem::protocol::types::KeySet;
 use tandem_history::{Outcome, Recorder, Text};
 
+use crate::audit::Write;
 use crate::cluster::Stage;
 use crate::nodes::Node;
 use crate::verdict::Verdict;
 use asked::Asked;
 use keys::Keys;
 use session::operate;
+
+pub use asked::{named, value_bytes};
+pub use choose::LONG_TTL_MS;
+pub use keys::may_have_ttl;
 
 /// One operation, for rates and waits.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -66,6 +72,8 @@ pub struct Shared {
     pub recorder: Recorder,
     pub keys: Keys,
     ages: ages::Ages,
+    /// The writes that the history does not contain.
+    other_writes: Mutex<Vec<Write>>,
     pub stop: AtomicBool,
     /// The last process number of the history.
     process: AtomicU64,
@@ -82,6 +90,11 @@ impl Shared {
     /// A new process number for the history.
     pub fn new_process(&self) -> u64 {
         self.process.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Records a write that the history does not contain.
+    fn record(&self, write: Write) {
+        self.other_writes.lock().unwrap_or_else(PoisonError::into_inner).push(write);
     }
 
     pub fn goes_on(&self) -> bool {
@@ -101,6 +114,7 @@ impl Load {
             recorder,
             keys: Keys::new(key_sets, seed),
             ages: Default::default(),
+            other_writes: Mutex::default(),
             stop: AtomicBool::new(false),
             process: AtomicU64::new(0),
             done: AtomicU64::new(0),
@@ -124,11 +138,13 @@ impl Load {
                 .spawn(move || session::run(node, &client, set, &shared))?;
             self.workers.push(worker);
         }
-        let (client, shared) = (client.clone(), self.shared.clone());
-        self.workers.push(std::thread::Builder::new().spawn(move || {
-            ages::run(&client, &shared);
-            Ok(Vec::new())
-        })?);
+        for run in [ages::run, transactions::run] {
+            let (client, shared) = (client.clone(), self.shared.clone());
+            self.workers.push(std::thread::Builder::new().spawn(move || {
+                run(&client, &shared);
+                Ok(Vec::new())
+            })?);
+        }
         Ok(())
     }
 
@@ -166,6 +182,11 @@ impl Load {
     pub fn aged_reads(&self) -> (u64, u64) {
         let counts = self.shared.ages.lock();
         (counts.reads, counts.old)
+    }
+
+    /// Takes the writes that the history does not contain.
+    pub fn take_other_writes(&self) -> Vec<Write> {
+        std::mem::take(&mut self.shared.other_writes.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Every key that was ever in use.

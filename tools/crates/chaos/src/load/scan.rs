@@ -95,7 +95,9 @@ fn read(
     };
     if let Some((_, records, _)) = page {
         let wrote = |key: &[u8]| {
-            shared.keys.was_used(range.set, key) || key == super::ages::COUNTER.as_bytes()
+            shared.keys.was_used(range.set, key)
+                || key == super::ages::COUNTER.as_bytes()
+                || super::transactions::owns(key)
         };
         if let Some(words) = fault(range, records, shared.keys.key_sets, wrote) {
             shared.verdict.note(format!("a page of key set {} {words}", range.set));

@@ -1,0 +1,144 @@
+//! The periods in which the cluster was allowed to lose watch history.
+//!
+//! The history is in memory and is limited to `watch_history` bytes per worker. So it may be lost
+//! when all remaining replicas of a key set restart, when a primary is killed while it sends the
+//! history to a new replica, or when more than the limit is written during one fault.
+
+use std::ops::Range;
+
+use tandem::protocol::time::{Span, Time};
+
+use super::{Write, overlap};
+use crate::nemesis::Kind;
+use crate::nodes::Node;
+use crate::observer::{Sample, SetSample};
+use crate::timeline::Record;
+
+/// The default of `watch_history`.
+const HISTORY_BYTES: usize = 64 << 20;
+
+/// How long after a restart a server may still lack the history of its key sets.
+const RECOVERY: Span = Span::from_millis(3_000);
+
+/// How long the transfer of the history to a new replica may take.
+const TRANSFER: Span = Span::from_millis(2_000);
+
+#[derive(Debug, Default)]
+pub struct HistoryLosses(pub Vec<Range<Time>>);
+
+impl HistoryLosses {
+    pub fn new(faults: &[Record], samples: &[Sample], writes: &[Write]) -> HistoryLosses {
+        let acknowledged = |it: &Write| Some((it.acknowledgement?.received, it.bytes()));
+        let mut sizes: Vec<(Time, usize)> = writes.iter().filter_map(acknowledged).collect();
+        sizes.sort_unstable();
+        let overflows = |period: &Range<Time>| {
+            let later = &sizes[sizes.partition_point(|it| it.0 < period.start)..];
+            let during = later.iter().take_while(|it| it.0 < period.end);
+            during.map(|it| it.1).sum::<usize>() > HISTORY_BYTES
+        };
+        let loses = |it: &&Record| {
+            restarts_all_replicas(it, faults, samples)
+                || interrupts_transfer(it, samples)
+                || overflows(&period(it))
+        };
+        HistoryLosses(faults.iter().filter(loses).map(period).collect())
+    }
+
+    /// Whether history may have been lost at any time of `period`.
+    pub fn during(&self, period: &Range<Time>) -> bool {
+        self.0.iter().any(|it| overlap(it, period))
+    }
+}
+
+fn period(fault: &Record) -> Range<Time> {
+    fault.begin..fault.end.unwrap_or(fault.begin) + RECOVERY
+}
+
+/// Whether `fault` is a kill after which a key set had only recently restarted replicas.
+fn restarts_all_replicas(fault: &Record, faults: &[Record], samples: &[Sample]) -> bool {
+    let kills = |it: &&Record| matches!(it.kind, Kind::Kill | Kind::Power);
+    if !kills(&fault) {
+        return false;
+    }
+    let recent = faults.iter().filter(kills).filter(|it| period(it).contains(&fault.begin));
+    let restarted: Vec<Node> = recent.flat_map(|it| it.nodes.iter().copied()).collect();
+    let first = samples.partition_point(|it| it.at < fault.begin).saturating_sub(1);
+    let during = samples[first..].iter().take_while(|it| it.at <= period(fault).end);
+    during
+        .flat_map(|it| it.sets.iter())
+        .any(|set| !set.members.is_empty() && set.members.iter().all(|it| restarted.contains(it)))
+}
+
+/// Whether `fault` kills a primary whose secondaries all joined a moment ago.
+fn interrupts_transfer(fault: &Record, samples: &[Sample]) -> bool {
+    let at = |time: Time| samples[..samples.partition_point(|it| it.at <= time)].last();
+    let (Some(now), Some(before)) = (at(fault.begin), at(fault.begin - TRANSFER)) else {
+        return false;
+    };
+    let is_interrupted = |(now, before): (&SetSample, &SetSample)| {
+        now.members.split_first().is_some_and(|(primary, secondaries)| {
+            fault.nodes.contains(primary)
+                && !secondaries.iter().any(|it| before.members.contains(it))
+        })
+    };
+    fault.kind == Kind::Kill && now.sets.iter().zip(before.sets.iter()).any(is_interrupted)
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: only the documented limits excuse a loss of history.
+    //! Method: one key set on servers 1 and 2, and faults that do or do not exceed a limit.
+
+    use super::*;
+    use crate::audit::fixture::{at, put};
+
+    fn fault(kind: Kind, servers: &[u8], ms: u64) -> Record {
+        let nodes = servers.iter().copied().map(Node::Server).collect();
+        let (begin, end) = (at(ms), Some(at(ms + 100)));
+        Record { kind, label: String::new(), begin, end, edges: Vec::new(), nodes, storm: false }
+    }
+
+    fn is_excused(faults: &[Record], members: &[u8], writes: &[Write]) -> bool {
+        let members = members.iter().copied().map(Node::Server).collect();
+        let sets = vec![SetSample { members, redundant: true, open: true }].into();
+        let losses =
+            HistoryLosses::new(faults, &[Sample { at: at(0), servers: None, sets }], writes);
+        assert!(!losses.during(&(at(20_000)..at(30_000))), "long after the faults");
+        losses.during(&(at(0)..at(10_000)))
+    }
+
+    #[test]
+    fn history_may_be_lost_only_with_all_replicas() {
+        let kill = |server, ms| fault(Kind::Kill, &[server], ms);
+        assert!(is_excused(&[fault(Kind::Power, &[1, 2, 3], 50)], &[1, 2], &[]));
+        assert!(is_excused(&[kill(1, 50)], &[1], &[]));
+        assert!(is_excused(&[kill(1, 50), kill(2, 500)], &[1, 2], &[]));
+        assert!(!is_excused(&[kill(1, 50)], &[1, 2], &[]));
+        assert!(!is_excused(&[kill(1, 50), kill(2, 5_000)], &[1, 2], &[]));
+        assert!(!is_excused(&[fault(Kind::Pause, &[1, 2], 50)], &[1, 2], &[]));
+    }
+
+    #[test]
+    fn history_may_be_lost_when_a_primary_is_killed_during_its_transfer() {
+        let sample = |ms, members: [u8; 2]| {
+            let set = SetSample {
+                members: members.map(Node::Server).to_vec(),
+                redundant: true,
+                open: true,
+            };
+            Sample { at: at(ms), servers: None, sets: vec![set].into() }
+        };
+        let samples = [sample(0, [1, 2]), sample(5_000, [1, 3])];
+        assert!(interrupts_transfer(&fault(Kind::Kill, &[1], 5_500), &samples));
+        assert!(!interrupts_transfer(&fault(Kind::Kill, &[3], 5_500), &samples));
+        assert!(!interrupts_transfer(&fault(Kind::Kill, &[1], 7_500), &samples));
+    }
+
+    #[test]
+    fn history_may_be_lost_when_it_overflows_during_a_fault() {
+        let write = put("k", &"x".repeat(1 << 20), 10);
+        let cut = [fault(Kind::Cut, &[], 50)];
+        assert!(!is_excused(&cut, &[1, 2], &vec![write.clone(); 63]));
+        assert!(is_excused(&cut, &[1, 2], &vec![write; 64]));
+    }
+}

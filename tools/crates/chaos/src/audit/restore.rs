@@ -1,0 +1,53 @@
+//! Restores a moment of the archive into a new cluster, and reads all of its keys.
+
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use tandem::client::{ScanOptions, Session, block_on};
+use tandem::protocol::time::Time;
+use tandem_history::Text;
+use tandem_local::{ADMIN, Place, Plan, Stage};
+
+use super::archiver::timestamp;
+use super::state::{State, Stored};
+use crate::load::{may_have_ttl, named};
+
+/// The restored keys, or the error message of `admin restore`.
+///
+/// # Errors
+/// The new cluster does not start or cannot be read.
+pub fn restore(place: &Place, archive: &Path, moment: Time) -> Result<Result<State, String>> {
+    let plan = Plan { servers: 1, replicas: 1, key_sets: 3, spawn: false, ..Plan::default() };
+    let stage = Stage::start(place, &plan).context("starting a cluster for a restore")?;
+    let mut command = stage.cluster.client(ADMIN);
+    command.args(["--timeout", "1m", "admin", "restore"]).arg(archive);
+    let output = command.args(["--at", &timestamp(moment)]).output();
+    let output = output.context("starting the restore")?;
+    let restored = if output.status.success() {
+        Ok(block_on(read_all(&stage.client.session())).context("reading the restored keys")?)
+    } else {
+        Err(format!("it failed: {}", String::from_utf8_lossy(&output.stderr).trim()))
+    };
+    block_on(stage.client.close());
+    Ok(restored)
+}
+
+async fn read_all(session: &Session) -> Result<State> {
+    let mut state = State::new();
+    let mut scan = session.scan("", ScanOptions::default());
+    while let Some(record) = scan.next().await? {
+        let key = Text::from(String::from_utf8_lossy(&record.key));
+        let mut has_ttl = None;
+        if may_have_ttl(&key) {
+            let current = session.look(record.key).await?;
+            if current.item.is_none() {
+                // It expired after the scan.
+                continue;
+            }
+            has_ttl = Some(current.expires_in.is_some());
+        }
+        let value = Text::from(String::from_utf8_lossy(&named(&key, record.value)));
+        state.insert(key, Stored { value, has_ttl });
+    }
+    Ok(state)
+}
