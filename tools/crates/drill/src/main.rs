@@ -26,6 +26,7 @@ mod throughput;
 mod tide;
 mod upgrade;
 mod watch;
+mod watch_latency;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -90,8 +91,8 @@ enum Drill {
     /// Write to a durable cluster at full speed, kill all of it at once, and start it again: the
     /// stores keep up with their merges, no server is suspected, nothing is lost.
     Merges(merges::Options),
-    /// Watch all keys while servers are killed and drained: every change is told once, and in
-    /// order.
+    /// Watch all keys while servers are killed and drained: every change is delivered once, and in
+    /// order. With --latency, measure how soon the first write after a failover is delivered.
     Watch(watch::Options),
     /// Let short-lived clients come and go: the memory of each server levels off.
     Churn(churn::Options),

@@ -24,6 +24,7 @@ use tokio::time::{sleep, timeout};
 use crate::elastic::take;
 use crate::report::Report;
 use crate::scale::Scale;
+use crate::watch_latency;
 
 /// Keys in which the writer counts. Each has one write under way at most.
 const KEYS: usize = 20_000;
@@ -43,11 +44,17 @@ const CHANGES_MAX: u64 = 50_000;
 #[derive(Args, Debug)]
 pub struct Options {
     /// How often a server is killed. A server is drained, or filled again, after every fifth time.
-    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..))]
+    /// With --latency the default is 20.
+    #[arg(long, default_value_t = 50, default_value_if("latency", "true", "20"))]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
     /// Changes a second.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(100..))]
     rate: u32,
+    /// Instead, kill primaries of an otherwise idle cluster: the median time from the
+    /// acknowledgement of the first new write to its watch event must be at most 100 ms.
+    #[arg(long, conflicts_with = "rate")]
+    latency: bool,
     #[command(flatten)]
     scale: Scale,
 }
@@ -74,6 +81,9 @@ struct Shared {
 /// # Errors
 /// A write failed, or a change was not told once and in order.
 pub fn run(place: &Place, options: &Options) -> Result<Report> {
+    if options.latency {
+        return watch_latency::run(place, options.scale.key_sets, options.rounds);
+    }
     let plan = Plan { key_sets: options.scale.key_sets, durable: false, ..Plan::default() };
     let mut stage = Stage::start(place, &plan)?;
     let shared = Arc::new(Shared::default());
