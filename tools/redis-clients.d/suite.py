@@ -15,7 +15,9 @@ UNITS = "type/string type/incr expire keyspace scan protocol quit multi".split()
 def run(unit, *only):
     command = ["tclsh", "tests/test_helper.tcl", "--host", "127.0.0.1", "--port", port, "--singledb"]
     command += ["--ignore-encoding", "--ignore-digest", "--durable", "--single", f"unit/{unit}", *only]
-    ended = subprocess.run(command, cwd=checkout, capture_output=True, text=True, errors="replace", timeout=300)
+    ended = subprocess.run(
+        command, cwd=checkout, capture_output=True, text=True, errors="replace", timeout=300, check=False
+    )
     text = re.sub(r"\x1b\[[0-9;]*m", "", ended.stdout)
     failed = re.findall(r"^\*\*\* \[err\]: (.*) in tests/.*\n(.*)", text, re.M)
     return len(re.findall(r"^\[ok\]", text, re.M)), dict(failed)
