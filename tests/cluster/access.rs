@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
-use tandem::client::{Client, Error, Session, WatchFrom, block_on};
+use tandem::client::{Client, Error, Operation, Session, WatchFrom, block_on};
 use tandem_local::{ADMIN, CLIENT, Plan};
 
 use super::loopback::{client, until_whole};
-use super::{TestCluster, wait};
+use super::{TestCluster, metrics, wait};
 
 /// Enough keys to reach every server.
 const KEYS: usize = 100;
@@ -79,22 +79,26 @@ fn clients_do_what_the_rules_allow() {
 }
 
 #[test]
-fn a_client_stays_below_its_rate() {
-    let mut made = TestCluster::start(&Plan { servers: 1, replicas: 1, ..Plan::default() });
+fn a_client_above_its_rate_is_throttled() {
+    let (mut made, port) = metrics::start(Plan { servers: 1, replicas: 1, ..Plan::default() });
     let client = client(&made);
     until_whole(&client);
     let before = std::fs::read_to_string(made.cluster.config().path()).expect("the file");
-    let rules = format!("[access]\n{CLIENT} = {{ write = [\"app/\"], requests = 100 }}");
+    let rules = format!("[access]\n{CLIENT} = {{ write = [\"app/\"], requests = 10 }}");
     made.cluster.rewrite(&format!("{before}\n{rules}\n")).expect("a good file");
     until(&client, "other/", false);
     let session = client.session();
-    let begun = tandem::clock::now();
-    (0..400).for_each(|number| {
-        put(&session, format!("app/{number}")).expect("it is done, but later");
-    });
-    let took = tandem::clock::now().since(begun);
-    // The first hundred may be done at once.
-    assert!(took >= tandem::protocol::time::Span::from_millis(2_900), "{took:?}");
+    let refusals = || {
+        metrics::figure(port + 1, "tandem_answers_total{outcome=\"refused\"}").expect("a counter")
+    };
+    let before = refusals();
+    // One batch of three times the burst. The limiter's unit tests check the exact rate.
+    let write = |number| Operation::Put { key: format!("app/{number}").into(), value: "1".into() };
+    let session = session.with_timeout(Duration::from_secs(60));
+    for result in block_on(session.batch((0..30).map(write).collect())) {
+        result.expect("the client retries a throttled write");
+    }
+    assert!(refusals() > before, "the server throttled no request");
 }
 
 #[test]

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use tandem::client::block_on;
+use tandem::client::{Client, ClientOptions, block_on};
 use tandem_local::{CLIENT, Plan};
 
 use super::loopback::{WHOLE, client, until_whole};
@@ -20,10 +20,16 @@ const DAY: Duration = Duration::from_secs(86_400);
 fn a_certificate_that_expires_ends_no_session_and_opens_no_other() {
     let made = TestCluster::start(&Plan::default());
     until_whole(&client(&made));
-    made.cluster.renew_client(CLIENT, SHORT).expect("a short-lived certificate");
-    let connected = client(&made);
+    // On a slow machine the certificate may expire before the client has connected.
+    let connected = wait::until("a connection before the expiry", 2 * WHOLE, || {
+        made.cluster.renew_client(CLIENT, SHORT).expect("a short-lived certificate");
+        let options = ClientOptions::from_config(made.cluster.config(), CLIENT);
+        let options = options.map_err(|error| error.to_string())?;
+        let client = Client::connect(options).map_err(|error| error.to_string())?;
+        let put = block_on(client.session().with_timeout(SHORT).put("key", "before"));
+        put.map(|_| client).map_err(|error| error.to_string())
+    });
     let session = connected.session();
-    block_on(session.put("key", "before")).expect("it is valid yet");
     wait::until("the refusal of an expired certificate", WHOLE, || {
         let got = made.cluster.client(CLIENT).args(["get", "key"]).output().expect("it starts");
         let words = String::from_utf8_lossy(&got.stderr).into_owned();

@@ -8,7 +8,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tandem::client::{CasAnswer, Client, Expect, block_on};
+use tandem::client::{CasAnswer, Client, Error, Expect, block_on};
 use tandem::protocol::types::ServerId;
 use tandem_local::{ADMIN, Plan, Role};
 
@@ -17,9 +17,10 @@ use super::{TestCluster, wait};
 
 /// Far longer than this test.
 const LONG: Duration = Duration::from_secs(3_600);
-/// Most likely ends after the kills; nothing depends on it.
+/// Most likely ends after the kills; the tests also pass if it ends before them.
 const SOON: Duration = Duration::from_millis(1_500);
 const KEYS: u32 = 200;
+const ATTEMPTS_MAX: u32 = 20;
 
 fn is_there(client: &Client, key: &str) -> bool {
     let read = block_on(client.session().get(key.to_owned()));
@@ -44,10 +45,16 @@ fn fill(client: &Client) {
             session.put_for(format!("kept {number}"), "x", SOON).await?;
             session.put(format!("kept {number}"), "y").await?;
         }
-        session.put_for("counter", "5", SOON).await?;
-        session.incr("counter", 1).await
+        // An increment keeps the TTL. If the key expired first, it creates a key without one.
+        for _ in 0..ATTEMPTS_MAX {
+            session.put_for("counter", "5", SOON).await?;
+            if session.incr("counter", 1).await?.value == 6 {
+                return Ok(());
+            }
+        }
+        panic!("the counter expired before each of {ATTEMPTS_MAX} increments")
     })
-    .unwrap_or_else(|error| panic!("{error}"));
+    .unwrap_or_else(|error: Error| panic!("{error}"));
 }
 
 fn until_gone(client: &Client) {

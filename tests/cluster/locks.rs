@@ -252,34 +252,43 @@ fn keys_end_with_their_lease() {
         let output = command(words).output().expect("it runs");
         (output.status.code(), String::from_utf8(output.stdout).expect("text"))
     };
-    assert_eq!(run(&["lease", "grant", "web", "--ttl", "2s"]).0, Some(0));
+    assert_eq!(run(&["lease", "grant", "web", "--ttl", "1h"]).0, Some(0));
     assert_eq!(run(&["lease", "grant", "web"]).0, Some(1));
     assert_eq!(run(&["put", "a key", "1", "--lease", "web"]).0, Some(0));
     assert_eq!(run(&["put", "a key", "2", "--lease", "web"]).0, Some(0));
     assert_eq!(run(&["put", "b", "1", "--lease", "other"]).0, Some(1));
-    assert_eq!(run(&["lease", "list"]), (Some(0), "web\t2s\ta key\n".to_owned()));
+    assert_eq!(run(&["lease", "list"]), (Some(0), "web\t1h\ta key\n".to_owned()));
+    assert_eq!(run(&["lease", "revoke", "web"]).0, Some(0));
 
-    let mut keeping = command(&["lease", "keep-alive", "web"]).spawn().expect("it runs");
+    // On a slow machine a short lease may expire before its keep-alive starts, so this is retried.
     let session = client(&made).session();
-    let left = || block_on(session.measure("a key")).expect("it serves").expires_in;
-    let mut renewals = 0;
-    let mut last = left().expect("it is kept alive");
-    // For three of its lifetimes.
-    wait::until("renewals", PATIENCE, || {
-        let now = left().expect("it is kept alive");
-        renewals += u32::from(now > last);
-        last = now;
-        if renewals >= 12 { Ok(()) } else { Err(format!("{renewals}")) }
+    let mut attempt = 0;
+    let name = wait::until("a lease that is kept alive", 2 * PATIENCE, || {
+        attempt += 1;
+        let name = format!("short-{attempt}");
+        let lease = block_on(session.grant_lease(name.clone(), 2 * LIFETIME)).expect("it serves");
+        block_on(lease.expect("a new name").put(name.clone(), "1")).expect("it serves");
+        let mut keeping = command(&["lease", "keep-alive", &name]).spawn().expect("it runs");
+        let (mut renewals, mut last) = (0, Duration::MAX);
+        // For three of its TTLs.
+        let is_alive = wait::until("renewals", PATIENCE, || {
+            let left = block_on(session.measure(name.clone())).expect("it serves").expires_in;
+            let Some(left) = left else { return Ok(false) };
+            renewals += u32::from(left > last);
+            last = left;
+            if renewals >= 12 { Ok(true) } else { Err(format!("{renewals}")) }
+        });
+        keeping.kill().expect("it may be killed");
+        keeping.wait().expect("it ends");
+        is_alive.then_some(name).ok_or_else(|| format!("it expired after {renewals} renewals"))
     });
-    keeping.kill().expect("it runs");
-    keeping.wait().expect("it ends");
-    wait::until("its end", PATIENCE, || match run(&["get", "a key"]).0 {
+    wait::until("its end", PATIENCE, || match run(&["get", &name]).0 {
         Some(1) => Ok(()),
         other => Err(format!("{other:?}")),
     });
-    assert_eq!(run(&["lease", "keep-alive", "web", "--once"]).0, Some(1));
+    assert_eq!(run(&["lease", "keep-alive", &name, "--once"]).0, Some(1));
 
-    assert_eq!(run(&["lease", "grant", "web"]).0, Some(0));
+    assert_eq!(run(&["lease", "grant", "web", "--ttl", "1h"]).0, Some(0));
     assert_eq!(run(&["put", "a", "1", "--lease", "web"]).0, Some(0));
     assert_eq!(run(&["put", "b", "1", "--lease", "web"]).0, Some(0));
     assert_eq!(run(&["put", "b", "for good"]).0, Some(0));

@@ -15,7 +15,7 @@ use super::loopback::{WHOLE, busiest, client, until_whole};
 use super::{TestCluster, wait};
 
 /// A cluster with metrics, and the metaserver's port for them. Server N has it N ports further.
-fn start(plan: Plan) -> (TestCluster, u16) {
+pub fn start(plan: Plan) -> (TestCluster, u16) {
     let meta = ports::row(plan.servers + 1).expect("free ports");
     let section = format!("\n[metrics]\nlisten = \"127.0.0.1:{meta}\"");
     (TestCluster::start(&Plan { settings: vec![section], ..plan }), meta)
@@ -38,7 +38,7 @@ fn ask(port: u16, method: &str, path: &str) -> Result<(u16, String), String> {
 }
 
 /// The figure of a line that begins with `name`.
-fn figure(port: u16, name: &str) -> Result<f64, String> {
+pub fn figure(port: u16, name: &str) -> Result<f64, String> {
     let (status, text) = ask(port, "GET", "/metrics")?;
     assert_eq!(status, 200, "{text}");
     let line = text.lines().find_map(|it| it.strip_prefix(name)?.strip_prefix(' '));

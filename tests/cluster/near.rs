@@ -3,14 +3,16 @@
 //! Goal: without an allowed age a read never misses a write that was acknowledged before it, and
 //! servers that are not the primary answer as well, also while one of them is killed.
 //! Method: one session writes ascending numbers; others read at their copies after each write.
+//! The servers' metrics show which of them answered.
 
 use std::time::Duration;
 
 use tandem::client::{Client, ReadFrom, Session, block_on};
+use tandem::protocol::types::ServerId;
 use tandem_local::{Plan, Role};
 
-use super::TestCluster;
-use super::loopback::{busiest, client, until_whole};
+use super::loopback::{WHOLE, busiest, client, until_whole};
+use super::{TestCluster, metrics, wait};
 
 /// Enough sessions for every copy to have some.
 const READERS: usize = 6;
@@ -42,6 +44,38 @@ fn reads_at_any_copy_see_every_acknowledged_write() {
             assert_eq!(number(reader, &key), round);
         }
     }
+}
+
+#[test]
+fn secondaries_answer_reads_before_and_after_a_failover() {
+    let plan = Plan { replicas: 3, key_sets: 1, spawn: false, ..Plan::default() };
+    let (mut made, port) = metrics::start(plan);
+    let client = client(&made);
+    let first_primary = busiest(&until_whole(&client));
+    let writer = client.session();
+    let read_at_secondaries = |servers: &[ServerId], value: u32| {
+        block_on(writer.put("key", value.to_string())).expect("a primary serves");
+        let status = block_on(tandem_local::status::ask(&client)).expect("the metaserver runs");
+        let secondaries = || servers.iter().filter(|it| **it != busiest(&status));
+        let answers = |server: &ServerId| {
+            let name = "tandem_answers_total{outcome=\"done\"}";
+            metrics::figure(port + server.0, name).expect("a counter")
+        };
+        let before: Vec<f64> = secondaries().map(answers).collect();
+        wait::until("answers of every secondary", WHOLE, || {
+            for reader in readers(&client, Duration::ZERO) {
+                assert_eq!(number(&reader, "key"), value);
+            }
+            let now: Vec<f64> = secondaries().map(answers).collect();
+            let all_answered = now.iter().zip(&before).all(|(now, before)| now - before >= 10.0);
+            all_answered.then_some(()).ok_or_else(|| format!("{now:?} after {before:?}"))
+        });
+    };
+    let mut servers = [1, 2, 3].map(ServerId).to_vec();
+    read_at_secondaries(&servers, 1);
+    made.cluster.kill(Role::Server(first_primary)).expect("a running server");
+    servers.retain(|it| *it != first_primary);
+    read_at_secondaries(&servers, 2);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Goal: each wrong party is refused with the named error, on both sides if both can know it.
 //! Method: one attempt for each kind of error, beside a correct one.
 
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use tokio::task::JoinSet;
 
 use super::fixture::*;
 use crate::identity::NODE_NAME;
+use crate::net::admission::Door;
 use crate::net::verify::Witness;
 use crate::net::*;
 use crate::protocol::message::{Hello, Purpose};
@@ -379,22 +381,65 @@ fn a_dialler_waits_until_the_acceptor_is_ready() {
     });
 }
 
+/// A bare QUIC endpoint with the certificate of server 1.
+fn bare_server(authority: &Authority) -> quinn::Endpoint {
+    let tls = authority.credentials(SERVER_1).accepting(Witness::new(String::new()));
+    let tls = QuicServerConfig::try_from(tls.expect("a configuration")).expect("a suite");
+    let config = quinn::ServerConfig::with_crypto(Arc::new(tls));
+    quinn::Endpoint::server(config, loopback()).expect("a free port")
+}
+
+/// Starts `count` dials that are willing to wait for their turn.
+fn dial_many(authority: &Authority, address: SocketAddr, count: usize) -> JoinSet<bool> {
+    let dialler = Rc::new(dialler(authority.credentials(CLIENT), EndpointOptions::default()));
+    let mut dials = JoinSet::new();
+    for _ in 0..count {
+        let (dialler, patience) = (dialler.clone(), Patience::Long { waited: Span::ZERO });
+        dials.spawn_local(async move {
+            dialler.dial_with(address, &identity(SERVER_1), client_hello(), patience).await.is_ok()
+        });
+    }
+    dials
+}
+
+/// The test drives the queue itself and never expires its entries, so no time limit applies.
 #[test]
 fn waiting_diallers_are_admitted_one_at_a_time() {
     on_one_thread(async {
         let authority = Authority::new("demo");
+        let server = bare_server(&authority);
+        let _dials = dial_many(&authority, server.local_addr().expect("a bound socket"), 6);
+        let options = EndpointOptions { handshakes_max: 2, ..EndpointOptions::default() };
+        let mut door = Door::new(Rc::new(options));
+        let mut waiting = 0;
+        while waiting < 6 {
+            let incoming = server.accept().await.expect("it is open");
+            if incoming.remote_address_validated() {
+                assert!(door.receive(incoming, false, 0));
+                waiting += 1;
+            } else {
+                incoming.retry().expect("a first attempt");
+            }
+        }
+        let mut handshakes: Vec<_> = std::iter::from_fn(|| door.next()).collect();
+        assert_eq!(handshakes.len(), 2);
+        for _ in 0..4 {
+            handshakes.remove(0);
+            handshakes.extend(std::iter::from_fn(|| door.next()));
+            assert_eq!(handshakes.len(), 2, "each finished handshake admits exactly one more");
+        }
+        handshakes.clear();
+        assert!(door.next().is_none());
+    });
+}
+
+#[test]
+fn all_waiting_diallers_connect_in_the_end() {
+    on_one_thread(async {
+        let authority = Authority::new("demo");
         let options = EndpointOptions { handshakes_max: 2, ..EndpointOptions::default() };
         let server = listen(authority.credentials(SERVER_1), options);
-        let dialler = Rc::new(dialler(authority.credentials(CLIENT), EndpointOptions::default()));
-        let mut crowd = JoinSet::new();
-        for _ in 0..20 {
-            let (dialler, address) = (dialler.clone(), server.address);
-            crowd.spawn_local(async move {
-                dialler.dial(address, &identity(SERVER_1), client_hello()).await.map(drop)
-            });
-        }
-        let outcomes = crowd.join_all().await;
-        assert_eq!(outcomes, vec![Ok(()); 20]);
+        assert_eq!(dial_many(&authority, server.address, 20).join_all().await, [true; 20]);
     });
 }
 
@@ -402,10 +447,7 @@ fn waiting_diallers_are_admitted_one_at_a_time() {
 fn a_patient_dial_ends_when_its_handshake_has_had_its_time() {
     on_one_thread(async {
         let authority = Authority::new("demo");
-        let tls = authority.credentials(SERVER_1).accepting(Witness::new(String::new()));
-        let tls = QuicServerConfig::try_from(tls.expect("a configuration")).expect("a suite");
-        let config = quinn::ServerConfig::with_crypto(Arc::new(tls));
-        let server = quinn::Endpoint::server(config, loopback()).expect("a free port");
+        let server = bare_server(&authority);
         let address = server.local_addr().expect("a bound socket");
         let handshake_time_max = Duration::from_millis(300);
         let options = EndpointOptions { handshake_time_max, ..EndpointOptions::default() };

@@ -226,4 +226,21 @@ mod tests {
         // Ten seconds, and the second that it may be ahead.
         assert!((10_990..=11_010).contains(&used), "{used}");
     }
+
+    /// The requests that pass at `ms`, at a rate of 100 a second.
+    fn burst(meter: &Meter, ms: u64) -> usize {
+        let now = Time(0) + Span::from_millis(ms);
+        (0..1_000).take_while(|_| !meter.is_over(now)).inspect(|_| meter.add(now, 1, 100)).count()
+    }
+
+    #[test]
+    fn a_burst_is_limited_to_one_second_of_the_rate() {
+        let meter = Meter::default();
+        // The request that crosses the limit still passes.
+        assert_eq!(burst(&meter, 0), 101);
+        assert_eq!(burst(&meter, 9), 0);
+        assert_eq!(burst(&meter, 10), 1);
+        assert_eq!(burst(&meter, 510), 50);
+        assert_eq!(burst(&meter, 3_600_000), 101, "idle time earns no further credit");
+    }
 }

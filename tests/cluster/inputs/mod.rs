@@ -9,8 +9,8 @@ mod configuration;
 mod files;
 
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
+use serde_json::Value;
 use tandem_local::{Cluster, Plan};
 
 use super::loopback::{client, until_whole};
@@ -71,15 +71,15 @@ fn ordinary_input_is_understood_or_refused_with_its_cause() {
 }
 
 #[test]
-fn an_import_without_a_cluster_fails_soon() {
+fn an_import_without_a_cluster_stops_after_one_window() {
     let made = TestCluster::create(&Plan::default());
     let lines = "i=0; while [ $i -lt 500 ]; do i=$((i+1)); printf 'k%s\\tv\\n' $i; done";
-    let started = tandem::clock::now();
-    let line = format!("({lines}) | tandem import - --timeout 1s");
+    let line = format!("({lines}) | tandem -o json import - --timeout 1s --outstanding 16");
     let (code, text) = shell(&made.cluster, &line);
     assert_eq!(code, 3, "{text}");
-    assert!(text.contains("0 keys stored") && text.contains("stores nothing any more"), "{text}");
-    // One window of operations, and not one after the other.
-    let took = Duration::from(tandem::clock::now().since(started));
-    assert!(took < Duration::from_secs(7), "{took:?}");
+    let mut documents = text.lines().filter_map(|it| serde_json::from_str::<Value>(it).ok());
+    let summary = documents.find(|it| it["stopped"].is_string()).expect(&text);
+    assert!(summary["done"] == 0 && summary["unknown"] == 0, "{text}");
+    // It stops at the first timeout: after one window of writes, and the write that waited for it.
+    assert!(summary["not_done"].as_u64().is_some_and(|it| (1..=17).contains(&it)), "{text}");
 }
