@@ -10,16 +10,20 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::process::Output;
+use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, fallocate};
 use serde_json::Value;
 use tandem::client::{Client, block_on};
 use tandem::protocol::meta::Status;
+use tandem::protocol::meta::durable::MetaRecord;
 use tandem::protocol::placement;
-use tandem::protocol::types::ServerId;
+use tandem::protocol::types::{Epoch, ServerId};
+use tandem::store::journal::Journal;
 use tandem_local::{ADMIN, CLIENT, Load, Plan, Role, status};
 
-use super::loopback::{WHOLE, busiest, client, until_progress, until_whole};
+use super::loopback::{busiest, client, until_progress};
 use super::network::isolated;
 use super::space::Disk;
 use super::{TestCluster, wait};
@@ -27,10 +31,26 @@ use super::{TestCluster, wait};
 /// So many that a decision on a server's key sets needs more pages than the journal can reuse.
 const KEY_SETS: u16 = 1024;
 
+/// With so many key sets, a busy machine misses the default deadlines. Each false suspicion causes
+/// a large transaction, whose pages the journal can reuse later.
+const TIMING: [&str; 3] = ["lease = \"1s\"", "grace = \"1500ms\"", "suspect = \"2s\""];
+
+/// The timeout of every wait: on a busy machine, copying all key sets takes about half a minute.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Attempts to leave the journal without space. Most succeed.
+const ATTEMPTS_MAX: usize = 10;
+
+/// What the metaserver logs when a commit starts and stops waiting for space.
+const WAITS: &str = "is full: make room on it; nothing changes until then";
+const CONTINUES: &str = "has room again";
+
 /// A durable cluster whose metaserver's state is on a small disk.
 fn start() -> (TestCluster, Disk, Client) {
     super::space::run("ip", "link set lo up");
-    let plan = Plan { durable: true, spawn: false, key_sets: KEY_SETS, ..Plan::default() };
+    let settings = TIMING.map(str::to_owned).to_vec();
+    let plan =
+        Plan { durable: true, spawn: false, key_sets: KEY_SETS, settings, ..Plan::default() };
     let mut made = TestCluster::create(&plan);
     let disk = Disk::mount(&made.cluster.config().meta().state, "16m");
     made.cluster.start_all().expect("the binary starts");
@@ -69,9 +89,13 @@ fn fill(made: &TestCluster, disk: &mut Disk) {
     assert!(probe.is_err(), "the disk is not full");
 }
 
+fn run(made: &TestCluster, name: &str, arguments: &[&str]) -> Output {
+    let output = made.cluster.client(name).args(["--timeout", "1m"]).args(arguments).output();
+    output.expect("the binary runs")
+}
+
 fn shown(made: &TestCluster) -> Value {
-    let run = made.cluster.client(CLIENT).args(["-o", "json", "status"]).output();
-    let run = run.expect("the binary runs");
+    let run = run(made, CLIENT, &["-o", "json", "status"]);
     assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
     serde_json::from_slice(&run.stdout).expect("a document")
 }
@@ -92,10 +116,109 @@ fn healthy_key(status: &Status, server: ServerId) -> String {
     (0..).map(|it: u32| it.to_string()).find(healthy).expect("three servers, two copies")
 }
 
-fn epochs(client: &Client) -> Vec<u64> {
-    let status = block_on(status::ask(client)).expect("it answers from what is durable");
-    let sets = status.sets.iter();
-    sets.filter_map(|it| it.configuration.as_ref().map(|it| it.epoch.0)).collect()
+fn status_of(client: &Client) -> Status {
+    wait::until("the status", TIMEOUT, || {
+        block_on(status::ask(client)).map_err(|error| format!("{error:#}"))
+    })
+}
+
+fn until_whole(client: &Client) -> Status {
+    wait::until("all replicas of all key sets", TIMEOUT, || {
+        let status = status_of(client);
+        let lacking = status.sets.iter().filter(|it| !(it.open && it.redundant)).count();
+        if status::is_whole(&status) { Ok(status) } else { Err(format!("{lacking} key sets lack")) }
+    })
+}
+
+fn has_replicas(status: &Status, server: ServerId) -> bool {
+    let configurations = status.sets.iter().filter_map(|it| it.configuration.as_ref());
+    configurations.flat_map(|it| it.members()).any(|it| it.server == server)
+}
+
+/// Runs `work` while the metaserver is paused.
+fn while_paused<T>(made: &TestCluster, work: impl FnOnce() -> T) -> T {
+    let meta = made.cluster.process(Role::Meta).expect("it runs");
+    meta.pause(made.cluster.config().path()).expect("it may be stopped");
+    wait::until("a paused metaserver", TIMEOUT, || {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", meta.pid)).expect("it runs");
+        let mut states =
+            threads.flatten().flat_map(|it| std::fs::read_to_string(it.path().join("stat")));
+        states.find(|it| !it.contains(") T ")).map_or(Ok(()), Err)
+    });
+    let result = work();
+    meta.resume(made.cluster.config().path()).expect("it may continue");
+    result
+}
+
+/// The epochs that the metaserver would find after a crash.
+fn durable_epochs(made: &TestCluster) -> Vec<Epoch> {
+    let copy = tempfile::tempdir().expect("a temporary directory");
+    let journal = made.cluster.config().meta().state.join("meta.redb");
+    while_paused(made, || std::fs::copy(journal, copy.path().join("meta.redb"))).expect("a copy");
+    let (_, records) = Journal::open(copy.path()).expect("an intact journal");
+    let epoch = |record: &MetaRecord| match record {
+        MetaRecord::Set(row) => row.configuration.as_ref().map(|it| it.epoch),
+        _ => None,
+    };
+    records.iter().filter_map(epoch).collect()
+}
+
+/// What the cluster reported while a recovery waited for space.
+struct Reports {
+    status: Status,
+    durable_epochs: Vec<Epoch>,
+    json: Value,
+    table: Output,
+    fence: Output,
+}
+
+/// Takes all space from the metaserver, kills `victim`, and uses a healthy key set. Returns none
+/// if the journal found unused pages for the recovery, which depends on its earlier transactions.
+fn kill_without_space(
+    made: &mut TestCluster,
+    disk: &mut Disk,
+    client: &Client,
+    victim: ServerId,
+) -> Option<Reports> {
+    let state = made.cluster.config().meta().state.clone();
+    made.cluster.kill(Role::Meta).expect("a running metaserver");
+    compact(&state);
+    made.cluster.start_meta().expect("the binary starts");
+    until_whole(client);
+    let log_start = log_of_meta(made).len();
+    // A running metaserver would reserve the space again.
+    while_paused(made, || {
+        std::fs::remove_file(state.join("meta.reserve")).expect("space is reserved");
+        dig_holes(&state);
+        fill(made, disk);
+    });
+    made.cluster.kill(Role::Server(victim)).expect("a running server");
+    let waits = |made: &TestCluster| {
+        let log = log_of_meta(made).split_off(log_start);
+        log.matches(WAITS).count() > log.matches(CONTINUES).count()
+    };
+    wait::until("a full journal, or the removal of the dead server", TIMEOUT, || {
+        let is_decided = waits(made) || !has_replicas(&status_of(client), victim);
+        is_decided.then_some(()).ok_or_else(|| "the server still has replicas".to_owned())
+    });
+    let resumed = log_of_meta(made).matches(CONTINUES).count();
+    if !waits(made) {
+        return None;
+    }
+    let (session, key) = (client.session(), healthy_key(&status_of(client), victim));
+    for number in 0..200 {
+        block_on(session.put(key.clone(), number.to_string())).expect("writes continue");
+        let read = block_on(session.get(key.clone())).expect("reads continue");
+        assert!(read.item.is_some_and(|it| it.value == number.to_string()));
+    }
+    let reports = Reports {
+        json: shown(made),
+        table: run(made, CLIENT, &["status"]),
+        fence: run(made, ADMIN, &["admin", "fence", "s1.1"]),
+        status: status_of(client),
+        durable_epochs: durable_epochs(made),
+    };
+    (log_of_meta(made).matches(CONTINUES).count() == resumed).then_some(reports)
 }
 
 #[test]
@@ -108,7 +231,7 @@ fn a_full_disk_of_the_metaserver_stops_no_recovery() {
         until_progress(&load, 50);
         fill(&made, &mut disk);
         made.cluster.kill(Role::Server(victim)).expect("a running server");
-        wait::until("the removal of the dead server", WHOLE, || {
+        wait::until("the removal of the dead server", TIMEOUT, || {
             let status = block_on(status::ask(&client)).map_err(|error| format!("{error:#}"))?;
             let names = status.sets.iter().filter(|it| {
                 let configuration = it.configuration.as_ref();
@@ -133,54 +256,30 @@ fn a_full_disk_of_the_metaserver_stops_no_recovery() {
 fn without_any_space_healthy_key_sets_serve_and_recoveries_wait() {
     isolated(|| {
         let (mut made, mut disk, client) = start();
-        let status = until_whole(&client);
-        let victim = busiest(&status);
+        let victim = busiest(&until_whole(&client));
         let mut load = Load::new();
         load.join(&client, "a", 4);
-        until_progress(&load, 50);
-        let state = made.cluster.config().meta().state.clone();
-        made.cluster.kill(Role::Meta).expect("a running metaserver");
-        compact(&state);
-        made.cluster.start_meta().expect("the binary starts");
-        until_whole(&client);
-        std::fs::remove_file(state.join("meta.reserve")).expect("room is kept");
-        // Paused, so that no decision of the metaserver takes the space first.
-        let meta = made.cluster.process(Role::Meta).expect("it runs");
-        let config = made.cluster.config().path().to_owned();
-        meta.pause(&config).expect("it may be stopped");
-        dig_holes(&state);
-        fill(&made, &mut disk);
-        meta.resume(&config).expect("it may go on");
-        let before = epochs(&client);
-        made.cluster.kill(Role::Server(victim)).expect("a running server");
-        wait::until("a decision that finds no room", WHOLE, || {
-            let log = log_of_meta(&made);
-            let waits = log.contains("is full: make room on it; nothing changes until then");
-            waits.then_some(()).ok_or_else(|| log.lines().last().unwrap_or_default().to_owned())
+        let reports = (0..ATTEMPTS_MAX).find_map(|_| {
+            until_progress(&load, 50);
+            let reports = kill_without_space(&mut made, &mut disk, &client, victim);
+            disk.give(u64::MAX);
+            until_progress(&load, 50);
+            made.cluster.start_server(victim).expect("the binary starts");
+            until_whole(&client);
+            reports
         });
-        let session = client.session();
-        let key = healthy_key(&status, victim);
-        for number in 0..200 {
-            block_on(session.put(key.clone(), number.to_string())).expect("writes go on");
-            let read = block_on(session.get(key.clone())).expect("reads go on");
-            assert!(read.item.is_some_and(|it| it.value == number.to_string()));
-        }
-        let said = shown(&made);
-        assert_eq!(said["metaserver"]["waits_for_room"], true, "{said}");
-        assert_eq!(said["metaserver"]["directory"], state.display().to_string(), "{said}");
-        let table = made.cluster.client(CLIENT).arg("status").output().expect("the binary runs");
-        let table = String::from_utf8_lossy(&table.stdout).into_owned();
+        let Reports { status, durable_epochs, json, table, fence } =
+            reports.expect("the journal found space in every attempt");
+        let state = made.cluster.config().meta().state.display().to_string();
+        assert_eq!(json["metaserver"]["waits_for_room"], true, "{json}");
+        assert_eq!(json["metaserver"]["directory"], state, "{json}");
+        let table = String::from_utf8_lossy(&table.stdout);
         assert!(table.contains("its disk is FULL") && table.contains("/state/meta"), "{table}");
-        let fence = made.cluster.client(ADMIN).args(["admin", "fence", "s1.1"]).output();
-        let fence = fence.expect("the binary runs");
         assert_eq!(fence.status.code(), Some(5), "{}", String::from_utf8_lossy(&fence.stderr));
-        assert_eq!(epochs(&client), before, "a decision was announced that is not durable");
-        disk.give(u64::MAX);
-        until_progress(&load, 50);
-        made.cluster.start_server(victim).expect("the binary starts");
-        until_whole(&client);
+        let announced = status.sets.iter().filter_map(|it| Some(it.configuration.as_ref()?.epoch));
+        assert!(announced.eq(durable_epochs), "a decision was announced that is not durable");
         assert_eq!(shown(&made)["metaserver"]["waits_for_room"], false);
-        assert!(log_of_meta(&made).contains("has room again"));
+        assert!(log_of_meta(&made).contains(CONTINUES));
         load.finish(&client).expect("no promise is broken");
     });
 }
