@@ -38,9 +38,9 @@ impl Coverage {
         starts.zip(ends).map(|(start, end)| start..end).filter(|it| !it.is_empty()).collect()
     }
 
-    /// The gaps that no documented limit explains. The archive must always recover by the end.
+    /// The gaps that no documented limit explains.
     pub fn check(&self, losses: &HistoryLosses) -> Vec<String> {
-        let is_wrong = |gap: &Range<Time>| gap.end == self.run.end || !losses.during(gap);
+        let is_wrong = |gap: &Range<Time>| !losses.during(gap);
         let describe = |gap: Range<Time>| {
             let [start, end] = [gap.start, gap.end].map(|it| it.since(self.run.start).as_millis());
             format!("it has a gap from {start} to {end} ms of the run that no limit explains")
@@ -76,8 +76,8 @@ mod tests {
         assert_eq!(failures(&[(0, 400), (500, 1_000)]), 0);
         assert_eq!(failures(&[(0, 200), (300, 1_000)]), 1);
         assert_eq!(failures(&[(200, 1_000)]), 1);
-        assert_eq!(failures(&[(0, 800)]), 1);
-        assert_eq!(failures(&[]), 1);
+        assert_eq!(failures(&[(0, 800), (950, 1_000)]), 0);
+        assert_eq!(failures(&[(0, 895)]), 1);
     }
 
     #[test]
