@@ -17,6 +17,7 @@ use crate::protocol::types::{
 };
 use crate::roles::client::PIECE_BYTES_MAX;
 use crate::roles::server::ANSWERS_BYTES_MAX;
+use crate::store::trail::TRANSACTION_BYTES_MAX;
 use crate::wire::{self, Kind};
 
 /// What a message may have beside keys and values.
@@ -71,6 +72,8 @@ fn every_limit_fits_the_others() {
         at_least("a message of writes", body(Kind::Peer), prepare + write + BESIDE);
         at_least("a copy chunk", body(Kind::Peer), chunk + write + BESIDE);
         at_least("a page", body(Kind::Answer), limits.page_bytes_max as usize + write + BESIDE);
+        let changes = TRANSACTION_BYTES_MAX as usize + write + key + 64 * BESIDE;
+        at_least("a transaction's changes", body(Kind::Answer).min(body(Kind::Peer)), changes);
         at_least("a cas", body(Kind::Request), cas);
         // Queues: what passes a limit is still in the queue when the next is turned away.
         let link = limits.link_bytes_max();

@@ -1,36 +1,29 @@
-//! Reads a whole key set as it is at one position, while writes to it go on.
+//! Reads a whole key set as it is at one revision, while writes to it continue.
 //!
-//! ```text
-//!   page, changes since, page, changes since, ... last page, changes since -> as of that position
-//! ```
-//!
-//! Each page is read at a position of its own. Writes since the first page are read as changes: the
-//! keys that were written, with their current values. Once everything up to the position of an
-//! answer is known, pages and changes together are the key set at that position.
-//!
-//! A server may take several turns to read a page, and names the position at which it began. So
-//! changes are read once more after the last page: their position is after everything that the page
-//! holds.
+//! `progress` decides what to read; this file sends the requests.
 
-use super::error::{Error, Result};
+mod progress;
+#[cfg(test)]
+mod tests;
+
+use std::ops::ControlFlow;
+
+use self::progress::{Progress, Read};
+use super::error::Result;
 use super::handle::Session;
-use crate::protocol::message::{Answer, Operation, Rejection};
-use crate::protocol::session::NotDone;
-use crate::protocol::types::{Key, KeySet, Record, Revision};
+use crate::protocol::message::{Answer, Operation, watch};
+use crate::protocol::types::{Key, KeySet, Position, Record, Revision};
 
 /// The most records and the most bytes of a page. The server's limits may be lower.
 const ITEMS_MAX: u32 = 4_096;
 const BYTES_MAX: u32 = 256 << 10;
-
-/// How often a key set is read from the start, if the server forgets changes before they are read.
-const ATTEMPTS_MAX: u32 = 10;
 
 /// A piece of a key set. It replaces what earlier pieces say of the keys that it names.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Piece {
     /// Records in the order of their keys, after the records of earlier pieces.
     Records(Vec<Record>),
-    /// Keys that were written during the read, with their current values.
+    /// Keys that were written during the read, each once.
     Changes { records: Vec<Record>, deleted: Vec<Key> },
     /// All earlier pieces are void: the key set is read from the start.
     Again,
@@ -42,24 +35,12 @@ pub enum Piece {
 pub struct Snapshot {
     session: Session,
     set: KeySet,
-    /// The last key of the last page.
-    after: Option<Key>,
-    /// The last page was read.
-    paged: bool,
-    /// No changes were read since the last page.
-    unsure: bool,
-    /// Changes are known up to here; none before the first page.
-    known: Option<Revision>,
-    /// Where the last answer was computed.
-    seen: Revision,
-    attempts: u32,
+    progress: Progress,
 }
 
 impl Snapshot {
     pub(super) fn new(session: Session, set: KeySet) -> Snapshot {
-        let seen = Revision::default();
-        let (paged, unsure) = (false, true);
-        Snapshot { session, set, after: None, paged, unsure, known: None, seen, attempts: 1 }
+        Snapshot { session, set, progress: Progress::new() }
     }
 
     /// The next piece; the last one is `Piece::End`.
@@ -67,70 +48,48 @@ impl Snapshot {
     /// # Errors
     /// The piece could not be read. Calling again continues the read.
     pub async fn next(&mut self) -> Result<Piece> {
-        match self.known {
-            Some(known) if known.loss_epoch != self.seen.loss_epoch => self.begin_again(),
-            Some(known) if known.op < self.seen.op => self.changes(known).await,
-            Some(known) if self.paged && self.unsure => self.changes(known).await,
-            Some(known) if self.paged => Ok(Piece::End(known)),
-            Some(_) | None => self.page().await,
+        loop {
+            let read = match self.progress.next() {
+                ControlFlow::Break(piece) => return Ok(piece),
+                ControlFlow::Continue(read) => read,
+            };
+            let result = self.read(read).await;
+            if let Some(piece) = self.progress.on_result(result)? {
+                return Ok(piece);
+            }
         }
     }
 
-    /// Continues after the end: `next` returns the changes since then, and another end.
-    pub(crate) fn look_again(&mut self) {
-        self.unsure = true;
+    /// Continues after `Piece::End`, to a later revision that the primary has committed. The first
+    /// call may end after `revision`; later calls end exactly there, unless `Piece::Again` comes.
+    pub(crate) fn advance_to(&mut self, revision: Revision) {
+        self.progress.advance_to(revision);
     }
 
-    async fn page(&mut self) -> Result<Piece> {
-        let operation = Operation::Scan {
-            set: self.set,
-            prefix: Key::new(),
-            after: self.after.clone(),
-            items_max: ITEMS_MAX,
-            bytes_max: BYTES_MAX,
-        };
-        let Answer::Page { position, records, more } = self.session.begin(operation).await? else {
-            return Err(misfit());
-        };
-        self.seen = position.revision();
-        self.known.get_or_insert(self.seen);
-        // An empty page that announces more would be requested again for ever.
-        self.paged = !more || records.is_empty();
-        self.unsure = true;
-        if let Some(last) = records.last() {
-            self.after = Some(last.key.clone());
-        }
-        Ok(Piece::Records(records))
-    }
-
-    async fn changes(&mut self, after: Revision) -> Result<Piece> {
+    async fn read(&self, read: Read) -> Result<Answer> {
         let (set, items_max, bytes_max) = (self.set, ITEMS_MAX, BYTES_MAX);
-        let operation = Operation::Changes { set, after, items_max, bytes_max };
-        match self.session.begin(operation).await {
-            Ok(Answer::Changes { position, ends, records, deleted }) => {
-                self.seen = position.revision();
-                self.known = Some(Revision { op: ends, ..self.seen });
-                self.unsure = false;
-                Ok(Piece::Changes { records, deleted })
-            }
-            Err(Error::Rejected { why: Rejection::ChangesForgotten, .. })
-                if self.attempts < ATTEMPTS_MAX =>
-            {
-                self.begin_again()
-            }
-            Ok(_) => Err(misfit()),
-            Err(error) => Err(error),
-        }
+        let scan = |after, items_max| Operation::Scan {
+            set,
+            prefix: Key::new(),
+            after,
+            items_max,
+            bytes_max,
+        };
+        let operation = match read {
+            Read::Page { after } => scan(after, items_max),
+            Read::Position { after } => scan(after, 1),
+            Read::Trail { after } => Operation::Changes { set, after, items_max, bytes_max },
+            Read::OpenLog => return self.read_log(None).await,
+            Read::Log { after } => return self.read_log(Some(after)).await,
+        };
+        self.session.begin(operation).await
     }
 
-    fn begin_again(&mut self) -> Result<Piece> {
-        let attempts = self.attempts + 1;
-        *self = Snapshot { attempts, ..Snapshot::new(self.session.clone(), self.set) };
-        Ok(Piece::Again)
+    async fn read_log(&self, after: Option<Position>) -> Result<Answer> {
+        let mut pipeline = self.session.pipeline();
+        pipeline.submit_watch(watch(self.set, Key::new(), after, BYTES_MAX), 0);
+        let mut results = Vec::new();
+        pipeline.next_batch(&mut results).await;
+        results.pop().expect("a batch has at least one result").1
     }
-}
-
-fn misfit() -> Error {
-    let what = super::error::describe("read changes of", b"");
-    Error::NotDone { what, why: NotDone::Misfit }
 }

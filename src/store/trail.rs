@@ -19,6 +19,10 @@ use crate::protocol::types::{Changes, Op, Record, Revision, Value};
 /// Limit for the keys of one key set and their lengths, in bytes.
 pub const TRAIL_BYTES_MAX: usize = 128 << 10;
 
+/// The most bytes of a transaction in one answer, in addition to its largest record. Every message
+/// that carries changes has room for this.
+pub const TRANSACTION_BYTES_MAX: u64 = 512 << 10;
+
 /// Size of the length before each key.
 const LENGTH_BYTES: usize = size_of::<u32>();
 
@@ -150,8 +154,8 @@ impl Trail {
 
     /// The current state, as `read` finds it, of the keys that writes above `after` and up to
     /// `through` changed. It ends before `items_max` keys or `bytes_max` bytes of keys and values
-    /// are exceeded, but has at least one key if any changed. None if some of these changes are
-    /// unknown.
+    /// are exceeded, but has all keys of the first write. None if some of these changes are
+    /// unknown, or if the keys of the first write exceed `TRANSACTION_BYTES_MAX`.
     ///
     /// # Errors
     /// Those of `read`.
@@ -164,19 +168,21 @@ impl Trail {
         let Some(changed) = self.changed(after, through) else { return Ok(None) };
         let mut changes = Changes { through, ..Changes::default() };
         let mut seen: BTreeSet<&[u8]> = BTreeSet::new();
-        let mut bytes = 0_u64;
+        let (mut bytes, mut largest) = (0_u64, 0);
         for (op, key) in changed {
             if seen.contains(key) {
                 continue;
             }
             let found = read(key)?;
-            bytes += (key.len() + found.as_ref().map_or(0, |(value, _)| value.len())) as u64;
-            let full = seen.len() >= items_max as usize || bytes > u64::from(bytes_max);
-            if full && !seen.is_empty() {
-                // The first write changed more keys than fit.
-                if op == after.next() {
+            let size = (key.len() + found.as_ref().map_or(0, |(value, _)| value.len())) as u64;
+            bytes += size;
+            if op == after.next() {
+                // A reader continues after an op, so the first write cannot be split.
+                largest = largest.max(size);
+                if bytes - largest > TRANSACTION_BYTES_MAX {
                     return Ok(None);
                 }
+            } else if seen.len() >= items_max as usize || bytes > u64::from(bytes_max) {
                 changes.through = Op(op.0 - 1);
                 break;
             }
@@ -256,6 +262,26 @@ mod tests {
             let (known, unknown) = look_up_all(bytes_max, 1_000, 13);
             assert!(known > 1_000 && unknown > 100, "{known} known, {unknown} unknown");
         }
+    }
+
+    #[test]
+    fn the_first_transaction_is_answered_whole_if_a_message_holds_it() {
+        let keys: Vec<[u8; 1]> = (0..100).map(|key| [key]).collect();
+        let mut trail = Trail::default();
+        trail.push(Op(1), once(&b"single"[..]));
+        trail.push(Op(2), keys.iter().map(|key| &key[..]));
+        trail.push(Op(3), once(&b"later"[..]));
+        let read = |after, value_bytes| {
+            let found = (Value::from(vec![0; value_bytes]), Revision::default());
+            let read = |_: &[u8]| Ok::<_, Infallible>(Some(found.clone()));
+            let Ok(changes) = trail.changes((Op(after), Op(3)), (64, 256 << 10), read);
+            changes.map(|it| (it.through, it.records.len()))
+        };
+        assert_eq!(read(0, 1), Some((Op(1), 64)), "a partial transaction is read again");
+        assert_eq!(read(1, 1), Some((Op(2), 100)), "more keys than the limit");
+        assert_eq!(read(1, 5_000), Some((Op(2), 100)), "more bytes than the limit");
+        assert_eq!(read(1, 6_000), None, "more bytes than a message holds");
+        assert_eq!(read(2, 1 << 20), Some((Op(3), 1)), "one large value");
     }
 
     #[test]

@@ -11,11 +11,11 @@ use serde_json::json;
 
 use super::super::{Context, Failure, Format, report};
 use super::file::{Stored, Writer};
-use super::lifetimes::Look;
 use super::manifest::{Manifest, SetFile, path_of};
-use super::{bar, now_ms, tell, threads_beside_others};
-use crate::client::{Piece, Session, block_on};
+use super::{bar, lifetimes, now_ms, tell, threads_beside_others};
+use crate::client::{Error, Piece, Session, block_on};
 use crate::process::inherited;
+use crate::protocol::message::Lifetimes;
 use crate::protocol::types::KeySet;
 use crate::roles::Exit;
 
@@ -74,7 +74,7 @@ fn make_room(folder: &Path) -> Result<(), Failure> {
     std::fs::create_dir_all(folder).map_err(|error| unwritable(folder, &error))?;
     let mut there = std::fs::read_dir(folder).map_err(|error| unwritable(folder, &error))?;
     // The root of a disk has this one, and only its administrator reads it.
-    if there.any(|entry| entry.is_ok_and(|it| it.file_name() != "lost+found")) {
+    if !there.all(|entry| entry.is_ok_and(|it| it.file_name() == "lost+found")) {
         let folder = folder.display();
         let words = format!("{folder} is not empty: a backup needs a directory of its own");
         return Err(Failure::usage(words));
@@ -118,34 +118,46 @@ fn take_set(
     let path = path_of(folder, set);
     let failed = |error: io::Error| unwritable(&path, &error);
     let mut writer = Writer::create(&path, set).map_err(failed)?;
-    let (client, patience) = (&context.client, context.timeout);
     let mut snapshot = session.snapshot(set);
-    let mut expiring = Look::default();
+    let mut ttls: Option<Lifetimes> = None;
     loop {
         if over.load(Ordering::Relaxed) {
             let words = "it was interrupted".to_owned();
             return Err(Failure { exit: Exit::Unavailable, words });
         }
-        let written = match block_on(snapshot.next())? {
+        let written = match block_on(snapshot.next()).map_err(|error| unreadable(set, error))? {
             Piece::Records(records) => writer.write(&Stored::Records(records)),
             Piece::Changes { records, deleted } => {
-                expiring.note(&records, &deleted);
                 writer.write(&Stored::Changes { records, deleted })
             }
-            Piece::Again => {
-                expiring = Look::default();
-                writer.begin_again()
-            }
-            Piece::End(_) if expiring.begin(client, set, patience)? => {
-                snapshot.look_again();
-                continue;
-            }
+            Piece::Again => writer.begin_again(),
             Piece::End(revision) => {
-                let lifetimes = expiring.end(client, session, set, patience)?;
-                let bytes = writer.end(revision, lifetimes).map_err(failed)?;
-                return Ok(SetFile::new(set, revision, bytes));
+                let listed = match ttls.take().filter(|it| it.as_of == revision) {
+                    Some(listed) => listed,
+                    None => lifetimes::list(&context.client, set, revision, context.timeout)?,
+                };
+                if listed.as_of == revision {
+                    let bytes = writer.end(revision, listed.keys).map_err(failed)?;
+                    return Ok(SetFile::new(set, revision, bytes));
+                }
+                snapshot.advance_to(listed.as_of);
+                ttls = Some(listed);
+                continue;
             }
         };
         written.map_err(failed)?;
     }
+}
+
+fn unreadable(set: KeySet, error: Error) -> Failure {
+    let is_behind = matches!(error, Error::Rejected { .. });
+    let Failure { exit, words } = error.into();
+    let cause = match is_behind {
+        true => {
+            "it is written faster than this machine reads it; try again with less load, or \
+                 from a machine that is closer to the servers"
+        }
+        false => &words,
+    };
+    Failure { exit, words: format!("cannot back up key set {set}: {cause}") }
 }
