@@ -7,9 +7,10 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use encoding_rs::Encoding;
 
+use super::moment::moment;
 use super::options::{
-    Given, encoding, given, lifetime, member, moment, replicas, revision, separator, server, term,
-    watch_interval,
+    Given, duration, encoding, given, lifetime, member, replicas, revision, separator, server,
+    term, watch_interval,
 };
 use crate::client::WatchPosition;
 use crate::protocol::types::{KeySet, Member, Revision, ServerId};
@@ -144,6 +145,14 @@ cluster.toml needs a section [etcd]. Afterwards write store = \"etcd\" or store 
 [meta], and start the metaservers. What the state was moved from is put aside, so that no metaserver
 starts with it by mistake. A move that was interrupted is finished by the same command.";
 
+const RESTORE: &str = "\
+Examples:
+  tandem admin restore ./monday                               into an empty cluster
+  tandem admin restore /backup/shop --prefix user/ --at 15m   bring back one deleted prefix
+  tandem admin restore ./monday --over --dry-run              count what would be overwritten
+
+A restore never deletes keys. It writes nothing until it has checked the whole backup.";
+
 const ARCHIVE: &str = "\
 Examples:
   tandem admin archive /backup/shop
@@ -195,7 +204,7 @@ pub(super) struct Arguments {
 
     /// How long a command may take, such as 500ms or 5s.
     #[arg(long, global = true, value_name = "TIME", env = "TANDEM_TIMEOUT")]
-    #[arg(value_parser = given(humantime::parse_duration))]
+    #[arg(value_parser = given(duration))]
     pub timeout: Option<Given<Duration>>,
 
     /// With --role client: serve programs that speak Redis's protocol, on this port of this
@@ -443,7 +452,7 @@ pub(super) enum Command {
     #[command(after_help = REBUILD)]
     Rebuild {
         /// How long servers may take to answer.
-        #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+        #[arg(long, value_name = "TIME", value_parser = duration)]
         wait: Option<Duration>,
         /// Do without this server, whose memory is lost for good. Writes that only it had are gone.
         #[arg(long, value_name = "SERVER", value_parser = server, value_delimiter = ',')]
@@ -478,7 +487,7 @@ pub(super) struct Term {
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = term)]
     pub ttl: Duration,
     /// Give up after this time, with exit code 1.
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", value_parser = duration)]
     pub wait: Option<Duration>,
 }
 
@@ -575,7 +584,7 @@ pub(super) struct Reads {
     pub read: ReadCopy,
     /// With `--read any`: how old the value may be, such as 100ms. Without it nothing that was
     /// stored before is missed.
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", value_parser = duration)]
     pub max_age: Option<Duration>,
 }
 
@@ -767,24 +776,34 @@ pub(super) enum Admin {
         folder: PathBuf,
         /// How far back moments can be restored.
         #[arg(long, value_name = "TIME", default_value = "7d")]
-        #[arg(value_parser = humantime::parse_duration)]
+        #[arg(value_parser = duration)]
         keep: Duration,
         /// Take another backup after TIME. A restore reads the changes since the last one.
         #[arg(long, value_name = "TIME", default_value = "1d")]
-        #[arg(value_parser = humantime::parse_duration)]
+        #[arg(value_parser = duration)]
         full_every: Duration,
     },
-    /// Write the keys of a backup into a cluster that holds none; its key sets and servers may be
-    /// others than those of the backup's cluster.
+    /// Write the keys of a backup or an archive into a cluster, whatever its key sets and servers.
+    #[command(after_help = RESTORE)]
     Restore {
         #[arg(value_name = "DIR")]
         folder: PathBuf,
-        /// Also into a cluster that holds keys: those that the backup has are replaced, all others
-        /// stay.
+        /// Restore only the keys with this prefix. May be repeated.
+        #[arg(long = "prefix", value_name = "PREFIX")]
+        prefixes: Vec<OsString>,
+        /// Overwrite existing keys, except those with a TTL: they may be held locks or leases.
+        /// Without it the cluster, or each --prefix, must have no keys.
         #[arg(long)]
         over: bool,
-        /// Of an archive: a moment in UTC, such as '2026-12-23 09:30:00', or how long ago, such as
-        /// 15m. Without it the newest one.
+        /// Like --over, and also overwrite keys with a TTL, including held locks and leases.
+        #[arg(long)]
+        over_ttl: bool,
+        /// Write nothing; count the keys that would be created, overwritten or skipped.
+        #[arg(long)]
+        dry_run: bool,
+        /// The moment to restore from an archive: '2026-12-23 09:30:00' (UTC),
+        /// 2026-12-23T10:30:00+01:00, a Unix time, or how long ago, such as 15m. The default is
+        /// the latest moment.
         #[arg(long, value_name = "TIME", value_parser = moment)]
         at: Option<u64>,
         /// Write at most SIZE a second, such as 100MiB; 0 = no limit. A write counts for at least

@@ -18,8 +18,8 @@ use crate::protocol::message::{Expect, Membership, MoveCommand};
 use crate::protocol::types::{KeySet, ServerId};
 use crate::redis::Listen;
 use crate::roles::client::{
-    Action, ClientRequest, Format, Import, Input, Keeping, Layout, Leasing, Purpose, Resp, Step,
-    Taking,
+    Action, ClientRequest, Format, Import, Input, Keeping, Layout, Leasing, Purpose, Resp, Restore,
+    Step, Taking,
 };
 use crate::roles::meta::REBUILD_WAIT;
 use crate::roles::place::Own;
@@ -267,7 +267,7 @@ fn action(command: Command) -> Result<Action, String> {
             Action::Status { sets, watch, judge: health.exit_code }
         }
         Command::Wait { health, .. } => Action::WaitReady { judge: health.exit_code },
-        Command::Admin(admin) => administer(admin),
+        Command::Admin(admin) => administer(admin)?,
         Command::Completions { .. } | Command::Manual { .. } | Command::ExampleConfig { .. } => {
             return Err("this needs no cluster".to_owned());
         }
@@ -340,8 +340,8 @@ fn membership(one: &OneServer, wish: Membership) -> Action {
     }
 }
 
-fn administer(admin: Admin) -> Action {
-    match admin {
+fn administer(admin: Admin) -> Result<Action, String> {
+    Ok(match admin {
         Admin::Revive { sets, .. } => Action::Revive { sets: sets.chosen() },
         Admin::Recover { sets, from, accept_loss } => {
             Action::Recover { sets: sets.chosen(), from, accept_loss }
@@ -376,13 +376,18 @@ fn administer(admin: Admin) -> Action {
         Admin::Archive { folder, keep, full_every } => {
             Action::Archive { folder, keeping: Keeping { keep, full_every } }
         }
-        Admin::Restore { folder, over, at, rate } => Action::Restore { folder, over, at, rate },
+        Admin::Restore { folder, prefixes, over, over_ttl, dry_run, at, rate } => {
+            let prefixes = prefixes.into_iter().map(|prefix| bytes("PREFIX", prefix));
+            let prefixes = prefixes.collect::<Result<_, _>>()?;
+            let (directory, over) = (folder, over || over_ttl);
+            Action::Restore(Restore { directory, prefixes, over, over_ttl, dry_run, at, rate })
+        }
         Admin::VerifyBackup { folder } => Action::VerifyBackup { folder },
         Admin::DebugBundle { folder } => Action::DebugBundle { folder },
         Admin::Meta(Metaserver::Migrate { to, state }) => {
             Action::MigrateMeta { to_etcd: to == RowStore::Etcd, state }
         }
-    }
+    })
 }
 
 fn input(source: Source) -> Result<Input, String> {

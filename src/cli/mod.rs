@@ -5,6 +5,7 @@
 
 mod arguments;
 mod meaning;
+mod moment;
 mod options;
 mod order;
 mod shell;

@@ -1,12 +1,12 @@
 //! What stands behind the options of a command line.
 
 use std::fmt::Display;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use encoding_rs::Encoding;
 
-use crate::clock;
 use crate::protocol::types::{Incarnation, LossEpoch, Member, Op, Revision, ServerId};
+use crate::roles::say;
 
 /// The shortest time between two looks at the status.
 const WATCH_MIN: Duration = Duration::from_millis(50);
@@ -51,29 +51,26 @@ pub(super) fn encoding(text: &str) -> Result<&'static Encoding, String> {
     })
 }
 
-/// A moment in UTC, or how long ago it was, in milliseconds since 1970.
-pub(super) fn moment(text: &str) -> Result<u64, String> {
-    let text = text.trim();
-    let now = SystemTime::from(clock::wall_clock());
-    let full = match text.len() {
-        10 => format!("{text} 00:00:00"),
-        16 => format!("{text}:00"),
-        _ => text.to_owned(),
-    };
-    let ago = humantime::parse_duration(text).ok();
-    let at = humantime::parse_rfc3339_weak(&full.to_ascii_uppercase()).ok();
-    let at = at.or_else(|| now.checked_sub(ago?)).filter(|it| *it <= now);
-    let since = at.and_then(|it| it.duration_since(UNIX_EPOCH).ok());
-    since.and_then(|it| u64::try_from(it.as_millis()).ok()).ok_or_else(|| {
-        "write a moment of the past in UTC, such as '2026-12-23 09:30:00', or how long ago it was, \
-         such as 15m"
-            .to_owned()
-    })
+/// A duration. The unit `M` means months, with a warning, because people also write it for minutes.
+pub(super) fn duration(text: &str) -> Result<Duration, String> {
+    let duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    if means_months(text) {
+        say(format_args!(
+            "tandem: warning: M in {text} means months; write m for minutes, or months to avoid \
+             this warning"
+        ));
+    }
+    Ok(duration)
+}
+
+/// Whether a valid duration has the unit `M`. No other unit has a capital letter.
+pub(super) fn means_months(duration: &str) -> bool {
+    duration.contains('M')
 }
 
 /// The time between two looks at the status: each asks the metaserver.
 pub(super) fn watch_interval(text: &str) -> Result<Duration, String> {
-    let every = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    let every = duration(text)?;
     if every < WATCH_MIN {
         return Err(format!("at least {} must pass", humantime::format_duration(WATCH_MIN)));
     }
@@ -82,7 +79,7 @@ pub(super) fn watch_interval(text: &str) -> Result<Duration, String> {
 
 /// How long a lock is held without a word from its holder.
 pub(super) fn term(text: &str) -> Result<Duration, String> {
-    let term = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    let term = duration(text)?;
     if term < Duration::from_secs(1) {
         return Err("a lock is held for at least 1s".to_owned());
     }
@@ -91,7 +88,7 @@ pub(super) fn term(text: &str) -> Result<Duration, String> {
 
 /// How long a value is to be there.
 pub(super) fn lifetime(text: &str) -> Result<Duration, String> {
-    let lifetime = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    let lifetime = duration(text)?;
     if lifetime < Duration::from_millis(1) {
         return Err("a value is there for at least 1ms".to_owned());
     }
@@ -120,30 +117,4 @@ pub(super) fn member(text: &str) -> Result<Member, String> {
         Some(Member { server: ServerId(server.parse().ok()?), incarnation })
     });
     parts.ok_or_else(|| "a member is a server and an incarnation, such as s2.7".to_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    //! Goal: a moment is read as people write it. Method: the same one in several forms.
-
-    use super::*;
-
-    #[test]
-    fn a_moment_is_read_in_several_forms() {
-        let at = 1_767_225_600_000;
-        for text in [
-            "2026-01-01",
-            "2026-01-01 00:00",
-            " 2026-01-01T00:00:00 ",
-            "2026-01-01t00:00:00z",
-            "2026-01-01 00:00:00.000",
-        ] {
-            assert_eq!(moment(text), Ok(at), "{text}");
-        }
-        let (now, ago) = (moment("0s").expect("it is now"), moment("15m").expect("it is past"));
-        assert!((now - 15 * 60_000).abs_diff(ago) < 10_000, "{now} {ago}");
-        for text in ["", "yesterday", "9999-01-01", "2026-01-01T00:00:00+01:00", "2026-13-01"] {
-            assert!(moment(text).is_err(), "{text}");
-        }
-    }
 }

@@ -7,7 +7,7 @@
 
 use std::env;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use nix::sys::signal::SigSet;
 use rustix::fs::Mode;
@@ -58,6 +58,51 @@ pub fn set_right() -> io::Result<()> {
 /// Leaves the signals that end a process to the role's own handlers.
 pub fn leave_signals_to_role() {
     ENDS_AT_ONCE.store(false, Ordering::SeqCst);
+}
+
+/// The last signal that `Interrupts` caught; 0 = none.
+static CAUGHT: AtomicUsize = AtomicUsize::new(0);
+
+/// While this value lives, SIGINT and SIGTERM are recorded and do not end the process.
+pub struct Interrupts {
+    ended_at_once: bool,
+}
+
+/// A signal that was caught.
+pub struct Signal {
+    pub name: &'static str,
+    /// What a shell reports for a process that this signal ended.
+    pub exit_code: u8,
+}
+
+impl Interrupts {
+    /// # Errors
+    /// The system refused.
+    pub fn catch() -> io::Result<Interrupts> {
+        static REGISTERED: AtomicBool = AtomicBool::new(false);
+        CAUGHT.store(0, Ordering::SeqCst);
+        if !REGISTERED.swap(true, Ordering::SeqCst) {
+            // A handler stays for ever, so it has to end the process once this value is dropped.
+            flag::register_conditional_default(SIGINT, &ENDS_AT_ONCE)?;
+            for signal in [SIGINT, SIGTERM] {
+                flag::register_usize(signal, &CAUGHT, signal as usize)?;
+            }
+        }
+        Ok(Interrupts { ended_at_once: ENDS_AT_ONCE.swap(false, Ordering::SeqCst) })
+    }
+
+    #[must_use]
+    pub fn caught(&self) -> Option<Signal> {
+        let signal = u8::try_from(CAUGHT.load(Ordering::SeqCst)).ok().filter(|&it| it != 0)?;
+        let name = if i32::from(signal) == SIGINT { "SIGINT" } else { "SIGTERM" };
+        Some(Signal { name, exit_code: 128 + signal })
+    }
+}
+
+impl Drop for Interrupts {
+    fn drop(&mut self) {
+        ENDS_AT_ONCE.store(self.ended_at_once, Ordering::SeqCst);
+    }
 }
 
 /// Reaps the ended children of a process that starts none. The program that it replaced by `exec`

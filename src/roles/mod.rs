@@ -29,7 +29,7 @@ pub enum Exit {
     Incomplete,
     /// Key sets are not served.
     Unserved,
-    /// A command that was run under a lock ended with this code.
+    /// The code of a command that was run under a lock, or 128 plus the signal that was handled.
     Command(u8),
 }
 

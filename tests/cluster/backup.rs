@@ -6,22 +6,24 @@
 //! Method: writers change two keys of one key set, always the first before the second; the digest
 //! that `verify-backup` prints is compared; bytes of the backup are flipped.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
+use std::time::Duration;
 
 use serde_json::Value;
-use tandem::client::{Client, Operation, block_on};
+use tandem::client::{Client, Commit, Lifetime, Operation, Session, block_on};
 use tandem::protocol::placement;
 use tandem_local::Plan;
 
 use super::TestCluster;
-use super::loopback::{client, until_whole};
+use super::loopback::{WHOLE, client, until_whole};
 
 const KEY_SETS: u16 = 16;
 
 /// Runs `tandem --role client -o json`; returns exit code, JSON document and error text.
-fn run(made: &TestCluster, words: &[&str]) -> (i32, Value, String) {
+pub(super) fn run(made: &TestCluster, words: &[&str]) -> (i32, Value, String) {
     let mut command = made.cluster.client("ops");
     command.args(["-o", "json", "--timeout", "20s"]).args(words);
     let output = command.output().expect("the binary runs");
@@ -31,13 +33,13 @@ fn run(made: &TestCluster, words: &[&str]) -> (i32, Value, String) {
     (output.status.code().unwrap_or(-1), said, errors)
 }
 
-fn done(made: &TestCluster, words: &[&str]) -> Value {
+pub(super) fn done(made: &TestCluster, words: &[&str]) -> Value {
     let (code, said, errors) = run(made, words);
     assert_eq!(code, 0, "{words:?}: {errors}");
     said
 }
 
-fn text(path: &Path) -> &str {
+pub(super) fn text(path: &Path) -> &str {
     path.to_str().expect("test folders have plain names")
 }
 
@@ -56,14 +58,14 @@ fn fill(client: &Client) {
         key: format!("key {number}").into(),
         value: vec![number as u8; (number % 700) as usize].into(),
     });
-    for answer in block_on(client.session().batch(keys.collect())) {
+    for answer in block_on(client.session().with_timeout(WHOLE).batch(keys.collect())) {
         answer.unwrap_or_else(|error| panic!("{error}"));
     }
 }
 
 /// Increments both keys of every pair, again and again, and counts the rounds.
 fn count_up(client: &Client, stop: &AtomicBool, rounds: &AtomicU64) {
-    let session = client.session();
+    let session = client.session().with_timeout(WHOLE);
     let pairs = pairs();
     while !stop.load(Ordering::Relaxed) {
         for place in 0..2 {
@@ -93,7 +95,7 @@ fn a_backup_taken_under_writes_is_restored_in_another_cluster() {
     let (stop, rounds) = (AtomicBool::new(false), AtomicU64::new(0));
     thread::scope(|scope| {
         scope.spawn(|| count_up(&client_here, &stop, &rounds));
-        super::wait::until("writes", super::loopback::WHOLE, || {
+        super::wait::until("writes", WHOLE, || {
             let rounds = rounds.load(Ordering::Relaxed);
             if rounds > 3 { Ok(()) } else { Err(rounds.to_string()) }
         });
@@ -152,4 +154,92 @@ fn a_damaged_or_unfinished_backup_is_refused() {
     std::fs::rename(folder.join("manifest.json"), folder.join("other")).expect("it is there");
     let (code, _, errors) = run(&made, &["admin", "verify-backup", text(&folder)]);
     assert!(code == 5 && errors.contains("no finished backup"), "{code}: {errors}");
+}
+
+/// Takes backups of one key set while threads repeat `write(session, thread, round)`. After each
+/// backup it restores that backup into an empty cluster, and calls `check` with a session of it.
+fn restored_under_writes(
+    threads: u64,
+    write: impl Fn(&Session, u64, u64) + Sync,
+    check: impl Fn(&Session),
+) {
+    let plan = Plan { key_sets: 1, servers: 1, replicas: 1, ..Plan::default() };
+    let [source, target] = [(); 2].map(|()| TestCluster::start(&plan));
+    let [writer, reader] = [&source, &target].map(client);
+    until_whole(&writer);
+    until_whole(&reader);
+    // Several pages, so that writes commit during the scan.
+    for number in 0..4 {
+        let written = writer.session().with_timeout(WHOLE);
+        block_on(written.put(format!("cold/{number}"), vec![0; 200_000])).expect("it serves");
+    }
+    let backups = [0, 1, 2].map(|number| source.folder.join(format!("backup-{number}")));
+    let stop = AtomicBool::new(false);
+    let results = thread::scope(|scope| {
+        for thread in 0..threads {
+            let session = writer.session().with_timeout(WHOLE);
+            write(&session, thread, 0);
+            let (write, stop) = (&write, &stop);
+            scope.spawn(move || {
+                let rounds = (1..).take_while(|_| !stop.load(Ordering::Relaxed));
+                rounds.for_each(|round| write(&session, thread, round));
+            });
+        }
+        let results = backups.each_ref().map(|it| run(&source, &["admin", "backup", text(it)]));
+        stop.store(true, Ordering::Relaxed);
+        results
+    });
+    for (backup, (code, _, errors)) in backups.iter().zip(results) {
+        assert_eq!(code, 0, "{errors}");
+        done(&target, &["admin", "restore", text(backup), "--over-ttl", "--prefix", "hot/"]);
+        check(&reader.session().with_timeout(WHOLE));
+    }
+}
+
+#[test]
+fn a_key_whose_ttl_changes_during_a_backup_has_the_ttl_of_its_value() {
+    let write = |session: &Session, thread, round: u64| {
+        let key = format!("hot/{thread}");
+        let written = match round % 2 {
+            0 => block_on(session.put_for(key, "expires", Duration::from_secs(3_600))),
+            _ => block_on(session.put(key, "persists")),
+        };
+        written.expect("the cluster serves");
+    };
+    restored_under_writes(8, write, |session| {
+        for thread in 0..8 {
+            let found = block_on(session.look(format!("hot/{thread}"))).expect("it serves");
+            let value = found.item.as_ref().expect("the key was written").value.clone();
+            assert_eq!(found.expires_in.is_some(), value == "expires", "{found:?}");
+        }
+    });
+}
+
+#[test]
+fn large_transactions_during_a_backup_are_restored_whole() {
+    // Large values; more keys than an answer of changes has; more key bytes than the trail keeps.
+    let shapes = [(3, 10, 300_000), (100, 10, 8), (200, 900, 8)];
+    let key = |shape: usize, number: u32| {
+        format!("hot/{shape}/{number:0width$}", width = shapes[shape].1)
+    };
+    let write = |session: &Session, thread: u64, round: u64| {
+        let (count, _, value_bytes) = shapes[thread as usize];
+        let value = round.to_le_bytes().repeat(value_bytes / 8);
+        let mut transaction = session.transaction();
+        for number in 0..count {
+            let put =
+                transaction.put(key(thread as usize, number), value.clone(), Lifetime::Endless);
+            block_on(put).expect("the cluster serves");
+        }
+        let commit = block_on(transaction.commit()).expect("the cluster serves");
+        assert!(matches!(commit, Commit::Done { .. }), "no other client writes these keys");
+    };
+    restored_under_writes(3, write, |session| {
+        for (shape, (count, ..)) in shapes.into_iter().enumerate() {
+            let item = |number| block_on(session.get(key(shape, number))).expect("it serves").item;
+            let value = |number| item(number).expect("the key was written").value;
+            let values: BTreeSet<_> = (0..count).map(value).collect();
+            assert_eq!(values.len(), 1, "transaction {shape} is torn");
+        }
+    });
 }

@@ -42,6 +42,7 @@ mod redis;
 mod rejoin;
 mod renewal;
 mod replaced;
+mod restore;
 mod revisions;
 mod rolling;
 mod scratch;

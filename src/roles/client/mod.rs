@@ -33,9 +33,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-pub use backup::Keeping;
 #[cfg(test)]
 pub(crate) use backup::PIECE_BYTES_MAX;
+pub use backup::{Keeping, Restore};
 pub use connected::Connected;
 pub use import::{Import, Layout, records};
 pub use lease::Leasing;
@@ -234,15 +234,7 @@ pub enum Action {
         folder: PathBuf,
         keeping: Keeping,
     },
-    /// With `over`, also where there are keys already.
-    Restore {
-        folder: PathBuf,
-        over: bool,
-        /// The moment of an archive, in milliseconds since 1970; none = the newest one.
-        at: Option<u64>,
-        /// Bytes a second; 0 = no limit, none = the default.
-        rate: Option<u64>,
-    },
+    Restore(Restore),
     /// Needs no cluster.
     VerifyBackup {
         folder: PathBuf,
@@ -436,7 +428,7 @@ fn name_for(config: &ClusterConfig, request: &ClientRequest) -> String {
         | Action::StopCluster { .. }
         | Action::Backup { .. }
         | Action::Archive { .. }
-        | Action::Restore { .. } => ("admin", config.admins()),
+        | Action::Restore(_) => ("admin", config.admins()),
         _ => ("client", config.clients()),
     };
     match (&request.name, names.first()) {
@@ -453,7 +445,7 @@ fn moves_much(action: &Action) -> bool {
             | Action::Import(_)
             | Action::Backup { .. }
             | Action::Archive { .. }
-            | Action::Restore { .. }
+            | Action::Restore(_)
     )
 }
 
@@ -472,7 +464,7 @@ fn is_brief(action: &Action) -> bool {
         | Action::Status { watch: Some(_), .. }
         | Action::Backup { .. }
         | Action::Archive { .. }
-        | Action::Restore { .. } => false,
+        | Action::Restore(_) => false,
         Action::Get { .. }
         | Action::Lifetime { .. }
         | Action::Put { .. }
@@ -552,9 +544,7 @@ fn perform(context: &Context, action: Action) -> Result<Exit, Failure> {
         Action::StopCluster { accept_loss } => stop::stop_cluster(context, accept_loss),
         Action::Backup { folder } => backup::take(context, &folder),
         Action::Archive { folder, keeping } => backup::archive(context, &folder, keeping),
-        Action::Restore { folder, over, at, rate } => {
-            backup::restore(context, &folder, over, at, rate)
-        }
+        Action::Restore(restore) => backup::restore(context, &restore),
         Action::VerifyBackup { folder } => backup::verify(&folder, context.format),
         Action::DebugBundle { .. } | Action::MigrateMeta { .. } => {
             Err(Failure::usage("this needs no cluster".to_owned()))

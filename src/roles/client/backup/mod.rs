@@ -28,6 +28,7 @@ pub use archive::Keeping;
 pub(super) use archive::run as archive;
 #[cfg(test)]
 pub(crate) use file::PIECE_BYTES_MAX;
+pub use restore::Restore;
 pub(super) use restore::run as restore;
 pub(super) use take::run as take;
 pub(super) use verify::run as verify;

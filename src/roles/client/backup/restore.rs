@@ -1,299 +1,183 @@
-//! `admin restore`: writes what a backup holds into a cluster, whatever its key sets and servers.
+//! `admin restore`: writes the keys of a backup into a cluster, whatever its key sets and servers.
 //!
-//! The backup is read whole and checked first, so that a damaged one changes nothing. A key is
-//! written once, as the last piece that names it has it; one that was deleted while the backup ran
-//! is not in it, and where the cluster has it, it stays.
+//! ```text
+//!   verify the backup -> check prefixes, limits and the target -> write each key once -> summary
+//! ```
+//!
+//! Nothing is written until all checks have passed. A restore never deletes a key, and every write
+//! is conditional (`key`).
 
-use std::collections::{BTreeMap, VecDeque};
-use std::future::Future;
-use std::path::Path;
-use std::pin::Pin;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+mod key;
+mod selection;
+mod summary;
+mod validation;
+mod writer;
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::thread;
 
-use indicatif::ProgressBar;
-use serde_json::json;
-
-use super::super::{Context, Failure, Format, report};
-use super::file::Stored;
+use self::key::Policy;
+use self::selection::Selection;
+use self::summary::Summary;
+use self::writer::{Shared, Writer};
+use super::super::{Context, Failure};
 use super::manifest::SetFile;
-use super::moment::{Opened, Source};
+use super::moment::Opened;
 use super::pace::Pace;
 use super::verify::check;
-use super::{bar, threads, threads_beside_others};
-use crate::client::{
-    Answer, Error, Operation, Result as ClientResult, ScanOptions, Session, block_on,
-};
-use crate::clock;
-use crate::protocol::types::{Key, Record};
+use super::{bar, revisions, threads, threads_beside_others};
+use crate::client::{ScanOptions, Session, block_on};
+use crate::process::inherited::Interrupts;
+use crate::protocol::types::Key;
 use crate::roles::Exit;
+use crate::text;
 
-const BAR: &str = "{bar:40} {bytes}/{total_bytes} restored, {bytes_per_sec}, {eta} left";
-/// Writes in flight for each key set, and their bytes.
-const OUTSTANDING_MAX: usize = 64;
-const BYTES_MAX: usize = 1 << 20;
-/// What may or may not have been done is done again so often: it is harmless here.
-const ATTEMPTS_MAX: u32 = 10;
-/// Bytes a second into a cluster that holds keys, and so has other clients.
+const BAR: &str = "{bar:40} {bytes}/{total_bytes} done, {bytes_per_sec}, {eta} left";
+
+/// Bytes per second into a cluster that holds keys, and so has other clients.
 const RATE_BESIDE_OTHERS: u64 = 8 << 20;
 
-/// What was restored.
-#[derive(Default)]
-struct Tally {
-    keys: AtomicU64,
-    /// Length of keys and values.
-    bytes: AtomicU64,
-    writes: AtomicU64,
+/// The arguments of `admin restore`.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Restore {
+    pub directory: PathBuf,
+    /// Only keys with one of these prefixes are restored; all keys if there is none.
+    pub prefixes: Vec<Key>,
+    /// Existing keys without a TTL are overwritten.
+    pub over: bool,
+    /// Existing keys with a TTL are overwritten too.
+    pub over_ttl: bool,
+    pub dry_run: bool,
+    /// The moment of an archive, in milliseconds since 1970; none = the latest.
+    pub at: Option<u64>,
+    /// Bytes per second; 0 = no limit, none = the default.
+    pub rate: Option<u64>,
 }
 
-/// Restores a backup, or an archive as it was `at` so many milliseconds after 1970. `rate` is in
-/// bytes a second.
-pub(in super::super) fn run(
-    context: &Context,
-    folder: &Path,
-    over: bool,
-    at: Option<u64>,
-    rate: Option<u64>,
-) -> Result<Exit, Failure> {
-    let opened = Opened::new(folder, at)?;
-    let manifest = &opened.manifest;
-    check(&opened.folder, manifest)?;
+pub(in super::super) fn run(context: &Context, restore: &Restore) -> Result<Exit, Failure> {
+    let opened = Opened::new(&restore.directory, restore.at)?;
+    check(&opened.folder, &opened.manifest)?;
     let session = context.client.session().with_timeout(context.timeout);
-    let is_used = holds_keys(&session)?;
-    if is_used && !over {
-        let words = "the cluster holds keys: restore into an empty one, or say --over, which \
-                     replaces the keys that the backup has and leaves all others";
-        return Err(Failure { exit: Exit::Refused, words: words.to_owned() });
+    let selection = Selection { opened: &opened, prefixes: &restore.prefixes };
+    let target = Target::inspect(&session, &restore.prefixes)?;
+    let refusal = target.occupied.as_ref().filter(|_| !restore.over).map(occupied);
+    // A dry run first shows what --over would do.
+    let refusal = match refusal {
+        Some(refusal) if !restore.dry_run => return Err(refusal),
+        refusal => refusal,
+    };
+    let total = validation::check(context, &session, &selection)?;
+
+    // All checks have passed: from here on the cluster is changed, unless this is a dry run.
+    let raised = (!restore.dry_run).then(|| revisions::raise_above(context, &opened.manifest));
+    let (summary, outcome) = write_all(context, restore, &selection, &target);
+    if let Err(failure) = outcome {
+        return Err(summary.incomplete(failure, total, restore, opened.at()));
     }
-    let revisions_raised = super::revisions::raise_above(context, manifest);
-    let rate = rate.unwrap_or(if is_used { RATE_BESIDE_OTHERS } else { 0 });
+    summary.print(context.format, restore, opened.at(), raised)?;
+    refusal.map_or(Ok(Exit::Done), Err)
+}
+
+/// What the cluster holds before the restore.
+struct Target {
+    holds_keys: bool,
+    /// A restored prefix under which the cluster has keys; the empty prefix in a full restore.
+    occupied: Option<Key>,
+}
+
+impl Target {
+    fn inspect(session: &Session, prefixes: &[Key]) -> Result<Target, Failure> {
+        let has_keys = |prefix: &Key| {
+            let options = ScanOptions { page_items_max: 1, ..ScanOptions::default() };
+            block_on(session.scan_keys(prefix.clone(), options).next()).map(|it| it.is_some())
+        };
+        for prefix in prefixes {
+            if has_keys(prefix)? {
+                return Ok(Target { holds_keys: true, occupied: Some(prefix.clone()) });
+            }
+        }
+        let holds_keys = match has_keys(&Key::new()) {
+            // A client that is restricted to its prefixes shares the cluster with others.
+            Err(error) if error.is_forbidden() && !prefixes.is_empty() => true,
+            found => found?,
+        };
+        Ok(Target { holds_keys, occupied: (holds_keys && prefixes.is_empty()).then(Key::new) })
+    }
+}
+
+fn occupied(prefix: &Key) -> Failure {
+    let found = match prefix.is_empty() {
+        true => "the cluster holds keys: restore into an empty cluster, or".to_owned(),
+        false => format!("the cluster holds keys with the prefix {}:", text::shown(prefix)),
+    };
+    let words = format!(
+        "{found} add --over, which overwrites the keys that the backup has and keeps all others"
+    );
+    Failure { exit: Exit::Refused, words }
+}
+
+/// Restores all key sets, or only counts in a dry run. The summary is valid after a failure too.
+fn write_all(
+    context: &Context,
+    restore: &Restore,
+    selection: &Selection<'_>,
+    target: &Target,
+) -> (Summary, Result<(), Failure>) {
+    let interrupts = match Interrupts::catch() {
+        Ok(interrupts) => interrupts,
+        Err(error) => {
+            let failure = Failure::usage(format!("cannot handle signals: {error}"));
+            return (Summary::default(), Err(failure));
+        }
+    };
+    let rate = restore.rate.unwrap_or(if target.holds_keys { RATE_BESIDE_OTHERS } else { 0 });
     let limits = &context.limits;
     let threads = if rate == 0 { threads(limits) } else { threads_beside_others(limits) };
-    let pace = Pace::new(rate);
+    let shared = Shared {
+        policy: Policy {
+            expects_keys: target.occupied.is_some(),
+            over: restore.over,
+            over_ttl: restore.over_ttl,
+            dry_run: restore.dry_run,
+        },
+        pace: Pace::new(rate),
+        interrupts,
+        failure: Mutex::default(),
+        failed: AtomicBool::new(false),
+        summary: Mutex::default(),
+    };
+    let manifest = &selection.opened.manifest;
     let progress = bar(BAR, manifest.bytes());
+    // Writers record their failures in `shared`, at once, so that the others stop too.
+    let _ = in_parallel(threads, &manifest.sets, |file| {
+        let session = context.client.session().with_timeout(context.timeout);
+        Writer::new(&session, &shared).restore(selection, file, &progress)
+    });
+    progress.finish_and_clear();
+    shared.finish()
+}
+
+/// Calls `work` for each key set, on several threads, until one call fails.
+fn in_parallel<E: Send>(
+    threads: usize,
+    files: &[SetFile],
+    work: impl Fn(&SetFile) -> Result<(), E> + Sync,
+) -> Result<(), E> {
     let next = AtomicUsize::new(0);
-    let tally = Tally::default();
     let failure = Mutex::new(None);
     thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| {
-                let session = context.client.session().with_timeout(context.timeout);
-                while let Some(file) = manifest.sets.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let mut failed = failure.lock().unwrap_or_else(|poison| poison.into_inner());
-                    if failed.is_some() {
-                        return;
-                    }
-                    drop(failed);
-                    let outcome = restore_set(&session, &pace, &opened, file, &tally, &progress);
-                    failed = failure.lock().unwrap_or_else(|poison| poison.into_inner());
-                    if let Err(error) = outcome {
-                        failed.get_or_insert(error);
+                while let Some(file) = files.get(next.fetch_add(1, Ordering::Relaxed)) {
+                    if let Err(error) = work(file) {
+                        next.store(files.len(), Ordering::Relaxed);
+                        failure.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(error);
                     }
                 }
             });
         }
     });
-    progress.finish_and_clear();
-    let failure = failure.into_inner().unwrap_or_else(|poison| poison.into_inner());
-    if let Some(Failure { exit, words }) = failure {
-        let words = format!("{words}; the rest was not restored; again with --over is harmless");
-        return Err(Failure { exit, words });
-    }
-    let [keys, bytes, writes] = [tally.keys, tally.bytes, tally.writes].map(AtomicU64::into_inner);
-    match context.format {
-        Format::Json => {
-            let mut said = json!({ "keys": keys, "bytes": bytes, "writes": writes });
-            said["revisions_above_backup"] = revisions_raised.into();
-            if let Some(at) = opened.at() {
-                said["at"] = at.into();
-            }
-            report::print(&said)?;
-        }
-        Format::People => {
-            let at = opened.at().map(|at| format!(" as of {at}")).unwrap_or_default();
-            report::line(format_args!("{keys} keys restored{at}, by {writes} writes"))?;
-        }
-    }
-    Ok(Exit::Done)
-}
-
-fn holds_keys(session: &Session) -> Result<bool, Failure> {
-    let options = ScanOptions { page_items_max: 1, ..ScanOptions::default() };
-    Ok(block_on(session.scan_keys(Key::new(), options).next())?.is_some())
-}
-
-type Flight = Pin<Box<dyn Future<Output = ClientResult<Answer>> + Send>>;
-
-/// Writes on their way, each as often as it takes.
-struct Flying<'a> {
-    session: &'a Session,
-    pace: &'a Pace,
-    flights: VecDeque<(Operation, Flight)>,
-    bytes: usize,
-    landed: u64,
-    /// Of all keys and values so far.
-    length: u64,
-}
-
-impl Flying<'_> {
-    fn send(&mut self, operation: Operation) -> Result<(), Failure> {
-        let bytes = size(&operation);
-        while self.flights.len() >= OUTSTANDING_MAX || self.bytes + bytes > BYTES_MAX {
-            if self.flights.is_empty() {
-                break;
-            }
-            self.land()?;
-        }
-        thread::sleep(self.pace.take(clock::now(), bytes).into());
-        self.bytes += bytes;
-        let flight = Box::pin(self.session.begin(operation.clone()));
-        self.flights.push_back((operation, flight));
-        Ok(())
-    }
-
-    /// Waits for the oldest one.
-    fn land(&mut self) -> Result<(), Failure> {
-        let Some((operation, flight)) = self.flights.pop_front() else { return Ok(()) };
-        self.bytes -= size(&operation);
-        let mut outcome = block_on(flight);
-        for _ in 1..ATTEMPTS_MAX {
-            if !matches!(outcome, Err(Error::Unknown { .. })) {
-                break;
-            }
-            outcome = block_on(self.session.begin(operation.clone()));
-        }
-        outcome?;
-        self.landed += 1;
-        Ok(())
-    }
-
-    fn land_all(&mut self) -> Result<(), Failure> {
-        while !self.flights.is_empty() {
-            self.land()?;
-        }
-        Ok(())
-    }
-
-    fn put_all(&mut self, records: Vec<Record>, words: &Words, number: u32) -> Result<(), Failure> {
-        for Record { key, value, .. } in records {
-            if words.last.get(&key) != Some(&number) {
-                continue;
-            }
-            self.length += (key.len() + value.len()) as u64;
-            self.send(match words.lifetimes.get(&key) {
-                Some(&lifetime_ms) => Operation::PutFor { key, value, lifetime_ms },
-                None => Operation::Put { key, value },
-            })?;
-        }
-        Ok(())
-    }
-}
-
-fn size(operation: &Operation) -> usize {
-    match operation {
-        Operation::Put { value, .. } | Operation::PutFor { value, .. } => value.len(),
-        _ => 0,
-    }
-}
-
-/// What a file says of its keys beside their values.
-#[derive(Debug, Default, Eq, PartialEq)]
-struct Words {
-    /// The piece that has the newest value of each key; what was deleted is no key of it.
-    last: BTreeMap<Key, u32>,
-    /// Of the keys that expire, in milliseconds.
-    lifetimes: BTreeMap<Key, u64>,
-}
-
-impl Words {
-    fn read(mut source: Source<'_>) -> Result<Words, Failure> {
-        let mut words = Words::default();
-        for number in 0.. {
-            match source.next()?.0 {
-                Stored::End { .. } => break,
-                piece => words.note(piece, number),
-            }
-        }
-        Ok(words)
-    }
-
-    fn note(&mut self, piece: Stored, number: u32) {
-        let (records, deleted) = match piece {
-            Stored::Records(records) => (records, Vec::new()),
-            Stored::Changes { records, deleted } => (records, deleted),
-            Stored::Lifetimes(lifetimes) => return self.lifetimes.extend(lifetimes),
-            Stored::End { .. } => return,
-        };
-        for record in records {
-            self.lifetimes.remove(&record.key);
-            self.last.insert(record.key, number);
-        }
-        for key in deleted {
-            self.lifetimes.remove(&key);
-            self.last.remove(&key);
-        }
-    }
-}
-
-fn restore_set(
-    session: &Session,
-    pace: &Pace,
-    opened: &Opened,
-    file: &SetFile,
-    tally: &Tally,
-    progress: &ProgressBar,
-) -> Result<(), Failure> {
-    let words = Words::read(opened.source(file)?)?;
-    let mut source = opened.source(file)?;
-    let mut flying =
-        Flying { session, pace, flights: VecDeque::new(), bytes: 0, landed: 0, length: 0 };
-    for number in 0.. {
-        let (piece, bytes) = source.next()?;
-        let records = match piece {
-            Stored::Records(records) | Stored::Changes { records, .. } => records,
-            Stored::Lifetimes(_) => Vec::new(),
-            Stored::End { .. } => break,
-        };
-        flying.put_all(records, &words, number)?;
-        progress.inc(bytes);
-    }
-    flying.land_all()?;
-    tally.keys.fetch_add(words.last.len() as u64, Ordering::Relaxed);
-    tally.bytes.fetch_add(flying.length, Ordering::Relaxed);
-    tally.writes.fetch_add(flying.landed, Ordering::Relaxed);
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    //! Goal: of every key only the last word counts, and a delete is no word about the cluster.
-    //! Method: pieces by hand.
-
-    use super::*;
-    use crate::protocol::types::Revision;
-
-    fn records(keys: &[&'static str]) -> Vec<Record> {
-        let record = |key: &&'static str| Record {
-            key: Key::from_static(key.as_bytes()),
-            value: Key::new(),
-            revision: Revision::default(),
-        };
-        keys.iter().map(record).collect()
-    }
-
-    #[test]
-    fn the_last_word_counts() {
-        let deleted = vec![Key::from("b"), Key::from("elsewhere")];
-        let pieces = [
-            Stored::Records(records(&["a", "b", "c"])),
-            Stored::Changes { records: records(&["c"]), deleted },
-            Stored::Records(records(&["d"])),
-            Stored::End { revision: Revision::default() },
-        ];
-        let mut words = Words::default();
-        (0..).zip(pieces).for_each(|(number, piece)| words.note(piece, number));
-        let expected = [("a", 0), ("c", 1), ("d", 2)];
-        assert_eq!(words.last, expected.map(|(key, piece)| (Key::from(key), piece)).into());
-    }
+    failure.into_inner().unwrap_or_else(PoisonError::into_inner).map_or(Ok(()), Err)
 }
