@@ -223,7 +223,8 @@ impl Progress {
     ) -> Result<Option<Piece>> {
         let changes: Option<Vec<_>> = records.into_iter().map(ToldChange::of).collect();
         let changes = changes.ok_or_else(misfit)?;
-        // Every op changes a key. A server of an earlier version may skip ops that it has dropped.
+        // A server of an earlier version may skip ops that it has dropped. The no-op entries of a
+        // new primary look the same; they cost one restart.
         let ops = changes.chunk_by(|one, next| one.revision == next.revision).count() as u64;
         if after.op.0 + ops != position.op.0 {
             let (what, why) = (what(), Rejection::ChangesForgotten);
