@@ -10,7 +10,7 @@ use std::fs;
 use std::hash::BuildHasher;
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::process::Child;
+use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{JoinHandle, spawn};
@@ -21,6 +21,7 @@ use serde_json::Value;
 use tandem::client::{Session, block_on};
 use tandem::clock;
 use tandem::protocol::placement;
+use tandem::protocol::types::ServerId;
 use tandem_local::{Plan, Role};
 
 use super::loopback::{busiest, client, until_whole};
@@ -166,7 +167,7 @@ fn any_moment_can_be_restored() {
 }
 
 /// A cluster of one server, for tests that need no failover.
-fn small_cluster() -> TestCluster {
+pub(super) fn small_cluster() -> TestCluster {
     let plan = Plan { servers: 1, replicas: 1, key_sets: 4, durable: false, ..Plan::default() };
     let made = TestCluster::start(&plan);
     until_whole(&client(&made));
@@ -208,4 +209,106 @@ fn only_files_of_the_archive_are_deleted() {
     for name in foreign.iter().chain(&["000000/manifest.json"]) {
         assert!(archive.join(name).exists(), "{name} was deleted");
     }
+}
+
+/// The keys that the archive restores into `target`, which is emptied first.
+fn restored(target: &TestCluster, archive: &Path, options: &[&str]) -> Vec<String> {
+    run(target, &["delete", "--prefix", ""]).expect("it serves");
+    run(target, &[&["admin", "restore", text(archive)], options].concat()).expect("restorable");
+    let records = run(target, &["scan", ""]).expect("it serves");
+    records.iter().map(|it| it["key"].as_str().expect("a key").to_owned()).collect()
+}
+
+/// Starts an archiver that takes no periodic base backup, and waits until `segment` is restorable.
+pub(super) fn archiving_until(made: &TestCluster, archive: &Path, segment: &str) -> Child {
+    let mut command = made.cluster.client("ops");
+    command.args(["admin", "archive", text(archive), "--full-every", "100y", "--keep", "100y"]);
+    let archiver = command.stderr(Stdio::piped()).spawn().expect("the binary runs");
+    wait::until("a segment that is being written", Duration::from_secs(60), || {
+        let metadata = fs::read(archive.join(segment).join("segment.json")).unwrap_or_default();
+        let metadata: Value = serde_json::from_slice(&metadata).unwrap_or_default();
+        let segment = &metadata["segment"];
+        let is_open = segment["state"] == "open" && segment["taken_ms"].is_u64();
+        if is_open { Ok(()) } else { Err(metadata.to_string()) }
+    });
+    archiver
+}
+
+/// Stops an archiver, and returns its exit code and its standard error.
+pub(super) fn stop(archiver: Child) -> (Option<i32>, String) {
+    kill_process(Pid::from_child(&archiver), Signal::TERM).expect("it runs");
+    let output = archiver.wait_with_output().expect("it ends");
+    (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
+}
+
+#[test]
+fn another_cluster_begins_a_segment_and_a_stop_loses_no_write() {
+    let (old, new) = (small_cluster(), small_cluster());
+    let archive = old.folder.join("archive");
+    let archiver = archiving_until(&old, &archive, "000001");
+    block_on(client(&old).session().put("old", "1")).expect("it serves");
+    assert_eq!(stop(archiver).0, Some(0));
+
+    run(&new, &["put", "new", "1"]).expect("it serves");
+    let (code, log) = stop(archiving_until(&new, &archive, "000002"));
+    assert!(code == Some(0) && log.contains("was re-created"), "{log}");
+    let ranges = run(&new, &["admin", "verify-backup", text(&archive)]).expect("intact");
+    assert_ne!(ranges[0]["cluster"], ranges[1]["cluster"]);
+    assert_eq!(ranges[1]["gap_from"], ranges[0]["to"]);
+    assert_eq!(restored(&new, &archive, &[]), ["new"]);
+    let last = ranges[0]["to"].as_str().expect("a time");
+    assert_eq!(restored(&new, &archive, &["--at", last]), ["old"]);
+
+    // Retention runs at startup, although no base backup is due.
+    let mut command = new.cluster.client("ops");
+    command.args(["admin", "archive", text(&archive), "--keep", "0s"]).stderr(Stdio::piped());
+    let archiver = command.spawn().expect("the binary runs");
+    until_exists(&archive.join("000001"), false);
+    let log = stop(archiver).1;
+    assert!(log.contains("the last segment of cluster"), "{log}");
+}
+
+#[test]
+fn a_restarted_archiver_leaves_a_damaged_log_unchanged() {
+    let made = small_cluster();
+    let archive = made.folder.join("archive");
+    assert_eq!(stop(archiving_until(&made, &archive, "000001")).0, Some(0));
+    let log = archive.join("000001/changes.tandem");
+    let mut bytes = fs::read(&log).expect("readable");
+    let index = bytes.len() / 2;
+    bytes[index] ^= 1;
+    fs::write(&log, &bytes).expect("writable");
+    for command in ["verify-backup", "restore"] {
+        let error = run(&made, &["admin", command, text(&archive)]).expect_err("damaged");
+        assert!(error.contains("changes.tandem is corrupt at byte"), "{error}");
+    }
+    let (code, said) = stop(archiving_until(&made, &archive, "000002"));
+    assert!(code == Some(0) && said.contains("is corrupt at byte"), "{said}");
+    assert_eq!(fs::read(&log).expect("readable"), bytes);
+}
+
+#[test]
+fn an_incomplete_stop_and_a_gap_are_reported() {
+    let plan = Plan { servers: 1, replicas: 1, key_sets: 4, spawn: false, ..Plan::default() };
+    let mut made = TestCluster::start(&plan);
+    until_whole(&client(&made));
+    let archive = made.folder.join("archive");
+    let archiver = archiving_until(&made, &archive, "000001");
+    made.cluster.kill(Role::Server(ServerId(1))).expect("a running server");
+    let (code, log) = stop(archiver);
+    let ranges = run(&made, &["admin", "verify-backup", text(&archive)]).expect("intact");
+    let last = ranges[0]["to"].as_str().expect("a time");
+    assert_eq!(code, Some(3), "{log}");
+    assert!(log.contains(&format!("the last restorable moment is {last}")), "{log}");
+
+    // A restarted server has no history of the changes before its restart.
+    made.cluster.start_server(ServerId(1)).expect("the binary starts");
+    run(&made, &["put", "missed", "1"]).expect("it serves");
+    made.cluster.kill(Role::Server(ServerId(1))).expect("a running server");
+    made.cluster.start_server(ServerId(1)).expect("the binary starts");
+    let (code, log) = stop(archiving_until(&made, &archive, "000002"));
+    assert!(code == Some(0) && log.contains(&format!("has a gap from {last}")), "{log}");
+    let ranges = run(&made, &["admin", "verify-backup", text(&archive)]).expect("intact");
+    assert_eq!(ranges[1]["gap_from"], last);
+    assert_eq!(restored(&made, &archive, &[]), ["missed"]);
 }

@@ -75,7 +75,12 @@ impl Writer {
 
     pub(super) fn write(&mut self, piece: &Stored) -> io::Result<()> {
         let payload = postcard::to_stdvec(piece).map_err(io::Error::other)?;
-        let length = u32::try_from(payload.len()).map_err(io::Error::other)?;
+        // A reader would take a larger piece for corruption.
+        let length = u32::try_from(payload.len()).ok().filter(|&it| it <= PIECE_BYTES_MAX);
+        let length = length.ok_or_else(|| {
+            let bytes = payload.len();
+            io::Error::other(format!("a piece of {bytes} bytes exceeds {PIECE_BYTES_MAX} bytes"))
+        })?;
         give_way();
         self.out.write_all(&length.to_le_bytes())?;
         self.out.write_all(&checksum(&payload, self.set, self.pieces).to_le_bytes())?;

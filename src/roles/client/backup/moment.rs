@@ -1,4 +1,8 @@
-//! What there is to restore: a backup, or what an archive says of a moment.
+//! The source of a restore: a backup, or an archive at a moment.
+//!
+//! At a moment, a key set is its base backup plus a prefix of the later changes. The prefix ends
+//! before the first transaction that has a change after the moment, so it has no gap and no partial
+//! transaction, even if commit times are not monotonic.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -8,40 +12,60 @@ use super::super::Failure;
 use super::archive::directory;
 use super::archive::log::{self, Change, Logged};
 use super::archive::segment::Segment;
+use super::archive::survey::{self, Survey};
 use super::damaged;
 use super::file::{Reader, Stored};
 use super::manifest::{Manifest, SetFile};
 use crate::protocol::types::{Key, KeySet, Record, Revision};
+use crate::roles::say;
+
+/// The last millisecond of the year 9999, after which RFC 3339 has no times.
+const SHOWN_MS_MAX: u64 = 253_402_300_799_999;
 
 /// What is restored.
 pub(super) struct Opened {
-    /// The backup's.
+    /// The directory of the backup, or of the base backup.
     pub(super) folder: PathBuf,
     pub(super) manifest: Manifest,
     moment: Option<Moment>,
 }
 
-/// The changes after a backup, up to a moment.
+/// The changes after a base backup, up to a moment.
 struct Moment {
     at: u64,
+    /// When the base backup ended.
     taken_ms: u64,
-    changes: PathBuf,
-    /// Where the changes of each key set stand.
-    places: BTreeMap<KeySet, Vec<u64>>,
+    log: PathBuf,
+    sets: BTreeMap<KeySet, Prefix>,
 }
 
-/// The moments of a segment that can be restored, and its changes.
-pub(super) struct Span {
-    pub(super) from: u64,
-    pub(super) to: u64,
-    pub(super) changes: u64,
+/// The changes of one key set that are restored.
+#[derive(Default)]
+struct Prefix {
+    /// The offsets of their records in the log.
+    offsets: Vec<u64>,
+    /// The first revision that is not restored.
+    end: Option<Revision>,
+}
+
+impl Prefix {
+    fn end_before(&mut self, revision: Revision) {
+        self.end = Some(self.end.map_or(revision, |end| end.min(revision)));
+    }
 }
 
 impl Opened {
-    /// Opens a backup; or an archive as it was at a moment, the newest one unless it is named.
+    /// Opens a backup, or an archive at a moment: by default the newest one. Prints warnings.
     pub(super) fn new(folder: &Path, at: Option<u64>) -> Result<Opened, Failure> {
-        let segments = segments(folder)?;
-        if segments.is_empty() {
+        Opened::with_warnings(folder, at, &mut |warning| say(format_args!("tandem: {warning}")))
+    }
+
+    pub(super) fn with_warnings(
+        folder: &Path,
+        at: Option<u64>,
+        warn: &mut dyn FnMut(String),
+    ) -> Result<Opened, Failure> {
+        let Some(segments) = directory::segments(folder)? else {
             let manifest = Manifest::load(folder)?;
             if at.is_some() {
                 let folder = folder.display();
@@ -49,47 +73,116 @@ impl Opened {
                 return Err(Failure::usage(words));
             }
             return Ok(Opened { folder: folder.to_owned(), manifest, moment: None });
+        };
+        let survey = match at {
+            Some(at) => containing(&segments, at)?,
+            None => newest(&segments)?,
+        };
+        survey.problem().into_iter().for_each(&mut *warn);
+        let (Some(manifest), Some(moments), Some(checkpoint)) =
+            (survey.manifest, survey.moments, survey.checkpoint)
+        else {
+            return Err(no_moment());
+        };
+        if at.is_none()
+            && let Some(other) =
+                segments.iter().filter_map(Segment::cluster).rfind(|it| *it != manifest.cluster)
+        {
+            warn(format!(
+                "restoring the newest moment, which is of cluster {}; the archive also has \
+                 cluster {other}: see `admin verify-backup`, and choose a moment with --at",
+                manifest.cluster
+            ));
         }
-        let is_before =
-            |it: &&Segment| it.taken_ms.is_some_and(|taken_ms| at.is_none_or(|at| taken_ms <= at));
-        let segment = segments.iter().rfind(is_before).ok_or_else(|| missing(&segments, at))?;
-        let Some(taken_ms) = segment.taken_ms else { return Err(missing(&segments, at)) };
-        let (span, places) = read(segment, taken_ms)?;
-        let at = at.unwrap_or(span.to);
-        if at > span.to {
-            return Err(missing(&segments, Some(at)));
-        }
-        let changes = segment.log();
-        let moment = Some(Moment { at, taken_ms, changes, places });
-        let folder = segment.backup();
-        Ok(Opened { manifest: Manifest::load(&folder)?, folder, moment })
+        let mut moment = Moment {
+            at: at.unwrap_or(moments.to),
+            taken_ms: moments.from,
+            log: survey.segment.log(),
+            sets: BTreeMap::new(),
+        };
+        let is_last = |complete_ms: u64, offset: u64| match at {
+            Some(at) => complete_ms >= at,
+            None => offset >= checkpoint.offsets.end,
+        };
+        moment.find_prefixes(&manifest, is_last).map_err(damaged)?;
+        Ok(Opened { folder: survey.segment.backup(), manifest, moment: Some(moment) })
     }
 
-    /// The moment, for people; none for a backup.
+    /// The moment in RFC 3339; none for a backup.
     pub(super) fn at(&self) -> Option<String> {
         self.moment.as_ref().map(|it| shown(it.at))
     }
 
-    /// What a key set was.
+    /// The content of a key set.
     pub(super) fn source(&self, file: &SetFile) -> Result<Source<'_>, Failure> {
         let set = KeySet(file.set);
         let base = Reader::open(file.path(&self.folder), set)?;
         let later = match &self.moment {
             None => None,
-            Some(moment) => Some(Later {
-                moment,
-                log: log::Reader::open(&moment.changes)?,
-                places: moment.places.get(&set).map(Vec::as_slice).unwrap_or_default().iter(),
-                base: file.revision(),
-                lifetimes: Vec::new(),
-                is_over: false,
-            }),
+            Some(moment) => {
+                let prefix = moment.sets.get(&set);
+                Some(Later {
+                    moment,
+                    log: log::Reader::open(&moment.log).map_err(damaged)?,
+                    offsets: prefix.map(|it| it.offsets.as_slice()).unwrap_or_default().iter(),
+                    base: file.revision(),
+                    end: prefix.and_then(|it| it.end),
+                    last: file.revision(),
+                    ttls: Vec::new(),
+                })
+            }
         };
         Ok(Source { base: Some(base), later, end: file.revision() })
     }
 }
 
-/// The pieces of a key set, the last of which is its end.
+impl Moment {
+    /// Reads the log up to the checkpoint for whose time and end offset `is_last` holds. Whatever
+    /// follows that checkpoint was committed after the moment.
+    fn find_prefixes(
+        &mut self,
+        manifest: &Manifest,
+        is_last: impl Fn(u64, u64) -> bool,
+    ) -> Result<(), String> {
+        let mut reader = log::Reader::open(&self.log)?;
+        let mut latest: Option<(KeySet, Change)> = None;
+        loop {
+            let offset = reader.offset();
+            match reader.read_at(offset)? {
+                Logged::Changes { set, mut changes } => {
+                    let Some(base) = manifest.sets.get(usize::from(set.0)) else {
+                        let path = self.log.display();
+                        return Err(format!("{path} has changes of a cluster with more key sets"));
+                    };
+                    changes.retain(|it| it.revision > base.revision());
+                    let prefix = self.sets.entry(set).or_default();
+                    if prefix.end.is_none() && !changes.is_empty() {
+                        prefix.offsets.push(offset);
+                    }
+                    if let Some(late) = changes.iter().find(|it| it.at > self.at) {
+                        prefix.end_before(late.revision);
+                    }
+                    latest = changes.pop().map(|it| (set, it));
+                }
+                Logged::Complete { at, .. } if is_last(at, reader.offset()) => {
+                    // Format 1 has checkpoints inside transactions that are not before their time.
+                    if let Some((set, change)) = latest.filter(|(_, it)| it.at >= at) {
+                        self.sets.entry(set).or_default().end_before(change.revision);
+                    }
+                    return Ok(());
+                }
+                Logged::Complete { .. } => {}
+            }
+        }
+    }
+
+    /// The rest at this moment of a TTL that was `ttl_ms` at `since_ms`; none if it has expired.
+    fn remaining(&self, ttl_ms: u64, since_ms: u64) -> Option<u64> {
+        ttl_ms.checked_sub(self.at.saturating_sub(since_ms)).filter(|&left| left > 0)
+    }
+}
+
+/// The pieces of a key set, the last of which is its end. A key that has expired is deleted.
 pub(super) struct Source<'a> {
     base: Option<Reader>,
     later: Option<Later<'a>>,
@@ -99,120 +192,118 @@ pub(super) struct Source<'a> {
 impl Source<'_> {
     /// The next piece, and its length in the backup's file.
     pub(super) fn next(&mut self) -> Result<(Stored, u64), Failure> {
+        if let Some(later) = self.later.as_mut().filter(|it| !it.ttls.is_empty()) {
+            return Ok((Stored::Lifetimes(std::mem::take(&mut later.ttls)), 0));
+        }
         if let Some(base) = &mut self.base {
             let (piece, bytes) = base.next()?;
-            match (piece, &self.later) {
+            match (piece, &mut self.later) {
                 (Stored::End { .. }, Some(_)) => self.base = None,
-                (Stored::Lifetimes(lifetimes), Some(later)) => {
-                    let passed = later.moment.at.saturating_sub(later.moment.taken_ms);
-                    let left = |(key, left): (Key, u64)| (key, left.saturating_sub(passed).max(1));
-                    let lifetimes = lifetimes.into_iter().map(left).collect();
-                    return Ok((Stored::Lifetimes(lifetimes), bytes));
-                }
+                (Stored::Lifetimes(ttls), Some(later)) => return Ok((later.age(ttls), bytes)),
                 (piece, _) => return Ok((piece, bytes)),
             }
         }
-        let later = self.later.as_mut().map(Later::next).transpose()?.flatten();
-        Ok((later.unwrap_or(Stored::End { revision: self.end }), 0))
+        let Some(later) = &mut self.later else {
+            return Ok((Stored::End { revision: self.end }, 0));
+        };
+        Ok((later.next()?.unwrap_or(Stored::End { revision: later.last }), 0))
     }
 }
 
-/// The changes of a key set after its backup.
+/// The changes of a key set after its base backup.
 struct Later<'a> {
     moment: &'a Moment,
     log: log::Reader,
-    places: std::slice::Iter<'a, u64>,
-    /// The backup has all changes up to here.
+    offsets: std::slice::Iter<'a, u64>,
+    /// The base backup has all changes up to this revision.
     base: Revision,
-    /// Those of the changes that were told last.
-    lifetimes: Vec<(Key, u64)>,
-    is_over: bool,
+    /// The first revision that is not restored.
+    end: Option<Revision>,
+    /// The highest revision so far.
+    last: Revision,
+    /// The remaining TTLs of the keys in the previous piece. They are the next piece.
+    ttls: Vec<(Key, u64)>,
 }
 
 impl Later<'_> {
+    /// Takes the TTLs of the base backup, and returns the deletes of the keys that have expired.
+    fn age(&mut self, ttls: Vec<(Key, u64)>) -> Stored {
+        let mut deleted = Vec::new();
+        for (key, ttl_ms) in ttls {
+            match self.moment.remaining(ttl_ms, self.moment.taken_ms) {
+                Some(left) => self.ttls.push((key, left)),
+                None => deleted.push(key),
+            }
+        }
+        Stored::Changes { records: Vec::new(), deleted }
+    }
+
     fn next(&mut self) -> Result<Option<Stored>, Failure> {
-        if !self.lifetimes.is_empty() {
-            return Ok(Some(Stored::Lifetimes(std::mem::take(&mut self.lifetimes))));
-        }
-        while let Some(&place) = self.places.next().filter(|_| !self.is_over) {
-            let Logged::Changes { changes, .. } = self.log.at(place)? else { continue };
-            // What is restored is a part of the history from its begin on, without a gap.
-            let count = changes.iter().take_while(|it| it.at <= self.moment.at).count();
-            self.is_over = count < changes.len();
-            let changes = changes.into_iter().take(count);
-            // A piece names each key once.
-            let newest: BTreeMap<Key, Change> = changes
-                .filter(|it| it.revision > self.base)
-                .map(|it| (it.key.clone(), it))
-                .collect();
-            if newest.is_empty() {
-                continue;
-            }
-            let (mut records, mut deleted) = (Vec::new(), Vec::new());
-            for Change { key, value, revision, at, lifetime_ms } in newest.into_values() {
-                let Some(value) = value else {
-                    deleted.push(key);
-                    continue;
-                };
-                if let Some(lifetime) = lifetime_ms {
-                    let left = (at + lifetime).saturating_sub(self.moment.at).max(1);
-                    self.lifetimes.push((key.clone(), left));
+        let Some(&offset) = self.offsets.next() else { return Ok(None) };
+        let Logged::Changes { changes, .. } = self.log.read_at(offset).map_err(damaged)? else {
+            return Err(damaged(format!(
+                "{} changed while it was read",
+                self.moment.log.display()
+            )));
+        };
+        // A piece has each key once.
+        let newest: BTreeMap<Key, Change> = changes
+            .into_iter()
+            .filter(|it| it.revision > self.base && self.end.is_none_or(|end| it.revision < end))
+            .map(|it| (it.key.clone(), it))
+            .collect();
+        let (mut records, mut deleted) = (Vec::new(), Vec::new());
+        for Change { key, value, revision, at, lifetime_ms } in newest.into_values() {
+            self.last = self.last.max(revision);
+            match (value, lifetime_ms.map(|ttl_ms| self.moment.remaining(ttl_ms, at))) {
+                (None, _) | (_, Some(None)) => deleted.push(key),
+                (Some(value), left) => {
+                    self.ttls.extend(left.flatten().map(|left| (key.clone(), left)));
+                    records.push(Record { key, value, revision });
                 }
-                records.push(Record { key, value, revision });
             }
-            return Ok(Some(Stored::Changes { records, deleted }));
         }
-        Ok(None)
+        Ok(Some(Stored::Changes { records, deleted }))
     }
 }
 
-/// The segments of an archive; none if the folder is something else.
-pub(super) fn segments(folder: &Path) -> Result<Vec<Segment>, Failure> {
-    Ok(directory::segments(folder)?.unwrap_or_default())
+/// The newest segment. If it is damaged, the newest moment is lost, and the user has to choose.
+fn newest(segments: &[Segment]) -> Result<Survey<'_>, Failure> {
+    let mut surveys = survey::all(segments).rev();
+    let newest = surveys.next().ok_or_else(no_moment)?;
+    let Some(problem) = newest.problem().filter(|_| newest.is_damaged()) else { return Ok(newest) };
+    let remedy = match newest.moments.or_else(|| surveys.find_map(|it| it.moments)) {
+        Some(moments) => format!("; restore an earlier moment with --at {}", shown(moments.to)),
+        None => String::new(),
+    };
+    Err(damaged(format!("the archive is damaged: {problem}{remedy}")))
 }
 
-/// The moments that can be restored, and where the changes of each key set stand.
-fn read(segment: &Segment, taken_ms: u64) -> Result<(Span, BTreeMap<KeySet, Vec<u64>>), Failure> {
-    let mut reader = log::Reader::open(&segment.log())?;
-    let mut places: BTreeMap<KeySet, Vec<u64>> = BTreeMap::new();
-    let mut span = Span { from: taken_ms, to: taken_ms, changes: 0 };
-    let mut changes_so_far = 0;
-    loop {
-        let place = reader.place();
-        match reader.next() {
-            Some(Logged::Changes { set, changes }) => {
-                places.entry(set).or_default().push(place);
-                changes_so_far += changes.len() as u64;
-            }
-            Some(Logged::Complete { at, .. }) => {
-                (span.to, span.changes) = (span.to.max(at), changes_so_far);
-            }
-            None => return Ok((span, places)),
+/// The newest segment that can restore `at`.
+fn containing(segments: &[Segment], at: u64) -> Result<Survey<'_>, Failure> {
+    let candidates = segments.iter().rev().filter(|it| it.taken_ms.is_some_and(|from| from <= at));
+    let contains = |it: &Survey<'_>| it.moments.is_some_and(|it| at <= it.to);
+    if let Some(found) = candidates.map(Survey::of).find(contains) {
+        return Ok(found);
+    }
+    let (mut ranges, mut damage) = (Vec::new(), String::new());
+    for survey in survey::all(segments) {
+        ranges.extend(survey.moments.map(|it| format!("{} to {}", shown(it.from), shown(it.to))));
+        if let Some(problem) = survey.problem().filter(|_| survey.is_damaged()) {
+            damage.push_str(&format!("; the archive is damaged: {problem}"));
         }
     }
+    let ranges = if ranges.is_empty() { "no moment".to_owned() } else { ranges.join(", ") };
+    let words = format!("the archive does not know {}; it has {ranges}{damage}", shown(at));
+    Err(if damage.is_empty() { Failure::usage(words) } else { damaged(words) })
 }
 
-/// What each segment can restore.
-pub(super) fn spans(segments: &[Segment]) -> Result<Vec<Span>, Failure> {
-    let based = segments.iter().filter_map(|it| Some((it, it.taken_ms?)));
-    based.map(|(segment, taken_ms)| Ok(read(segment, taken_ms)?.0)).collect()
+pub(super) fn no_moment() -> Failure {
+    damaged("the archive has no restorable moment: its first backup is not finished".to_owned())
 }
 
-fn missing(segments: &[Segment], at: Option<u64>) -> Failure {
-    let Some(at) = at else {
-        return damaged("the archive's first backup is not finished yet".to_owned());
-    };
-    let spans = match spans(segments) {
-        Ok(spans) => spans,
-        Err(failure) => return failure,
-    };
-    let known = spans.iter().map(|it| format!("{} to {}", shown(it.from), shown(it.to)));
-    let known = known.collect::<Vec<_>>().join(", ");
-    let known = if known.is_empty() { "nothing yet".to_owned() } else { known };
-    Failure::usage(format!("the archive does not know {}; it has {known}", shown(at)))
-}
-
-/// A moment as people read it, in UTC.
+/// A Unix time in milliseconds as RFC 3339, in UTC.
 pub(super) fn shown(ms: u64) -> String {
-    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms)).to_string()
+    let since = Duration::from_millis(ms.min(SHOWN_MS_MAX));
+    humantime::format_rfc3339_millis(UNIX_EPOCH + since).to_string()
 }

@@ -10,10 +10,10 @@ use serde_json::json;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::super::{Failure, Format, report};
-use super::archive::segment::Segment;
+use super::archive::directory;
+use super::archive::report::Report;
 use super::file::{Reader, Stored};
 use super::manifest::{Manifest, SetFile};
-use super::moment::{Span, segments, shown, spans};
 use super::{bar, cores, damaged};
 use crate::protocol::placement::Spread;
 use crate::protocol::types::{Key, KeySet, Record};
@@ -33,9 +33,8 @@ pub(super) struct Content {
 }
 
 pub(in super::super) fn run(folder: &Path, format: Format) -> Result<Exit, Failure> {
-    let segments = segments(folder)?;
-    if !segments.is_empty() {
-        return archive(&segments, format);
+    if let Some(segments) = directory::segments(folder)? {
+        return Report::of(&segments).print(format);
     }
     let manifest = Manifest::load(folder)?;
     let content = check(folder, &manifest)?;
@@ -57,26 +56,6 @@ pub(in super::super) fn run(folder: &Path, format: Format) -> Result<Exit, Failu
             "whole: {} keys in {} key sets, {} bytes of keys and values, digest {digest}",
             content.keys, manifest.key_sets, content.bytes
         ))?,
-    }
-    Ok(Exit::Done)
-}
-
-/// Reads all of an archive, and tells which moments it can restore.
-fn archive(segments: &[Segment], format: Format) -> Result<Exit, Failure> {
-    for segment in segments.iter().filter(|it| it.taken_ms.is_some()) {
-        let folder = segment.backup();
-        check(&folder, &Manifest::load(&folder)?)?;
-    }
-    for Span { from, to, changes } in spans(segments)? {
-        let (from, to) = (shown(from), shown(to));
-        match format {
-            Format::Json => {
-                report::print(&json!({ "from": from, "to": to, "changes": changes }))?;
-            }
-            Format::People => {
-                report::line(format_args!("any moment from {from} to {to}: {changes} changes"))?;
-            }
-        }
     }
     Ok(Exit::Done)
 }

@@ -35,7 +35,7 @@ pub fn segments(path: &Path) -> Result<Option<Vec<Segment>>, Failure> {
         return Ok(Some(segments));
     }
     let single = Segment::load(path.to_owned(), 0).map_err(|error| unreadable(path, &error))?;
-    Ok(single.map(|it| vec![it]))
+    Ok(single.map(|it| vec![it.standalone()]))
 }
 
 fn list(path: &Path) -> Result<Vec<Segment>, Failure> {

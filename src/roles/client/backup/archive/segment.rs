@@ -268,6 +268,19 @@ impl Segment {
         recorded.or_else(|| Manifest::load(&self.backup()).ok().map(|it| it.cluster))
     }
 
+    /// The name of its directory.
+    pub fn name(&self) -> String {
+        self.path.file_name().unwrap_or(self.path.as_os_str()).to_string_lossy().into_owned()
+    }
+
+    /// The segment as an archive of its own, in which no later segment is expected.
+    pub fn standalone(mut self) -> Segment {
+        if let Marker::Valid(Metadata { state: state @ State::Superseded, .. }) = &mut self.marker {
+            *state = State::Closed;
+        }
+        self
+    }
+
     pub fn backup(&self) -> PathBuf {
         self.path.join(BACKUP)
     }
