@@ -6,12 +6,13 @@
 use std::collections::BTreeMap;
 
 use super::Process;
+use super::calls::InFlight;
 use super::node::{Wake, Wanted};
 use super::repeater::Repeater;
-use super::truth::{OperationId, WriteId};
+use super::truth::OperationId;
 use super::workload::Workload;
 use crate::protocol::Machine;
-use crate::protocol::message::{AckLevel, Answer, Operation, ReadLevel, Refusal, Request};
+use crate::protocol::message::{AckLevel, Answer, ReadLevel, Refusal, Request};
 use crate::protocol::session::{
     AttemptId, CallId, NotDone, Outcome, SessionEffect, SessionInput, SessionMachine, Unknown,
     Waiting,
@@ -27,8 +28,7 @@ pub struct ClientProcess {
     pub number: Process,
     pub machine: ClientMachine,
     pub wanted: Wanted,
-    /// Operations in flight, each with the id of its write, once an attempt was sent.
-    pub flying: BTreeMap<OperationId, (Operation, Option<WriteId>)>,
+    pub flying: BTreeMap<OperationId, InFlight>,
     /// What begins its operations; none if a test submits them.
     pub workload: Option<Workload>,
     /// How operations ended; only filled without a workload.
@@ -71,7 +71,8 @@ impl Machine for ClientMachine {
 #[derive(Clone, Debug)]
 struct Call {
     id: CallId,
-    operation: Operation,
+    /// Without its origin.
+    request: Request,
     deadline: Time,
     number: RequestNumber,
     base: Revision,
@@ -113,25 +114,40 @@ impl Pinned {
         Member { server: self.server, incarnation: Incarnation(0) }
     }
 
+    fn submit(
+        &mut self,
+        id: CallId,
+        request: Request,
+        deadline: Time,
+        effects: &mut Vec<SessionEffect>,
+    ) {
+        self.number_last.0 += 1;
+        let (number, base) = (self.number_last, Revision::default());
+        self.calls.push(Call { id, request, deadline, number, base, sent: None });
+        match self.link {
+            Some(_) => self.send(self.calls.len() - 1, effects),
+            None => effects.push(self.connect()),
+        }
+    }
+
+    fn connect(&self) -> SessionEffect {
+        let address = super::processes::address(self.server);
+        SessionEffect::Connect { peer: self.peer(), worker: WorkerId(0), address }
+    }
+
     fn send(&mut self, index: usize, effects: &mut Vec<SessionEffect>) {
         let Some(link) = self.link else { return };
         self.attempt_last.0 += 1;
         let call = &mut self.calls[index];
         call.sent = Some(self.attempt_last);
         // This client never sends a write twice, so no server needs its older records.
-        let origin = call.operation.is_write().then_some(Origin {
+        let origin = call.request.operation.is_write().then_some(Origin {
             session: self.session,
             number: call.number,
             answered_below: call.number,
             base: call.base,
         });
-        let request = Request {
-            operation: call.operation.clone(),
-            origin,
-            read_level: ReadLevel::default(),
-            ack_level: AckLevel::default(),
-            expiry_ms: None,
-        };
+        let request = Request { origin, ..call.request.clone() };
         effects.push(SessionEffect::Send { link, attempt: self.attempt_last, request });
     }
 
@@ -185,31 +201,26 @@ impl Machine for Pinned {
     type Effect = SessionEffect;
 
     fn handle(&mut self, now: Time, input: SessionInput, effects: &mut Vec<SessionEffect>) {
-        let (peer, worker) = (self.peer(), WorkerId(0));
-        let connect = SessionEffect::Connect {
-            peer,
-            worker,
-            address: super::processes::address(self.server),
-        };
         match input {
             SessionInput::Tick => {}
             SessionInput::Submit { call, operation, deadline }
-            | SessionInput::SubmitNear { call, operation, deadline, .. }
-            | SessionInput::SubmitConfirmed { call, operation, deadline }
-            | SessionInput::SubmitEarly { call, operation, deadline } => {
-                self.number_last.0 += 1;
-                let number = self.number_last;
-                let base = Revision::default();
-                self.calls.push(Call { id: call, operation, deadline, number, base, sent: None });
-                match self.link {
-                    Some(_) => self.send(self.calls.len() - 1, effects),
-                    None => effects.push(connect),
-                }
+            | SessionInput::SubmitNear { call, operation, deadline, .. } => {
+                self.submit(call, Request::read(operation), deadline, effects);
             }
-            // Its workload has none.
-            SessionInput::SubmitMarked { call, .. } => {
-                let outcome = Outcome::NotDone(NotDone::Refused(Refusal::Unsupported));
-                effects.push(SessionEffect::Complete { call, outcome });
+            SessionInput::SubmitConfirmed { call, operation, deadline } => {
+                let request =
+                    Request { read_level: ReadLevel::Confirmed, ..Request::read(operation) };
+                self.submit(call, request, deadline, effects);
+            }
+            SessionInput::SubmitEarly { call, operation, deadline } => {
+                let request = Request { ack_level: AckLevel::Primary, ..Request::read(operation) };
+                self.submit(call, request, deadline, effects);
+            }
+            SessionInput::SubmitMarked { call, operation, mark, early, deadline } => {
+                let ack_level = if early { AckLevel::Primary } else { AckLevel::Every };
+                let request =
+                    Request { ack_level, expiry_ms: Some(mark), ..Request::read(operation) };
+                self.submit(call, request, deadline, effects);
             }
             SessionInput::LinkUp { link, .. } => {
                 self.link = Some(link);
@@ -219,7 +230,7 @@ impl Machine for Pinned {
             }
             SessionInput::ConnectFailed { .. } => {
                 if !self.calls.is_empty() {
-                    effects.push(connect);
+                    effects.push(self.connect());
                 }
             }
             SessionInput::LinkDown { .. } => {

@@ -15,7 +15,7 @@ use crate::protocol::meta::durable::Step;
 use crate::protocol::meta::{Elastic, Scaling};
 use crate::protocol::space::{Level, Space};
 use crate::protocol::time::{Span, Time};
-use crate::protocol::types::{LinkId, ServerId};
+use crate::protocol::types::{KeySet, LinkId, Member, ServerId};
 
 /// One thing that goes wrong, or ends.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -60,6 +60,19 @@ pub enum Fault {
     Copies(u16),
     /// Scaling wants this many servers to hold key sets; none = all of them.
     Scale(Option<u16>),
+    /// The metaserver's state is gone, and its next process is a rebuild. `may_lose` allows that
+    /// rebuild to give up key sets.
+    LoseState {
+        may_lose: bool,
+    },
+    /// `Wipe`, even if the server has the last replica of a key set.
+    Destroy(ServerId),
+    /// An operator kills this incarnation and declares its data gone, even the last replica.
+    Fence(Member),
+    /// An operator reopens a lost key set from the old replica on this server.
+    Recover(KeySet, ServerId),
+    /// An operator reopens a lost key set empty.
+    Revive(KeySet),
 }
 
 /// The kinds of faults, for choosing and for counting.
@@ -127,6 +140,8 @@ impl Fault {
             Fault::PutBack(_) | Fault::Clone(_) => None,
             Fault::Start(_) | Fault::Mend(..) | Fault::MendAll | Fault::Space(..) => None,
             Fault::Drain(..) | Fault::Copies(_) | Fault::Scale(_) | Fault::TakeOver(_) => None,
+            Fault::LoseState { .. } | Fault::Destroy(_) | Fault::Fence(_) => None,
+            Fault::Recover(..) | Fault::Revive(_) => None,
         }
     }
 
@@ -149,6 +164,8 @@ impl Fault {
             Fault::Drain(..) | Fault::Copies(_) | Fault::Scale(_) | Fault::TakeOver(_) => {
                 [None, None]
             }
+            Fault::LoseState { .. } | Fault::Destroy(_) | Fault::Fence(_) => [None, None],
+            Fault::Recover(..) | Fault::Revive(_) => [None, None],
         }
     }
 }
@@ -163,6 +180,8 @@ pub struct Siege {
     pub leaving: BTreeSet<Process>,
     /// How full each server is; empty if that is not measured.
     pub levels: BTreeMap<ServerId, Level>,
+    /// A fault beyond the budget has struck, and redundancy has not been complete since.
+    pub may_lose_sets: bool,
 }
 
 impl Siege {
@@ -172,19 +191,23 @@ impl Siege {
         self.strikes.iter().filter(|(_, fault)| *fault == Fault::Power).count() as u64
     }
 
-    /// How often another metaserver took over.
+    /// How many faults outside the coverage table can cause new configurations.
     #[must_use]
-    pub fn takeovers(&self) -> u64 {
-        let takeovers = |fault: Fault| matches!(fault, Fault::TakeOver(_));
-        self.strikes.iter().filter(|&&(_, fault)| takeovers(fault)).count() as u64
-    }
-
-    /// How often an administrator wanted key sets elsewhere. Each may move all of them.
-    #[must_use]
-    pub fn moves(&self) -> u64 {
-        let moves =
-            |fault: Fault| matches!(fault, Fault::Drain(..) | Fault::Copies(_) | Fault::Scale(_));
-        self.strikes.iter().filter(|&&(_, fault)| moves(fault)).count() as u64
+    pub fn other_faults(&self) -> u64 {
+        let counts = |fault: Fault| {
+            matches!(
+                fault,
+                Fault::Power
+                    | Fault::TakeOver(_)
+                    | Fault::Drain(..)
+                    | Fault::Copies(_)
+                    | Fault::Scale(_)
+                    | Fault::LoseState { .. }
+                    | Fault::Destroy(_)
+                    | Fault::Fence(_)
+            )
+        };
+        self.strikes.iter().filter(|&&(_, fault)| counts(fault)).count() as u64
     }
 }
 
@@ -204,6 +227,10 @@ impl World {
             let cells = fault.kind().map(|kind| self.cells(kind, fault.victims()));
             if let Some(siege) = &mut self.siege {
                 siege.strikes.push((now, fault));
+                siege.may_lose_sets |= matches!(
+                    fault,
+                    Fault::Destroy(_) | Fault::Fence(_) | Fault::LoseState { may_lose: true }
+                );
                 if let Some(cells) = cells {
                     siege.coverage.fault(cells);
                 }
@@ -212,7 +239,7 @@ impl World {
         self.trace.say(now, || format!("*** {fault:?}"));
         match fault {
             Fault::Kill(node) => self.kill(node),
-            Fault::Wipe(server) => self.wipe(server),
+            Fault::Wipe(server) | Fault::Destroy(server) => self.wipe(server),
             Fault::TakeImage(server) => {
                 if let Some(it) = self.servers.get_mut(&server) {
                     it.image = it.server_disk.clone();
@@ -259,7 +286,22 @@ impl World {
             Fault::Copies(copies) => {
                 self.ask_metaserver(ClusterRequest::SetCopies { copies });
             }
+            Fault::LoseState { .. } => self.lose_state(),
+            Fault::Fence(member) => self.fence(member),
+            Fault::Recover(set, from) => {
+                self.ask_metaserver(ClusterRequest::TakeBack { set, from });
+            }
+            Fault::Revive(set) => {
+                self.ask_metaserver(ClusterRequest::Revive { sets: vec![set] });
+            }
         }
+    }
+
+    fn fence(&mut self, member: Member) {
+        if self.truth.is_alive(member) {
+            self.kill(Node::Server(member.server));
+        }
+        self.ask_metaserver(ClusterRequest::FenceAlive { member });
     }
 
     /// Changes `[elastic]` until the metaserver's next start.

@@ -19,6 +19,9 @@ impl World {
     #[must_use]
     pub fn alive_at(&self, node: Node) -> Option<Process> {
         match node {
+            Node::Meta if self.lost_state.is_some() => {
+                self.lost_state.as_ref()?.running.as_ref().map(|it| it.number)
+            }
             Node::Meta | Node::Deposed => {
                 self.metaserver(node)?.running.as_ref().map(|it| it.number)
             }

@@ -76,17 +76,18 @@ impl World {
                 continue;
             };
             for entry in replica.log().window().filter(|it| it.op > prepared) {
-                let last = window.iter().rev().find_map(|it| it.change_of(&entry.key));
-                let length = match last {
-                    Some(last) => last.value.map(|it| it.len()),
-                    None => running.engine.get(set, &entry.key).map(|(value, _)| value.len()),
-                };
-                found.push((running.number, set, entry.clone(), length));
+                for key in entry.changes().map(|it| it.key) {
+                    let length = match window.iter().rev().find_map(|it| it.change_of(key)) {
+                        Some(last) => last.value.map(|it| it.len()),
+                        None => running.engine.get(set, key).map(|(value, _)| value.len()),
+                    };
+                    found.push((running.number, set, entry.clone(), key.clone(), length));
+                }
                 window.push(entry.clone());
             }
         }
-        for (process, set, entry, before) in found {
-            self.learn(Fact::Admitted { process, set, entry: &entry, before });
+        for (process, set, entry, key, before) in found {
+            self.learn(Fact::Admitted { process, set, entry: &entry, key: &key, before });
         }
     }
 

@@ -14,27 +14,35 @@
 //! choose among `World::enabled` instead of following time.
 
 pub mod agenda;
+pub mod calls;
 pub mod clients;
 pub mod clock;
 mod clones;
+pub mod counts;
 pub mod coverage;
 pub mod disk;
 pub mod faults;
+pub mod features;
 pub mod invariants;
+mod lineage;
 mod links;
 mod looks;
 mod moments;
 pub mod network;
 pub mod node;
 mod perform;
+pub mod primary_only;
 mod processes;
 pub mod random;
+mod rebuild;
 pub mod repeater;
 pub mod rng;
+pub mod semantics;
 pub mod server_disk;
 mod standby;
 pub mod trace;
 pub mod truth;
+pub mod watchers;
 pub mod workload;
 pub mod world;
 
@@ -44,6 +52,7 @@ pub use world::World;
 use std::fmt;
 
 use crate::protocol::limits::Limits;
+use crate::protocol::message::KeyRules;
 use crate::protocol::time::Span;
 use crate::protocol::timing::Timing;
 use crate::protocol::types::ServerId;
@@ -113,6 +122,8 @@ pub struct Settings {
     pub restart_after: Span,
     /// Workers become idle after this; none = never.
     pub idle_after: Option<Span>,
+    /// The `[[keys]]` entries of `cluster.toml`.
+    pub key_rules: KeyRules,
 }
 
 impl Settings {
@@ -137,6 +148,7 @@ impl Settings {
             replace_after: Span::from_millis(2_000),
             restart_after: Span::from_millis(300),
             idle_after: None,
+            key_rules: KeyRules::default(),
         }
     }
 }

@@ -9,6 +9,7 @@ use super::agenda::Entered;
 use super::clients::ClientProcess;
 use super::clock::NodeClock;
 use super::disk::{MetaDisk, StateDirectory};
+use super::primary_only::Uncommitted;
 use super::server_disk::ServerDisk;
 use super::{Process, ServerId};
 use crate::protocol::effect::{MetaInput, Ticket, WorkerInput};
@@ -81,7 +82,9 @@ pub struct ServerProcess {
     pub member: Option<Member>,
     pub view: View,
     pub wanted: Wanted,
+    /// Requests as their clients sent them.
     pub unanswered: BTreeMap<Ticket, Request>,
+    pub uncommitted: Uncommitted,
     /// Completions that are due before anything else.
     pub completions: VecDeque<WorkerInput>,
     /// When the last delayed completion comes: they keep their order.

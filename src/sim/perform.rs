@@ -3,21 +3,22 @@
 //! Completions of a store come before anything else happens, or later and in order, as the settings
 //! say. A process with a planned crash dies between two effects.
 
+use super::counts::Count;
 use super::coverage::Moment;
 use super::network::{Channel, Payload};
 use super::node::Target;
 use super::server_disk::ServerDisk;
-use super::truth::{Ending, Fact, OperationId, write_id};
+use super::truth::{Fact, OperationId, write_id};
 use super::world::{Event, World};
 use super::{ClientId, Node, Process};
 use crate::protocol::Machine;
 use crate::protocol::effect::{
     Lane, MetaEffect, MetaInput, MetaNote, Note, StoreEffect, Ticket, WorkerEffect, WorkerInput,
 };
-use crate::protocol::message::{Answer, PeerMessage, ReadLevel};
+use crate::protocol::message::{Answer, PeerMessage, ReadLevel, Refusal, ToMeta};
 use crate::protocol::mutants::{Mutant, planted};
 use crate::protocol::replica::Replica;
-use crate::protocol::session::{Outcome, SessionEffect, SessionInput};
+use crate::protocol::session::{SessionEffect, SessionInput};
 use crate::protocol::time::Span;
 use crate::protocol::types::{KeySet, LinkId, ServerId};
 use crate::protocol::view::View;
@@ -27,8 +28,8 @@ impl World {
         let node = Node::Server(server);
         let Some(process) = self.alive_at(node) else { return };
         let mut next = Some(input);
-        while let Some(input) = next {
-            self.take_request(server, process, &input);
+        while let Some(mut input) = next {
+            self.take_request(server, process, &mut input);
             self.trace.step(self.agenda.now(), node, &input);
             let now = self.agenda.now();
             let windows = self.windows_of_full(server);
@@ -67,11 +68,17 @@ impl World {
     }
 
     /// Remembers requests until they are answered.
-    fn take_request(&mut self, server: ServerId, process: Process, input: &WorkerInput) {
+    fn take_request(&mut self, server: ServerId, process: Process, input: &mut WorkerInput) {
+        let sent = if let WorkerInput::Request { request, .. } = input {
+            Some(request.clone())
+        } else {
+            None
+        };
+        self.apply_key_rules(server, input);
         let Some(running) = self.running_mut(server) else { return };
         match input {
-            WorkerInput::Request { ticket, request } => {
-                running.unanswered.insert(*ticket, request.clone());
+            WorkerInput::Request { ticket, .. } => {
+                running.unanswered.extend(sent.map(|request| (*ticket, request)));
                 self.learn(Fact::Requested { process });
             }
             WorkerInput::ClientGone { link } => {
@@ -97,6 +104,9 @@ impl World {
                 self.send_peer(node, link, lane, message);
             }
             WorkerEffect::SendMeta { message } => {
+                if let ToMeta::Kept { set, loss_epoch } = message {
+                    self.kept_for_recovery(process, set, loss_epoch);
+                }
                 if let Some(link) = self.meta_link(server) {
                     self.send(link, node, Channel::Control, Payload::ToMeta(message));
                 }
@@ -163,7 +173,10 @@ impl World {
         if is_near && self.is_secondary(server, set) {
             self.moments.push(Moment::at("read at a secondary", &[Node::Server(server)]));
         }
-        self.learn(Fact::Answered { process, set, request: &request, answer: &answer });
+        if let Answer::Refused(Refusal::Full { .. }) = answer {
+            self.counts.add(Count::WritesRefusedForSpace, 1);
+        }
+        self.learn_answer(server, process, &request, &answer);
         let payload = Payload::Answer { number: ticket.request, answer };
         self.send(ticket.link, Node::Server(server), Channel::Control, payload);
     }
@@ -227,7 +240,10 @@ impl World {
         if let StoreEffect::StoreChunk { .. } = effect {
             self.moments.push(Moment::at("chunk stored", &[Node::Server(server)]));
         }
-        let done = self.running_mut(server).and_then(|it| it.engine.perform(effect));
+        let done = self.running_mut(server).and_then(|it| {
+            it.uncommitted.follow(&effect);
+            it.engine.perform(effect)
+        });
         done.into_iter().for_each(|done| self.complete(server, done));
     }
 
@@ -413,12 +429,12 @@ impl World {
             SessionEffect::Connect { peer, .. } => self.want(node, Target::Server(peer)),
             SessionEffect::Send { link, attempt, request } => {
                 if let Some(origin) = request.origin {
-                    let fits = running.flying.values_mut().find(|(operation, write)| {
-                        *operation == request.operation
-                            && write.is_none_or(|write| write == write_id(origin))
+                    let fits = running.flying.values_mut().find(|it| {
+                        it.operation == request.operation
+                            && it.write.is_none_or(|write| write == write_id(origin))
                     });
-                    if let Some((_, write)) = fits {
-                        *write = Some(write_id(origin));
+                    if let Some(in_flight) = fits {
+                        in_flight.write = Some(write_id(origin));
                     }
                 }
                 let payload = Payload::Request { number: attempt.0, request };
@@ -430,26 +446,10 @@ impl World {
                 }
             }
             SessionEffect::Complete { call, outcome } => {
-                self.ended(client, OperationId(call.0), outcome);
+                let operation = OperationId(call.0);
+                self.ended(client, operation, &outcome);
+                self.watch_call_ended(client, operation, outcome);
             }
-        }
-    }
-
-    fn ended(&mut self, client: ClientId, operation: OperationId, outcome: Outcome) {
-        let Some(it) = self.clients.get_mut(&client) else { return };
-        let write = it.running.flying.remove(&operation).and_then(|(_, write)| write);
-        let again = it.running.workload.is_some();
-        if !again {
-            it.running.outcomes.insert(operation, outcome.clone());
-        }
-        let ending = match &outcome {
-            Outcome::Done(answer) => Ending::Done(answer),
-            Outcome::NotDone(_) => Ending::NotDone,
-            Outcome::Unknown(_) => Ending::Unknown,
-        };
-        self.learn(Fact::Ended { operation, write, ending });
-        if again {
-            self.wish_later(client);
         }
     }
 }

@@ -3,24 +3,29 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{Ipv4Addr, SocketAddr};
 
+use super::counts::Count;
 use super::network::Side;
 use super::node::{Fate, Input, MetaProcess, ServerProcess, Target};
+use super::primary_only::Uncommitted;
 use super::server_disk::ServerDisk;
 use super::truth::Fact;
 use super::world::{Event, World};
 use super::{Node, Process, TRAIL_BYTES_MAX};
 use crate::protocol::effect::{MetaInput, WorkerInput};
 use crate::protocol::limits::Limits;
-use crate::protocol::message::{Disk, Registration};
+use crate::protocol::message::{Disk, Registration, ToServer};
 use crate::protocol::meta::durable::MetaRecord;
 use crate::protocol::meta::{Elastic, MetaServer, MetaSettings};
 use crate::protocol::recovered_replica::RecoveredReplica;
 use crate::protocol::space::Thresholds;
 use crate::protocol::time::{Span, Time};
 use crate::protocol::types::{Epoch, KeySet, ServerId, WorkerId};
-use crate::protocol::view::View;
+use crate::protocol::view::{SetState, View};
 use crate::protocol::worker::{Start, Worker, WorkerSettings};
 use crate::store::MemoryEngine;
+
+/// How far wall clocks are ahead of the simulated monotonic clocks.
+pub(super) const WALL_AHEAD_MS: u64 = 1_795_000_000_000;
 
 /// The address of a server. The simulator connects nodes by their ids, so it only has to look like
 /// one.
@@ -33,7 +38,9 @@ impl World {
     /// Starts a process at a node that runs none.
     pub fn start(&mut self, node: Node) {
         match node {
-            Node::Meta if self.meta.running.is_none() => self.start_meta(),
+            Node::Meta if self.alive_at(node).is_some() => {}
+            Node::Meta if self.lost_state.is_some() => self.start_rebuild(),
+            Node::Meta => self.start_meta(),
             Node::Server(server) => {
                 if self.running(server).is_none() {
                     self.start_server(server);
@@ -45,7 +52,7 @@ impl World {
                     self.hand_to_meta(MetaInput::ProcessStarted { server, process });
                 }
             }
-            Node::Meta | Node::Deposed | Node::Client(_) => {}
+            Node::Deposed | Node::Client(_) => {}
         }
     }
 
@@ -95,6 +102,7 @@ impl World {
             view: View::default(),
             wanted: BTreeMap::new(),
             unanswered: BTreeMap::new(),
+            uncommitted: Uncommitted::default(),
             completions: VecDeque::new(),
             completed_last: Time(0),
             syncs: VecDeque::new(),
@@ -107,7 +115,7 @@ impl World {
         }
         self.want(Node::Server(server), Target::Meta);
         // Wall clocks differ. Only the time of an expiry depends on them.
-        let ahead_ms = 1_795_000_000_000 + 40 * u64::from(server.0);
+        let ahead_ms = WALL_AHEAD_MS + 40 * u64::from(server.0);
         let input = Input::Worker(WorkerInput::WallClock { ahead_ms });
         self.hand_in(Node::Server(server), number, input);
         if let Some(after) = self.settings.idle_after {
@@ -116,6 +124,10 @@ impl World {
                 number,
                 Input::Worker(WorkerInput::MayIdle { after }),
             );
+        }
+        if !self.settings.key_rules.0.is_empty() {
+            let rules = WorkerInput::FromMeta(ToServer::Keys(self.settings.key_rules.clone()));
+            self.hand_in(Node::Server(server), number, Input::Worker(rules));
         }
         self.measure(server);
         self.set_timer(Node::Server(server));
@@ -144,7 +156,7 @@ impl World {
             thresholds: Thresholds::default(),
             replace_after: self.settings.replace_after,
             new_cluster: self.cluster,
-            wall_ahead_ms: 1_795_000_000_000,
+            wall_ahead_ms: WALL_AHEAD_MS,
         };
         let now = self.meta.host.clock.read(self.agenda.now());
         let records = self.meta.disk.records();
@@ -187,6 +199,9 @@ impl World {
         match node {
             Node::Meta => {
                 self.meta.running = None;
+                if let Some(lost) = &mut self.lost_state {
+                    lost.running = None;
+                }
                 self.end_clones();
                 while self.meta.disk.pending() > 0 && self.rng.chance(500_000) {
                     self.finish_transaction();
@@ -237,6 +252,7 @@ impl World {
         if let Some(mut image) = it.image.clone() {
             image.crash(&mut self.rng);
             it.server_disk = Some(image);
+            self.counts.add(Count::DisksPutBack, 1);
             // The disk is in another directory now, or the machine was restarted.
             it.directory.place.0[0] = it.directory.place.0[0].wrapping_add(1);
         }
@@ -258,7 +274,7 @@ impl World {
         Some(number)
     }
 
-    /// A planted bug: the store takes rows from a metaserver whose term is over.
+    /// Stores rows at once: those of a rebuild, or with a planted bug a deposed metaserver's.
     pub(super) fn overwrite(&mut self, records: Vec<MetaRecord>) {
         self.written(&records);
         self.meta.disk.overwrite(records);
@@ -270,6 +286,9 @@ impl World {
                 && let Some(configuration) = &row.configuration
                 && !self.is_outdated(row.set, configuration.epoch)
             {
+                if row.state != SetState::Lost {
+                    self.note_loss_epoch(row.set, configuration.loss_epoch);
+                }
                 self.learn(Fact::Configured { set: row.set, configuration });
             }
         }

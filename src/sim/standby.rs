@@ -5,6 +5,7 @@
 //! and servers that have not noticed anything still listen to it.
 
 use super::Node;
+use super::counts::Count;
 use super::node::{Host, MetaNode};
 use super::world::{Event, World};
 use crate::protocol::time::Span;
@@ -21,6 +22,7 @@ impl World {
             self.agenda.take_back(wake.entered);
         }
         old.fate.fuse = None;
+        self.counts.add(Count::Takeovers, 1);
         self.end_clones();
         // What has reached the store by now is written, in order.
         while self.meta.disk.pending() > 0 && self.rng.chance(500_000) {

@@ -4,15 +4,17 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use super::Process;
+use super::semantics::{Changes, State};
 use super::trace::fold;
+use super::{ClientId, Process};
 use crate::protocol::effect::StoreEffect;
-use crate::protocol::message::{Answer, Operation, Request};
+use crate::protocol::message::{Answer, Operation, Request, ToldChange};
 use crate::protocol::time::Span;
 use crate::protocol::types::{
-    Configuration, Entry, Epoch, Key, KeySet, LossEpoch, Member, Op, Origin, RequestNumber,
-    Revision, ServerId, SessionId, Value, Written,
+    Configuration, Entry, Epoch, Key, KeySet, LossEpoch, Member, Op, Origin, Position, Record,
+    RequestNumber, Revision, ServerId, SessionId, Value, Written,
 };
+use crate::protocol::watch::Scope;
 
 /// Identifies an operation of a client over all its attempts.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash)]
@@ -25,9 +27,28 @@ pub type WriteId = (SessionId, RequestNumber);
 #[derive(Clone, Copy, Debug)]
 pub enum Ending<'a> {
     Done(&'a Answer),
+    /// The acknowledgement of a write that may have been answered before its commit.
+    DoneEarly(&'a Answer),
     /// Surely not done, and never will be.
     NotDone,
     Unknown,
+}
+
+/// What a watch does, as its application sees it.
+#[derive(Clone, Copy, Debug)]
+pub enum WatchStep<'a> {
+    /// It starts or restarts after these positions. With `lists`, the existing keys come first.
+    Started {
+        scope: &'a Scope,
+        start: &'a BTreeMap<KeySet, Position>,
+        lists: bool,
+    },
+    Listed(&'a Record),
+    Changed(&'a ToldChange),
+    /// The application saves the position.
+    Saved,
+    /// The application resumes from the saved position.
+    Rewound,
 }
 
 /// Something that happened.
@@ -131,12 +152,32 @@ pub enum Fact<'a> {
         request: &'a Request,
         answer: &'a Answer,
     },
-    /// A primary whose own server is full admitted a write. `before` is the length of the old
-    /// value.
+    /// A primary acknowledged a primary-only write before its commit. No `Answered` follows.
+    AnsweredEarly {
+        process: Process,
+        set: KeySet,
+        position: Position,
+        entry: &'a Entry,
+    },
+    /// The next `Answered` returns a write that the same process has acknowledged early.
+    ReadUncommitted {
+        key: &'a Key,
+        answer: &'a Answer,
+    },
+    /// A process keeps its old replica from the loss epoch `lost` as the start of `loss_epoch`.
+    KeptForRecovery {
+        process: Process,
+        set: KeySet,
+        lost: LossEpoch,
+        loss_epoch: LossEpoch,
+    },
+    /// A primary whose own server is full admitted a write of `key`. `before` is the length of the
+    /// old value.
     Admitted {
         process: Process,
         set: KeySet,
         entry: &'a Entry,
+        key: &'a Key,
         before: Option<usize>,
     },
     /// A process dropped requests whose client is gone.
@@ -157,6 +198,10 @@ pub enum Fact<'a> {
         operation: OperationId,
         write: Option<WriteId>,
         ending: Ending<'a>,
+    },
+    Watched {
+        client: ClientId,
+        step: WatchStep<'a>,
     },
     /// An honest process accused another one.
     Accused {
@@ -202,8 +247,7 @@ impl<'a> Fact<'a> {
 #[derive(Clone, Debug, Hash)]
 pub struct Committed {
     pub fingerprint: u64,
-    /// What it made of each key that it changed; none = deleted.
-    pub changes: Vec<(Key, Option<Value>)>,
+    pub changes: Changes,
     pub written: Written,
     pub write: Option<WriteId>,
 }
@@ -211,12 +255,31 @@ pub struct Committed {
 impl Committed {
     #[must_use]
     pub fn of(entry: &Entry) -> Committed {
-        let changes = entry.changes().map(|it| (it.key.clone(), it.value.cloned())).collect();
+        let changes = entry
+            .changes()
+            .filter(|_| !entry.is_no_op())
+            .map(|it| (it.key.clone(), it.value.cloned()))
+            .collect();
         Committed {
             fingerprint: fingerprint(entry),
             changes,
             written: entry.written,
             write: entry.origin.map(write_id),
+        }
+    }
+
+    /// The new value of `key`, if this write changes it.
+    #[must_use]
+    pub fn change_of(&self, key: &Key) -> Option<Option<&Value>> {
+        self.changes.iter().find(|(it, _)| it == key).map(|(_, value)| value.as_ref())
+    }
+
+    pub fn apply_to(&self, state: &mut State, revision: Revision) {
+        for (key, value) in &self.changes {
+            match value {
+                Some(value) => state.insert(key.clone(), (value.clone(), revision)),
+                None => state.remove(key),
+            };
         }
     }
 }
@@ -262,7 +325,11 @@ pub struct Truth {
     pub processes: BTreeMap<Member, Process>,
     pub copies: BTreeMap<(Process, KeySet), Copy>,
     pub committed: BTreeMap<KeySet, BTreeMap<(LossEpoch, Op), Committed>>,
+    /// Where each write was applied, in the latest loss epoch that has it.
     pub writes: BTreeMap<(KeySet, WriteId), (LossEpoch, Op)>,
+    /// The state from which a recovered key set continues.
+    pub ancestors: BTreeMap<(KeySet, LossEpoch), Revision>,
+    pub answered_early: BTreeMap<(KeySet, Position), Committed>,
 }
 
 impl Truth {
@@ -335,7 +402,16 @@ impl Truth {
                 copy.run = Some(at);
                 copy.newest = copy.newest.max(at);
             }
+            Fact::AnsweredEarly { set, position, entry, .. } => {
+                self.answered_early.insert((set, position), Committed::of(entry));
+            }
+            Fact::KeptForRecovery { process, set, lost, loss_epoch } => {
+                let ancestor = Revision { loss_epoch: lost, op: self.copy(process, set).applied };
+                self.ancestors.insert((set, loss_epoch), ancestor);
+            }
             Fact::Viewed { .. }
+            | Fact::ReadUncommitted { .. }
+            | Fact::Watched { .. }
             | Fact::Opened { .. }
             | Fact::Serving { .. }
             | Fact::Digested { .. }
@@ -357,7 +433,8 @@ impl Truth {
         let place = (revision.loss_epoch, revision.op);
         self.committed.entry(set).or_default().entry(place).or_insert_with(|| Committed::of(entry));
         if let Some(origin) = entry.origin {
-            self.writes.entry((set, write_id(origin))).or_insert(place);
+            let known = self.writes.entry((set, write_id(origin))).or_insert(place);
+            *known = place.max(*known);
         }
     }
 

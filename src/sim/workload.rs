@@ -3,16 +3,24 @@
 //! With few keys, operations meet each other. Every value is unique, so that a read tells which
 //! write it saw.
 
+use std::collections::BTreeMap;
+
 use super::ClientId;
+use super::calls::Mode;
 use super::clients::ClientMachine;
+use super::features::{Feature, Features};
 use super::rng::Rng;
 use super::world::{Event, World};
 use crate::protocol::message::{
-    Action, Expect, KeyUpdate, Lifetime, Only, Operation, Update, transaction_operation,
+    Action, Answer, Expect, KeyUpdate, Lifetime, Only, Operation, Update, When, transaction_in,
+    transaction_operation,
 };
 use crate::protocol::placement::key_set;
 use crate::protocol::time::{Span, Time};
-use crate::protocol::types::{Key, KeySet, Value};
+use crate::protocol::types::{Key, KeySet, Revision, Value};
+
+/// The longest TTL of a key, in milliseconds.
+const TTL_MS_MAX: u64 = 900;
 
 /// How a client begins operations, and which.
 #[derive(Clone, Debug)]
@@ -32,8 +40,10 @@ pub struct Workload {
     pub scans_ppm: u64,
     /// A pinned client reads at the last moment of its server's lease, every other time.
     pub last_moment: bool,
-    /// Every third write changes two keys at once.
-    pub transactions: bool,
+    /// The kinds of operations beyond plain reads and writes.
+    pub features: Features,
+    /// The last revision of each key that this client was told, committed or not.
+    pub revisions: BTreeMap<Key, Revision>,
     /// The next operation is already scheduled.
     pub wishing: bool,
 }
@@ -54,58 +64,99 @@ impl Workload {
             let (items_max, bytes_max) = (1 + rng.below(8) as u32, 4_096);
             return Operation::Scan { set, prefix, after: None, items_max, bytes_max };
         }
-        if self.transactions
-            && unique.is_multiple_of(3)
-            && let Some(transaction) = self.transaction(&key, value.clone(), unique)
-        {
-            return transaction;
+        if self.features.has(Feature::Transactions) && rng.chance(250_000) {
+            return self.transaction(rng, &key, unique);
         }
-        match rng.below(10) {
-            0 => Operation::Delete { key },
-            1 if unique.is_multiple_of(4) => {
-                let (expect, lifetime_ms) = (Expect::Absent, 1 + unique * 53 % 900);
-                Operation::CasFor { key, expect, value, lifetime_ms }
+        if self.features.has(Feature::Updates) && rng.chance(300_000) {
+            return self.update(rng, &key).operation(key, value);
+        }
+        let lifetime_ms = rng.between(1, TTL_MS_MAX);
+        match (rng.below(12), self.revisions.get(&key)) {
+            (0, _) => Operation::Delete { key },
+            (1, _) if rng.chance(250_000) => {
+                Operation::CasFor { key, expect: Expect::Absent, value, lifetime_ms }
             }
-            1 => Operation::Cas { key, expect: Expect::Absent, value: Some(value) },
-            2 => {
+            (1, _) => Operation::Cas { key, expect: Expect::Absent, value: Some(value) },
+            (2, _) => {
                 let guess = unique.saturating_sub(rng.below(20));
                 let expect = Expect::Value(Value::from(guess.to_string().into_bytes()));
                 Operation::Cas { key, expect, value: Some(value) }
             }
-            3 | 4 => Operation::Incr { key, by: unique as i64 },
-            _ if unique.is_multiple_of(5) => {
-                Operation::PutFor { key, value, lifetime_ms: 1 + unique * 37 % 900 }
+            (3 | 4, _) => Operation::Incr { key, by: unique as i64 },
+            (5 | 6, Some(&revision)) => {
+                Operation::Cas { key, expect: Expect::Revision(revision), value: Some(value) }
             }
+            _ if rng.chance(200_000) => Operation::PutFor { key, value, lifetime_ms },
             _ => Operation::Put { key, value },
         }
     }
 
-    /// Changes this key if another one of its key set is as a condition says.
-    fn transaction(&self, key: &Key, value: Value, unique: u64) -> Option<Operation> {
-        let set = key_set(key, self.key_sets);
-        let is_other = |it: &&Key| *it != key && key_set(it, self.key_sets) == set;
-        let other = self.keys.iter().find(is_other)?.clone();
-        let (put, key) = (Action::Put(Lifetime::Endless), key.clone());
-        let second = Value::from(format!("{unique}0"));
-        let (only, action) = match unique / 3 % 4 {
-            0 => (Only::Always, put.clone()),
-            1 => (Only::Absent, put.clone()),
-            2 => (Only::Present, Action::Delete),
-            _ => (Only::Present, Action::Check),
+    fn update(&self, rng: &mut Rng, key: &Key) -> Update {
+        let only = match (rng.below(8), self.revisions.get(key)) {
+            (0, _) => Only::Absent,
+            (1, _) => Only::Present,
+            (2, Some(&revision)) => Only::Revision(revision),
+            _ => Only::Always,
         };
-        let first = Update { only, action };
-        let then = Update { only: Only::Always, action: put };
-        Some(transaction_operation(vec![
-            KeyUpdate { key: other, update: first, operand: second },
-            KeyUpdate { key, update: then, operand: value },
-        ]))
+        let ttl = Lifetime::Milliseconds(rng.between(1, TTL_MS_MAX));
+        let action = match rng.below(12) {
+            0 => Action::Delete,
+            1 => Action::Check,
+            2 | 3 => Action::Append,
+            4 => Action::Overwrite(rng.below(4) as u32),
+            5 => Action::SetBit(rng.below(32), rng.chance(500_000)),
+            6 => Action::Expire(ttl, When::Always),
+            7 => Action::Put(ttl),
+            8 => Action::Put(Lifetime::Unchanged),
+            _ => Action::Put(Lifetime::Endless),
+        };
+        Update { only, action }
     }
 
-    /// Every other read may be answered by any copy. Half of those allow an age.
-    fn age_max(&self, operation: &Operation, unique: u64) -> Option<Span> {
-        let is_near = matches!(operation, Operation::Get { .. }) && unique.is_multiple_of(2);
-        let age = if unique.is_multiple_of(4) { unique * 31 % 200 } else { 0 };
-        is_near.then(|| Span::from_millis(age))
+    /// Updates `key`, and some other keys of its key set.
+    fn transaction(&self, rng: &mut Rng, key: &Key, unique: u64) -> Operation {
+        let set = key_set(key, self.key_sets);
+        let mut updates = Vec::new();
+        for other in self.keys.iter().filter(|it| key_set(it, self.key_sets) == set) {
+            if other == key || rng.chance(600_000) {
+                let operand = Value::from(format!("{unique}{}", updates.len()));
+                updates.push(KeyUpdate {
+                    key: other.clone(),
+                    update: self.update(rng, other),
+                    operand,
+                });
+            }
+        }
+        transaction_operation(updates)
+    }
+
+    fn mode(&self, rng: &mut Rng, operation: &Operation) -> Mode {
+        let has = |feature| self.features.has(feature);
+        match (operation, rng.below(4)) {
+            (Operation::Get { .. }, 0) => Mode::Follower(Span::ZERO),
+            (Operation::Get { .. }, 1) => Mode::Follower(Span::from_millis(rng.below(200))),
+            (Operation::Get { .. }, 2) if has(Feature::ConfirmedReads) => Mode::Confirmed,
+            (write, 0 | 1)
+                if write.is_write()
+                    && has(Feature::PrimaryOnly)
+                    && transaction_in(write).is_none() =>
+            {
+                Mode::PrimaryOnly
+            }
+            _ => Mode::Strict,
+        }
+    }
+
+    /// Remembers the revision in an answer, for a later `cas`.
+    pub(super) fn remember(&mut self, operation: &Operation, answer: &Answer) {
+        let revision = match *answer {
+            Answer::Found { revision, .. } | Answer::Mismatch { found: Some(revision), .. } => {
+                revision
+            }
+            Answer::Written { position, .. } => position.revision(),
+            _ => return,
+        };
+        self.revisions.extend(operation.key().map(|key| (key.clone(), revision)));
     }
 }
 
@@ -146,14 +197,14 @@ impl World {
         let mut operation = workload.operation(&mut self.rng, unique);
         // Equal writes in flight could not be told apart.
         if operation.is_write()
-            && node.running.flying.values().any(|(it, _)| *it == operation)
+            && node.running.flying.values().any(|it| it.operation == operation)
             && let Some(key) = operation.key().cloned()
         {
             operation = Operation::Get { key };
         }
         let patience = workload.patience;
-        let age_max = workload.age_max(&operation, unique);
-        self.submit_near(client, (operation, age_max), patience);
+        let mode = workload.mode(&mut self.rng, &operation);
+        self.submit_as(client, operation, mode, patience);
         self.wish_later(client);
     }
 

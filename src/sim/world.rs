@@ -4,30 +4,34 @@
 //! effects of the machine are performed in order before anything else happens, unless a planned
 //! crash ends the process between two of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::agenda::{Agenda, Entered};
 use super::clients::{ClientMachine, ClientProcess, Pinned};
 use super::clock::NodeClock;
 use super::clones::Twin;
+use super::counts::Counts;
 use super::coverage::Moment;
 use super::disk::{MetaDisk, StateDirectory};
 use super::faults::{Fault, Siege};
 use super::invariants::{Invariants, Violation};
 use super::network::{Channel, Network, Payload, Side};
 use super::node::{ClientNode, Fate, Host, Input, MetaNode, ServerNode, Target, Wake};
+use super::rebuild::LostState;
 use super::repeater::Repeater;
 use super::rng::Rng;
 use super::trace::Trace;
-use super::truth::{Fact, OperationId, Truth};
+use super::truth::{Fact, Truth};
+use super::watchers::WatchClient;
 use super::workload::Workload;
 use super::{ClientId, Node, Process, Settings};
 use crate::protocol::Machine;
 use crate::protocol::effect::{MetaInput, WorkerInput};
-use crate::protocol::message::{Operation, TRANSACTION, transaction_in};
-use crate::protocol::session::{CallId, SessionInput, SessionMachine, SessionSettings};
+use crate::protocol::session::{SessionInput, SessionMachine, SessionSettings};
 use crate::protocol::time::{Span, Time};
-use crate::protocol::types::{ClusterId, Epoch, KeySet, LinkId, Member, ServerId, SessionId};
+use crate::protocol::types::{
+    ClusterId, Epoch, KeySet, LinkId, LossEpoch, Member, ServerId, SessionId,
+};
 use crate::protocol::view::View;
 
 /// Something that may happen next.
@@ -98,6 +102,10 @@ pub enum Event {
     Wish {
         client: ClientId,
     },
+    /// The application behind a watch takes its next events.
+    Watch {
+        client: ClientId,
+    },
     Thaw {
         node: Node,
     },
@@ -132,6 +140,8 @@ pub struct World {
     pub deposed: Option<MetaNode>,
     pub servers: BTreeMap<ServerId, ServerNode>,
     pub clients: BTreeMap<ClientId, ClientNode>,
+    /// The watches of some of these clients.
+    pub(super) watchers: BTreeMap<ClientId, WatchClient>,
     pub network: Network,
     pub truth: Truth,
     pub invariants: Invariants,
@@ -146,6 +156,11 @@ pub struct World {
     /// Clones that ask to be registered, by link.
     pub(super) twins: BTreeMap<LinkId, Twin>,
     pub clones_admitted: u64,
+    /// Set from the loss of the metaserver's state until it is rebuilt.
+    pub(super) lost_state: Option<LostState>,
+    /// The loss epochs in which each key set was open.
+    pub(super) loss_epochs: BTreeSet<(KeySet, LossEpoch)>,
+    pub counts: Counts,
     /// The latest epoch that opened, by key set.
     pub(super) opened: BTreeMap<KeySet, Epoch>,
     /// Set if a random driver causes the faults, which are then counted and limited by a budget.
@@ -156,7 +171,7 @@ pub struct World {
     pub(super) rng: Rng,
     pub(super) cluster: ClusterId,
     process_last: u32,
-    operation_last: u64,
+    pub(super) operation_last: u64,
     /// The number of the last request to the metaserver.
     pub(super) asked_last: u64,
 }
@@ -186,6 +201,7 @@ impl World {
             deposed: None,
             servers,
             clients: BTreeMap::new(),
+            watchers: BTreeMap::new(),
             truth: Truth::default(),
             invariants: Invariants::default(),
             trace,
@@ -195,6 +211,9 @@ impl World {
             has_old_state: false,
             twins: BTreeMap::new(),
             clones_admitted: 0,
+            lost_state: None,
+            loss_epochs: BTreeSet::new(),
+            counts: Counts::default(),
             opened: BTreeMap::new(),
             siege: None,
             steps_max: u64::MAX,
@@ -277,52 +296,6 @@ impl World {
     #[must_use]
     pub fn now(&self) -> Time {
         self.agenda.now()
-    }
-
-    /// Begins an operation of a client, to be done within `patience` by the client's clock.
-    pub fn submit(
-        &mut self,
-        client: ClientId,
-        operation: Operation,
-        patience: Span,
-    ) -> OperationId {
-        self.submit_near(client, (operation, None), patience)
-    }
-
-    /// The same; a read with an age may be answered by any copy whose state is no older.
-    pub fn submit_near(
-        &mut self,
-        client: ClientId,
-        (operation, age_max): (Operation, Option<Span>),
-        patience: Span,
-    ) -> OperationId {
-        self.operation_last += 1;
-        let id = OperationId(self.operation_last);
-        let set = operation.key_set(self.settings.key_sets);
-        let Some(by) = self.clients.get(&client).map(|it| it.running.number) else { return id };
-        let age = age_max.unwrap_or_default();
-        self.learn(Fact::Invoked { by, operation: id, set, age_max: age, what: &operation });
-        let Some(node) = self.clients.get_mut(&client) else { return id };
-        node.running.flying.insert(id, (operation.clone(), None));
-        let deadline = node.host.clock.read(self.agenda.now()) + patience;
-        let process = node.running.number;
-        let call = CallId(id.0);
-        let input = match age_max {
-            None if transaction_in(&operation).is_some() => {
-                let (mark, early) = (TRANSACTION, false);
-                SessionInput::SubmitMarked { call, operation, mark, early, deadline }
-            }
-            None => SessionInput::Submit { call, operation, deadline },
-            Some(age_max) => SessionInput::SubmitNear { call, operation, age_max, deadline },
-        };
-        self.hand_in(Node::Client(client), process, Input::Client(input));
-        id
-    }
-
-    /// The number that the next operation will have: makes its value unique.
-    #[must_use]
-    pub fn next_operation(&self) -> u64 {
-        self.operation_last + 1
     }
 
     /// The true time of the next event.
@@ -412,6 +385,7 @@ impl World {
             Event::ViewAsked { client, node } => self.view_asked(client, node),
             Event::ViewGiven { client, view } => self.view_given(client, view),
             Event::Wish { client } => self.wish(client),
+            Event::Watch { client } => self.run_watcher(client),
             Event::Thaw { node } => self.thaw(node),
             Event::Start { node } => self.start(node),
             Event::Superseded { link } => self.supersede(link),
@@ -456,6 +430,10 @@ impl World {
             return;
         }
         match (node, input) {
+            (Node::Meta, Input::Meta(input)) if self.lost_state.is_some() => {
+                self.trace.step(self.agenda.now(), node, &input);
+                self.handle_rebuild(input);
+            }
             (Node::Meta | Node::Deposed, Input::Meta(input)) => self.handle_meta(node, input),
             (Node::Server(server), Input::Worker(input)) => self.handle_worker(server, input),
             (Node::Client(client), Input::Client(input)) => self.handle_client(client, input),

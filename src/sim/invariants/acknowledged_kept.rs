@@ -1,5 +1,8 @@
 //! An acknowledged write is at its place in every later committed state: the place is never
 //! given to another write, and no primary opens below it in the latest epoch.
+//!
+//! This covers every strict acknowledgement, also next to primary-only writes that are lost, and
+//! every acknowledgement of a transaction.
 
 use std::collections::BTreeMap;
 

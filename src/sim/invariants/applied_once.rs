@@ -1,7 +1,10 @@
 //! A write takes effect at one place only, however often its client sent it.
+//!
+//! A write that was lost with its key set may take effect again in a later loss epoch.
 
 use super::Invariant;
 use crate::protocol::time::Time;
+use crate::protocol::types::Revision;
 use crate::sim::truth::{Fact, Truth, write_id};
 
 /// See the head of this file.
@@ -14,12 +17,12 @@ impl Invariant for AppliedOnce {
     fn judge(&mut self, _: Time, fact: &Fact<'_>, truth: &Truth) -> Result<(), String> {
         let Fact::Applied { set, revision, entry, .. } = *fact else { return Ok(()) };
         let Some(write) = entry.origin.map(write_id) else { return Ok(()) };
-        match truth.writes.get(&(set, write)) {
-            Some(&place) if place != (revision.loss_epoch, revision.op) => {
-                Err(format!("{write:?} of {set} was applied at {place:?} and at {revision:?}"))
-            }
-            Some(_) | None => Ok(()),
+        let Some(&(loss_epoch, op)) = truth.writes.get(&(set, write)) else { return Ok(()) };
+        let first = Revision { loss_epoch, op };
+        if first != revision && truth.survives(set, first, revision.loss_epoch) {
+            return Err(format!("{write:?} of {set} was applied at {first:?} and at {revision:?}"));
         }
+        Ok(())
     }
 }
 

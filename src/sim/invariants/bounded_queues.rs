@@ -32,7 +32,9 @@ impl Invariant for BoundedQueues {
                     return Err(format!("{process:?} owes {count} answers"));
                 }
             }
-            Fact::Answered { process, .. } => self.less(process, 1),
+            Fact::Answered { process, .. } | Fact::AnsweredEarly { process, .. } => {
+                self.less(process, 1)
+            }
             Fact::Abandoned { process, requests } => self.less(process, requests),
             Fact::Died { process } => {
                 self.unanswered.remove(&process);

@@ -19,14 +19,24 @@ pub fn epochs(truth: &Truth) -> BTreeMap<KeySet, Epoch> {
     truth.configurations.iter().map(|(&set, it)| (set, it.epoch)).collect()
 }
 
-/// Checks the epochs of a run with this many faults.
+/// The number of configurations that each key set has had. Epochs themselves jump in a rebuild.
+#[must_use]
+pub fn configurations(truth: &Truth) -> BTreeMap<KeySet, u64> {
+    let mut counts = BTreeMap::new();
+    for (set, _) in truth.history.keys() {
+        *counts.entry(*set).or_default() += 1;
+    }
+    counts
+}
+
+/// Checks the numbers of configurations of a run with this many faults.
 ///
 /// # Errors
 /// The key set with too many.
-pub fn bounded(epochs: &BTreeMap<KeySet, Epoch>, faults: u64) -> Result<(), String> {
+pub fn bounded(configurations: &BTreeMap<KeySet, u64>, faults: u64) -> Result<(), String> {
     let most = EPOCHS_FREE + EPOCHS_PER_FAULT * faults;
-    match epochs.iter().find(|(_, epoch)| epoch.0 > most) {
-        Some((set, epoch)) => Err(format!("{set} came to {epoch} with {faults} faults")),
+    match configurations.iter().find(|(_, count)| **count > most) {
+        Some((set, count)) => Err(format!("{set} had {count} epochs with {faults} faults")),
         None => Ok(()),
     }
 }
@@ -60,8 +70,8 @@ mod tests {
 
     #[test]
     fn too_many_epochs_are_found() {
-        assert_eq!(bounded(&at(48), 1), Ok(()));
-        assert!(bounded(&at(49), 1).is_err());
+        assert_eq!(bounded(&BTreeMap::from([(KeySet(1), 48)]), 1), Ok(()));
+        assert!(bounded(&BTreeMap::from([(KeySet(1), 49)]), 1).is_err());
     }
 
     #[test]

@@ -15,9 +15,9 @@ impl Invariant for FullRefuses {
 
     fn judge(&mut self, _: Time, fact: &Fact<'_>, _: &Truth) -> Result<(), String> {
         match *fact {
-            Fact::Admitted { process, set, entry, before } => {
+            Fact::Admitted { process, set, entry, key, before } => {
                 let counts = before.is_some() && matches!(entry.written, Written::Counter(_));
-                let length = entry.change.value().map(|it| it.len());
+                let length = entry.change_of(key).and_then(|it| it.value).map(|it| it.len());
                 if length <= before || counts {
                     return Ok(());
                 }
@@ -52,7 +52,8 @@ mod tests {
     fn a_write_that_grows_is_found() {
         let entry = entry(1, 1, "a", "four");
         let (process, set) = (Process(1), KeySet(0));
-        let admitted = |before| Fact::Admitted { process, set, entry: &entry, before };
+        let admitted =
+            |before| Fact::Admitted { process, set, entry: &entry, key: &entry.key, before };
         assert_eq!(run::<FullRefuses>(&[admitted(Some(4)), admitted(Some(5))]), Ok(()));
         assert!(run::<FullRefuses>(&[admitted(Some(3))]).is_err());
         assert!(run::<FullRefuses>(&[admitted(None)]).is_err());

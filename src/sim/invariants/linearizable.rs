@@ -5,20 +5,21 @@
 //! linearizable (a witness check). Each answer must be what the committed writes up to its position
 //! lead to. No operation may stand before one that had ended before it began. A read that allows an
 //! age counts as begun that much earlier.
+//!
+//! Rule 20 allows two exceptions, and only for the writes that a primary really acknowledged early.
+//! Such a write may be lost, and does not order later operations until it commits. The primary's
+//! `get` of its key may return it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
 use super::Invariant;
-use crate::protocol::message::{
-    Answer, Expect, KeyUpdate, Only, Operation, Rejection, transaction_in,
-};
+use crate::protocol::message::{Answer, Operation};
 use crate::protocol::time::{Span, Time};
 use crate::protocol::timing::DRIFT_PPM;
-use crate::protocol::types::{
-    Key, KeySet, LossEpoch, Op, Position, Record, Revision, Value, Written,
-};
-use crate::sim::truth::{Ending, Fact, OperationId, Truth, WriteId};
+use crate::protocol::types::{Key, KeySet, LossEpoch, Op, Position, Revision};
+use crate::sim::semantics::{Changes, State, fits};
+use crate::sim::truth::{Committed, Ending, Fact, OperationId, Truth, WriteId};
 
 /// An operation whose end is known.
 #[derive(Clone, Debug)]
@@ -29,6 +30,28 @@ struct Seen {
     ended: Time,
     write: Option<WriteId>,
     answer: Answer,
+    /// A primary-only write that was not committed when it ended.
+    may_be_lost: bool,
+}
+
+/// A `get` that returned an uncommitted write.
+#[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd)]
+struct UncommittedRead {
+    key: Key,
+    position: Position,
+    /// None for a delete. `revisions_unique` checks the value.
+    revision: Option<Revision>,
+}
+
+impl UncommittedRead {
+    fn of(key: &Key, answer: &Answer) -> Option<UncommittedRead> {
+        let (position, revision) = match *answer {
+            Answer::Found { position, revision, .. } => (position, Some(revision)),
+            Answer::Absent { position } => (position, None),
+            _ => return None,
+        };
+        Some(UncommittedRead { key: key.clone(), position, revision })
+    }
 }
 
 /// An operation in flight.
@@ -51,6 +74,12 @@ impl Seen {
         format!("{what:?} from {} to {} us: {answer:?}", began.0 / 1_000, ended.0 / 1_000)
     }
 
+    /// The committed entry at the position of this write, if it is this write.
+    fn entry<'a>(&self, truth: &'a Truth) -> Option<&'a Committed> {
+        let there = truth.committed_at(self.set, self.answer.position()?.revision())?;
+        (there.write == self.write && there.write.is_some()).then_some(there)
+    }
+
     fn place(&self) -> Option<Place> {
         let position = self.answer.position()?;
         let is_write = matches!(self.answer, Answer::Written { .. });
@@ -63,6 +92,7 @@ impl Seen {
 pub struct Linearizable {
     begun: BTreeMap<OperationId, Begun>,
     seen: Vec<Seen>,
+    uncommitted_reads: BTreeSet<UncommittedRead>,
     /// The highest place of all operations that have ended, by key set, with the operation there
     /// and the time since when it is the highest.
     highest: BTreeMap<KeySet, Vec<(Time, Place, usize)>>,
@@ -71,7 +101,7 @@ pub struct Linearizable {
 impl Invariant for Linearizable {
     const NAME: &'static str = "linearizable";
 
-    fn judge(&mut self, at: Time, fact: &Fact<'_>, _: &Truth) -> Result<(), String> {
+    fn judge(&mut self, at: Time, fact: &Fact<'_>, truth: &Truth) -> Result<(), String> {
         match *fact {
             Fact::Invoked { operation, set, age_max, what, .. } => {
                 let after = self.highest_at(set, at, age_max);
@@ -81,10 +111,22 @@ impl Invariant for Linearizable {
             }
             Fact::Ended { operation, write, ending } => {
                 let begun = self.begun.remove(&operation);
-                let (Some(begun), Ending::Done(answer)) = (begun, ending) else { return Ok(()) };
+                let (Some(begun), Ending::Done(answer) | Ending::DoneEarly(answer)) =
+                    (begun, ending)
+                else {
+                    return Ok(());
+                };
                 let Begun { set, what, began, after } = begun;
-                let seen = Seen { set, what, began, ended: at, write, answer: answer.clone() };
+                let answer = answer.clone();
+                let mut seen =
+                    Seen { set, what, began, ended: at, write, answer, may_be_lost: false };
+                seen.may_be_lost =
+                    matches!(ending, Ending::DoneEarly(_)) && seen.entry(truth).is_none();
                 self.end(seen, after)
+            }
+            Fact::ReadUncommitted { key, answer } => {
+                self.uncommitted_reads.extend(UncommittedRead::of(key, answer));
+                Ok(())
             }
             _ => Ok(()),
         }
@@ -113,7 +155,7 @@ impl Linearizable {
             return Err(format!("{} stands before {earlier}, which had ended", seen.told()));
         }
         let highest = self.highest.entry(seen.set).or_default();
-        if highest.last().is_none_or(|&(_, it, _)| it <= place) {
+        if !seen.may_be_lost && highest.last().is_none_or(|&(_, it, _)| it <= place) {
             highest.push((seen.ended, place, self.seen.len()));
         }
         self.seen.push(seen);
@@ -150,148 +192,65 @@ impl Linearizable {
             sets.entry(seen.set).or_default().push(seen);
         }
         for (set, mut seen) in sets {
-            replay(set, &mut seen, truth).map_err(|words| format!("{set}: {words}"))?;
+            self.replay(set, &mut seen, truth).map_err(|words| format!("{set}: {words}"))?;
         }
         Ok(())
     }
-}
 
-type State = BTreeMap<Key, (Value, Revision)>;
+    /// Checks that every answer is what the committed writes up to its position lead to.
+    fn replay(&self, set: KeySet, seen: &mut [&Seen], truth: &Truth) -> Result<(), String> {
+        seen.sort_by_key(|it| it.place());
+        let (mut state, mut at) = (State::new(), Revision::default());
+        for it in seen.iter() {
+            let Some((loss_epoch, op, is_read)) = it.place() else { continue };
+            let op = if is_read { op } else { Op(op.0.saturating_sub(1)) };
+            if loss_epoch != at.loss_epoch {
+                state = truth.state_at(set, Revision { loss_epoch, op });
+            } else {
+                for (revision, write) in truth.writes_after(set, at).take_while(|it| it.0.op <= op)
+                {
+                    write.apply_to(&mut state, revision);
+                }
+            }
+            at = Revision { loss_epoch, op };
+            self.check(it, &state, truth)?;
+        }
+        Ok(())
+    }
 
-/// Checks that every answer is what the committed writes up to its position lead to.
-fn replay(set: KeySet, seen: &mut [&Seen], truth: &Truth) -> Result<(), String> {
-    seen.sort_by_key(|it| it.place());
-    let empty = BTreeMap::new();
-    let committed = truth.committed.get(&set).unwrap_or(&empty);
-    let mut writes = committed.iter().peekable();
-    let mut state = State::new();
-    let mut loss = LossEpoch(0);
-    for it in seen.iter() {
-        let Some(position) = it.answer.position() else { continue };
-        let is_write = matches!(it.answer, Answer::Written { .. });
-        let before = |place: (LossEpoch, Op)| {
-            let at = (position.loss_epoch, position.op);
-            if is_write { place < at } else { place <= at }
+    /// Checks one answer against the state just before it.
+    fn check(&self, seen: &Seen, state: &State, truth: &Truth) -> Result<(), String> {
+        let Seen { set, what, answer, .. } = seen;
+        let mut changes = &Changes::new();
+        if let Answer::Written { position, .. } = *answer {
+            let early = truth.answered_early.get(&(*set, position));
+            match seen.entry(truth) {
+                Some(entry) => changes = &entry.changes,
+                None if seen.may_be_lost && early.is_some_and(|it| it.write == seen.write) => {
+                    return Ok(());
+                }
+                None => {
+                    let there = truth.committed_at(*set, position.revision());
+                    return Err(format!(
+                        "{} is not the write at its position: {there:?}",
+                        seen.told()
+                    ));
+                }
+            }
+        }
+        let is_uncommitted = || match what {
+            Operation::Get { key } => UncommittedRead::of(key, answer)
+                .is_some_and(|it| self.uncommitted_reads.contains(&it)),
+            _ => false,
         };
-        while let Some((&(loss_epoch, op), write)) = writes.next_if(|(place, _)| before(**place)) {
-            if loss_epoch > loss {
-                // A set that was reopened after losing data starts empty.
-                state.clear();
-                loss = loss_epoch;
-            }
-            let revision = Revision { loss_epoch, op };
-            for (key, value) in &write.changes {
-                match value {
-                    Some(value) => state.insert(key.clone(), (value.clone(), revision)),
-                    None => state.remove(key),
-                };
-            }
+        if fits(what, answer, changes, state) || is_uncommitted() {
+            return Ok(());
         }
-        if position.loss_epoch > loss {
-            state.clear();
-            loss = position.loss_epoch;
-        }
-        if is_write {
-            fits_write(it, position, truth)?;
-        }
-        fits(&it.what, &it.answer, &state)
-            .map_err(|words| format!("{words}: {}, but the state is {state:?}", it.told()))?;
+        Err(format!(
+            "a wrong answer: {}, with {changes:?}, but the state is {state:?}",
+            seen.told()
+        ))
     }
-    Ok(())
-}
-
-/// An acknowledged write is the one committed at its position.
-fn fits_write(seen: &Seen, position: Position, truth: &Truth) -> Result<(), String> {
-    let there = truth.committed_at(seen.set, position.revision());
-    if there.is_some_and(|there| there.write == seen.write && there.write.is_some()) {
-        return Ok(());
-    }
-    Err(format!("{} is not the write at its position: {there:?}", seen.told()))
-}
-
-/// Whether `answer` is right for `what` in the state just before it.
-fn fits(what: &Operation, answer: &Answer, state: &State) -> Result<(), &'static str> {
-    let found = what.key().and_then(|key| state.get(key));
-    if let Some(updates) = transaction_in(what) {
-        let may = updates.iter().all(|it| may_happen(it, state.get(&it.key)));
-        return match answer {
-            Answer::Written { .. } if may => Ok(()),
-            Answer::Mismatch { .. } if !may => Ok(()),
-            _ => Err("a wrong answer to a transaction"),
-        };
-    }
-    let right = match (what, answer) {
-        (Operation::Get { .. }, Answer::Found { value, revision, .. }) => {
-            found == Some(&(value.clone(), *revision))
-        }
-        (Operation::Get { .. } | Operation::Delete { .. }, Answer::Absent { .. }) => {
-            found.is_none()
-        }
-        (Operation::Put { .. } | Operation::PutFor { .. }, Answer::Written { written, .. }) => {
-            *written == Written::Stored
-        }
-        (Operation::Delete { .. }, Answer::Written { written, .. }) => {
-            found.is_some() && *written == Written::Deleted
-        }
-        (
-            Operation::Cas { expect, .. } | Operation::CasFor { expect, .. },
-            Answer::Written { .. },
-        ) => expected(expect, found),
-        (
-            Operation::Cas { expect, .. } | Operation::CasFor { expect, .. },
-            Answer::Mismatch { found: named, .. },
-        ) => !expected(expect, found) && *named == found.map(|(_, revision)| *revision),
-        (Operation::Incr { by, .. }, Answer::Written { written, .. }) => {
-            let sum = number(found).and_then(|number| number.checked_add(*by));
-            sum.map(Written::Counter) == Some(*written)
-        }
-        (Operation::Incr { by, .. }, Answer::Rejected { reason, .. }) => match reason {
-            Rejection::ChangesForgotten => false,
-            Rejection::NotANumber => number(found).is_none(),
-            Rejection::Overflow => {
-                number(found).is_some_and(|number| number.checked_add(*by).is_none())
-            }
-        },
-        (Operation::Scan { prefix, after, .. }, Answer::Page { records, more, .. }) => {
-            page(state, prefix, after.as_ref(), records, *more)
-        }
-        _ => false,
-    };
-    if right { Ok(()) } else { Err("a wrong answer") }
-}
-
-/// Whether an update of a transaction may happen, as the workload writes them.
-fn may_happen(update: &KeyUpdate, found: Option<&(Value, Revision)>) -> bool {
-    match update.update.only {
-        Only::Always => true,
-        Only::Absent => found.is_none(),
-        Only::Present => found.is_some(),
-        Only::Value(_) | Only::Revision(_) => false,
-    }
-}
-
-fn expected(expect: &Expect, found: Option<&(Value, Revision)>) -> bool {
-    match expect {
-        Expect::Absent => found.is_none(),
-        Expect::Value(value) => found.is_some_and(|(known, _)| known == value),
-        Expect::Revision(revision) => found.is_some_and(|(_, known)| known == revision),
-    }
-}
-
-fn number(found: Option<&(Value, Revision)>) -> Option<i64> {
-    match found {
-        None => Some(0),
-        Some((value, _)) => std::str::from_utf8(value).ok()?.parse().ok(),
-    }
-}
-
-fn page(state: &State, prefix: &Key, after: Option<&Key>, records: &[Record], more: bool) -> bool {
-    let inside = |key: &Key| key.starts_with(prefix) && after.is_none_or(|after| after < key);
-    let mut there = state.iter().filter(|(key, _)| inside(key));
-    let same = records.iter().all(|record| {
-        there.next() == Some((&record.key, &(record.value.clone(), record.revision)))
-    });
-    same && more == there.next().is_some()
 }
 
 #[cfg(test)]
@@ -303,8 +262,10 @@ mod tests {
 
     use super::super::tests::*;
     use super::*;
-    use crate::protocol::types::Entry;
+    use crate::protocol::message::Expect;
+    use crate::protocol::types::{Entry, Value};
     use crate::sim::Process;
+    use crate::sim::truth::write_id;
 
     const SET: KeySet = KeySet(0);
 
@@ -380,6 +341,27 @@ mod tests {
     #[test]
     fn a_write_that_is_not_at_its_position_is_rejected() {
         assert!(judged(&[(1, 2, put("a", "x"), Some(1), stored(1, 2))]).is_err());
+    }
+
+    #[test]
+    fn only_a_write_that_was_acknowledged_early_may_be_lost() {
+        let (lost, what, answer) = (entry(1, 1, "a", "x"), put("a", "x"), stored(1, 1));
+        let (process, operation, age_max) = (Process(1), OperationId(1), Span::ZERO);
+        let history = |ending, is_early: bool| {
+            let (mut checker, mut truth) = (Linearizable::default(), Truth::default());
+            if is_early {
+                let position = position(1, 1);
+                truth.take(&Fact::AnsweredEarly { process, set: SET, position, entry: &lost });
+            }
+            let invoked = Fact::Invoked { by: process, operation, set: SET, age_max, what: &what };
+            let ended = Fact::Ended { operation, write: lost.origin.map(write_id), ending };
+            checker.judge(Time(1), &invoked, &truth)?;
+            checker.judge(Time(2), &ended, &truth)?;
+            checker.finish(&truth)
+        };
+        assert_eq!(history(Ending::DoneEarly(&answer), true), Ok(()));
+        assert!(history(Ending::DoneEarly(&answer), false).is_err());
+        assert!(history(Ending::Done(&answer), true).is_err());
     }
 
     #[test]

@@ -20,8 +20,10 @@ pub mod monotonic;
 pub mod one_primary;
 pub mod read_exclusion;
 pub mod refusals_hold;
+pub mod revisions_unique;
 pub mod states_agree;
 pub mod true_alarms;
+pub mod watches;
 pub mod well_behaved;
 
 use std::fmt;
@@ -71,8 +73,10 @@ pub struct Invariants {
     one_primary: one_primary::OnePrimary,
     read_exclusion: read_exclusion::ReadExclusion,
     refusals_hold: refusals_hold::RefusalsHold,
+    revisions_unique: revisions_unique::RevisionsUnique,
     states_agree: states_agree::StatesAgree,
     true_alarms: true_alarms::TrueAlarms,
+    pub watches: watches::Watches,
     well_behaved: well_behaved::WellBehaved,
     /// Collects operations during the run, and checks their whole history at its end.
     pub linearizable: linearizable::Linearizable,
@@ -97,8 +101,10 @@ impl Invariants {
         judge(&mut self.one_primary, at, fact, truth)?;
         judge(&mut self.read_exclusion, at, fact, truth)?;
         judge(&mut self.refusals_hold, at, fact, truth)?;
+        judge(&mut self.revisions_unique, at, fact, truth)?;
         judge(&mut self.states_agree, at, fact, truth)?;
         judge(&mut self.true_alarms, at, fact, truth)?;
+        judge(&mut self.watches, at, fact, truth)?;
         judge(&mut self.well_behaved, at, fact, truth)?;
         judge(&mut self.linearizable, at, fact, truth)
     }

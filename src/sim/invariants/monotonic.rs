@@ -1,7 +1,7 @@
 //! A client never sees an older state of a key set than it has seen before.
 //!
 //! Reads that allow an age may miss what others have written, but never what their own session has
-//! seen or written.
+//! seen or written. A session learns nothing from a primary-only acknowledgement.
 
 use std::collections::BTreeMap;
 

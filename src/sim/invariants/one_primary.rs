@@ -22,6 +22,7 @@ impl Invariant for OnePrimary {
     fn judge(&mut self, _: Time, fact: &Fact<'_>, truth: &Truth) -> Result<(), String> {
         let (process, set, epoch) = match *fact {
             Fact::Opened { process, set, epoch } => (process, set, epoch),
+            Fact::AnsweredEarly { process, set, position, .. } => (process, set, position.epoch),
             // Any copy may answer these.
             Fact::Answered { request, .. } if request.read_level == ReadLevel::Any => return Ok(()),
             Fact::Answered { process, set, answer, .. } => match answer {

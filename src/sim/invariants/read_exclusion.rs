@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::Invariant;
-use crate::protocol::message::{Answer, ReadLevel};
+use crate::protocol::message::{Answer, ReadLevel, WATCH};
 use crate::protocol::time::Time;
 use crate::protocol::types::{Epoch, KeySet, LossEpoch};
 use crate::sim::truth::{Fact, Truth};
@@ -25,6 +25,10 @@ impl Invariant for ReadExclusion {
         // A copy answers these with a state that was current after they came: `linearizable` judges
         // that.
         if request.read_level == ReadLevel::Any {
+            return Ok(());
+        }
+        // A watch needs no lease: it returns committed history, which `watches` checks.
+        if request.expiry_ms == Some(WATCH) {
             return Ok(());
         }
         let Some(position) = answer.position() else { return Ok(()) };

@@ -23,14 +23,26 @@ impl World {
             | Fault::KillSoon(Node::Server(victim), _) => self.may_lose(victim),
             Fault::PutBack(victim) => self.may_put_back(victim),
             Fault::Clone(server) => !self.settings.spawn && self.has_old_image(server),
+            // A rebuild needs a server that knows the cluster.
+            Fault::LoseState { .. } => self.lost_state.is_none() && self.has_witness_besides(None),
+            Fault::Destroy(server) | Fault::Fence(Member { server, .. }) => {
+                self.lost_state.is_none() || self.has_witness_besides(Some(server))
+            }
             Fault::Power => self.settings.durable,
-            // The last servers cannot leave: no other server would hold their data.
+            // The last servers cannot leave: no other server would hold their data. During a
+            // rebuild, a server that stops may be the last one that knows the cluster.
             Fault::Stop(server) => {
-                self.servers.keys().all(|&it| it == server || !self.is_leaving(it))
+                self.lost_state.is_none()
+                    && self.servers.keys().all(|&it| it == server || !self.is_leaving(it))
                     && self.is_staying(server)
             }
             _ => true,
         }
+    }
+
+    fn has_witness_besides(&self, victim: Option<ServerId>) -> bool {
+        let mut others = self.servers.values().filter(|it| Some(it.id) != victim);
+        others.any(|it| it.member().is_some() && self.is_staying(it.id))
     }
 
     fn may_lose(&self, victim: ServerId) -> bool {
@@ -113,6 +125,29 @@ impl World {
                     && meta.machine.decided(row.set) == Some(configuration)
                     && self.members_agree(row.set, configuration)
             })
+    }
+
+    /// Whether redundancy is complete and no server is about to stop.
+    pub(super) fn is_at_rest(&self) -> bool {
+        self.is_whole()
+            && self.twins.is_empty()
+            && self.servers.keys().all(|&it| self.is_staying(it))
+    }
+
+    /// From complete redundancy on, the loss of a key set is a violation again.
+    pub(super) fn end_disaster_if_whole(&mut self) {
+        if self.siege.as_ref().is_some_and(|it| it.may_lose_sets)
+            && self.is_whole()
+            && let Some(siege) = &mut self.siege
+        {
+            siege.may_lose_sets = false;
+        }
+    }
+
+    /// The running servers that have a complete replica of `set`, however stale.
+    pub(super) fn holders_of_old_replica(&self, set: KeySet) -> Vec<ServerId> {
+        let replica = |server| self.running(server)?.worker.replica(set)?.old_copy();
+        self.servers.keys().copied().filter(|&it| replica(it).is_some()).collect()
     }
 
     /// Whether every member lives and acts in this configuration, its primary open.

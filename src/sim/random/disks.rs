@@ -36,7 +36,7 @@ impl Driver<'_> {
         let now = self.world.now();
         let servers: Vec<_> = self.world.servers.keys().copied().collect();
         let Some(images) = &mut self.images else { return };
-        if self.script.is_some() || now < images.next {
+        if now < images.next {
             return;
         }
         images.next = now + images.rng.span(Span::ZERO, images.gap_max);

@@ -7,7 +7,9 @@
 
 use std::collections::BTreeSet;
 
+use super::disasters::Disasters;
 use super::disks::Images;
+use super::idle::IdlePeriods;
 use super::moves::Moving;
 use super::options::{Options, Swarm};
 use super::power::Power;
@@ -17,6 +19,7 @@ use crate::protocol::time::{Span, Time};
 use crate::protocol::types::ServerId;
 use crate::sim::coverage::Moment;
 use crate::sim::faults::{Fault, KINDS, Kind};
+use crate::sim::features::Features;
 use crate::sim::invariants::Violation;
 use crate::sim::rng::Rng;
 use crate::sim::world::World;
@@ -34,6 +37,7 @@ pub(super) struct Driver<'a> {
     pub swarm: Swarm,
     pub rng: Rng,
     pub options: Options,
+    pub features: Features,
     /// For a run with power cuts.
     pub(super) power: Option<Power>,
     /// For a run in which servers fill up.
@@ -44,6 +48,9 @@ pub(super) struct Driver<'a> {
     pub(super) moving: Option<Moving>,
     /// For a run with several metaservers.
     pub(super) standbys: Option<Standbys>,
+    /// For a run with `rebuild`, `recover` or `revive`.
+    pub(super) disasters: Option<Disasters>,
+    pub(super) idle: Option<IdlePeriods>,
     /// Faults by time instead of drawn ones: those of an earlier run, or some of them.
     pub script: Option<std::vec::IntoIter<(Time, Fault)>>,
     pub(super) struck_last: Time,
@@ -103,6 +110,7 @@ impl Driver<'_> {
             if self.world.now() >= look {
                 look = self.world.now() + LOOK;
                 self.start_the_fallen(Span::from_millis(20));
+                self.repair_losses();
                 let Some(obstacle) = done(&self.world) else { return };
                 if self.world.now() >= end {
                     return self.blame("healed", obstacle);
@@ -133,12 +141,15 @@ impl Driver<'_> {
             if now >= look {
                 look = now + LOOK;
                 self.start_the_fallen(self.swarm.down_max);
-                self.cut_power_in_time();
-                self.fill_in_time();
-                self.move_in_time();
-                self.take_over_in_time();
-                self.restore_in_time();
-                if self.script.is_none() {
+                self.repair_losses();
+                self.idle_in_time();
+                if self.script.is_none() && !self.are_faults_paused() {
+                    self.cut_power_in_time();
+                    self.fill_in_time();
+                    self.move_in_time();
+                    self.take_over_in_time();
+                    self.restore_in_time();
+                    self.cause_disaster_in_time();
                     if now >= next_loss && self.world.is_whole() {
                         self.world.digest_copies();
                         if self.power.as_mut().is_none_or(Power::leaves_a_loss) {
@@ -155,7 +166,7 @@ impl Driver<'_> {
             if !self.step() {
                 break;
             }
-            self.take_moments(true);
+            self.take_moments(!self.are_faults_paused());
         }
     }
 
@@ -179,7 +190,7 @@ impl Driver<'_> {
                 siege.coverage.moment(moment.name);
             }
             match moment.name {
-                "lost" => {
+                "lost" if !self.world.siege.as_ref().is_some_and(|it| it.may_lose_sets) => {
                     let words = "a key set is lost within the budget of faults";
                     self.blame("kept", words.to_owned());
                 }

@@ -10,9 +10,11 @@
 //! as a script, all of them or some, which makes a failing run smaller.
 
 mod budget;
+mod disasters;
 mod disks;
 mod driver;
 mod forks;
+mod idle;
 mod moves;
 mod old_state;
 mod options;
@@ -24,16 +26,20 @@ mod standbys;
 use std::fmt;
 
 use super::Node;
+use super::counts::Counts;
 use super::coverage::Coverage;
 use super::faults::{Fault, Siege};
+use super::features::{Feature, Features};
 use super::invariants::{Invariant, Violation, calm, healed, linearizable};
 use super::network::NetworkSettings;
 use super::rng::Rng;
 use super::trace::Trace;
 use super::world::World;
 use crate::protocol::time::{Span, Time};
+use disasters::Disasters;
 use disks::Images;
 use driver::Driver;
+use idle::IdlePeriods;
 use moves::Moving;
 pub use options::Options;
 use options::{Swarm, draw_settings};
@@ -57,6 +63,7 @@ const SETTLING_MAX: u32 = 40;
 #[derive(Clone, Debug)]
 pub struct Report {
     pub seed: u64,
+    pub features: Features,
     pub violation: Option<Violation>,
     /// Identifies the run, if that was asked for: equal seeds give equal hashes.
     pub hash: u64,
@@ -75,6 +82,7 @@ pub struct Report {
     pub lasted: Span,
     /// Configurations that the metaserver installed.
     pub epochs: u64,
+    pub counts: Counts,
     pub coverage: Coverage,
     /// All faults, and all ends of faults, by true time.
     pub strikes: Vec<(Time, Fault)>,
@@ -96,6 +104,7 @@ impl fmt::Display for Report {
         if self.power_cuts > 0 {
             write!(f, ", {} power cuts", self.power_cuts)?;
         }
+        write!(f, ", features: {}", self.features)?;
         if let Some(violation) = &self.violation {
             write!(f, "\n  VIOLATION {violation}")?;
         }
@@ -118,24 +127,27 @@ pub fn simulate_with(
     observe: &mut dyn FnMut(&mut World),
 ) -> Report {
     let mut rng = Rng::new(seed);
-    let mut settings = draw_settings(&mut rng);
-    settings.durable |= options.power_cuts > 0 || options.images;
-    settings.spawn &= !options.standbys;
-    settings.idle_after = options.idle.then(|| settings.timing.suspect.scaled(2, 1));
+    let features = Features::draw(&mut rng).without(options.without) | options.with;
+    let has = |feature| features.has(feature);
+    let mut settings = draw_settings(&mut rng, features);
+    settings.durable |= options.power_cuts > 0;
     let mut world = World::new(settings, rng.next_u64(), Trace::new(options.hash, options.text));
     world.siege = Some(Siege::default());
     world.steps_max = options.steps_max;
     let swarm = Swarm::draw(&mut rng);
     let mut driver = Driver {
         world,
-        swarm: if options.idle { swarm.calmed() } else { swarm },
+        swarm,
         rng,
         options,
+        features,
         power: Power::new(seed, options.power_cuts),
-        filling: options.space.then(|| Filling::new(seed)),
-        images: options.images.then(|| Images::new(seed)),
-        moving: options.moves.then(|| Moving::new(seed)),
-        standbys: options.standbys.then(|| Standbys::new(seed)),
+        filling: has(Feature::Space).then(|| Filling::new(seed)),
+        images: has(Feature::Images).then(|| Images::new(seed)),
+        moving: has(Feature::Moves).then(|| Moving::new(seed)),
+        standbys: has(Feature::Standbys).then(|| Standbys::new(seed)),
+        disasters: Disasters::new(seed, features),
+        idle: has(Feature::Idle).then(|| IdlePeriods::new(seed)),
         script: script.map(Vec::into_iter),
         struck_last: Time(0),
         observe,
@@ -147,10 +159,10 @@ pub fn simulate_with(
         rolling: Vec::new(),
     };
     driver.begin();
-    let state = options.images.then(|| driver.world.meta.disk.clone());
+    let state = has(Feature::Images).then(|| driver.world.meta.disk.clone());
     driver.trouble();
     driver.heal();
-    if options.images {
+    if has(Feature::Images) {
         driver.put_state_back(seed, state);
         driver.part_histories(seed);
     }
@@ -195,6 +207,7 @@ impl Driver<'_> {
         self.settle();
         self.stay_calm();
         self.ask_everywhere();
+        self.await_watches();
         self.world.digest_copies();
         if self.world.violation.is_none() {
             self.judge_history();
@@ -207,7 +220,7 @@ impl Driver<'_> {
         let obstacle = |world: &World| absent(world).or_else(|| healed::obstacle(world));
         let timing = self.world.settings.timing;
         let started = timing.grace + timing.reconnect + SETTLING;
-        let settling = if self.options.space { SETTLING_SPACE.max(started) } else { started };
+        let settling = if self.filling.is_some() { SETTLING_SPACE.max(started) } else { started };
         for _ in 0..SETTLING_MAX {
             self.wait(self.options.heal_max, obstacle);
             let before = calm::epochs(&self.world.truth);
@@ -225,10 +238,10 @@ impl Driver<'_> {
         self.wait_for(CALM);
         let after = calm::epochs(&self.world.truth);
         let siege = self.world.siege.as_ref();
-        let faults = siege.map_or(0, |siege| {
-            siege.coverage.faults() + siege.power_cuts() + siege.moves() + siege.takeovers()
-        });
-        let judged = calm::unchanged(&before, &after).and_then(|()| calm::bounded(&after, faults));
+        let faults = siege.map_or(0, |siege| siege.coverage.faults() + siege.other_faults());
+        let configurations = calm::configurations(&self.world.truth);
+        let judged =
+            calm::unchanged(&before, &after).and_then(|()| calm::bounded(&configurations, faults));
         if let Err(words) = judged {
             self.blame("calm", words);
         }
@@ -245,11 +258,14 @@ impl Driver<'_> {
     }
 
     fn report(self, seed: u64) -> Report {
-        let world = self.world;
+        let mut world = self.world;
+        world.count_lost_writes();
         let siege = world.siege.unwrap_or_default();
-        let epochs = world.truth.configurations.values().map(|it| it.epoch.0).sum();
+        let epochs = world.truth.history.len() as u64;
         Report {
             seed,
+            features: self.features,
+            counts: world.counts,
             hash: world.trace.hash(),
             steps: world.trace.steps(),
             power_cuts: siege.power_cuts(),

@@ -7,6 +7,7 @@ use super::driver::Driver;
 use crate::protocol::message::{ClusterAnswer, ClusterRequest};
 use crate::protocol::time::{Span, Time};
 use crate::protocol::types::ServerId;
+use crate::sim::counts::Count;
 use crate::sim::faults::Fault;
 use crate::sim::rng::Rng;
 
@@ -40,7 +41,7 @@ impl Driver<'_> {
         let servers: Vec<ServerId> = self.world.servers.keys().copied().collect();
         let copies = self.world.settings.copies;
         let Some(moving) = &mut self.moving else { return };
-        if self.script.is_some() || now < moving.next {
+        if now < moving.next {
             return;
         }
         moving.next = now + moving.rng.span(Span::ZERO, moving.gap_max);
@@ -51,12 +52,13 @@ impl Driver<'_> {
             // Never fewer than at the beginning: `is_whole` demands that many.
             _ => Fault::Copies(copies + moving.rng.below(2) as u16),
         };
+        self.world.counts.add(Count::Moves, 1);
         self.world.strike(fault);
     }
 
     /// Takes all moves back, and waits until the metaserver has written that down.
     pub(super) fn take_moves_back(&mut self) {
-        if !self.options.moves {
+        if self.moving.is_none() {
             return;
         }
         self.world.scale_to(None);

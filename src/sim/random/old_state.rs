@@ -38,6 +38,7 @@ impl Driver<'_> {
         let obstacle = |world: &World| absent(world).or_else(|| healed::obstacle(world));
         self.wait(WHOLE, obstacle);
         self.ask_everywhere();
+        self.await_watches();
         self.world.digest_copies();
         if self.world.violation.is_none() {
             self.judge_history();

@@ -4,9 +4,12 @@
 //! in detail. One run has no message loss and many kills, the next one has pauses and slow disks.
 
 use crate::protocol::limits::Limits;
+use crate::protocol::message::{KeyRules, OnPending};
 use crate::protocol::time::Span;
 use crate::protocol::timing::{DRIFT_PPM, Timing};
+use crate::protocol::types::Key;
 use crate::sim::clock::Rates;
+use crate::sim::features::{Feature, Features};
 use crate::sim::network::NetworkSettings;
 use crate::sim::rng::Rng;
 use crate::sim::{Settings, faults};
@@ -19,19 +22,10 @@ pub struct Options {
     /// If this is not zero, the trouble ends after this many power cuts instead, and all servers
     /// are durable.
     pub power_cuts: u64,
-    /// Servers fill up, and have room again.
-    pub space: bool,
-    /// Servers start from earlier images of their disks, and so do clones of them. At the end the
-    /// metaserver starts from an earlier state too. All servers are durable then.
-    pub images: bool,
-    /// An administrator drains servers and changes the number of copies.
-    pub moves: bool,
-    /// Clients change several keys at once, too.
-    pub transactions: bool,
-    /// Several metaservers take over from one another. None of them starts servers.
-    pub standbys: bool,
-    /// Faults are so rare that workers become idle between them.
-    pub idle: bool,
+    /// Features that the world has whatever its seed draws.
+    pub with: Features,
+    /// Features that the seed may not draw. `with` takes precedence.
+    pub without: Features,
     /// The trouble ends after this much virtual time at the latest.
     pub trouble: Span,
     /// How long after the last fault everything must be whole again.
@@ -49,12 +43,8 @@ impl Default for Options {
         Options {
             failovers: 200,
             power_cuts: 0,
-            space: false,
-            images: false,
-            moves: false,
-            transactions: false,
-            standbys: false,
-            idle: false,
+            with: Features::NONE,
+            without: Features::NONE,
             trouble: Span::from_millis(200_000),
             heal_max: Span::from_millis(60_000),
             steps_max: 3_000_000,
@@ -65,7 +55,7 @@ impl Default for Options {
 }
 
 /// The world of a seed.
-pub(super) fn draw_settings(rng: &mut Rng) -> Settings {
+pub(super) fn draw_settings(rng: &mut Rng, features: Features) -> Settings {
     let copies = rng.between(2, 3) as u16;
     let servers = copies + [1, 1, 2][rng.below(3) as usize];
     let key_sets = [1, 2, 3, 4, 6, 8][rng.below(6) as usize];
@@ -80,12 +70,16 @@ pub(super) fn draw_settings(rng: &mut Rng) -> Settings {
         idle: Span::from_millis([300, 1_000, 3_000][rng.below(3) as usize]),
         reconnect_max: Span::from_millis([50, 200][rng.below(2) as usize]),
     };
+    let timing = draw_timing(rng);
+    let rules = draw_key_rules(rng, key_sets);
     Settings {
-        spawn: rng.chance(500_000),
-        durable: rng.chance(400_000),
+        spawn: rng.chance(600_000) && !features.has(Feature::Standbys),
+        durable: rng.chance(400_000) || features.has(Feature::Images),
+        idle_after: features.has(Feature::Idle).then(|| timing.suspect.scaled(2, 1)),
+        key_rules: if features.has(Feature::KeyRules) { rules } else { KeyRules::default() },
         min_write_copies: if rng.chance(150_000) { 2 } else { 1 },
-        timing: draw_timing(rng),
-        limits: draw_limits(rng),
+        timing,
+        limits: draw_limits(rng, features),
         network,
         disk_min: Span::from_micros(50),
         disk_max: Span::from_micros([100, 5_000, 50_000][rng.below(3) as usize]),
@@ -107,18 +101,47 @@ fn draw_timing(rng: &mut Rng) -> Timing {
     Timing::new(lease.scaled(1, 3), lease, Timing::grace_floor(lease))
 }
 
-/// The usual limits, or limits so low that windows fill, copies take many chunks and duplicate
-/// records are forgotten.
-fn draw_limits(rng: &mut Rng) -> Limits {
+/// Each limit is the default or tiny, so that windows and queues fill, copies and scans take many
+/// pages, and duplicate records are forgotten.
+fn draw_limits(rng: &mut Rng, features: Features) -> Limits {
     let usual = Limits::default();
+    // Every failover skips this many ops, so the default would take most of a run's time.
+    let early_ops_max =
+        if rng.chance(30_000) { usual.early_ops_max } else { one_of(rng, [1, 2, 4, 12]) };
+    let has_early_writes = features.has(Feature::PrimaryOnly) || features.has(Feature::KeyRules);
+    let history = usual.watch_history_bytes_max;
     Limits {
-        window_ops_max: [usual.window_ops_max, 6][rng.below(2) as usize],
-        dedup_records_max: [usual.dedup_records_max, 12][rng.below(2) as usize],
-        learner_lag_ops_max: [usual.learner_lag_ops_max, 8][rng.below(2) as usize],
-        chunk_items_max: [usual.chunk_items_max, 1, 2][rng.below(3) as usize],
-        prepare_bytes_max: [usual.prepare_bytes_max, 64][rng.below(2) as usize],
+        early_ops_max: if has_early_writes || rng.chance(200_000) { early_ops_max } else { 0 },
+        watch_history_bytes_max: one_of(rng, [history, history, 1, 300, 2_000, 10_000]),
+        window_ops_max: one_of(rng, [usual.window_ops_max, usual.window_ops_max, 2, 6]),
+        window_bytes_max: one_of(rng, [usual.window_bytes_max, usual.window_bytes_max, 64]),
+        queue_requests_max: one_of(rng, [usual.queue_requests_max, usual.queue_requests_max, 4]),
+        dedup_records_max: one_of(rng, [usual.dedup_records_max, 12]),
+        expiries_bytes_max: one_of(rng, [usual.expiries_bytes_max, usual.expiries_bytes_max, 1]),
+        learner_lag_ops_max: one_of(rng, [usual.learner_lag_ops_max, 8]),
+        chunk_bytes_max: one_of(rng, [usual.chunk_bytes_max, 16]),
+        chunk_items_max: one_of(rng, [usual.chunk_items_max, 1, 2]),
+        changes_items_max: one_of(rng, [usual.changes_items_max, 1, 2]),
+        chunks_in_flight_max: one_of(rng, [usual.chunks_in_flight_max, 1]),
+        prepare_bytes_max: one_of(rng, [usual.prepare_bytes_max, 64]),
+        page_items_max: one_of(rng, [usual.page_items_max, 1, 2]),
+        page_bytes_max: one_of(rng, [usual.page_bytes_max, 1, 24]),
+        datagram_sets_max: one_of(rng, [usual.datagram_sets_max, usual.datagram_sets_max, 2]),
         ..usual
     }
+}
+
+pub(super) fn one_of<T: Copy, const N: usize>(rng: &mut Rng, choices: [T; N]) -> T {
+    choices[rng.below(N as u64) as usize]
+}
+
+/// A rule for all keys or for the keys of one key set, and sometimes an exception within it.
+fn draw_key_rules(rng: &mut Rng, key_sets: u16) -> KeyRules {
+    let set = rng.below(key_sets.into());
+    let prefix = if rng.chance(600_000) { String::new() } else { format!("{set}/") };
+    let on_pending = one_of(rng, [OnPending::Wait, OnPending::Refuse]);
+    let exception = rng.chance(500_000).then(|| (Key::from(format!("{set}/0")), None));
+    KeyRules([(Key::from(prefix), Some(on_pending))].into_iter().chain(exception).collect())
 }
 
 fn draw_rates(rng: &mut Rng) -> Rates {
@@ -147,18 +170,14 @@ pub(super) struct Swarm {
     pub shares: [u64; faults::KINDS.len()],
     /// Operations that clients begin for every failover.
     pub operations: u64,
+    /// Keys of each key set: few, so that operations meet each other.
+    pub keys: usize,
     pub think_max: Span,
     pub patience: Span,
     pub reads_ppm: u64,
 }
 
 impl Swarm {
-    /// The same with long pauses between faults, and between requests.
-    pub(super) fn calmed(self) -> Swarm {
-        let (rest_max, gap_max) = (Span::from_millis(8_000), Span::from_millis(8_000));
-        Swarm { rest_max, gap_max, think_max: self.think_max.scaled(100, 1), operations: 4, ..self }
-    }
-
     pub(super) fn draw(rng: &mut Rng) -> Swarm {
         let mut shares = [0; faults::KINDS.len()];
         for share in &mut shares {
@@ -175,6 +194,7 @@ impl Swarm {
             down_max: Span::from_millis([20, 100, 600][rng.below(3) as usize]),
             shares,
             operations: 48,
+            keys: one_of(rng, [2, 2, 4]),
             think_max: Span::from_millis([2, 10, 40][rng.below(3) as usize]),
             patience: Span::from_millis(rng.between(200, 4_000)),
             reads_ppm: rng.between(200_000, 700_000),

@@ -3,25 +3,31 @@
 //! Every failover gives them operations to begin, so that their number follows the failures and
 //! quiet time costs little.
 
+use std::collections::BTreeMap;
+
 use super::driver::Driver;
+use super::options::one_of;
 use crate::protocol::message::Operation;
 use crate::protocol::time::Span;
-use crate::protocol::types::ServerId;
+use crate::protocol::types::{Key, ServerId};
+use crate::protocol::watch::{Scope, Start};
+use crate::sim::features::{Feature, Features};
+use crate::sim::watchers::Consumer;
 use crate::sim::workload::{Workload, keys_for};
 use crate::sim::world::World;
 
-/// Keys of each key set: few, so that operations meet each other.
-const KEYS: usize = 2;
-
 /// How long a last operation on a healed cluster may take.
 const LAST_WORD: Span = Span::from_millis(10_000);
+
+/// How long a watch on a healed cluster may take to catch up.
+const CATCH_UP_MAX: Span = Span::from_millis(20_000);
 
 impl Driver<'_> {
     /// Adds clients that follow the view, and for each server one that asks only this server.
     pub(super) fn invite(&mut self) {
         let key_sets = self.world.settings.key_sets;
         let workload = Workload {
-            keys: keys_for(key_sets, KEYS),
+            keys: keys_for(key_sets, self.swarm.keys),
             key_sets,
             think_min: Span::from_micros(100),
             think_max: self.swarm.think_max,
@@ -31,22 +37,52 @@ impl Driver<'_> {
             reads_ppm: self.swarm.reads_ppm,
             scans_ppm: 30_000,
             last_moment: self.rng.chance(500_000),
-            transactions: false,
+            features: self.features,
+            revisions: BTreeMap::new(),
             wishing: false,
         };
         for _ in 0..self.rng.between(1, 3) {
-            let transactions = self.options.transactions;
-            let workload = Workload { transactions, ..workload.clone() };
-            self.clients.push(self.world.add_client(None, Some(workload)));
+            self.clients.push(self.world.add_client(None, Some(workload.clone())));
         }
         for server in 1..=self.world.settings.servers {
             let pinned = Some(ServerId(server));
             self.clients.push(self.world.add_client(pinned, Some(workload.clone())));
         }
         if self.rng.chance(700_000) {
+            let workload = Workload { features: Features::NONE, ..workload };
             self.clients.push(self.world.add_repeater(Some(workload)));
         }
+        if self.features.has(Feature::Watches) {
+            (0..self.rng.between(1, 3)).for_each(|_| self.invite_watcher());
+        }
         self.pay(2);
+    }
+
+    /// Adds a watch of all keys, of one key set's keys, or of one key.
+    fn invite_watcher(&mut self) {
+        let rng = &mut self.rng;
+        let keys = keys_for(self.world.settings.key_sets, self.swarm.keys);
+        let key = rng.pick(&keys).cloned().unwrap_or_default();
+        let scope = match rng.below(4) {
+            0 => Scope::Key(key),
+            1 => Scope::Prefix(key.slice(..2)),
+            _ => Scope::Prefix(Key::new()),
+        };
+        let start = if rng.chance(500_000) { Start::State } else { Start::Now };
+        let consumer = Consumer {
+            pause_max: Span::from_millis(one_of(rng, [0, 5, 100, 1_000])),
+            resume_ppm: one_of(rng, [0, 5_000, 50_000]),
+            timeout: Span::from_millis(one_of(rng, [500, 5_000, 70_000])),
+        };
+        self.world.add_watcher(scope, start, consumer);
+    }
+
+    /// Waits until every watch has delivered every committed change.
+    pub(super) fn await_watches(&mut self) {
+        self.world.hurry_watchers();
+        self.wait(CATCH_UP_MAX, |world| {
+            world.watchers.keys().find_map(|&it| world.invariants.watches.lag(it, &world.truth))
+        });
     }
 
     /// Gives clients the operations that go with `failovers`.
@@ -64,11 +100,20 @@ impl Driver<'_> {
         }
     }
 
+    /// Takes back the operations that clients have not begun.
+    pub(super) fn pause_clients(&mut self) {
+        for client in self.world.clients.values_mut() {
+            if let Some(workload) = &mut client.running.workload {
+                workload.left = 0;
+            }
+        }
+    }
+
     /// Reads and writes every key once more, with a new client that no fault has hit.
     pub(super) fn ask_everywhere(&mut self) {
         let client = self.world.add_client(None, None);
         let mut asked = Vec::new();
-        for key in keys_for(self.world.settings.key_sets, KEYS) {
+        for key in keys_for(self.world.settings.key_sets, self.swarm.keys) {
             let get = Operation::Get { key: key.clone() };
             asked.push(self.world.submit(client, get, LAST_WORD.scaled(2, 1)));
             let value = self.world.next_operation().to_string().into_bytes().into();

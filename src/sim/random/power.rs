@@ -72,7 +72,7 @@ impl Driver<'_> {
     pub(super) fn cut_power_in_time(&mut self) {
         let now = self.world.now();
         let Some(power) = &self.power else { return };
-        if self.script.is_some() || power.is_over() || now < power.not_before {
+        if power.is_over() || now < power.not_before {
             return;
         }
         let due = match power.when {

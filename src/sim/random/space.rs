@@ -35,7 +35,7 @@ impl Driver<'_> {
         let now = self.world.now();
         let servers: Vec<_> = self.world.servers.keys().copied().collect();
         let Some(filling) = &mut self.filling else { return };
-        if self.script.is_some() || now < filling.next {
+        if now < filling.next {
             return;
         }
         filling.next = now + filling.rng.span(Span::ZERO, filling.gap_max);

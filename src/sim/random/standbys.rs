@@ -7,6 +7,8 @@ use crate::protocol::time::{Span, Time};
 use crate::sim::faults::Fault;
 use crate::sim::rng::Rng;
 
+const BURST_GAP_MAX: Span = Span::from_millis(100);
+
 /// When the next takeover is due.
 #[derive(Clone, Debug)]
 pub(super) struct Standbys {
@@ -19,7 +21,7 @@ pub(super) struct Standbys {
 impl Standbys {
     pub fn new(seed: u64) -> Standbys {
         let mut rng = Rng::new(seed.rotate_left(29) ^ 0x7374_616e_6420_6279);
-        let gap_max = Span::from_millis([100, 1_000, 5_000][rng.below(3) as usize]);
+        let gap_max = Span::from_millis([2_000, 8_000, 20_000][rng.below(3) as usize]);
         Standbys { rng, gap_max, next: Time(0) }
     }
 }
@@ -29,10 +31,12 @@ impl Driver<'_> {
     pub(super) fn take_over_in_time(&mut self) {
         let now = self.world.now();
         let Some(standbys) = &mut self.standbys else { return };
-        if self.script.is_some() || now < standbys.next {
+        if now < standbys.next {
             return;
         }
-        standbys.next = now + standbys.rng.span(Span::ZERO, standbys.gap_max);
+        // Takeovers come in bursts. Without pauses between them, no recovery would ever finish.
+        let gap_max = if standbys.rng.chance(600_000) { BURST_GAP_MAX } else { standbys.gap_max };
+        standbys.next = now + standbys.rng.span(Span::ZERO, gap_max);
         let paused_max = Span::from_millis([1, 50, 2_000][standbys.rng.below(3) as usize]);
         let paused = standbys.rng.span(Span::ZERO, paused_max);
         self.world.strike(Fault::TakeOver(paused));

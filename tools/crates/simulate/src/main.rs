@@ -6,16 +6,18 @@
 mod cost;
 mod summary;
 
+use std::panic::catch_unwind;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow};
 use clap::Parser;
 use tandem::clock;
 use tandem::protocol::time::Span;
+use tandem::sim::features::{Feature, Features};
 use tandem::sim::{Options, Report, simulate};
 use tandem_simulate::Output;
 use tandem_simulate::shrink::shrink;
@@ -36,9 +38,6 @@ const POWER_CUT_MAX: Span = Span::from_millis(10_000);
 /// The most inputs of a run, for each of its power cuts.
 const STEPS_MAX: u64 = 50_000;
 
-/// The most attempts to reduce a failing run.
-const SHRINK_RUNS_MAX: u32 = 150;
-
 /// Runs seeded worlds of the production machines under faults of all kinds, and judges every
 /// answer, every lease, every configuration, and whether all is whole again in the end.
 #[derive(Clone, Debug, Parser)]
@@ -54,23 +53,30 @@ struct Arguments {
     /// what was not synced. All servers are durable then.
     #[arg(long, default_value_t = 0)]
     power_cuts: u64,
-    /// Let servers fill up and have room again, so that writes are refused and key sets move.
+    /// Force these features in every world, in addition to those that its seed draws: `all`, or a
+    /// comma-separated list of watches, updates, transactions, primary-only, key-rules,
+    /// confirmed-reads, idle, moves, standbys, space, images, rebuild, recover and revive.
+    #[arg(long, value_name = "FEATURES", default_value_t = Features::NONE)]
+    with: Features,
+    /// Draw none of these features. `--without all --with moves` runs one feature alone.
+    #[arg(long, value_name = "FEATURES", default_value_t = Features::NONE)]
+    without: Features,
+    /// The same as `--with space`: servers run low on disk space.
     #[arg(long)]
     space: bool,
-    /// Start servers from earlier images of their disks, in their place and beside them. All
-    /// servers are durable then.
+    /// The same as `--with images`: servers and clones start from old disk images.
     #[arg(long)]
     images: bool,
-    /// Drain servers and change the number of copies, beside all else.
+    /// The same as `--with moves`: servers are drained, and the number of replicas changes.
     #[arg(long)]
     moves: bool,
-    /// Change several keys at once, beside all else.
+    /// The same as `--with transactions`.
     #[arg(long)]
     transactions: bool,
-    /// Let several metaservers take over from one another, beside all else.
+    /// The same as `--with standbys`: standby metaservers take over.
     #[arg(long)]
     standbys: bool,
-    /// Faults and requests are so rare that workers become idle between them.
+    /// The same as `--with idle`: faults and requests pause until workers become idle.
     #[arg(long)]
     idle: bool,
     /// Instead, measure what a death and a join cost the metaserver, with 3 to 300 servers.
@@ -96,6 +102,9 @@ struct Arguments {
     /// Go on after a broken property, until that many seeds broke one.
     #[arg(long, default_value_t = 1)]
     broken_max: usize,
+    /// The most runs to spend on reducing a failing run to fewer faults; 0 keeps it whole.
+    #[arg(long, default_value_t = 150)]
+    shrink_runs: u32,
     /// Print a line for every seed.
     #[arg(long)]
     verbose: bool,
@@ -107,17 +116,17 @@ struct Arguments {
 impl Arguments {
     /// The options of one seed's run.
     fn options(&self) -> Options {
-        let usual = Options {
-            hash: false,
-            text: false,
-            space: self.space,
-            images: self.images,
-            moves: self.moves,
-            transactions: self.transactions,
-            standbys: self.standbys,
-            idle: self.idle,
-            ..Options::default()
-        };
+        let flags = [
+            (self.space, Feature::Space),
+            (self.images, Feature::Images),
+            (self.moves, Feature::Moves),
+            (self.transactions, Feature::Transactions),
+            (self.standbys, Feature::Standbys),
+            (self.idle, Feature::Idle),
+        ];
+        let flagged = flags.into_iter().filter_map(|(is_set, it)| is_set.then_some(it)).collect();
+        let (with, without) = (self.with | flagged, self.without);
+        let usual = Options { hash: false, text: false, with, without, ..Options::default() };
         if self.power_cuts == 0 {
             return Options { failovers: self.length, ..usual };
         }
@@ -199,7 +208,11 @@ fn work(shared: &Shared) -> Result<()> {
         let seed = shared.next.fetch_add(1, Ordering::Relaxed);
         let twice = seed.is_multiple_of(TWICE);
         let options = Options { hash: twice, ..shared.options };
-        let report = simulate(seed, options);
+        // The message of the panic is on standard error, and does not name the seed.
+        let report = catch_unwind(|| simulate(seed, options)).map_err(|_| {
+            shared.stop.store(true, Ordering::Relaxed);
+            anyhow!("seed {seed} panicked: repeat it with the same options and --seed {seed}")
+        })?;
         let strayed = twice && {
             let again = simulate(seed, options);
             (again.hash, again.steps) != (report.hash, report.steps)
@@ -226,7 +239,7 @@ fn work(shared: &Shared) -> Result<()> {
 /// Reduces the failing run, reports the remaining faults, and writes its trace.
 fn keep_trace(arguments: &Arguments, report: &Report, options: Options) -> Result<PathBuf> {
     println!("{report}");
-    let smaller = shrink(report, options, SHRINK_RUNS_MAX);
+    let smaller = shrink(report, options, arguments.shrink_runs);
     let mut recipe = Recipe::of(report, options, None);
     if let Some(smaller) = smaller {
         let faults = smaller.kept.iter().map(|&place| report.strikes[place]);

@@ -18,7 +18,7 @@ pub struct Smaller {
 /// runs.
 #[must_use]
 pub fn shrink(report: &Report, options: Options, runs_max: u32) -> Option<Smaller> {
-    let broken = report.violation.as_ref()?.invariant;
+    let broken = report.violation.as_ref().filter(|_| runs_max > 0)?.invariant;
     let options = Options { hash: true, text: false, ..options };
     let strikes = &report.strikes;
     let run = |kept: &[usize]| {
@@ -54,5 +54,8 @@ pub fn shrink(report: &Report, options: Options, runs_max: u32) -> Option<Smalle
 /// Whether this event begins a fault, as opposed to ending one.
 #[must_use]
 pub fn is_beginning(fault: Fault) -> bool {
-    !matches!(fault, Fault::Start(_) | Fault::Mend(..) | Fault::MendAll)
+    !matches!(
+        fault,
+        Fault::Start(_) | Fault::Mend(..) | Fault::MendAll | Fault::Recover(..) | Fault::Revive(_)
+    )
 }

@@ -1,12 +1,15 @@
 //! The sum of all runs: figures, coverage, and failures.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde_json::{Map, Value, json};
 use tandem::clock;
 use tandem::protocol::time::Time;
 use tandem::sim::Report;
+use tandem::sim::counts::{Count, Counts};
 use tandem::sim::coverage::{self, Coverage, MOMENTS};
+use tandem::sim::features::Feature;
 
 /// The results of all runs.
 pub struct Summary {
@@ -21,6 +24,9 @@ pub struct Summary {
     steps: u64,
     epochs: u64,
     virtual_ms: u64,
+    counts: Counts,
+    /// The number of worlds with each feature.
+    worlds: BTreeMap<Feature, u64>,
     coverage: Coverage,
     broken: Vec<(u64, String, Option<PathBuf>)>,
     gaps: Vec<String>,
@@ -40,6 +46,8 @@ impl Summary {
             steps: 0,
             epochs: 0,
             virtual_ms: 0,
+            counts: Counts::default(),
+            worlds: Feature::ALL.into_iter().map(|it| (it, 0)).collect(),
             coverage: Coverage::default(),
             broken: Vec::new(),
             gaps: Vec::new(),
@@ -56,6 +64,10 @@ impl Summary {
         self.steps += report.steps;
         self.epochs += report.epochs;
         self.virtual_ms += report.lasted.as_millis();
+        self.counts.merge(&report.counts);
+        for feature in report.features.iter() {
+            *self.worlds.entry(feature).or_default() += 1;
+        }
         self.coverage.add(&report.coverage);
         if let Some(violation) = &report.violation {
             self.broken.push((report.seed, violation.to_string(), trace));
@@ -86,7 +98,12 @@ impl Summary {
         let elapsed_ms = clock::now().since(self.began).as_millis().max(1);
         let a_minute = |count: u64| count * 60_000 / elapsed_ms;
         let per_failover = |count: u64| count as f64 / self.failovers.max(1) as f64;
-        println!("{}", self.coverage);
+        println!("{}\n", self.coverage);
+        for count in Count::ALL {
+            println!("{:<36}{:>10}", count.name().replace('_', " "), self.counts.of(count));
+        }
+        let worlds = self.worlds.iter().map(|(it, worlds)| format!("{} {worlds}", it.name()));
+        println!("seeds by feature: {}", worlds.collect::<Vec<_>>().join(", "));
         println!(
             "{} seeds, {} of them twice; {} failovers, {} operations ({:.1} a failover), {} \
              faults, {} epochs, {} inputs ({:.0} a failover), {:.1} hours of virtual time",
@@ -141,6 +158,12 @@ impl Summary {
             .iter()
             .map(|name| ((*name).to_owned(), self.coverage.moments(name).into()))
             .collect();
+        let counts: Map<String, Value> = Count::ALL
+            .iter()
+            .map(|it| (it.name().to_owned(), self.counts.of(*it).into()))
+            .collect();
+        let features: Map<String, Value> =
+            self.worlds.iter().map(|(it, &worlds)| (it.name().to_owned(), worlds.into())).collect();
         let broken: Vec<Value> = self
             .broken
             .iter()
@@ -155,6 +178,7 @@ impl Summary {
             "operations": self.operations, "inputs": self.steps, "epochs": self.epochs,
             "faults": self.coverage.faults(), "virtual_ms": self.virtual_ms,
             "broken": broken, "gaps": self.gaps, "cells": cells, "moments": moments,
+            "counts": counts, "seeds_by_feature": features,
         })
     }
 }

@@ -11,6 +11,7 @@ use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 use tandem::protocol::time::{Span, Time};
 use tandem::sim::faults::Fault;
+use tandem::sim::features::Features;
 use tandem::sim::{Options, Report, simulate, simulate_with};
 
 /// The most lines of text in a file.
@@ -59,31 +60,15 @@ impl Recipe {
     }
 
     fn to_json(&self) -> Value {
-        let Options {
-            failovers,
-            power_cuts,
-            space,
-            images,
-            moves,
-            transactions,
-            standbys,
-            idle,
-            trouble,
-            heal_max,
-            steps_max,
-            ..
-        } = self.options;
+        let Options { failovers, power_cuts, with, without, trouble, heal_max, steps_max, .. } =
+            self.options;
         json!({
             "version": self.version,
             "seed": self.seed,
             "failovers": failovers,
             "power_cuts": power_cuts,
-            "space": space,
-            "images": images,
-            "moves": moves,
-            "transactions": transactions,
-            "standbys": standbys,
-            "idle": idle,
+            "with": with.to_string(),
+            "without": without.to_string(),
             "trouble_ms": trouble.as_millis(),
             "heal_ms_max": heal_max.as_millis(),
             "steps_max": steps_max,
@@ -96,6 +81,7 @@ impl Recipe {
     fn from_json(value: &Value) -> Option<Recipe> {
         let number = |name: &str| value.get(name)?.as_u64();
         let text = |name: &str| Some(value.get(name)?.as_str()?.to_owned());
+        let features = |name: &str| text(name).map_or(Some(Features::NONE), |it| it.parse().ok());
         let kept = value.get("kept").and_then(Value::as_array).map(|places| {
             places.iter().filter_map(|it| it.as_u64().map(|it| it as usize)).collect()
         });
@@ -105,12 +91,8 @@ impl Recipe {
             options: Options {
                 failovers: number("failovers")?,
                 power_cuts: number("power_cuts").unwrap_or(0),
-                space: value.get("space").and_then(Value::as_bool).unwrap_or(false),
-                images: value.get("images").and_then(Value::as_bool).unwrap_or(false),
-                moves: value.get("moves").and_then(Value::as_bool).unwrap_or(false),
-                transactions: value.get("transactions").and_then(Value::as_bool).unwrap_or(false),
-                standbys: value.get("standbys").and_then(Value::as_bool).unwrap_or(false),
-                idle: value.get("idle").and_then(Value::as_bool).unwrap_or(false),
+                with: features("with")?,
+                without: features("without")?,
                 trouble: Span::from_millis(number("trouble_ms")?),
                 heal_max: Span::from_millis(number("heal_ms_max")?),
                 steps_max: number("steps_max")?,
@@ -171,10 +153,8 @@ mod tests {
             options: Options {
                 text: true,
                 power_cuts: 3,
-                space: true,
-                moves: true,
-                standbys: true,
-                idle: true,
+                with: "space,moves".parse().expect("two features"),
+                without: Features::ALL,
                 ..Options::default()
             },
             kept: Some(vec![1, 5]),

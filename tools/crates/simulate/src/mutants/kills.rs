@@ -14,7 +14,7 @@ use tandem::mutants::Mutant;
 
 const HEAD: &str = "\
 # What found each planted bug: its name, the check that was broken, and where. Written by
-# `tools/mutants --search --write`, replayed by `tools/mutants`.
+# `tools/mutants --write`, replayed by `tools/mutants`.
 ";
 
 /// The run that found a bug.
@@ -83,7 +83,7 @@ impl Kills {
 fn parse(line: &str) -> Result<(Mutant, Kill)> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let [name, check, place, rest @ ..] = words.as_slice() else {
-        bail!("a kill is a name, a check and a place: run tools/mutants --search --write");
+        bail!("a kill is a name, a check and a place: fix or delete this line");
     };
     let mutant = Mutant::ALL.iter().copied().find(|it| it.name() == *name);
     let mutant = mutant.with_context(|| format!("no mutant is called '{name}'"))?;

@@ -56,8 +56,9 @@ struct Arguments {
     /// Search in runs with that many power cuts each instead of the usual ones.
     #[arg(long, default_value_t = 0, requires = "search", conflicts_with = "write")]
     power_cuts: u64,
-    /// Write what the search found into the file of known kills.
-    #[arg(long, requires = "search")]
+    /// Update the file of known kills with what was found. Without --search, only the bugs whose
+    /// known kill has moved are searched for.
+    #[arg(long)]
     write: bool,
     /// Bugs looked for at a time; as many as there are cores unless told otherwise.
     #[arg(long)]

@@ -57,7 +57,7 @@ pub fn print(rows: &[Row], json: bool) {
     let moved: Vec<_> = rows.iter().filter(|it| it.moved).map(|it| it.mutant.name()).collect();
     if !moved.is_empty() {
         let names = moved.join(",");
-        println!("not where they were: `tools/mutants --search --write --mutant {names}` notes it");
+        println!("found in a new place: {names}; `tools/mutants --write` records that");
     }
     println!("{killed} of {} mutants killed", rows.len());
     if json {

@@ -8,6 +8,7 @@ use tandem::protocol::time::Span;
 use tandem::protocol::types::{
     Configuration, Epoch, KeySet, LinkId, Member, Op, RecoveryId, ServerId, Value,
 };
+use tandem::sim::features::{Feature, Features};
 use tandem::sim::network::Side;
 use tandem::sim::trace::Trace;
 use tandem::sim::workload::keys_for;
@@ -191,7 +192,8 @@ pub fn quiet_restart() -> Result<(), String> {
 /// Metaservers take over from one another in random worlds.
 pub(super) fn two_metaservers() -> Result<(), String> {
     for seed in 1..=SEEDS_OF_TWO {
-        let options = Options { standbys: true, hash: false, ..Options::default() };
+        let (with, without) = (Feature::Standbys.into(), Features::ALL);
+        let options = Options { with, without, hash: false, ..Options::default() };
         let report = simulate(seed, options);
         if let Some(violation) = report.violation {
             return Err(format!("seed {seed}: {violation}"));
