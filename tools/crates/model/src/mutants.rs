@@ -72,7 +72,14 @@ pub fn reach(mutant: Mutant) -> Reach {
             Out("needs a member that is removed and added again: too many steps")
         }
         Mutant::ConfirmedByLease => Out("no clock stands still here"),
-        Mutant::PendingIgnored => Out("no write is answered early here"),
+        Mutant::PendingIgnored | Mutant::RevisionReused | Mutant::TransactionAnsweredEarly => {
+            Out("no write is answered early here")
+        }
+        Mutant::WatchSkipsEvicted => Out("no client watches here"),
+        Mutant::ClockNotRelayed | Mutant::ClockNotAwaited => Out("no key has a TTL here"),
+        Mutant::RaisesUnsealed | Mutant::SealNotDurable | Mutant::TokenWraps => {
+            Out("the loss epoch never changes here")
+        }
         Mutant::ForbiddenJoins | Mutant::ScalesAtOnce => Out("the servers are fixed here"),
         Mutant::AckBeforeSynced => Out("what a member writes here is on its disk at once"),
         Mutant::OldDiskCounts
