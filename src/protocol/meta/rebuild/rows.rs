@@ -83,7 +83,8 @@ impl Rebuild {
     /// Servers that restarted with their memory, and the latest incarnation of each.
     fn recovered(&self, given_up: &[GivenUp]) -> impl Iterator<Item = (Member, &Newcomer)> {
         let mut latest: BTreeMap<ServerId, Member> = BTreeMap::new();
-        for configuration in self.newest().into_iter().filter_map(|it| it?.configuration) {
+        let served = self.newest().into_iter().flatten().filter(|it| it.state != SetState::Lost);
+        for configuration in served.filter_map(|it| it.configuration) {
             for member in configuration.members() {
                 let known = latest.entry(member.server).or_insert(member);
                 *known = member.max(*known);
@@ -144,18 +145,19 @@ impl Rebuild {
                 *configuration = Configuration { primary, secondaries, ..*configuration };
                 entry.state = SetState::Lost;
             }
+            let lost = entry.state == SetState::Lost;
             let mut configuration = entry.configuration;
             let members = configuration.iter().flat_map(|it| it.members());
             let target: Vec<ServerId> = members.map(|it| it.server).collect();
             if let Some(Configuration { epoch, primary, secondaries, .. }) = &mut configuration {
                 *epoch = Epoch(self.settings.unused(epoch.0));
                 // The next process of each server becomes the recovered server of its latest
-                // incarnation.
-                for member in [primary].into_iter().chain(secondaries) {
+                // incarnation. The members of a lost set stay dead: a later incarnation does not
+                // have their data, and would reopen the set without a new loss epoch.
+                for member in [primary].into_iter().chain(secondaries).filter(|_| !lost) {
                     *member = latest.get(&member.server).copied().unwrap_or(*member);
                 }
             }
-            let lost = entry.state == SetState::Lost;
             SetRow {
                 set: entry.set,
                 configuration,

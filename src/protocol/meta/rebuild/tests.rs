@@ -420,6 +420,26 @@ fn a_lost_key_set_stays_lost_and_needs_nobody() {
 }
 
 #[test]
+fn a_restarted_server_does_not_become_a_member_of_a_lost_key_set() {
+    // Server 2 was the last member in one incarnation, and restarts with the disk of another.
+    for incarnation in [Incarnation(2), Incarnation(20)] {
+        let dead = Member { incarnation, ..member(2) };
+        let known = Configuration { primary: dead, ..configuration(5, 2, &[]) };
+        let lost = SetEntry { state: SetState::Lost, ..set_entry(Some(known.clone())) };
+        let mut words = all_well();
+        words.remove(&2);
+        words.values_mut().for_each(|it| it.sets[0] = lost.clone());
+        let mut rebuild = heard(words);
+        rebuild.on_newcomer(recovered(2, known)).expect("it makes sense");
+        let rebuilt = rebuild.judge().expect("a lost key set needs no member");
+        let row = set_row(&rebuilt);
+        assert_eq!(row.state, SetState::Lost);
+        assert_eq!(row.configuration.as_ref().map(|it| it.primary), Some(dead));
+        assert_eq!(rebuilt.servers, [member(1), member(2), member(3)]);
+    }
+}
+
+#[test]
 fn who_leaves_is_missing_and_what_changes_is_asked_again() {
     let first = heard(all_well());
     let mut again = first.again();
