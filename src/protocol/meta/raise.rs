@@ -59,7 +59,9 @@ impl MetaServer {
     /// Starts an attempt if the key set is healthy and has none. Returns whether it did.
     fn start_raise(&mut self, now: Time, set: KeySet, loss_epoch: LossEpoch) -> bool {
         let Some(configuration) = self.ledger.configuration(set) else { return false };
-        let is_reachable = |member| self.is_up(member) && self.link_to(member, set).is_some();
+        let is_reachable = |member: Member| {
+            self.available(member.server) == Some(member) && self.link_to(member, set).is_some()
+        };
         let is_healthy = self.is_open(now, set)
             && configuration.members().all(is_reachable)
             // A removed member that may be promoted again would drop its data.

@@ -12,6 +12,12 @@ use crate::protocol::mutants::{Mutant, planted};
 use crate::protocol::types::Op;
 
 impl Replica {
+    /// Whether the key set depends on this replica: it is primary, secondary or sealed.
+    #[must_use]
+    pub fn is_member(&self) -> bool {
+        self.is_primary() || self.is_secondary() || self.sealed_for.is_some()
+    }
+
     /// The metaserver asks for a seal, and repeats that until it is answered. A secondary is given
     /// its sealed primary's commit point.
     pub fn on_seal(&mut self, ctx: &mut Context<'_>, seal: Seal, committed: Option<Op>) {

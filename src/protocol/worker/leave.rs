@@ -56,9 +56,7 @@ impl Worker {
         let held: Vec<KeySet> = self
             .replicas
             .iter()
-            .filter(|it| {
-                it.is_primary() || it.is_secondary() || (it.is_learner() && !leave.released)
-            })
+            .filter(|it| it.is_member() || (it.is_learner() && !leave.released))
             .map(|it| it.set())
             .collect();
         if held.is_empty() {
@@ -79,8 +77,7 @@ impl Worker {
         }
         // A learner that this server copies to is going to take over. Copies to this server do not
         // count: servers that stop as well may start them and break them off.
-        let members =
-            self.replicas.iter().filter(|it| it.is_primary() || it.is_secondary()).count();
+        let members = self.replicas.iter().filter(|it| it.is_member()).count();
         if members < leave.held || self.replicas.iter().any(Replica::feeds_learner) {
             (leave.held, leave.held_since) = (members.min(leave.held), now);
         }

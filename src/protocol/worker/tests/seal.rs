@@ -114,3 +114,14 @@ fn a_late_seal_of_an_earlier_epoch_is_ignored() {
     seal(&mut stage, None);
     assert!(stage.is_open() && sealed_at(&stage).is_none());
 }
+
+#[test]
+fn a_stopping_server_does_not_exit_with_a_sealed_replica() {
+    let mut stage = open_primary(Limits::default());
+    stage.input(WorkerInput::Stop);
+    seal(&mut stage, None);
+    assert_eq!(sealed_at(&stage), Some(Op(0)));
+    stage.now += Span::from_millis(100);
+    stage.settle();
+    assert!(!stage.effects.contains(&WorkerEffect::MayExit), "it may have the only replica");
+}
