@@ -23,7 +23,8 @@ use super::snapshot::Snapshot;
 use crate::clock;
 use crate::protocol::limits::KEY_SETS_MAX;
 use crate::protocol::message::{
-    Answer, ClusterAnswer, ClusterRequest, Expect, Fate, MetaAnswer, MetaRequest, Operation,
+    Answer, ClusterAnswer, ClusterRefusal, ClusterRequest, Expect, Fate, MetaAnswer, MetaRequest,
+    Operation,
 };
 use crate::protocol::placement::Spread;
 use crate::protocol::session::{NotDone, Outcome, SessionSettings};
@@ -270,16 +271,20 @@ impl Session {
         key: impl Into<Key>,
         write: Position,
     ) -> std::result::Result<Fate, AskError> {
-        let (key, client, timeout) = (key.into(), &self.open.client, self.timeout.into());
+        let (key, client) = (key.into(), &self.open.client);
         let unanswered = |reason: String| AskError::Unanswered { reason };
-        // This finds the primary, also after a failure.
-        let session = self.with_reads(ReadFrom::Primary);
-        session.get(key.clone()).await.map_err(|error| unanswered(error.to_string()))?;
-        let view = client.view(timeout).await.map_err(unanswered)?;
-        let set = view.spread().key_set(&key);
-        match client.ask_somebody(ClusterRequest::Fate { set, write }, Some(set), timeout).await? {
-            ClusterAnswer::Fate(fate) => Ok(fate),
-            _ => Err(unanswered("the key set changes its primary: ask again".to_owned())),
+        let deadline = by(self.timeout);
+        loop {
+            // This waits for a primary that serves reads, also after a failure.
+            let left = deadline.since(clock::now()).into();
+            let session = self.with_reads(ReadFrom::Primary).with_timeout(left);
+            session.get(key.clone()).await.map_err(|error| unanswered(error.to_string()))?;
+            let set = client.view(left).await.map_err(unanswered)?.spread().key_set(&key);
+            match client.ask_somebody(ClusterRequest::Fate { set, write }, Some(set), left).await? {
+                ClusterAnswer::Fate(fate) => return Ok(fate),
+                ClusterAnswer::Refused(ClusterRefusal::Busy) => {}
+                _ => return Err(unanswered("the server is of an earlier version".to_owned())),
+            }
         }
     }
 
