@@ -201,5 +201,11 @@ fn a_limit_ends_neither_a_listing_nor_a_transaction_early() {
     let (second, position) = watch(&["--from", &position]);
     assert_eq!([first, second], ["present\ta\t1\n", "present\tb\t1\n"]);
     run(&["txn", "put a 2", "put b 2"]);
+    // An event that cannot be printed does not count as delivered.
+    let mut command = made.cluster.client(CLIENT);
+    command.args(["watch", "--prefix", "", "--from", &position]);
+    let full = std::fs::File::options().write(true).open("/dev/full").expect("Linux has it");
+    let notes = String::from_utf8(command.stdout(full).output().expect("it runs").stderr);
+    assert!(notes.expect("text").contains(&position));
     assert_eq!(watch(&["--from", &position]).0, "put\ta\t2\nput\tb\t2\n");
 }

@@ -20,7 +20,7 @@ use crate::protocol::message::{PeerMessage, ToMeta};
 use crate::protocol::mutants::{Mutant, planted};
 use crate::protocol::space::Level;
 use crate::protocol::time::{Span, Time};
-use crate::protocol::types::{Epoch, LinkId, LogId, Member, Op};
+use crate::protocol::types::{Configuration, Epoch, LinkId, LogId, Member, Op};
 
 /// Where a primary stands in its epoch.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
@@ -212,8 +212,8 @@ impl Primary {
 
 impl Replica {
     /// Makes the followers those of the newest configuration, and sends them the epoch's first
-    /// message.
-    pub(super) fn begin_epoch(&mut self, ctx: &mut Context<'_>) {
+    /// message. `previous` is the configuration that this replica knew before.
+    pub(super) fn begin_epoch(&mut self, ctx: &mut Context<'_>, previous: Option<&Configuration>) {
         let committed = self.log.committed();
         let Some(configuration) = self.configuration.clone() else { return };
         let Role::Primary(primary) = &mut self.role else { return };
@@ -234,11 +234,11 @@ impl Replica {
             .filter(|(_, it)| it.run.is_some() && it.link.is_none())
             .map(|(&member, _)| member)
             .collect();
-        let is_open = primary.phase == Phase::Open;
         for &member in &configuration.secondaries {
             let link = ctx.dialled.get(&member).copied();
-            // A new secondary of a primary that was already open is a restarted process.
-            let backfill = if is_open { Backfill::Needed } else { Backfill::Done };
+            // A secondary that was neither a member nor a learner is a restarted process.
+            let is_restarted = previous.is_some_and(|it| !it.contains(member));
+            let backfill = if is_restarted { Backfill::Needed } else { Backfill::Done };
             let new = || Follower { backfill, ..Follower::new(ctx.now, link, None) };
             let follower = primary.followers.entry_or(member, new);
             follower.run = None;

@@ -30,7 +30,7 @@ impl Replica {
         let recovered = std::mem::take(&mut self.inherits) && self.is_whole();
         let mut role = std::mem::replace(&mut self.role, Role::Outside);
         let was_primary = matches!(role, Role::Primary(_));
-        self.configuration = Some(configuration.clone());
+        let previous = self.configuration.replace(configuration.clone());
         if let Role::Secondary(secondary) = &mut role {
             self.refuse_near_reads(ctx, &mut secondary.near);
         }
@@ -43,7 +43,7 @@ impl Replica {
             }
         }
         if configuration.primary == me {
-            self.become_primary(ctx, role, old_epoch, reopened);
+            self.become_primary(ctx, role, previous.as_ref(), reopened);
         } else if configuration.secondaries.contains(&me) {
             let entitled = reopened || recovered || sealed_for.is_some();
             self.become_secondary(ctx, role, old_epoch, entitled);
@@ -110,10 +110,10 @@ impl Replica {
         &mut self,
         ctx: &mut Context<'_>,
         role: Role,
-        old_epoch: Epoch,
+        previous: Option<&Configuration>,
         reopened: bool,
     ) {
-        let epoch = self.epoch();
+        let (epoch, old_epoch) = (self.epoch(), previous.map_or(Epoch(0), |it| it.epoch));
         let was_primary = matches!(role, Role::Primary(_));
         let missed_none = epoch == old_epoch.next() || planted(Mutant::MissedEpochGoesOn);
         let continues = was_primary && !reopened && missed_none;
@@ -145,7 +145,7 @@ impl Replica {
         self.log.readopt(epoch);
         primary.appending = self.log.committed();
         self.role = Role::Primary(primary);
-        self.begin_epoch(ctx);
+        self.begin_epoch(ctx, previous);
         self.mark_dirty(ctx);
     }
 

@@ -365,8 +365,11 @@ impl Watcher {
     }
 
     fn on_page(&mut self, set: KeySet, Page { mut changes, end, served_at }: Page) {
+        // Servers of earlier versions pass on no-op entries, whose key is empty.
         changes.retain(|it| {
-            self.scope.contains(&it.key) && !self.position.has_part(set, it.revision.op, &it.key)
+            !it.key.is_empty()
+                && self.scope.contains(&it.key)
+                && !self.position.has_part(set, it.revision.op, &it.key)
         });
         changes.sort_by(|one, other| (one.revision, &one.key).cmp(&(other.revision, &other.key)));
         let mut changes = changes.into_iter().peekable();

@@ -221,3 +221,12 @@ fn a_probe_corrects_the_time_of_a_delayed_page() {
     };
     assert_eq!((served_at, change.age_ms), (at(1_001), 0));
 }
+
+#[test]
+fn no_op_entries_from_an_older_server_are_not_delivered() {
+    let mut cluster = Cluster::default();
+    let start = Start::Resume(position_of(&cluster, prefix("")));
+    cluster.commit(&[Key::new()]);
+    cluster.commit(&["a".into()]);
+    assert_eq!(cluster.all(&mut Watcher::new(prefix(""), start)), [r#"put b"a""#]);
+}

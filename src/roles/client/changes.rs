@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{Context, Failure, Format, report};
-use crate::client::{Error, NotDone, RestartReason, Watch, WatchEvent, WatchFrom};
+use crate::client::{Error, NotDone, RestartReason, Watch, WatchEvent, WatchFrom, WatchPosition};
 use crate::process::inherited;
 use crate::protocol::message::Refusal;
 use crate::protocol::types::{Revision, Value};
@@ -27,6 +27,7 @@ pub(super) fn run(
     let session = context.session();
     let mut watch =
         if is_one_key { session.watch_key(prefix, from) } else { session.watch(prefix, from) };
+    let mut unprinted = None;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let ended = runtime.block_on(async {
         let mut interrupted = signal(SignalKind::interrupt())?;
@@ -36,13 +37,15 @@ pub(super) fn run(
             biased;
             _ = interrupted.recv() => Ok(()),
             _ = terminated.recv() => Ok(()),
-            ended = print(context, &mut watch, limit.unwrap_or(u64::MAX)) => ended,
+            ended = print(context, &mut watch, limit.unwrap_or(u64::MAX), &mut unprinted) => ended,
         }
     });
-    let position = watch.position();
+    let position = unprinted.as_ref().unwrap_or(watch.position());
     match context.format {
-        Format::Json => report::print(&json!({ "position": position.to_string() }))?,
-        Format::People => say(format_args!("to resume: --from {position}")),
+        Format::Json if unprinted.is_none() => {
+            report::print(&json!({ "position": position.to_string() }))?
+        }
+        Format::Json | Format::People => say(format_args!("to resume: --from {position}")),
     }
     ended.map(|()| Exit::Done)
 }
@@ -72,38 +75,49 @@ fn explain(reason: RestartReason) -> &'static str {
     }
 }
 
-/// Prints `limit` events, and the rest of the last one's transaction.
-async fn print(context: &Context, watch: &mut Watch, mut limit: u64) -> Result<(), Failure> {
+/// Prints `limit` events, and the rest of the last one's transaction. If an event cannot be
+/// printed, `unprinted` is set to the position before it.
+async fn print(
+    context: &Context,
+    watch: &mut Watch,
+    mut limit: u64,
+    unprinted: &mut Option<WatchPosition>,
+) -> Result<(), Failure> {
     while limit > 0 || watch.is_in_transaction() {
         limit = limit.saturating_sub(1);
+        let before = watch.position().clone();
         let event = next(watch).await?;
         if let Some(reason) = watch.restart_reason().filter(|_| event == WatchEvent::Restarted) {
             say(format_args!("tandem: the watch restarts: {}", explain(reason)));
         }
-        let mut out = io::stdout().lock();
-        let (kind, key, value, revision) = match &event {
-            WatchEvent::Changed { key, value: Some(value), revision, .. } => {
-                ("put", Some(key), Some(value), Some(*revision))
-            }
-            WatchEvent::Changed { key, value: None, revision, .. } => {
-                ("delete", Some(key), None, Some(*revision))
-            }
-            WatchEvent::Present { key, value, revision } => {
-                ("present", Some(key), Some(value), Some(*revision))
-            }
-            WatchEvent::Restarted => ("restart", None, None, None),
-        };
-        match context.format {
-            Format::Json => writeln!(out, "{}", object(kind, key, value, revision))?,
-            Format::People => {
-                let parts = [key, value].into_iter().flatten();
-                let parts = parts.map(|it| format!("\t{}", text::shown(it)));
-                writeln!(out, "{kind}{}", parts.collect::<String>())?;
-            }
-        }
-        out.flush()?;
+        write(context.format, &event).inspect_err(|_| *unprinted = Some(before))?;
     }
     Ok(())
+}
+
+fn write(format: Format, event: &WatchEvent) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    let (kind, key, value, revision) = match event {
+        WatchEvent::Changed { key, value: Some(value), revision, .. } => {
+            ("put", Some(key), Some(value), Some(*revision))
+        }
+        WatchEvent::Changed { key, value: None, revision, .. } => {
+            ("delete", Some(key), None, Some(*revision))
+        }
+        WatchEvent::Present { key, value, revision } => {
+            ("present", Some(key), Some(value), Some(*revision))
+        }
+        WatchEvent::Restarted => ("restart", None, None, None),
+    };
+    match format {
+        Format::Json => writeln!(out, "{}", object(kind, key, value, revision))?,
+        Format::People => {
+            let parts = [key, value].into_iter().flatten();
+            let parts = parts.map(|it| format!("\t{}", text::shown(it)));
+            writeln!(out, "{kind}{}", parts.collect::<String>())?;
+        }
+    }
+    out.flush()
 }
 
 fn object(

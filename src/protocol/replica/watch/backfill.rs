@@ -101,7 +101,7 @@ impl Replica {
         if after >= watched.history.after() {
             return;
         }
-        let mut older = older.unwrap_or_else(|| empty_history(after, ctx.limits));
+        let mut older = older.unwrap_or_else(|| empty_history(after, ctx));
         for record in records {
             let in_order = |it: &ToldChange| {
                 (older.last().max(after.next())..=through).contains(&it.revision.op)

@@ -19,7 +19,6 @@ use std::collections::VecDeque;
 use super::admission::{Waiting, refuse};
 use super::{Context, Replica, Role};
 use crate::protocol::effect::{Lane, Ticket, WorkerEffect};
-use crate::protocol::limits::Limits;
 use crate::protocol::message::{
     Answer, Operation, PeerMessage, Refusal, Rejection, Request, ToldChange, watched_from,
 };
@@ -50,9 +49,10 @@ const REFRESHES_PER_BUDGET: u64 = 4;
 /// The most watch requests that wait at one key set.
 const WAITING_MAX: usize = 65_536;
 
-/// The size of a history's blocks: at most this, and a small fraction of the budget.
+/// The size of a history's blocks: at most this, and small enough that each key set's share of the
+/// budget holds `BLOCKS_MIN` of them. Eviction removes whole blocks, so it is only that exact.
 const BLOCK_BYTES_MAX: usize = 16 << 10;
-const BLOCKS_MIN: usize = 64;
+const BLOCKS_MIN: usize = 32;
 
 /// The state of a replica whose key set is watched.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -83,8 +83,9 @@ impl Watched {
     }
 }
 
-fn empty_history(after: Op, limits: &Limits) -> WatchHistory {
-    WatchHistory::new(after, BLOCK_BYTES_MAX.min(limits.watch_history_bytes_max / BLOCKS_MIN))
+fn empty_history(after: Op, ctx: &Context<'_>) -> WatchHistory {
+    let share = ctx.limits.watch_history_bytes_max / ctx.view.sets.len().max(1);
+    WatchHistory::new(after, BLOCK_BYTES_MAX.min(share / BLOCKS_MIN))
 }
 
 impl Replica {
@@ -269,7 +270,7 @@ impl Replica {
         let until = ctx.now + keep.min(RETENTION);
         let watched = self.watched.get_or_insert_with(|| {
             Box::new(Watched {
-                history: empty_history(self.log.committed(), ctx.limits),
+                history: empty_history(self.log.committed(), ctx),
                 older: None,
                 arrivals: VecDeque::new(),
                 until,

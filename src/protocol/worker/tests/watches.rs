@@ -135,6 +135,25 @@ fn a_change_keeps_its_time_across_a_failover() {
 }
 
 #[test]
+fn a_primary_that_returns_in_its_own_failover_is_sent_the_history() {
+    let mut stage = Stage::new(limits());
+    stage.learn(configuration(1, 9, &[1]), &[]);
+    stage.accept(9, 20);
+    let keep = Span::from_millis(60_000);
+    let first = stage.new_epoch(configuration(1, 9, &[1]), 0, 0);
+    let write = stage.prepare(1, vec![entry(1, 1)], 1);
+    for message in [first, PeerMessage::Watched { set: SET, keep }, write] {
+        stage.peer(20, message);
+    }
+    // Member 2 stands for the next process of member 9.
+    stage.learn(configuration(2, 1, &[2]), &[9]);
+    stage.up(2, 10);
+    let ack = stage.ack(2, 1);
+    stage.peer(10, ack);
+    assert!(stage.sent().any(|it| matches!(it, PeerMessage::Told { through: Op(1), .. })));
+}
+
+#[test]
 fn a_learner_is_sent_the_whole_history_one_page_at_a_time() {
     let mut primary = Stage::new(limits());
     primary.learn(configuration(1, 1, &[]), &[]);
