@@ -242,8 +242,9 @@ mod tests {
             op: Op(op),
             committed_at: Time(op),
             key: Key::from(format!("{}/{part}", ["a", "b"][op as usize % 2])),
-            value: (op % 5 != 0).then(|| Value::from("v".repeat((op * 13 % 37) as usize))),
-            expiry: (op % 7 == 0).then_some(Expiry(op)),
+            value: (!op.is_multiple_of(5))
+                .then(|| Value::from("v".repeat((op * 13 % 37) as usize))),
+            expiry: op.is_multiple_of(7).then_some(Expiry(op)),
         })
     }
 
