@@ -119,6 +119,7 @@ impl Replica {
         let (ticket, bytes_max) = (waiting.ticket, ctx.value_bytes_max);
         let now = ctx.clock.map_or(Expiry(0), |(now, _)| now);
         let mut parts: Vec<Part> = Vec::new();
+        let mut value_bytes = 0;
         for (KeyUpdate { key, update, operand }, found) in updates.iter().zip(found) {
             let expiry = self.expiry_of(key);
             let present =
@@ -139,6 +140,11 @@ impl Replica {
                 && let Err(refusal) = self.judge_lifetime(ctx, key)
             {
                 return refuse(ctx, ticket, refusal);
+            }
+            // A small update can produce a large value, and all of them go into one entry.
+            value_bytes += change.value().map_or(0, |it| it.len());
+            if value_bytes > bytes_max as usize {
+                return refuse(ctx, ticket, Refusal::ValueTooLarge { bytes_max });
             }
             let length = found.as_ref().map(|(value, _)| value.len());
             if let Some(server) = self.full(ctx).filter(|_| is_longer(&change, length)) {

@@ -90,6 +90,14 @@ fn a_transaction_is_one_entry() {
 }
 
 #[test]
+fn the_values_that_a_transaction_produces_are_limited_together() {
+    let mut stage = open_primary(Limits::default());
+    let grow = |key| update(key, Only::Always, Action::Overwrite(600_000), "x");
+    let number = stage.transact(vec![grow("a"), grow("b")]);
+    assert!(matches!(stage.answer(number), Some(Answer::Refused(Refusal::ValueTooLarge { .. }))));
+}
+
+#[test]
 fn a_transaction_changes_nothing_if_one_condition_does_not_hold() {
     let mut stage = open_primary(Limits::default());
     let updates =
