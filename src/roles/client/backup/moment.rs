@@ -37,6 +37,8 @@ struct Moment {
     taken_ms: u64,
     log: PathBuf,
     sets: BTreeMap<KeySet, Prefix>,
+    /// Keeps a running archiver from deleting the segment.
+    _pin: Option<std::fs::File>,
 }
 
 /// The changes of one key set that are restored.
@@ -99,6 +101,7 @@ impl Opened {
             taken_ms: moments.from,
             log: survey.segment.log(),
             sets: BTreeMap::new(),
+            _pin: survey.segment.pin(),
         };
         let is_last = |complete_ms: u64, offset: u64| match at {
             Some(at) => complete_ms >= at,

@@ -281,6 +281,12 @@ impl Segment {
         self
     }
 
+    /// Keeps retention from deleting the segment while the returned file is open. This is best
+    /// effort, because the file system may have no locks.
+    pub fn pin(&self) -> Option<fs::File> {
+        fs::File::open(&self.path).ok().filter(|it| it.try_lock_shared().is_ok())
+    }
+
     pub fn backup(&self) -> PathBuf {
         self.path.join(BACKUP)
     }
@@ -346,6 +352,10 @@ impl Segment {
     /// Deletes the files that Tandem writes, and the directory unless it has other files. The
     /// caller has proved ownership. After a crash, a second call completes the deletion.
     pub fn delete(&self) -> io::Result<()> {
+        let directory = fs::File::open(&self.path)?;
+        if matches!(directory.try_lock(), Err(fs::TryLockError::WouldBlock)) {
+            return Err(io::Error::other("a restore is reading it"));
+        }
         if self.marker != Marker::Tombstone {
             let proof = if self.marker == Marker::Absent { LOG } else { METADATA };
             fs::rename(self.path.join(proof), self.path.join(TOMBSTONE))?;

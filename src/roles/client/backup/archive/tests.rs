@@ -355,6 +355,34 @@ fn times_do_not_follow_the_wall_clock_backwards() {
 }
 
 #[test]
+fn a_segment_does_not_claim_the_moments_that_the_wall_clock_skipped() {
+    let archive = archive(&[]);
+    let mut writer = filled(archive.path(), "a", 1_000);
+    let stepped = Now { wall: now(3_600_000).wall, ..now(1_400) };
+    writer.checkpoint(stepped.monotonic, "position", stepped).expect("writable");
+    assert!(writer.has_clock_stepped());
+    assert_eq!(writer.complete_ms(), Some(T0 + 1_400));
+}
+
+#[test]
+fn a_deleted_log_fails_the_next_checkpoint() {
+    let archive = archive(&[]);
+    let mut writer = filled(archive.path(), "a", 1_000);
+    fs::remove_file(writer.segment().log()).expect("writable");
+    assert!(writer.checkpoint(now(1_400).monotonic, "position", now(1_400)).is_err());
+}
+
+#[test]
+fn a_segment_is_not_deleted_during_its_restore() {
+    let archive = archive(&["a", "a"]);
+    let oldest = Segment::list(archive.path()).expect("readable").remove(0);
+    let opened = Opened::new(archive.path(), Some(T0 + 1_200)).ok().expect("restorable");
+    assert!(oldest.delete().is_err() && oldest.log().exists());
+    drop(opened);
+    oldest.delete().expect("no restore reads it");
+}
+
+#[test]
 fn records_are_bounded_and_larger_ones_of_format_1_are_read() {
     let archive = archive(&[]);
     let mut writer = begin(archive.path(), "a", 1_000);

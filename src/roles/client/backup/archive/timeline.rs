@@ -1,8 +1,8 @@
 //! The time within a segment: the wall clock, except that it never goes backwards.
 //!
-//! A timeline is the monotonic clock plus an offset. The offset follows the wall clock forwards,
-//! but not backwards. After a large step either way the archiver begins a new segment, whose
-//! timeline agrees with the wall clock again and whose TTLs are not counted across the step.
+//! A timeline is the monotonic clock plus an offset. The offset follows small steps of the wall
+//! clock forwards, but no others. After a large step either way the archiver begins a new segment,
+//! whose timeline agrees with the wall clock again and whose TTLs are not counted across the step.
 
 use std::time::SystemTime;
 
@@ -62,8 +62,12 @@ impl Timeline {
     }
 
     pub fn observe(&mut self, now: Now) {
-        self.offset = self.offset.max(now.offset());
-        self.has_stepped |= (now.offset() - self.initial_offset).abs() > STEP_MAX_NANOS;
+        if (now.offset() - self.initial_offset).abs() > STEP_MAX_NANOS {
+            // Following a wrong step forwards would claim moments that have not happened yet.
+            self.has_stepped = true;
+        } else {
+            self.offset = self.offset.max(now.offset());
+        }
     }
 
     /// Whether the wall clock has made a large step.

@@ -120,6 +120,9 @@ impl SegmentWriter {
 
     /// Records durably that every change committed before `complete` has been appended.
     pub fn checkpoint(&mut self, complete: Time, position: &str, now: Now) -> io::Result<()> {
+        if !self.segment.log().try_exists()? {
+            return Err(io::Error::other("the change log of the open segment was deleted"));
+        }
         self.timeline.observe(now);
         let at = self.timeline.at(complete).max(self.synced.complete_ms);
         self.write_batch()?;
