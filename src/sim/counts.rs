@@ -38,10 +38,12 @@ pub enum Count {
     RebuildsWithLoss,
     Recovers,
     Revives,
+    /// Key sets that continued with all their data in a higher loss epoch.
+    Raises,
 }
 
 impl Count {
-    pub const ALL: [Count; 22] = [
+    pub const ALL: [Count; 23] = [
         Count::WatchEvents,
         Count::WatchListedKeys,
         Count::WatchRestarts,
@@ -64,6 +66,7 @@ impl Count {
         Count::RebuildsWithLoss,
         Count::Recovers,
         Count::Revives,
+        Count::Raises,
     ];
 
     /// The name in summaries.
@@ -92,6 +95,7 @@ impl Count {
             Count::RebuildsWithLoss => "rebuilds_with_loss",
             Count::Recovers => "recovers",
             Count::Revives => "revives",
+            Count::Raises => "raises",
         }
     }
 }

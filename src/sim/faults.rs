@@ -15,7 +15,7 @@ use crate::protocol::meta::durable::Step;
 use crate::protocol::meta::{Elastic, Scaling};
 use crate::protocol::space::{Level, Space};
 use crate::protocol::time::{Span, Time};
-use crate::protocol::types::{KeySet, LinkId, Member, ServerId};
+use crate::protocol::types::{KeySet, LinkId, LossEpoch, Member, ServerId};
 
 /// One thing that goes wrong, or ends.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -73,6 +73,8 @@ pub enum Fault {
     Recover(KeySet, ServerId),
     /// An operator reopens a lost key set empty.
     Revive(KeySet),
+    /// An operator asks to raise all key sets to this loss epoch.
+    Raise(LossEpoch),
 }
 
 /// The kinds of faults, for choosing and for counting.
@@ -141,7 +143,7 @@ impl Fault {
             Fault::Start(_) | Fault::Mend(..) | Fault::MendAll | Fault::Space(..) => None,
             Fault::Drain(..) | Fault::Copies(_) | Fault::Scale(_) | Fault::TakeOver(_) => None,
             Fault::LoseState { .. } | Fault::Destroy(_) | Fault::Fence(_) => None,
-            Fault::Recover(..) | Fault::Revive(_) => None,
+            Fault::Recover(..) | Fault::Revive(_) | Fault::Raise(_) => None,
         }
     }
 
@@ -165,7 +167,7 @@ impl Fault {
                 [None, None]
             }
             Fault::LoseState { .. } | Fault::Destroy(_) | Fault::Fence(_) => [None, None],
-            Fault::Recover(..) | Fault::Revive(_) => [None, None],
+            Fault::Recover(..) | Fault::Revive(_) | Fault::Raise(_) => [None, None],
         }
     }
 }
@@ -205,6 +207,7 @@ impl Siege {
                     | Fault::LoseState { .. }
                     | Fault::Destroy(_)
                     | Fault::Fence(_)
+                    | Fault::Raise(_)
             )
         };
         self.strikes.iter().filter(|&&(_, fault)| counts(fault)).count() as u64
@@ -290,6 +293,9 @@ impl World {
             Fault::Fence(member) => self.fence(member),
             Fault::Recover(set, from) => {
                 self.ask_metaserver(ClusterRequest::TakeBack { set, from });
+            }
+            Fault::Raise(floor) => {
+                self.ask_metaserver(ClusterRequest::RaiseRevisions { floor });
             }
             Fault::Revive(set) => {
                 self.ask_metaserver(ClusterRequest::Revive { sets: vec![set] });

@@ -40,10 +40,12 @@ pub enum Feature {
     Recover,
     /// All members of a key set are lost, and an operator reopens it empty.
     Revive,
+    /// An operator raises all revisions, as before a restore.
+    Raises,
 }
 
 impl Feature {
-    pub const ALL: [Feature; 14] = [
+    pub const ALL: [Feature; 15] = [
         Feature::Watches,
         Feature::Updates,
         Feature::Transactions,
@@ -58,6 +60,7 @@ impl Feature {
         Feature::Rebuild,
         Feature::Recover,
         Feature::Revive,
+        Feature::Raises,
     ];
 
     /// The name on the command line and in trace files.
@@ -78,6 +81,7 @@ impl Feature {
             Feature::Rebuild => "rebuild",
             Feature::Recover => "recover",
             Feature::Revive => "revive",
+            Feature::Raises => "raises",
         }
     }
 }

@@ -11,14 +11,32 @@ use super::counts::Count;
 use super::semantics::State;
 use super::truth::{Committed, Fact, Truth};
 use super::world::World;
+use crate::protocol::message::Seal;
 use crate::protocol::types::{Key, KeySet, LossEpoch, Op, Revision, Value};
+
+const EVERY_OP: Op = Op(u64::MAX);
 
 impl World {
     /// The metaserver has stored that `set` is open in `loss_epoch`.
     pub(super) fn note_loss_epoch(&mut self, set: KeySet, loss_epoch: LossEpoch) {
         if self.loss_epochs.insert((set, loss_epoch)) && loss_epoch > LossEpoch(0) {
-            let has_data = self.truth.ancestors.contains_key(&(set, loss_epoch));
-            self.counts.add(if has_data { Count::Recovers } else { Count::Revives }, 1);
+            let count = match self.truth.ancestors.get(&(set, loss_epoch)) {
+                Some(ancestor) if ancestor.op == EVERY_OP => Count::Raises,
+                Some(_) => Count::Recovers,
+                None => Count::Revives,
+            };
+            self.counts.add(count, 1);
+        }
+    }
+
+    /// A member reports `seal`. If its loss epoch is installed, it inherits every write that is
+    /// ever committed in the current one, so the invariants notice any write that a raise loses.
+    pub(super) fn note_seal(&mut self, seal: Seal) {
+        let Seal { set, loss_epoch, .. } = seal;
+        let mut open = self.loss_epochs.range((set, LossEpoch(0))..(set, loss_epoch));
+        if let Some(&(_, current)) = open.next_back() {
+            let ancestor = Revision { loss_epoch: current, op: EVERY_OP };
+            self.truth.ancestors.insert((set, loss_epoch), ancestor);
         }
     }
 

@@ -107,6 +107,9 @@ impl World {
                 if let ToMeta::Kept { set, loss_epoch } = message {
                     self.kept_for_recovery(process, set, loss_epoch);
                 }
+                if let ToMeta::Sealed { seal, .. } = message {
+                    self.note_seal(seal);
+                }
                 if let Some(link) = self.meta_link(server) {
                     self.send(link, node, Channel::Control, Payload::ToMeta(message));
                 }

@@ -13,6 +13,7 @@ use super::idle::IdlePeriods;
 use super::moves::Moving;
 use super::options::{Options, Swarm};
 use super::power::Power;
+use super::raises::Raises;
 use super::space::Filling;
 use super::standbys::Standbys;
 use crate::protocol::time::{Span, Time};
@@ -51,6 +52,7 @@ pub(super) struct Driver<'a> {
     /// For a run with `rebuild`, `recover` or `revive`.
     pub(super) disasters: Option<Disasters>,
     pub(super) idle: Option<IdlePeriods>,
+    pub(super) raises: Option<Raises>,
     /// Faults by time instead of drawn ones: those of an earlier run, or some of them.
     pub script: Option<std::vec::IntoIter<(Time, Fault)>>,
     pub(super) struck_last: Time,
@@ -147,6 +149,7 @@ impl Driver<'_> {
                     self.cut_power_in_time();
                     self.fill_in_time();
                     self.move_in_time();
+                    self.raise_in_time();
                     self.take_over_in_time();
                     self.restore_in_time();
                     self.cause_disaster_in_time();

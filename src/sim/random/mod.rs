@@ -20,6 +20,7 @@ mod old_state;
 mod options;
 mod people;
 mod power;
+mod raises;
 mod space;
 mod standbys;
 
@@ -44,6 +45,7 @@ use moves::Moving;
 pub use options::Options;
 use options::{Swarm, draw_settings};
 use power::Power;
+use raises::Raises;
 use space::Filling;
 use standbys::Standbys;
 
@@ -148,6 +150,7 @@ pub fn simulate_with(
         standbys: has(Feature::Standbys).then(|| Standbys::new(seed)),
         disasters: Disasters::new(seed, features),
         idle: has(Feature::Idle).then(|| IdlePeriods::new(seed)),
+        raises: has(Feature::Raises).then(|| Raises::new(seed)),
         script: script.map(Vec::into_iter),
         struck_last: Time(0),
         observe,
