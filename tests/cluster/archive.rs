@@ -290,7 +290,7 @@ fn a_restarted_archiver_leaves_a_damaged_log_unchanged() {
 #[test]
 fn an_incomplete_stop_and_a_gap_are_reported() {
     let plan = Plan { servers: 1, replicas: 1, key_sets: 4, spawn: false, ..Plan::default() };
-    let mut made = TestCluster::start(&plan);
+    let mut made = TestCluster::start(&Plan { durable: true, ..plan });
     until_whole(&client(&made));
     let archive = made.folder.join("archive");
     let archiver = archiving_until(&made, &archive, "000001");

@@ -44,6 +44,34 @@ fn loss_epochs(client: &Client) -> Vec<u32> {
 }
 
 #[test]
+fn a_restore_into_a_cluster_that_was_rolled_back_raises_revisions() {
+    let plan = Plan { key_sets: 1, servers: 1, replicas: 1, durable: true, ..Plan::default() };
+    let mut made = TestCluster::start(&plan);
+    until_whole(&client(&made));
+    let [state, snapshot, backup] = ["state", "snapshot", "backup"].map(|it| made.folder.join(it));
+    made.cluster.kill_all().expect("running processes");
+    let copied = std::process::Command::new("cp").arg("-a").args([&state, &snapshot]).status();
+    assert!(copied.expect("cp runs").success());
+    made.cluster.start_all().expect("the binary starts");
+    let before = client(&made);
+    until_whole(&before);
+    for _ in 0..3 {
+        block_on(before.session().put("balance", "5")).expect("a put");
+    }
+    let backed_up = revision(&before, "balance");
+    admin(&made, &["backup"], &backup);
+
+    made.cluster.kill_all().expect("running processes");
+    std::fs::remove_dir_all(&state).expect("it exists");
+    std::fs::rename(&snapshot, &state).expect("it exists");
+    made.cluster.start_all().expect("the binary starts");
+    let after = client(&made);
+    until_whole(&after);
+    admin(&made, &["restore"], &backup);
+    assert!(revision(&after, "balance") > backed_up);
+}
+
+#[test]
 fn a_restore_into_another_cluster_raises_revisions_and_tokens() {
     let old = TestCluster::start(&Plan { key_sets: 1, servers: 2, ..Plan::default() });
     let old_client = client(&old);

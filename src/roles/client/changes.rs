@@ -83,6 +83,9 @@ async fn print(
     mut limit: u64,
     unprinted: &mut Option<WatchPosition>,
 ) -> Result<(), Failure> {
+    if limit == 0 {
+        watch.ready().await?;
+    }
     while limit > 0 || watch.is_in_transaction() {
         limit = limit.saturating_sub(1);
         let before = watch.position().clone();

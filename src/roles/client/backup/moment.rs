@@ -16,6 +16,7 @@ use super::archive::survey::{self, Survey};
 use super::damaged;
 use super::file::{Reader, Stored};
 use super::manifest::{Manifest, SetFile};
+use crate::client::WatchPosition;
 use crate::protocol::types::{Key, KeySet, Record, Revision};
 use crate::roles::say;
 
@@ -27,6 +28,10 @@ pub(super) struct Opened {
     /// The directory of the backup, or of the base backup.
     pub(super) folder: PathBuf,
     pub(super) manifest: Manifest,
+    /// The newest known revision of each key set in the manifest's cluster.
+    pub(super) newest: Vec<Revision>,
+    /// The highest loss epoch in the backup, or in any segment of the archive.
+    pub(super) loss_epoch_max: u32,
     moment: Option<Moment>,
 }
 
@@ -74,7 +79,7 @@ impl Opened {
                 let words = format!("{folder} is a backup of one moment: leave out --at");
                 return Err(Failure::usage(words));
             }
-            return Ok(Opened { folder: folder.to_owned(), manifest, moment: None });
+            return Ok(Opened::of(folder.to_owned(), manifest, None));
         };
         let survey = match at {
             Some(at) => containing(&segments, at)?,
@@ -108,7 +113,22 @@ impl Opened {
             None => offset >= checkpoint.offsets.end,
         };
         moment.find_prefixes(&manifest, is_last).map_err(damaged)?;
-        Ok(Opened { folder: survey.segment.backup(), manifest, moment: Some(moment) })
+        let mut opened = Opened::of(survey.segment.backup(), manifest, Some(moment));
+        let position: WatchPosition = checkpoint.position.parse().unwrap_or_default();
+        for (newest, logged) in opened.newest.iter_mut().zip(position.key_sets().values()) {
+            *newest = logged.revision().max(*newest);
+        }
+        // Later segments can be of a cluster that was itself restored from this archive.
+        let manifests = segments.iter().filter_map(|it| Manifest::load(&it.backup()).ok());
+        let loss_epochs = manifests.flat_map(|it| it.sets).map(|it| it.loss_epoch);
+        opened.loss_epoch_max = loss_epochs.fold(opened.loss_epoch_max, u32::max);
+        Ok(opened)
+    }
+
+    fn of(folder: PathBuf, manifest: Manifest, moment: Option<Moment>) -> Opened {
+        let newest = manifest.sets.iter().map(SetFile::revision).collect();
+        let loss_epoch_max = manifest.sets.iter().map(|it| it.loss_epoch).max().unwrap_or(0);
+        Opened { folder, manifest, newest, loss_epoch_max, moment }
     }
 
     /// The moment in RFC 3339; none for a backup.
@@ -157,7 +177,7 @@ impl Moment {
                         let path = self.log.display();
                         return Err(format!("{path} has changes of a cluster with more key sets"));
                     };
-                    changes.retain(|it| it.revision > base.revision());
+                    changes.retain(|it| is_after(it, base.revision()));
                     let prefix = self.sets.entry(set).or_default();
                     if prefix.end.is_none() && !changes.is_empty() {
                         prefix.offsets.push(offset);
@@ -252,7 +272,7 @@ impl Later<'_> {
         // A piece has each key once.
         let newest: BTreeMap<Key, Change> = changes
             .into_iter()
-            .filter(|it| it.revision > self.base && self.end.is_none_or(|end| it.revision < end))
+            .filter(|it| is_after(it, self.base) && self.end.is_none_or(|end| it.revision < end))
             .map(|it| (it.key.clone(), it))
             .collect();
         let (mut records, mut deleted) = (Vec::new(), Vec::new());
@@ -268,6 +288,12 @@ impl Later<'_> {
         }
         Ok(Some(Stored::Changes { records, deleted }))
     }
+}
+
+/// Whether a logged change is a write after the revision `base`. During a rolling upgrade, an
+/// earlier archiver may have logged the no-op entries of any key set, whose key is empty.
+fn is_after(change: &Change, base: Revision) -> bool {
+    change.revision > base && !change.key.is_empty()
 }
 
 /// The newest segment. If it is damaged, the newest moment is lost, and the user has to choose.

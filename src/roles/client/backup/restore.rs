@@ -71,7 +71,7 @@ pub(in super::super) fn run(context: &Context, restore: &Restore) -> Result<Exit
     let total = validation::check(context, &session, &selection)?;
 
     // All checks have passed: from here on the cluster is changed, unless this is a dry run.
-    let raised = (!restore.dry_run).then(|| revisions::raise_above(context, &opened.manifest));
+    let raised = (!restore.dry_run).then(|| revisions::raise_above(context, &opened));
     let (summary, outcome) = write_all(context, restore, &selection, &target);
     if let Err(failure) = outcome {
         return Err(summary.incomplete(failure, total, restore, opened.at()));

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use super::super::operate::{ask, misfit};
 use super::super::{Context, Failure};
-use super::manifest::Manifest;
+use super::moment::Opened;
 use crate::client::block_on;
 use crate::clock;
-use crate::protocol::message::{ClusterAnswer, ClusterRequest};
+use crate::protocol::message::{ClusterAnswer, ClusterRequest, KEYS_ALONE, Operation};
 use crate::protocol::time::Span;
-use crate::protocol::types::LossEpoch;
+use crate::protocol::types::{Key, KeySet, LossEpoch, Revision};
 use crate::roles::Exit;
 use crate::roles::logs::say;
 
@@ -25,7 +25,7 @@ const POLL: Duration = Duration::from_millis(20);
 
 /// Returns whether all new revisions will be above those of the backup. If not, it has printed a
 /// warning: a restore must also work with older versions, and without the metaserver.
-pub(super) fn raise_above(context: &Context, backup: &Manifest) -> bool {
+pub(super) fn raise_above(context: &Context, backup: &Opened) -> bool {
     let outcome = raise(context, backup);
     if let Err(Failure { words, .. }) = &outcome {
         say(format_args!(
@@ -37,15 +37,33 @@ pub(super) fn raise_above(context: &Context, backup: &Manifest) -> bool {
     outcome.is_ok()
 }
 
-fn raise(context: &Context, backup: &Manifest) -> Result<(), Failure> {
+/// Whether every key set has reached its revision in the backup. Revisions only grow within a
+/// cluster, unless all of its disks were rolled back.
+fn has_reached(context: &Context, revisions: &[Revision]) -> Result<bool, Failure> {
+    let first_key = |set| Operation::Scan {
+        set: KeySet(set as u16),
+        prefix: Key::new(),
+        after: None,
+        items_max: 1,
+        bytes_max: KEYS_ALONE,
+    };
+    let pages = block_on(context.session().batch((0..revisions.len()).map(first_key).collect()));
+    for (page, revision) in pages.into_iter().zip(revisions) {
+        if page?.position().is_none_or(|it| it.revision() < *revision) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn raise(context: &Context, backup: &Opened) -> Result<(), Failure> {
     let unavailable = |words| Failure { exit: Exit::Unavailable, words };
     let view = block_on(context.client.view(context.timeout)).map_err(unavailable)?;
-    if view.cluster.to_string() == backup.cluster {
-        // Within one cluster revisions only grow.
+    if view.cluster.to_string() == backup.manifest.cluster && has_reached(context, &backup.newest)?
+    {
         return Ok(());
     }
-    let highest = backup.sets.iter().map(|it| it.loss_epoch).max().unwrap_or(0);
-    let floor = LossEpoch(highest.saturating_add(MARGIN));
+    let floor = LossEpoch(backup.loss_epoch_max.saturating_add(MARGIN));
     let (mut fewest_left, mut progressed_at) = (u16::MAX, clock::now());
     loop {
         let request = ClusterRequest::RaiseRevisions { floor };

@@ -9,7 +9,7 @@
 //! synced before that record is written, so an invalid record before a valid `Complete` is
 //! corruption, never an interrupted write.
 
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
@@ -61,6 +61,14 @@ pub fn has_header(path: &Path) -> bool {
     Reader::open(path).is_ok()
 }
 
+/// Keeps a second archiver out of the log, even if the archive's lock file was deleted.
+fn lock(file: &File) -> io::Result<()> {
+    match file.try_lock() {
+        Err(TryLockError::WouldBlock) => Err(io::Error::other("another archiver is writing it")),
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(()),
+    }
+}
+
 pub struct Writer {
     out: BufWriter<File>,
     offset: u64,
@@ -70,6 +78,7 @@ pub struct Writer {
 impl Writer {
     pub fn create(path: &Path) -> io::Result<Writer> {
         let mut file = File::create_new(path)?;
+        lock(&file)?;
         file.write_all(HEADER)?;
         file.sync_all()?;
         Ok(Writer { out: BufWriter::new(file), offset: START, synced: START })
@@ -78,6 +87,7 @@ impl Writer {
     /// Continues after the `Complete` record at `checkpoint`, and discards what follows it.
     pub fn reopen(path: &Path, checkpoint: Range<u64>) -> io::Result<Writer> {
         let mut file = File::options().read(true).write(true).open(path)?;
+        lock(&file)?;
         // The record may be only in the page cache, even marked clean after a failed sync.
         let mut record = vec![0; (checkpoint.end - checkpoint.start) as usize];
         file.read_exact_at(&mut record, checkpoint.start)?;

@@ -365,6 +365,24 @@ fn a_segment_does_not_claim_the_moments_that_the_wall_clock_skipped() {
 }
 
 #[test]
+fn no_op_entries_of_another_key_set_do_not_cut_a_restore_short() {
+    let archive = archive(&[]);
+    let mut writer = begin(archive.path(), "a", 1_000);
+    append(&mut writer, put(9, "kept", "1", 1_010), 1_010);
+    append(&mut writer, Committed { value: None, ..put(3, "", "", 1_090) }, 1_090);
+    checkpoint(&mut writer, 1_100);
+    let restored = restore(archive.path(), Some(1_050)).expect("restorable");
+    assert!(restored.contains_key("kept".as_bytes()));
+}
+
+#[test]
+fn an_open_log_is_not_reopened() {
+    let archive = archive(&[]);
+    let writer = filled(archive.path(), "a", 1_000);
+    assert!(log::Writer::reopen(&writer.segment().log(), log::START..log::START).is_err());
+}
+
+#[test]
 fn a_deleted_log_fails_the_next_checkpoint() {
     let archive = archive(&[]);
     let mut writer = filled(archive.path(), "a", 1_000);
