@@ -160,6 +160,7 @@ fn a_damaged_or_unfinished_backup_is_refused() {
 /// backup it restores that backup into an empty cluster, and calls `check` with a session of it.
 fn restored_under_writes(
     threads: u64,
+    rounds_max: u64,
     write: impl Fn(&Session, u64, u64) + Sync,
     check: impl Fn(&Session),
 ) {
@@ -174,20 +175,22 @@ fn restored_under_writes(
         block_on(written.put(format!("cold/{number}"), vec![0; 200_000])).expect("it serves");
     }
     let backups = [0, 1, 2].map(|number| source.folder.join(format!("backup-{number}")));
-    let stop = AtomicBool::new(false);
-    let results = thread::scope(|scope| {
-        for thread in 0..threads {
-            let session = writer.session().with_timeout(WHOLE);
-            write(&session, thread, 0);
-            let (write, stop) = (&write, &stop);
-            scope.spawn(move || {
-                let rounds = (1..).take_while(|_| !stop.load(Ordering::Relaxed));
-                rounds.for_each(|round| write(&session, thread, round));
-            });
-        }
-        let results = backups.each_ref().map(|it| run(&source, &["admin", "backup", text(it)]));
-        stop.store(true, Ordering::Relaxed);
-        results
+    let results = backups.each_ref().map(|backup| {
+        let stop = AtomicBool::new(false);
+        thread::scope(|scope| {
+            for thread in 0..threads {
+                let session = writer.session().with_timeout(WHOLE);
+                write(&session, thread, 0);
+                let (write, stop) = (&write, &stop);
+                scope.spawn(move || {
+                    let rounds = (1..=rounds_max).take_while(|_| !stop.load(Ordering::Relaxed));
+                    rounds.for_each(|round| write(&session, thread, round));
+                });
+            }
+            let result = run(&source, &["admin", "backup", text(backup)]);
+            stop.store(true, Ordering::Relaxed);
+            result
+        })
     });
     for (backup, (code, _, errors)) in backups.iter().zip(results) {
         assert_eq!(code, 0, "{errors}");
@@ -206,7 +209,7 @@ fn a_key_whose_ttl_changes_during_a_backup_has_the_ttl_of_its_value() {
         };
         written.expect("the cluster serves");
     };
-    restored_under_writes(8, write, |session| {
+    restored_under_writes(8, u64::MAX, write, |session| {
         for thread in 0..8 {
             let found = block_on(session.look(format!("hot/{thread}"))).expect("it serves");
             let value = found.item.as_ref().expect("the key was written").value.clone();
@@ -234,7 +237,8 @@ fn large_transactions_during_a_backup_are_restored_whole() {
         let commit = block_on(transaction.commit()).expect("the cluster serves");
         assert!(matches!(commit, Commit::Done { .. }), "no other client writes these keys");
     };
-    restored_under_writes(3, write, |session| {
+    // These rounds fit the watch history, so the result does not depend on who is faster.
+    restored_under_writes(3, 20, write, |session| {
         for (shape, (count, ..)) in shapes.into_iter().enumerate() {
             let item = |number| block_on(session.get(key(shape, number))).expect("it serves").item;
             let value = |number| item(number).expect("the key was written").value;

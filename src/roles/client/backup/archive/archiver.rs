@@ -85,6 +85,7 @@ pub fn run(context: &Context, directory: &Directory, keeping: Keeping) -> Result
             context,
             directory,
             keeping,
+            started: Now::read(),
             cluster: view.cluster.to_string(),
             spread: view.spread(),
             threads,
@@ -146,6 +147,7 @@ struct Archiver<'scope, 'env> {
     context: &'env Context,
     directory: &'env Directory,
     keeping: Keeping,
+    started: Now,
     cluster: String,
     spread: Spread,
     threads: &'scope Scope<'scope, 'env>,
@@ -368,7 +370,7 @@ impl Archiver<'_, '_> {
                 });
             }
             Some(Job::Retention) => {
-                let since = self.keeping.since_ms();
+                let since = self.keeping.since_ms(self.started, Now::read());
                 self.spawn(move |cancel| {
                     Outcome::Retention(retention::apply(directory, since, cancel))
                 });

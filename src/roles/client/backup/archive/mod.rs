@@ -30,10 +30,10 @@ use serde_json::json;
 
 use self::archiver::Stopped;
 use self::directory::Directory;
+use self::timeline::Now;
 use super::super::report::{line, print};
 use super::super::{Context, Failure, Format};
 use super::moment::shown;
-use super::now_ms;
 use crate::process::inherited;
 use crate::roles::{Exit, say};
 
@@ -47,9 +47,12 @@ pub struct Keeping {
 }
 
 impl Keeping {
-    /// The oldest moment that must stay restorable.
-    fn since_ms(&self) -> u64 {
-        now_ms().saturating_sub(u64::try_from(self.keep.as_millis()).unwrap_or(u64::MAX))
+    /// The oldest moment that must stay restorable. It advances no faster than the time since the
+    /// archiver `started`, so a forward step of the wall clock deletes nothing.
+    fn since_ms(&self, started: Now, now: Now) -> u64 {
+        let elapsed = i128::from(now.monotonic.since(started.monotonic).0);
+        let now_ms = u64::try_from(now.wall.min(started.wall + elapsed) / 1_000_000).unwrap_or(0);
+        now_ms.saturating_sub(u64::try_from(self.keep.as_millis()).unwrap_or(u64::MAX))
     }
 }
 
@@ -61,7 +64,8 @@ pub(in super::super) fn run(
     inherited::keep_private();
     let directory = Directory::lock(path)?;
     // Retention comes before the first write, because the disk may be full.
-    retention::apply(&directory, keeping.since_ms(), &AtomicBool::new(false))?;
+    let now = Now::read();
+    retention::apply(&directory, keeping.since_ms(now, now), &AtomicBool::new(false))?;
     directory.mark()?;
     for segment in directory.segments()?.iter().filter(|it| !it.is_owned()) {
         say(format_args!(

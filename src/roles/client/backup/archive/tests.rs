@@ -362,6 +362,8 @@ fn a_segment_does_not_claim_the_moments_that_the_wall_clock_skipped() {
     writer.checkpoint(stepped.monotonic, "position", stepped).expect("writable");
     assert!(writer.has_clock_stepped());
     assert_eq!(writer.complete_ms(), Some(T0 + 1_400));
+    let keeping = super::Keeping { keep: Duration::from_secs(1), full_every: Duration::MAX };
+    assert_eq!(keeping.since_ms(now(0), stepped), T0 + 400, "retention does not follow it either");
 }
 
 #[test]
