@@ -101,9 +101,10 @@ Examples:
   tandem watch --prefix config/ --state      the keys that are there first
   tandem watch --prefix '' -o json           everything, for programs
 
-A line is `put`, `delete` or `present`, the key and the value, with tabs between them. `restart`
-says that changes are missing, because the watch was away for too long: the keys that are there
-follow, and all others are gone. At its end it tells the position for --from.";
+A line is `put`, `delete` or `present`, the key and the value, with tabs between them. With -o json
+each line is an object. `restart` means that changes were missed, for the reason on standard error:
+discard what was printed so far; the existing keys follow. The watch prints the position for --from
+when it exits. Once it has started, it waits through outages, regardless of --timeout.";
 
 const EXPORT_KEYS: &str = "\
 Examples:
@@ -160,7 +161,7 @@ Examples:
   tandem admin restore /backup/shop --at 15m        as it was 15 minutes ago
 
 A restored key set has all writes up to that moment, and none after it. If the archive was away for
-more than ten minutes, or missed more than 64 MiB of changes, it begins again with a new backup, and
+more than ten minutes, or missed more changes than `watch_history` holds, it takes a new backup, and
 the time between cannot be restored.";
 
 const RECOVER: &str = "\

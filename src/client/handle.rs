@@ -153,6 +153,11 @@ impl Client {
         self.last_failure().unwrap_or_else(|| "the client was closed".to_owned())
     }
 
+    /// Whether `stopped` returns at once.
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.shared.mailbox.is_closed()
+    }
+
     /// Closes the client and its connections; operations in flight end as `Error::Closed`.
     pub async fn close(self) {
         let (done, closed) = oneshot::channel();

@@ -45,6 +45,8 @@ pub(super) fn run(
         Format::Json if unprinted.is_none() => {
             report::print(&json!({ "position": position.to_string() }))?
         }
+        // A watch that never started has no position to resume from.
+        Format::Json | Format::People if position.key_sets().is_empty() => {}
         Format::Json | Format::People => say(format_args!("to resume: --from {position}")),
     }
     ended.map(|()| Exit::Done)
@@ -69,7 +71,9 @@ async fn next(watch: &mut Watch) -> Result<WatchEvent, Error> {
 
 fn explain(reason: RestartReason) -> &'static str {
     match reason {
-        RestartReason::HistoryLost => "the servers no longer have all changes since its position",
+        RestartReason::HistoryLost => {
+            "the servers no longer have all changes, or a key set was revived or restored"
+        }
         RestartReason::OtherCluster => "its position is from another cluster",
         RestartReason::OtherScope => "its position is from a watch of other keys",
     }

@@ -384,6 +384,11 @@ fn run_with(
     drop(silence);
     let exit = match performed {
         Ok(exit) => exit,
+        // The client stopped by itself. That, not the operation that noticed it, is the cause.
+        Err(failure) if context.client.has_stopped() => {
+            let reason = block_on(context.client.stopped());
+            Failure { words: format!("{reason}; {}", failure.words), ..failure }.tell()
+        }
         Err(failure) => {
             let exit = failure.tell();
             let lost = matches!(exit, Exit::Unavailable | Exit::Unknown);

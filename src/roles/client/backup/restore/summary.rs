@@ -144,10 +144,11 @@ impl Summary {
             count => format!(", and {count} more may have been written"),
         };
         // A relative time, or the latest moment, would mean another moment in the next run.
-        let at = at.map(|at| format!(" --at {at}")).unwrap_or_default();
+        let at = at.map(|at| format!(", and with --at {at} instead of any other time"));
+        let (at, over) = (at.unwrap_or_default(), if restore.over_ttl { "-ttl" } else { "" });
         let words = format!(
             "{cause}\ntandem: the restore is incomplete: {keys} of {total} keys ({bytes} bytes) \
-             were written{unknown}; to finish it, run the command again with --over{at}"
+             were written{unknown}; to finish it, run the command again with --over{over}{at}"
         );
         Failure { exit, words }
     }
