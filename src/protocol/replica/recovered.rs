@@ -127,6 +127,7 @@ impl Replica {
             return false;
         }
         known.loss_epoch = loss_epoch;
+        self.sealed_for = None;
         // A learner is never promoted. The run of this one has ended, and its copy is complete.
         self.role = Role::Outside;
         self.remember(ctx);

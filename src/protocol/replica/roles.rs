@@ -24,8 +24,10 @@ impl Replica {
             return;
         }
         let sealed_for = self.sealed_for.take();
-        let keeps_data_in = self.configuration.as_ref().map(|it| it.loss_epoch).max(sealed_for);
-        let reopened = keeps_data_in < Some(configuration.loss_epoch);
+        // A rebuilt metaserver knows nothing of a seal, and may reopen the set below it.
+        let known = self.configuration.as_ref().map(|it| it.loss_epoch);
+        let next = Some(configuration.loss_epoch);
+        let reopened = known < next && sealed_for != next;
         let old_epoch = self.epoch();
         let recovered = std::mem::take(&mut self.inherits) && self.is_whole();
         let mut role = std::mem::replace(&mut self.role, Role::Outside);

@@ -72,6 +72,11 @@ impl Disasters {
         })
     }
 
+    /// Whether members are about to be destroyed.
+    pub fn is_isolating(&self) -> bool {
+        self.isolation.is_some()
+    }
+
     /// Whether the operator accepts the loss of key sets.
     fn reopens(&self) -> bool {
         self.kinds != [Feature::Rebuild]
@@ -102,6 +107,10 @@ impl Driver<'_> {
         if !disasters.reopens() && !self.world.is_at_rest() {
             return;
         }
+        if self.is_rollback_pending() {
+            return;
+        }
+        let Some(disasters) = &mut self.disasters else { return };
         disasters.next = None;
         let set = KeySet(disasters.rng.below(self.world.settings.key_sets.into()) as u16);
         match disasters.rng.pick(&disasters.kinds) {

@@ -31,10 +31,17 @@ impl Images {
 }
 
 impl Driver<'_> {
+    /// Whether a disk was rolled back and has not been replaced yet. Only the metaserver's state
+    /// and the other replicas reveal a rollback, so losing them now is beyond the guarantees.
+    pub(super) fn is_rollback_pending(&self) -> bool {
+        self.images.as_ref().is_some_and(|it| it.open) && !self.world.is_whole()
+    }
+
     /// Takes an image or puts one back, if it is time for that.
     pub(super) fn restore_in_time(&mut self) {
         let now = self.world.now();
         let servers: Vec<_> = self.world.servers.keys().copied().collect();
+        let is_disaster_due = self.disasters.as_ref().is_some_and(|it| it.is_isolating());
         let Some(images) = &mut self.images else { return };
         if now < images.next {
             return;
@@ -43,6 +50,11 @@ impl Driver<'_> {
         let Some(&server) = images.rng.pick(&servers) else { return };
         if images.rng.chance(500_000) {
             return self.world.strike(Fault::TakeImage(server));
+        }
+        // See `is_rollback_pending`.
+        if self.world.lost_state.is_some() || is_disaster_due {
+            images.open = true;
+            return;
         }
         if images.rng.chance(300_000) {
             return self.world.strike(Fault::Clone(server));

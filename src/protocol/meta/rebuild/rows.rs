@@ -13,15 +13,18 @@ use crate::protocol::view::{ServerEntry, SetEntry, SetState};
 /// A key set that needs the memory of a missing server, and the member that had it.
 type GivenUp = (KeySet, Member);
 
-/// It is not known which server was asked to keep its old copy of a lost set, and that server may
-/// have done so. So no other server is asked under a number that is near.
-fn offered(row: &SetRow) -> Option<LossRow> {
-    let known = row.configuration.as_ref().filter(|_| row.state == SetState::Lost)?;
-    let last = LossEpoch(known.loss_epoch.0.saturating_add(LOSS_EPOCH_JUMP));
-    Some(LossRow { set: row.set, offered: Some((ServerId(0), last)), ..LossRow::default() })
-}
-
 impl Rebuild {
+    /// Reserves loss epochs for a lost key set. An unknown server may have been asked to keep its
+    /// old replica in one of the next few, and a sealed replica has stored a higher one.
+    fn offered(&self, row: &SetRow) -> Option<LossRow> {
+        let known = row.configuration.as_ref().filter(|_| row.state == SetState::Lost)?;
+        let stored =
+            self.started_anew().filter_map(|it| it.stored(row.set)?.configuration.as_ref());
+        let highest = stored.map(|it| it.loss_epoch).fold(known.loss_epoch, LossEpoch::max);
+        let last = LossEpoch(highest.0.saturating_add(LOSS_EPOCH_JUMP));
+        Some(LossRow { set: row.set, offered: Some((ServerId(0), last)), ..LossRow::default() })
+    }
+
     /// All rows, with numbers far above those that were reported.
     pub(super) fn rows(&self) -> Rebuilt {
         let given_up = self.given_up();
@@ -47,7 +50,7 @@ impl Rebuild {
         records.extend(self.server_rows().map(MetaRecord::Server));
         records.extend(self.stored_rows(&given_up).map(MetaRecord::Server));
         records.extend(self.disk_rows(&given_up).map(MetaRecord::Disk));
-        records.extend(sets.iter().filter_map(offered).map(MetaRecord::Loss));
+        records.extend(sets.iter().filter_map(|row| self.offered(row)).map(MetaRecord::Loss));
         records.extend(sets.into_iter().map(MetaRecord::Set));
         let mut servers: Vec<Member> = self.witnesses.values().map(|it| it.member).collect();
         servers.extend(self.recovered(&given_up).map(|(member, _)| member));

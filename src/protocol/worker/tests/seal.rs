@@ -108,6 +108,14 @@ fn a_sealed_member_keeps_its_data_unless_the_key_set_is_reopened() {
 }
 
 #[test]
+fn a_sealed_member_drops_its_data_if_the_key_set_is_revived_below_the_seal() {
+    let mut stage = secondary();
+    seal(&mut stage, Some(Op(1)));
+    stage.learn(in_loss_epoch(11, configuration(2, 2, &[1])), &[]);
+    assert_eq!(committed(&stage), revision(11, 0));
+}
+
+#[test]
 fn a_late_seal_of_an_earlier_epoch_is_ignored() {
     let mut stage = open_primary(Limits::default());
     stage.learn(configuration(2, 1, &[]), &[]);
