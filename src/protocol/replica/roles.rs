@@ -13,6 +13,7 @@ use crate::protocol::expiries::Expiries;
 use crate::protocol::message::{DedupSnapshot, PeerMessage};
 use crate::protocol::mutants::{Mutant, planted};
 use crate::protocol::types::{Configuration, Epoch, LogId, Member, Op};
+use crate::protocol::view::SetState;
 
 /// The most writes in `base`. A copy that more unfinished runs have changed is replaced as a whole.
 const BASE_WRITES_MAX: usize = 16;
@@ -44,7 +45,13 @@ impl Replica {
                 role = Role::Outside;
             }
         }
-        if configuration.primary == me {
+        // A rebuild may name a running server in the configuration of a key set that it gave up.
+        let is_lost = ctx.view.set(self.set).is_some_and(|it| {
+            it.state == SetState::Lost && it.configuration.as_ref() == Some(configuration)
+        });
+        if is_lost {
+            self.become_outsider(ctx, role, old_epoch);
+        } else if configuration.primary == me {
             self.become_primary(ctx, role, previous.as_ref(), reopened);
         } else if configuration.secondaries.contains(&me) {
             let entitled = reopened || recovered || sealed_for.is_some();

@@ -83,3 +83,13 @@ fn half_a_copy_is_not_offered() {
     stage.input(WorkerInput::FromMeta(TAKE_BACK));
     assert!(told(&stage).is_empty());
 }
+
+#[test]
+fn the_configuration_of_a_lost_key_set_gives_no_role() {
+    let mut stage = open_primary(Limits::default());
+    let (configuration, state) = (Some(configuration(2, 1, &[])), SetState::Lost);
+    let sets = vec![SetEntry { set: SET, configuration, state }];
+    stage.input(WorkerInput::FromMeta(ToServer::Update(Update { sets, ..Update::default() })));
+    let replica = stage.worker.replica(SET).expect("the only key set");
+    assert!(!replica.is_primary() && replica.old_copy().is_some());
+}
