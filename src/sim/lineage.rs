@@ -74,7 +74,11 @@ impl World {
 impl Truth {
     /// The last revision of each loss epoch that contributes to the state at `at`, oldest first.
     fn lineage(&self, set: KeySet, at: Revision) -> Vec<Revision> {
-        let parent = |it: &Revision| self.ancestors.get(&(set, it.loss_epoch)).copied();
+        let parent = |it: &Revision| {
+            let parent = *self.ancestors.get(&(set, it.loss_epoch))?;
+            // Ops continue across a raise, and a stale replica may end before the raise.
+            Some(if parent.op == EVERY_OP { Revision { op: it.op, ..parent } } else { parent })
+        };
         let mut lineage: Vec<Revision> = std::iter::successors(Some(at), parent).collect();
         lineage.reverse();
         lineage

@@ -36,6 +36,8 @@ impl Driver<'_> {
         if self.world.violation.is_some() || settings.spawn || settings.min_write_copies > 1 {
             return;
         }
+        // An image from the middle of a move would lack a whole replica, not only its last writes.
+        self.settle();
         let mut rng = Rng::new(seed.rotate_left(29) ^ 0x666f_726b);
         let servers: Vec<_> = self.world.servers.keys().copied().collect();
         let Some(&alone) = rng.pick(&servers) else { return };
