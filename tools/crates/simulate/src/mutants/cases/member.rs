@@ -70,6 +70,19 @@ pub fn two_earlier_primaries() -> Result<(), String> {
     demand(!stage.is_open(), "opened while the first primary may still serve")
 }
 
+/// A delayed resignation from epoch 1 arrives while the same server is primary again, in epoch 3.
+pub fn stale_resignation() -> Result<(), String> {
+    let mut stage = Stage::new(Limits::default());
+    stage.accept(2, 20);
+    let first = stage.new_epoch(configuration(3, 2, &[1]), 0, 0);
+    stage.peer(20, first);
+    stage.settle();
+    stage.peer(20, PeerMessage::Resigned { set: SET, epoch: Epoch(1), member: member(2) });
+    stage.learn(configuration(4, 1, &[]), &[]);
+    stage.settle();
+    demand(!stage.is_open(), "opened while the primary of a later epoch may still serve")
+}
+
 /// A secondary whose log is longer than its new primary's returns to that primary.
 pub fn longer_than_its_primary() -> Result<(), String> {
     let mut stage = follower_of_2(&[1, 3]);

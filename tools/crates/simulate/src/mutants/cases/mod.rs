@@ -36,6 +36,12 @@ pub const ALL: &[Case] = &[
         run: member::two_earlier_primaries,
     },
     Case {
+        name: "stale-resignation",
+        against: Mutant::AnyResignation,
+        check: "promise",
+        run: member::stale_resignation,
+    },
+    Case {
         name: "longer-than-its-primary",
         against: Mutant::NeverCuts,
         check: "log",
