@@ -41,6 +41,7 @@ pub struct Script {
     source: Bytes,
     keys: Vec<Bytes>,
     arguments: Vec<Bytes>,
+    is_read_only: bool,
 }
 
 /// The scripts that clients may name by their digest.
@@ -98,7 +99,8 @@ pub fn eval(words: &[Bytes]) -> Result<Plan, Reply> {
         return Err(Reply::error("ERR Number of keys can't be greater than number of args"));
     };
     let (keys, arguments) = (keys.to_vec(), arguments.to_vec());
-    Ok(Plan::Eval(Script { source, keys, arguments }))
+    let is_read_only = is(&words[0], "eval_ro") || is(&words[0], "evalsha_ro");
+    Ok(Plan::Eval(Script { source, keys, arguments, is_read_only }))
 }
 
 /// `SCRIPT`.
@@ -164,6 +166,18 @@ enum Ended {
 }
 
 impl Script {
+    /// The keys that the caller declared.
+    #[must_use]
+    pub fn keys(&self) -> &[Bytes] {
+        &self.keys
+    }
+
+    /// Whether the script is forbidden to write.
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        self.is_read_only
+    }
+
     /// Runs it on a transaction's draft. After an error nothing is changed.
     ///
     /// # Errors
