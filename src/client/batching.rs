@@ -103,7 +103,10 @@ impl Batches {
                     continue;
                 }
                 Command::Close { .. } | Command::Stop { .. } => self.release(ready, |_| true),
-                Command::Open { .. } | Command::Ask { .. } | Command::View { .. } => {}
+                Command::Open { .. }
+                | Command::Ask { .. }
+                | Command::View { .. }
+                | Command::Alarm { .. } => {}
             }
             ready.push_back(command);
         }

@@ -248,6 +248,19 @@ impl Session {
         Session { timeout: timeout.into(), ..self.clone() }
     }
 
+    /// The timeout of this handle's operations.
+    pub(super) fn timeout(&self) -> Duration {
+        self.timeout.into()
+    }
+
+    /// Waits for `duration`, or until the client is closed. Needs no runtime.
+    pub(super) async fn sleep(&self, duration: Duration) {
+        let (ring, rung) = oneshot::channel();
+        self.open.client.shared.mailbox.post(Command::Alarm { at: by(duration.into()), ring });
+        // The loop rings by dropping the sender.
+        let _ = rung.await;
+    }
+
     /// Another session of the same client, for the queries of one watch.
     pub(super) fn for_watch(&self) -> Session {
         self.open.client.open(SessionUse::Watch)

@@ -1,39 +1,47 @@
-//! Locks: a key that one program holds, and that goes away when the program does.
+//! Locks: a key with a TTL that one client creates, renews and deletes.
 //!
-//! The lock's key has the name of its holder, and expires unless the holder renews it. The key's
-//! primary measures that time, and no change of a calendar affects it.
+//! A holder is identified by the key's revision, never by its value: only the client that received
+//! the answer to the key's last write can renew or release the lock. Servers know nothing of locks.
 
 use std::time::Duration;
 
 use super::answers::CasAnswer;
 use super::error::{Error, Result};
 use super::handle::{Session, WriteTo};
-use super::update::is_done;
-use super::watch::{WatchEvent, WatchFrom};
+use super::renewals::{Renewals, renewal, unanswered};
+use super::watch::{Watch, WatchEvent, WatchFrom};
 use crate::clock;
-use crate::protocol::message::{Action, Expect, Lifetime, Only, Rejection, Update, When};
+use crate::protocol::message::{Expect, Rejection};
 use crate::protocol::time::{Span, Time};
+use crate::protocol::timing::DRIFT_PPM;
 use crate::protocol::token::fencing_token;
 use crate::protocol::types::{Epoch, Key, Position, Revision, Value};
 
-/// A lock that this program holds. Dropped without `release`, it is free once its time is up.
+/// A failover can shorten a TTL by this much (`docs/guarantees.md`).
+const FAILOVER_ERROR: Span = Span::from_millis(250);
+
+/// A lock that this program holds. If it is dropped without `release`, it expires after its TTL.
 pub struct Lock {
     session: Session,
     key: Key,
-    holder: Value,
     token: u64,
     lifetime: Duration,
-    /// Until then it is surely held.
+    /// The key's revision after this holder's last acknowledged write; none once the lock is lost.
+    revision: Option<Revision>,
+    /// No other client can acquire the lock before this time.
     until: Time,
+    renewals: Renewals,
+    /// When the renewal in flight was submitted. There is at most one.
+    renewing_since: Option<Time>,
 }
 
 impl Session {
-    /// Takes the lock `key` if it is free. `holder` is its value, and tells this holder from all
-    /// others: use a value that no other program has. The lock is free again after `lifetime`
-    /// unless it is renewed.
+    /// Acquires the lock `key` if it is free. `holder` becomes the key's value, for other clients
+    /// to read; it need not be unique. The lock expires after `lifetime` unless it is renewed.
     ///
     /// # Errors
-    /// See `Error`. A lock that is taken is not an error, but none.
+    /// See `Error`. A lock that another client holds is not an error, but none. After
+    /// `Error::Unknown` the caller does not hold the lock, but the key may exist for one TTL.
     pub async fn try_lock(
         &self,
         key: impl Into<Key>,
@@ -47,19 +55,28 @@ impl Session {
         let revision = match taken {
             Ok(CasAnswer::Swapped { position }) => position.revision(),
             Ok(CasAnswer::Mismatch { .. }) => return Ok(None),
-            // The key says what became of it.
-            Err(error @ Error::Unknown { .. }) => match self.get(key.clone()).await?.item {
-                Some(item) if item.value == holder => item.revision,
-                Some(_) => return Ok(None),
-                // Another program held it then. An attempt that comes later still expires.
-                None if error.is_unmet_at_last() => return Ok(None),
-                None => return Err(error),
-            },
+            // The retry found another holder. If the first attempt still arrives, its key expires.
+            Err(error) if error.is_unmet_at_last() => return Ok(None),
+            // A different value proves another holder. An equal value proves nothing.
+            Err(error @ Error::Unknown { .. }) => {
+                return match self.get(key).await.map(|read| read.item) {
+                    Ok(Some(item)) if item.value != holder => Ok(None),
+                    Ok(_) | Err(_) => Err(error),
+                };
+            }
             Err(error) => return Err(error),
         };
-        let until = surely_until(begun, lifetime);
         let token = fencing_token(revision);
-        let lock = Lock { session, key, holder, token: token.unwrap_or(0), lifetime, until };
+        let lock = Lock {
+            renewals: Renewals::new(&session, lifetime),
+            session,
+            key,
+            token: token.unwrap_or(0),
+            lifetime,
+            revision: Some(revision),
+            until: begun + validity(lifetime),
+            renewing_since: None,
+        };
         if token.is_none() {
             lock.release().await?;
             return Err(token_overflow(revision));
@@ -67,7 +84,7 @@ impl Session {
         Ok(Some(lock))
     }
 
-    /// Waits until the lock is free, and takes it. See `try_lock`.
+    /// Waits until the lock is free, and acquires it. See `try_lock`.
     ///
     /// # Errors
     /// See `Error`.
@@ -81,79 +98,124 @@ impl Session {
         let mut watch = self.watch_key(key.clone(), WatchFrom::Now);
         watch.ready().await?;
         loop {
-            if let Some(lock) = self.try_lock(key.clone(), holder.clone(), lifetime).await? {
-                return Ok(lock);
-            }
-            loop {
-                match watch.next().await? {
-                    WatchEvent::Changed { value: None, .. } | WatchEvent::Restarted => break,
-                    WatchEvent::Changed { .. } | WatchEvent::Present { .. } => {}
+            match self.try_lock(key.clone(), holder.clone(), lifetime).await {
+                Ok(Some(lock)) => return Ok(lock),
+                Ok(None) => {}
+                // If the attempt created the key, the key expires like that of any dead holder.
+                Err(Error::Unknown { .. }) => {
+                    if self.get(key.clone()).await?.item.is_none() {
+                        continue;
+                    }
                 }
+                Err(error) => return Err(error),
             }
+            vacancy(&mut watch).await?;
+        }
+    }
+}
+
+/// Waits until the watched key may have been deleted.
+pub(crate) async fn vacancy(watch: &mut Watch) -> Result<()> {
+    loop {
+        match watch.next().await? {
+            WatchEvent::Changed { value: None, .. } | WatchEvent::Restarted => return Ok(()),
+            WatchEvent::Changed { .. } | WatchEvent::Present { .. } => {}
         }
     }
 }
 
 impl Lock {
-    /// A number that is higher for each later holder of this lock. A resource that refuses lower
-    /// numbers than it has seen is safe from a holder that was paused for too long.
+    /// The fencing token, which is higher for each later holder of this lock. A resource that
+    /// refuses lower tokens than it has seen is safe from a holder that was paused for too long.
     #[must_use]
     pub fn token(&self) -> u64 {
         self.token
     }
 
-    /// How long it is held from each renewal on.
+    /// The TTL that each renewal sets.
     #[must_use]
     pub fn lifetime(&self) -> Duration {
         self.lifetime
     }
 
-    /// Whether no other program can hold it now. Ask right before each step that needs it.
+    /// Whether the lock cannot have expired yet. Check this right before each step that needs it.
     #[must_use]
     pub fn is_held(&self) -> bool {
         !self.left().is_zero()
     }
 
-    /// How long it is surely held unless it is renewed.
+    /// How long the lock is certain not to expire. This is at most 80 % of the TTL, because the
+    /// clocks of the holder and the primary may run at different rates.
     #[must_use]
     pub fn left(&self) -> Duration {
         self.until.since(clock::now()).into()
     }
 
-    /// Holds it for its lifetime from now on; false if it is lost. Do so several times within each
-    /// lifetime.
-    ///
-    /// # Errors
-    /// The cluster did not answer: the lock is held until its time is up.
-    pub async fn renew(&mut self) -> Result<bool> {
-        let begun = clock::now();
-        let lifetime = u64::try_from(self.lifetime.as_millis()).unwrap_or(u64::MAX).max(1);
-        let renew = Update {
-            only: Only::Value(self.holder.clone()),
-            action: Action::Expire(Lifetime::Milliseconds(lifetime), When::Always),
-        };
-        let is_held = is_done(self.session.update(self.key.clone(), &renew, Value::new()).await)?;
-        self.until = if is_held { surely_until(begun, self.lifetime) } else { Time(0) };
-        Ok(is_held)
+    /// The time at which `left` reaches zero.
+    pub(crate) fn valid_until(&self) -> Time {
+        self.until
     }
 
-    /// Frees it.
+    /// What `left` is when a renewal is sent.
+    pub(crate) fn validity(&self) -> Span {
+        validity(self.lifetime)
+    }
+
+    /// Resets the TTL; false if the lock is lost. Call this several times per TTL. The future may
+    /// be dropped at any point.
     ///
     /// # Errors
-    /// The cluster did not answer: the lock is free once its time is up.
-    pub async fn release(self) -> Result<()> {
-        let held = Expect::Value(self.holder);
-        match self.session.cas(self.key, held, None).await {
+    /// The cluster did not answer in time, or refused. The lock is held for as long as `left`
+    /// says, and `renew` may be called again.
+    pub async fn renew(&mut self) -> Result<bool> {
+        self.settle().await?;
+        if let Some(revision) = self.revision {
+            self.renewing_since = Some(clock::now());
+            self.renewals.submit(self.key.clone(), &renewal(revision, self.lifetime), 0);
+            self.settle().await?;
+        }
+        Ok(self.revision.is_some())
+    }
+
+    /// Waits for the result of the renewal in flight, if there is one.
+    async fn settle(&mut self) -> Result<()> {
+        let Some(begun) = self.renewing_since else { return Ok(()) };
+        let results = self.renewals.collect(&self.session).await;
+        let (_, renewed) =
+            results.and_then(|mut all| all.pop()).ok_or_else(|| unanswered(&self.key))?;
+        self.renewing_since = None;
+        self.revision = renewed?;
+        self.until = self.revision.map_or(Time(0), |_| begun + self.validity());
+        Ok(())
+    }
+
+    /// Releases the lock. If it was lost, the key of its next holder is left alone.
+    ///
+    /// # Errors
+    /// The cluster did not answer: the lock expires after its TTL.
+    pub async fn release(mut self) -> Result<()> {
+        let settled = self.settle().await;
+        if self.renewing_since.is_some() {
+            return settled;
+        }
+        let Some(revision) = self.revision else { return Ok(()) };
+        match self.session.cas(self.key, Expect::Revision(revision), None).await {
+            Ok(CasAnswer::Swapped { .. }) => Ok(()),
             Err(error) if !error.is_unmet_at_last() => Err(error),
-            Ok(_) | Err(_) => Ok(()),
+            // A renewal whose outcome is unknown may have changed the revision.
+            Ok(CasAnswer::Mismatch { .. }) | Err(_) => settled,
         }
     }
 }
 
-/// Until when a lock that was asked for at `begun` is surely held: the primary's clock may tick a
-/// little faster.
-fn surely_until(begun: Time, lifetime: Duration) -> Time {
-    begun + Span::from(lifetime).scaled(98, 100)
+/// How long a lock cannot expire after the request that set its TTL was sent, if the holder's clock
+/// is as slow and the primary's as fast as the guarantees allow.
+fn validity(ttl: Duration) -> Span {
+    // Servers count whole milliseconds.
+    let ttl = Span::from_millis(Span::from(ttl).as_millis());
+    // The full allowance would leave nothing of a very short TTL.
+    let failover = FAILOVER_ERROR.min(ttl.scaled(1, 4));
+    Span(ttl.0 - failover.0).scaled(1_000_000 - DRIFT_PPM, 1_000_000 + DRIFT_PPM)
 }
 
 /// The error for a lock whose revision has no fencing token. A smaller token would be unsafe.
@@ -164,4 +226,24 @@ fn token_overflow(Revision { loss_epoch, op }: Revision) -> Error {
     );
     let position = Position { loss_epoch, epoch: Epoch(0), op };
     Error::Rejected { what, position, why: Rejection::Overflow }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a holder stops trusting its lock before the lock can expire.
+    //! Method: both times are converted to true time at the worst clock rates that are allowed.
+
+    use super::*;
+
+    #[test]
+    fn a_slow_holder_gives_up_before_a_fast_primary_expires_the_lock() {
+        for seconds in [1, 2, 10, 3_600] {
+            let ttl = Duration::from_secs(seconds);
+            let trusted = Duration::from(validity(ttl)).as_secs_f64() / 0.89;
+            let expires = (ttl.as_secs_f64() - 0.25) / 1.11;
+            assert!(trusted <= expires && trusted > 0.99 * expires, "{trusted} and {expires}");
+        }
+        assert!(validity(Duration::from_millis(100)) > Span::from_millis(50));
+        assert_eq!(validity(Duration::ZERO), Span::ZERO);
+    }
 }

@@ -90,6 +90,11 @@ pub(super) enum Command {
         by: Time,
         reply: ViewReply,
     },
+    /// A timer for handles, which have no runtime: the loop drops `ring` at this time.
+    Alarm {
+        at: Time,
+        ring: oneshot::Sender<()>,
+    },
     Stop {
         done: Option<oneshot::Sender<()>>,
     },
@@ -105,6 +110,7 @@ impl Command {
             | Command::Close { .. }
             | Command::Ask { .. }
             | Command::View { .. }
+            | Command::Alarm { .. }
             | Command::Stop { .. } => 0,
         }
     }

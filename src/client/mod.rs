@@ -52,6 +52,7 @@ mod places;
 mod pool;
 mod probe;
 mod quic;
+mod renewals;
 mod restraint;
 mod scan;
 mod shell;
@@ -71,6 +72,7 @@ pub use error::{Error, Result};
 pub use handle::{Client, ReadFrom, Session, WriteTo, block_on};
 pub use lease::Lease;
 pub use lock::Lock;
+pub(crate) use lock::vacancy;
 pub use options::{CONNECTIONS_MAX, ClientOptions, ConnectError};
 pub use pipeline::{Ended, Pipeline};
 #[cfg(test)]

@@ -16,6 +16,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::answers::result_of;
@@ -79,6 +80,7 @@ pub(super) struct Shell<T: Transport> {
     /// Shared with the sessions while they know the same.
     view: Rc<View>,
     views: Vec<(Time, ViewReply)>,
+    alarms: Vec<(Time, oneshot::Sender<()>)>,
     /// No session wants a tick before this time; it may be earlier than needed.
     sessions_due: Option<Time>,
     /// A buffer for `Host::found`, kept between inputs.
@@ -118,6 +120,7 @@ impl<T: Transport> Shell<T> {
             pipes: Pipes::default(),
             view: Rc::default(),
             views: Vec::new(),
+            alarms: Vec::new(),
             sessions_due: None,
             found: Vec::new(),
         }
@@ -213,6 +216,7 @@ impl<T: Transport> Shell<T> {
             self.failovers.deadline(),
             self.asks.deadline(),
             self.batches.deadline(),
+            self.alarms.iter().map(|&(at, _)| at).min(),
         ];
         views.chain(others.into_iter().flatten()).min()
     }
@@ -255,6 +259,7 @@ impl<T: Transport> Shell<T> {
             Command::View { reply, .. } => {
                 let _ = reply.send(Ok(View::clone(&self.view)));
             }
+            Command::Alarm { at, ring } => self.alarms.push((at, ring)),
             Command::Stop { .. } => {}
         }
     }
@@ -428,6 +433,7 @@ impl<T: Transport> Shell<T> {
     }
 
     fn on_time(&mut self, now: Time) {
+        self.alarms.retain(|(at, ring)| *at > now && !ring.is_closed());
         if self.sessions_due.is_some_and(|due| due <= now) {
             self.sessions_due = None;
             for index in 0..self.sessions.len() {

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::{JoinHandle, spawn};
 use std::time::Duration;
 
-use tandem::client::{Client, block_on};
+use tandem::client::{Client, Lock, block_on};
 use tandem::protocol::types::ServerId;
 use tandem_local::{CLIENT, Hosts, Plan, Role};
 
@@ -20,6 +20,7 @@ use super::{TestCluster, first_start, wait};
 
 const CONTENDERS: u64 = 20;
 const PATIENCE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(3_600);
 const LIFETIME: Duration = Duration::from_secs(1);
 
 /// Programs that take one lock in turn, and the resource that it guards.
@@ -183,26 +184,61 @@ fn commands_run_one_at_a_time() {
 }
 
 #[test]
-fn a_command_ends_when_its_lock_is_lost() {
+fn a_former_holder_cannot_renew_or_release_a_lock_with_the_same_value() {
     let made = TestCluster::start(&Plan { servers: 1, replicas: 1, ..Plan::default() });
     let client = client(&made);
     until_whole(&client);
-    let mut command: Command = made.cluster.client(CLIENT);
-    command.args(["--timeout", "1h", "lock", "lost", "--ttl", "1s", "--", "sleep", "3600"]);
-    let mut locked = command.spawn().expect("it runs");
-    wait::until("a holder", PATIENCE, || {
-        let item = block_on(client.session().get("lost")).map_err(|it| it.to_string())?.item;
-        item.map(drop).ok_or_else(|| "the lock is free".to_owned())
+    let session = client.session().with_timeout(PATIENCE);
+    let take = || {
+        block_on(session.delete("leader")).expect("it serves");
+        block_on(session.try_lock("leader", "primary", HOUR)).expect("it serves").expect("free")
+    };
+    let (mut first, second, mut third) = (take(), take(), take());
+    assert!(first.token() < second.token() && second.token() < third.token());
+    assert_eq!(block_on(first.renew()), Ok(false));
+    assert!(!first.is_held());
+    block_on(second.release()).expect("it serves");
+    assert_eq!(block_on(third.renew()), Ok(true));
+    block_on(third.release()).expect("it serves");
+    assert_eq!(block_on(session.get("leader")).expect("it serves").item, None);
+}
+
+/// The paused server applies each renewal after its caller has timed out.
+#[test]
+fn a_renewal_with_an_unknown_outcome_does_not_lose_the_lock() {
+    let made = TestCluster::start(&Plan { servers: 1, replicas: 1, ..Plan::default() });
+    let client = client(&made);
+    until_whole(&client);
+    let session = client.session().with_timeout(PATIENCE);
+    let hasty = session.with_timeout(Duration::from_millis(200));
+    let item = || block_on(session.get("job")).expect("it serves").item;
+    let mut lock = wait::until("the lock", PATIENCE, || {
+        block_on(session.delete("job")).expect("it serves");
+        let taken = block_on(hasty.try_lock("job", "me", HOUR)).map_err(|it| it.to_string())?;
+        taken.ok_or_else(|| "an earlier attempt holds it".to_owned())
     });
-    // The cluster does not answer for as long as the command may wait.
-    let config = made.cluster.config().path().to_owned();
+    let token = lock.token();
+    let config = made.cluster.config().path();
     let server = made.cluster.process(Role::Server(ServerId(1))).expect("it runs");
-    server.pause(&config).expect("it runs");
-    let status = wait::until("the end of the command", PATIENCE, || {
-        locked.try_wait().ok().flatten().ok_or_else(|| "it goes on".to_owned())
-    });
-    server.resume(&config).expect("it is paused");
-    assert_eq!(status.code(), Some(128 + 15));
+    let renew_unanswered = |lock: &mut Lock| {
+        let before = item();
+        server.pause(config).expect("it runs");
+        let error = block_on(lock.renew()).expect_err("the server is paused");
+        assert!(!error.is_surely_not_done(), "{error}");
+        server.resume(config).expect("it is paused");
+        wait::until("the late renewal", PATIENCE, || {
+            if item() == before { Err("the revision is the same".to_owned()) } else { Ok(()) }
+        });
+    };
+    renew_unanswered(&mut lock);
+    assert!(
+        wait::until("a renewal", PATIENCE, || block_on(lock.renew()).map_err(|it| it.to_string()))
+    );
+    assert_eq!(lock.token(), token);
+    renew_unanswered(&mut lock);
+    // The deletion is sent even if its answer comes too late for this handle.
+    let _ = block_on(lock.release());
+    wait::until("the release", PATIENCE, || item().map_or(Ok(()), |it| Err(format!("{it:?}"))));
 }
 
 #[test]
