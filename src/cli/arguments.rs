@@ -76,10 +76,14 @@ Examples:
   tandem lock backup -- /usr/local/bin/backup --all
   tandem lock deploy --wait 5m -- make deploy
 
-The lock is the key NAME. It is free when the command ends, or --ttl after its machine has died. If
-it is lost, because the cluster was away for longer, the command gets SIGTERM. TANDEM_LOCK_TOKEN has
-a number that is higher for each later holder: what the command writes to can refuse lower ones. The
-exit code is that of the command.";
+The lock is the key NAME. It is renewed until the command and the processes that it started have
+exited, and expires --ttl after its machine has died. SIGTERM, SIGINT, SIGHUP and SIGQUIT are passed
+on to those processes. If the lock cannot be renewed, they get SIGTERM after less than half of
+--ttl, and SIGKILL before the lock can expire. TANDEM_LOCK_TOKEN is a fencing token, which is higher
+for each later holder.
+
+The exit code is that of the command; 4 if it exited with 0 after it was told to stop because of the
+lock; 1 if --wait is over; 3 if the cluster is unavailable.";
 
 const LEASE: &str = "\
 Examples:
@@ -93,7 +97,9 @@ with lease/.";
 const ELECT: &str = "\
 Examples:
   tandem elect leader node-1         waits, prints node-1, and stays elected
-  tandem elect leader --listen       prints who is elected";
+  tandem elect leader --listen       prints each leader, and an empty line for a vacancy
+
+A leader that loses its key, or cannot renew it in time, exits with code 5.";
 
 const WATCH: &str = "\
 Examples:
@@ -487,7 +493,7 @@ pub(super) struct Term {
     /// How long the others wait if this machine dies, at least 1s.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = term)]
     pub ttl: Duration,
-    /// Give up after this time, with exit code 1.
+    /// Wait at most this long for another holder, then exit with code 1; 0s tries once.
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub wait: Option<Duration>,
 }

@@ -55,6 +55,9 @@ pub fn run() -> ExitCode {
         Invocation::Export { config, id, state, prefix, format } => {
             export(&config, id, state, &prefix, format)
         }
+        Invocation::Client { request, .. } if client::needs_supervisor(&request) => {
+            client::supervise()
+        }
         Invocation::Client { config, request } => {
             start_wanted_logs();
             client::run_alone(&request)

@@ -22,6 +22,7 @@ use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
 use crate::persist::{self, Access, Lasting};
 
+pub mod descendants;
 pub mod inherited;
 pub mod memory;
 pub mod notify;

@@ -7,6 +7,7 @@
 
 mod access;
 mod archive;
+mod background;
 mod backup;
 mod changed_file;
 mod containers;
@@ -14,6 +15,7 @@ mod cut;
 mod disks;
 mod early;
 mod elastic;
+mod elections;
 mod etcd;
 mod expiry;
 mod export;
@@ -26,6 +28,7 @@ mod kept;
 mod large;
 mod lifetimes;
 mod limits;
+mod lock_command;
 mod locks;
 mod loopback;
 mod metaservers;

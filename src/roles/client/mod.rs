@@ -39,7 +39,7 @@ pub use backup::{Keeping, Restore};
 pub use connected::Connected;
 pub use import::{Import, Layout, records};
 pub use lease::Leasing;
-pub use lock::{Purpose, Taking};
+pub use lock::{Purpose, Taking, needs_supervisor, supervise};
 pub use report::record as print_record;
 pub use resp::{Resp, serve_resp};
 pub use status::overview;
