@@ -4,6 +4,7 @@
 //! The exit code tells the outcome, so that scripts need not read words; see `roles::Exit`.
 
 mod arguments;
+mod environment;
 mod meaning;
 mod moment;
 mod options;
@@ -20,7 +21,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::error::ErrorKind;
-use clap::{CommandFactory, Parser};
+use clap::{CommandFactory, FromArgMatches};
 
 use crate::config::ClusterConfig;
 use crate::protocol::types::ServerId;
@@ -108,7 +109,8 @@ fn understand(arguments: impl Iterator<Item = OsString>) -> Result<Invocation, c
     command.build();
     let refused = |words| Arguments::command().error(ErrorKind::ValueValidation, words);
     let arguments = order::sorted(&command, arguments).map_err(refused)?;
-    Invocation::new(Arguments::try_parse_from(arguments)?).map_err(refused)
+    let matches = environment::command_for(&arguments).try_get_matches_from(arguments)?;
+    Invocation::new(Arguments::from_arg_matches(&matches)?).map_err(refused)
 }
 
 fn with_config(path: &Path, then: impl FnOnce(&ClusterConfig) -> Exit) -> Exit {
