@@ -91,8 +91,9 @@ Examples:
   tandem put services/web/1 10.0.0.7:80 --lease web-1
   tandem lease keep-alive web-1                     while the service runs
 
-If nothing keeps the lease alive, its keys are gone when its time is up. Leases are keys that start
-with lease/.";
+Unless the lease is kept alive, it expires with its keys. A key leaves its lease when it is deleted
+or written in any other way. A lease is the key lease/NAME, and clients maintain it: its keys do not
+disappear atomically.";
 
 const ELECT: &str = "\
 Examples:

@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
@@ -251,6 +251,13 @@ impl Session {
     /// The timeout of this handle's operations.
     pub(super) fn timeout(&self) -> Duration {
         self.timeout.into()
+    }
+
+    /// A number that no other call returns, in any client.
+    pub(super) fn unique_id(&self) -> u128 {
+        static CALLS: AtomicU64 = AtomicU64::new(0);
+        let calls = CALLS.fetch_add(1, Ordering::Relaxed);
+        self.open.client.shared.origin.wrapping_add(calls.into())
     }
 
     /// Waits for `duration`, or until the client is closed. Needs no runtime.

@@ -265,6 +265,16 @@ fn a_lock_that_others_hold_is_no_error_after_a_broken_link() {
 }
 
 #[test]
+fn an_equal_value_does_not_prove_that_an_unanswered_attempt_acquired_the_lock() {
+    let tiny = Tiny::default();
+    let session = tiny.client().session();
+    block_on(session.put("lock", "primary")).expect("the cluster is healthy");
+    tiny.state().break_before = true;
+    let taken = block_on(session.try_lock("lock", "primary", Duration::from_secs(60)));
+    assert!(taken.expect("the retry is answered").is_none());
+}
+
+#[test]
 fn sessions_share_one_link_and_have_ids_of_their_own() {
     let tiny = Tiny::default();
     let client = tiny.client();

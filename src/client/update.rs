@@ -138,12 +138,3 @@ pub(crate) fn measure(answer: Answer) -> Option<Measure> {
     };
     Some(Measure { length, expires_in })
 }
-
-/// Whether an update of a lock or a lease was done. If its last attempt found it gone, it does not
-/// matter what became of an earlier one.
-pub(super) fn is_done(outcome: Result<UpdateAnswer>) -> Result<bool> {
-    match outcome {
-        Err(error) if error.is_unmet_at_last() => Ok(false),
-        outcome => Ok(matches!(outcome?, UpdateAnswer::Done { .. })),
-    }
-}

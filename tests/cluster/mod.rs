@@ -26,6 +26,7 @@ mod inputs;
 mod joining;
 mod kept;
 mod large;
+mod leases;
 mod lifetimes;
 mod limits;
 mod lock_command;

@@ -4,14 +4,12 @@ use std::time::Duration;
 
 use humantime::format_duration;
 use serde_json::json;
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{interval, timeout};
+use tokio::time::{MissedTickBehavior, interval};
 
+use super::signals::Signals;
 use super::{Context, Failure, Format, report};
-use crate::client::{Lease, block_on};
+use crate::client::{Error, Lease, NotDone, block_on};
 use crate::clock;
-use crate::process::inherited;
-use crate::protocol::time::Span;
 use crate::protocol::types::Key;
 use crate::roles::{Exit, say};
 use crate::text;
@@ -48,7 +46,7 @@ pub(super) fn run(context: &Context, leasing: Leasing) -> Result<Exit, Failure> 
         }
         Leasing::KeepAlive { name, once } => {
             let Some(lease) = find(context, &name)? else { return Ok(Exit::NotFound) };
-            keep(lease, once)
+            keep(lease, once, context.timeout)
         }
         Leasing::Revoke { name } => {
             let Some(lease) = find(context, &name)? else { return Ok(Exit::NotFound) };
@@ -88,38 +86,40 @@ pub(super) fn find(context: &Context, name: &Key) -> Result<Option<Lease>, Failu
     Ok(lease)
 }
 
-/// Renews a lease until it is interrupted, or until the lease has ended.
-fn keep(mut lease: Lease, once: bool) -> Result<Exit, Failure> {
+/// Renews a lease until a signal arrives or the lease has ended. A signal does not interrupt a
+/// renewal, which has to record the new revisions of the keys.
+fn keep(mut lease: Lease, once: bool, timeout: Duration) -> Result<Exit, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let (mut terminated, mut interrupted) =
-            (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-        inherited::leave_signals_to_role();
-        let lifetime = lease.lifetime();
-        let mut turns = interval((lifetime / 4).max(Duration::from_millis(1)));
-        let mut until = clock::now() + Span::from(lifetime);
+        let mut signals = Signals::listen()?;
+        let period = (lease.lifetime() / 4).max(Duration::from_millis(1));
+        if !once {
+            // A key set that does not answer must not delay the next renewal of the other keys.
+            lease.set_timeout(timeout.min(lease.lifetime() / 2));
+        }
+        let mut turns = interval(period);
+        turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 biased;
-                _ = terminated.recv() => return Ok(Exit::Done),
-                _ = interrupted.recv() => return Ok(Exit::Done),
+                _ = signals.next() => return Ok(Exit::Done),
                 _ = turns.tick() => {}
             }
-            let begun = clock::now();
-            match timeout(until.since(begun).into(), lease.keep_alive()).await {
-                Ok(Ok(true)) => until = begun + Span::from(lifetime),
-                Ok(Err(error)) if !once && clock::now() < until => {
-                    say(format_args!("tandem: the lease was not renewed: {error}"));
+            let words = match lease.keep_alive().await {
+                Ok(true) if once => return Ok(Exit::Done),
+                Ok(true) => continue,
+                Ok(false) => "the lease has ended".to_owned(),
+                Err(error) if once => return Err(error.into()),
+                Err(error) if clock::now() < lease.expires_by() => {
+                    say(format_args!("tandem: the lease was not renewed completely: {error}"));
+                    continue;
                 }
-                Ok(Err(error)) => return Err(error.into()),
-                Ok(Ok(false)) | Err(_) => {
-                    let words = "the lease has ended".to_owned();
-                    return Err(Failure { exit: Exit::NotFound, words });
+                Err(error @ Error::NotDone { why: NotDone::Refused(_), .. }) => {
+                    return Err(error.into());
                 }
-            }
-            if once {
-                return Ok(Exit::Done);
-            }
+                Err(error) => format!("the lease has ended, because it was not renewed: {error}"),
+            };
+            return Err(Failure { exit: Exit::NotFound, words });
         }
     })
 }

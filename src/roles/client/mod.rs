@@ -21,6 +21,7 @@ mod resp;
 mod restart;
 mod several;
 mod shortages;
+mod signals;
 mod silence;
 mod status;
 mod stop;

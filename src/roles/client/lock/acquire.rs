@@ -8,10 +8,10 @@ use tokio::time::timeout;
 
 use super::Taking;
 use super::schedule::{Schedule, release, sleep_until};
-use super::signals::Signals;
 use crate::client::{Error, Lock, Measure, NotDone, Session, Watch, WatchFrom, vacancy};
 use crate::clock;
 use crate::protocol::time::{Span, Time};
+use crate::roles::client::signals::Signals;
 use crate::roles::client::{Context, Failure};
 use crate::roles::{Exit, say};
 use crate::text;

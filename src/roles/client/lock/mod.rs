@@ -15,7 +15,6 @@ mod job;
 mod keeper;
 mod link;
 mod schedule;
-mod signals;
 mod supervisor;
 
 use std::ffi::OsString;
@@ -25,6 +24,7 @@ use bytes::Bytes;
 
 pub use supervisor::{needs_supervisor, supervise};
 
+use super::signals::Signals;
 use super::{Context, Failure};
 use crate::protocol::types::Key;
 use crate::roles::Exit;
@@ -53,7 +53,7 @@ pub struct Taking {
 pub(super) fn run(context: &Context, taking: Taking) -> Result<Exit, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let mut signals = signals::Signals::listen()?;
+        let mut signals = Signals::listen()?;
         match &taking.purpose {
             Purpose::Run(command) => keeper::run(context, &taking, command, &mut signals).await,
             Purpose::Hold { value } => election::hold(context, &taking, value, &mut signals).await,

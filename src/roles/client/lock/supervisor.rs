@@ -18,11 +18,11 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
 use super::job::exit_code;
 use super::keeper::{self, ABRUPT_GRACE_MAX};
 use super::link::{self, KeeperLink};
-use super::signals::stop_signals;
 use super::{Purpose, Taking};
 use crate::clock;
 use crate::process::descendants::Descendants;
 use crate::protocol::time::{Span, Time};
+use crate::roles::client::signals::stop_signals;
 use crate::roles::client::{Action, ClientRequest};
 use crate::roles::{Exit, say};
 

@@ -1,4 +1,4 @@
-//! The signals that ask `lock` and `elect` to stop.
+//! The signals that ask `lock`, `elect` and `lease keep-alive` to stop.
 
 use std::task::Poll;
 use std::{fs, future, io};

@@ -1,0 +1,384 @@
+//! Leases: keys that exist as long as a client keeps their lease alive.
+//!
+//! Servers know nothing of leases. A lease is the key `lease/NAME` with a TTL, whose value lists
+//! the attached keys (`record`). Each attached key has a TTL of its own, and a renewal of the lease
+//! renews every key.
+//!
+//! Invariant: the record lists only revisions that a put or a renewal of this lease has produced,
+//! and a key is renewed or deleted only at its listed revision. A key is written first and listed
+//! afterwards, so a client that dies in between leaves a key that expires, never a wrong claim.
+
+mod keys;
+mod record;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::answers::{CasAnswer, Item};
+use super::error::{Error, Result, describe};
+use super::handle::{ReadFrom, Session, WriteTo};
+use super::renewals::{expiry, new_revision, renewal};
+use super::scan::ScanOptions;
+use super::update::Look;
+use crate::clock;
+use crate::protocol::message::{Action, Expect, Lifetime, Only, Refusal, Update, When};
+use crate::protocol::session::{NotDone, Unknown, Waiting};
+use crate::protocol::time::{Span, Time};
+use crate::protocol::types::{Key, Revision, Value};
+use keys::KeyRenewals;
+use record::{Claim, LeaseId, LeaseRecord};
+
+/// The prefix of all lease records.
+const LEASES: &str = "lease/";
+
+/// A handle of a lease; see `Session::grant_lease`. Several handles and processes may use one lease
+/// at the same time. A handle never acts on a later lease of the same name.
+pub struct Lease {
+    session: Session,
+    name: Key,
+    record: LeaseRecord,
+    /// The revision at which the record's key had exactly `record`; none if that is not known.
+    revision: Option<Revision>,
+    key_renewals: KeyRenewals,
+    /// Whether this client is known to have write access to the record.
+    is_writable: bool,
+    /// When this handle last saw the lease renewed, or was made.
+    renewed_at: Time,
+}
+
+impl Session {
+    /// Creates the lease `name`. Unless it is kept alive, it expires after `lifetime`, together
+    /// with its keys.
+    ///
+    /// # Errors
+    /// See `Error`. If a lease of this name exists, the result is none.
+    pub async fn grant_lease(
+        &self,
+        name: impl Into<Key>,
+        lifetime: Duration,
+    ) -> Result<Option<Lease>> {
+        let name = name.into();
+        let record = LeaseRecord::new(Some(LeaseId(self.unique_id())), lifetime);
+        let mut lease = Lease::new(self, name.clone(), record);
+        let value = lease.record.encode();
+        match lease.session.cas_for(key_of(&name), Expect::Absent, value, lifetime).await {
+            Ok(CasAnswer::Swapped { .. }) => lease.is_writable = true,
+            Ok(CasAnswer::Mismatch { .. }) => return Ok(None),
+            // The id shows whether the lease was created.
+            Err(error @ Error::Unknown { .. }) if !matches!(lease.refresh().await, Ok(Some(_))) => {
+                return if error.is_unmet_at_last() { Ok(None) } else { Err(error) };
+            }
+            Err(Error::Unknown { .. }) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(Some(lease))
+    }
+
+    /// The lease `name`; none if it has ended.
+    ///
+    /// # Errors
+    /// See `Error`.
+    pub async fn lease(&self, name: impl Into<Key>) -> Result<Option<Lease>> {
+        let name = name.into();
+        let item = self.get(key_of(&name)).await?.item;
+        let record = item.and_then(|item| LeaseRecord::parse(&item.value));
+        Ok(record.map(|record| Lease::new(self, name, record)))
+    }
+
+    /// All leases, in the order of their names. Their `keys` omit the keys that were deleted or
+    /// that this client may not read.
+    ///
+    /// # Errors
+    /// See `Error`.
+    pub async fn leases(&self) -> Result<Vec<Lease>> {
+        let mut scan = self.scan(LEASES, ScanOptions::default());
+        let mut leases = Vec::new();
+        while let Some(found) = scan.next().await? {
+            let Some(record) = LeaseRecord::parse(&found.value) else { continue };
+            leases.push(Lease::new(self, found.key.slice(LEASES.len()..), record));
+        }
+        let mut records: Vec<_> = leases.iter_mut().map(|it| &mut it.record).collect();
+        keys::retain_visible(&self.with_reads(ReadFrom::Primary), &mut records).await?;
+        Ok(leases)
+    }
+}
+
+/// The record's key as a read found it.
+#[derive(Clone, Copy)]
+struct Live {
+    revision: Revision,
+    /// The remaining TTL, at most that of the lease.
+    left: Duration,
+}
+
+impl Lease {
+    fn new(session: &Session, name: Key, record: LeaseRecord) -> Lease {
+        let session = session.with_writes(WriteTo::Every).with_reads(ReadFrom::Primary);
+        Lease {
+            key_renewals: KeyRenewals::new(&session, record.ttl),
+            session,
+            name,
+            record,
+            revision: None,
+            is_writable: false,
+            renewed_at: clock::now(),
+        }
+    }
+
+    #[must_use]
+    pub fn name(&self) -> &Key {
+        &self.name
+    }
+
+    /// The TTL that each renewal sets.
+    #[must_use]
+    pub fn lifetime(&self) -> Duration {
+        self.record.ttl
+    }
+
+    /// The attached keys, as of this handle's last operation. A key that was deleted or overwritten
+    /// is listed until the next `keep_alive`.
+    pub fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.record.keys().keys()
+    }
+
+    /// When the lease expires at the latest, unless another handle renews it.
+    pub(crate) fn expires_by(&self) -> Time {
+        self.renewed_at + Span::from(self.record.ttl)
+    }
+
+    /// Sets the timeout of this handle's requests.
+    pub(crate) fn set_timeout(&mut self, timeout: Duration) {
+        self.session = self.session.with_timeout(timeout);
+    }
+
+    /// Stores a key that ends with the lease; false if the lease has ended. Nothing is stored then,
+    /// unless the lease ends during the call: the key is then stored and deleted again. The key
+    /// leaves the lease when it is deleted or written in any other way.
+    ///
+    /// # Errors
+    /// See `Error`. A refused put changes nothing. After `Error::Unknown` the key may be stored
+    /// without being attached, and then expires: repeat the put.
+    pub async fn put(&mut self, key: impl Into<Key>, value: impl Into<Value>) -> Result<bool> {
+        let key = key.into();
+        let Some(live) = self.refresh().await? else { return Ok(false) };
+        let bytes_max = self.session.value_bytes_max();
+        if !self.record.has_room_for(&key, bytes_max) {
+            let what =
+                format!("{} to a lease whose list of keys is full", describe("attach", &key));
+            let refusal = Refusal::ValueTooLarge { bytes_max: bytes_max as u32 };
+            return Err(Error::NotDone { what, why: NotDone::Refused(refusal) });
+        }
+        if !self.is_writable {
+            keys::check_writable(&self.session, &[&key_of(&self.name)]).await?;
+            self.is_writable = true;
+        }
+        let revision = self.store(&key, value.into(), live.left).await?;
+        self.attach(&key, revision, live).await.map_err(|error| partly_done("attach", &key, error))
+    }
+
+    /// Stores a key with a TTL. The write has a condition, so that no `[[keys]]` rule acknowledges
+    /// it before all replicas have it.
+    async fn store(&self, key: &Key, value: Value, ttl: Duration) -> Result<Revision> {
+        loop {
+            for only in [Only::Absent, Only::Present] {
+                let put = Update { only, action: Action::Put(expiry(ttl)) };
+                let stored = self.session.update(key.clone(), &put, value.clone()).await;
+                if let Some(revision) = new_revision(stored)? {
+                    return Ok(revision);
+                }
+            }
+        }
+    }
+
+    /// Lists a key that was stored at `revision` with the TTL that `live` had left.
+    async fn attach(&mut self, key: &Key, mut revision: Revision, mut live: Live) -> Result<bool> {
+        let give_up = self.deadline();
+        loop {
+            let claim = self.record.claim_at(revision);
+            let known = self.record.keys().get(key).copied();
+            if known >= Some(claim) {
+                return Ok(true);
+            }
+            self.revision = None;
+            self.record.insert(key.clone(), claim);
+            let (action, operand) = match known {
+                None => (Action::Append, record::line(key, claim)),
+                Some(_) => (Action::Put(Lifetime::Unchanged), self.record.encode()),
+            };
+            if self.write_record(live, action, operand).await? {
+                return Ok(true);
+            }
+            self.check_deadline(give_up)?;
+            let Some(current) = self.refresh().await? else {
+                let claims = [(key.clone(), Claim::Revision(revision))];
+                return keys::delete(&self.session, &claims).await.map(|()| false);
+            };
+            // A renewal in between has missed the key.
+            if current.left > live.left {
+                let extend = renewal(revision, current.left);
+                let extended = self.session.update(key.clone(), &extend, Value::new()).await;
+                // Otherwise a later write has replaced this one, and the claim is void.
+                revision = new_revision(extended)?.unwrap_or(revision);
+            }
+            live = current;
+        }
+    }
+
+    /// Resets the TTL of the lease and of its keys; false if the lease has ended. Call this several
+    /// times per TTL.
+    ///
+    /// # Errors
+    /// The cluster did not answer, or refused. The other keys are renewed all the same. Call this
+    /// again on the same handle, also after dropping the future: only this handle may know the
+    /// keys' new revisions, and a key whose revision is lost leaves the lease.
+    pub async fn keep_alive(&mut self) -> Result<bool> {
+        let mut renewed = Ok(());
+        if self.renew_record().await? {
+            renewed = self.key_renewals.renew(&self.session, &self.record).await;
+            if self.save_renewals().await? {
+                return renewed.map(|()| true);
+            }
+        }
+        // A concurrent `revoke` has missed the keys whose new revisions were not listed yet.
+        let mut unlisted = LeaseRecord::new(self.record.id, self.record.ttl);
+        self.key_renewals.apply(&mut unlisted);
+        let claims: Vec<_> = unlisted.keys().clone().into_iter().collect();
+        keys::delete(&self.session, &claims).await?;
+        self.key_renewals.clear_results();
+        renewed.map(|()| false)
+    }
+
+    /// Resets the TTL of the record, and reads the keys that were attached until then.
+    async fn renew_record(&mut self) -> Result<bool> {
+        let Some(live) = self.refresh().await? else { return Ok(false) };
+        let ttl = expiry(self.record.ttl);
+        if !self.write_record(live, Action::Expire(ttl, When::Always), String::new()).await? {
+            // Frequent puts could starve a renewal by revision. At worst this one extends a lease
+            // of the same name that was granted since the read, once.
+            if self.refresh().await?.is_none() {
+                return Ok(false);
+            }
+            let extend = Update { only: Only::Present, action: Action::Expire(ttl, When::Later) };
+            new_revision(self.session.update(key_of(&self.name), &extend, Value::new()).await)?;
+            if self.refresh().await?.is_none() {
+                return Ok(false);
+            }
+        }
+        self.renewed_at = clock::now();
+        Ok(true)
+    }
+
+    /// Writes the results of the keys' renewals to the record; false if the lease has ended.
+    async fn save_renewals(&mut self) -> Result<bool> {
+        let give_up = self.deadline();
+        while self.key_renewals.has_results() {
+            let Some(live) = self.refresh().await? else { return Ok(false) };
+            self.revision = None;
+            self.key_renewals.apply(&mut self.record);
+            let value = self.record.encode();
+            if self.write_record(live, Action::Put(Lifetime::Unchanged), value).await? {
+                self.key_renewals.clear_results();
+            } else {
+                self.check_deadline(give_up)?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Deletes the lease's keys, and then the lease.
+    ///
+    /// # Errors
+    /// If this client may not write the lease or one of its keys, nothing is deleted. After
+    /// `Error::Unknown` some keys may be left: revoke the lease again, or let it expire.
+    pub async fn revoke(mut self) -> Result<()> {
+        let record_key = key_of(&self.name);
+        let mut deleted = BTreeSet::new();
+        let mut give_up = None;
+        while let Some(live) = self.refresh().await.map_err(|it| self.unfinished(&deleted, it))? {
+            let mut record = self.record.clone();
+            self.key_renewals.apply(&mut record);
+            let claims = record.keys().clone().into_iter();
+            let claims: Vec<_> = claims.filter(|it| !deleted.contains(it)).collect();
+            let written: Vec<_> = claims.iter().map(|(key, _)| key).chain([&record_key]).collect();
+            let checked = keys::check_writable(&self.session, &written).await;
+            checked.map_err(|error| self.unfinished(&deleted, error))?;
+            deleted.extend(claims.iter().cloned());
+            let finish = async {
+                keys::delete(&self.session, &claims).await?;
+                if self.write_record(live, Action::Delete, String::new()).await? {
+                    return Ok(true);
+                }
+                self.check_deadline(*give_up.get_or_insert(self.deadline())).map(|()| false)
+            };
+            if finish.await.map_err(|error| self.unfinished(&deleted, error))? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// The error of a `revoke` that may have deleted the keys of these claims.
+    fn unfinished(&self, deleted: &BTreeSet<(Key, Claim)>, error: Error) -> Error {
+        if deleted.is_empty() { error } else { partly_done("revoke", &key_of(&self.name), error) }
+    }
+
+    /// Reads the record; none if this lease has ended.
+    async fn refresh(&mut self) -> Result<Option<Live>> {
+        let Look { item, expires_in, .. } = self.session.look(key_of(&self.name)).await?;
+        let Some(Item { value, revision }) = item else { return Ok(None) };
+        if self.revision != Some(revision) {
+            let record = LeaseRecord::parse(&value).filter(|it| it.is_same_lease(&self.record));
+            let Some(record) = record else { return Ok(None) };
+            (self.record, self.revision) = (record, Some(revision));
+        }
+        let left = expires_in.map_or(self.record.ttl, |left| left.min(self.record.ttl));
+        Ok(Some(Live { revision, left }))
+    }
+
+    /// Updates the record's key if it has not changed since `live` was read. The update must leave
+    /// the key with the content of `self.record`. After false the caller reads the record again,
+    /// which also resolves an unknown outcome.
+    async fn write_record(&mut self, live: Live, action: Action, operand: String) -> Result<bool> {
+        let update = Update { only: Only::Revision(live.revision), action };
+        self.revision = match self.session.update(key_of(&self.name), &update, operand).await {
+            Err(Error::Unknown { why: Unknown::Forgotten, .. }) => None,
+            outcome => new_revision(outcome)?,
+        };
+        Ok(self.revision.is_some())
+    }
+
+    /// Until when a write of the record is retried after conflicts.
+    fn deadline(&self) -> Time {
+        clock::now() + Span::from(self.session.timeout())
+    }
+
+    fn check_deadline(&self, deadline: Time) -> Result<()> {
+        if clock::now() < deadline {
+            return Ok(());
+        }
+        let why = NotDone::Deadline { waiting: Waiting::Turn, refusal: Some(Refusal::Busy) };
+        Err(Error::NotDone { what: describe("update", &key_of(&self.name)), why })
+    }
+}
+
+/// The error of an operation that has changed something before one of its requests failed.
+fn partly_done(verb: &str, key: &Key, error: Error) -> Error {
+    let what = describe(verb, key);
+    let why = match error {
+        Error::Unknown { why, .. } => why,
+        Error::NotDone { why: NotDone::Refused(refusal), .. } => Unknown::Refused(refusal),
+        Error::NotDone { why: NotDone::Deadline { waiting, .. }, .. } => {
+            Unknown::Deadline { waiting }
+        }
+        Error::NotDone { why: NotDone::TooMany { .. }, .. } => Unknown::Refused(Refusal::Busy),
+        Error::NotDone { why: NotDone::Misfit, .. } | Error::Rejected { .. } => Unknown::Misfit,
+        Error::Closed { .. } => return Error::Closed { what, sent: true },
+    };
+    Error::Unknown { what, why }
+}
+
+/// The key of a lease's record.
+fn key_of(name: &Key) -> Key {
+    [LEASES.as_bytes(), name].concat().into()
+}
