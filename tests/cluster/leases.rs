@@ -7,7 +7,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tandem::client::{Action, Lease, Lifetime, Only, Session, Update, When, block_on};
+use tandem::client::{Action, Lease, Lifetime, Only, Operation, Session, Update, When, block_on};
 use tandem::protocol::types::{Revision, ServerId};
 use tandem_local::{ADMIN, CLIENT, Plan, Role};
 
@@ -182,6 +182,30 @@ fn concurrent_puts_and_renewals_lose_no_key() {
     assert_eq!(attached.len(), 30, "{attached:?}");
     block_on(lease.revoke()).expect("it serves");
     assert!(attached.iter().all(|key| revision(&session, key).is_none()));
+}
+
+/// The record is written by hand, because attaching this many keys one by one is slow.
+#[test]
+fn a_lease_may_have_more_keys_than_requests_in_flight() {
+    let (_made, session) = start(1);
+    let names: Vec<String> = (0..1_100).map(|number| format!("key/{number:04}")).collect();
+    let put = |key: &String| Operation::PutFor {
+        key: key.clone().into(),
+        value: "1".into(),
+        lifetime_ms: 600_000,
+    };
+    let results = block_on(session.batch(names.iter().map(put).collect()));
+    let mut record = "lease 1 3600000".to_owned();
+    for (key, result) in names.iter().zip(results) {
+        let position = result.expect("it serves").position().expect("it was written");
+        record += &format!("\n{}.{} {key}", position.loss_epoch.0, position.op.0);
+    }
+    block_on(session.put_for("lease/large", record, HOUR)).expect("it serves");
+    assert_eq!(block_on(find(&session, "large").keep_alive()), Ok(true));
+    assert!(ttl(&session, "key/0000").min(ttl(&session, "key/1099")) > HOUR / 2);
+    assert_eq!(keys(&block_on(session.leases()).expect("it serves")[0]), names);
+    block_on(find(&session, "large").revoke()).expect("it serves");
+    assert_eq!(block_on(session.scan("", Default::default()).next()), Ok(None));
 }
 
 /// The record is on one server. The other is paused, and applies its keys' renewals too late.

@@ -21,7 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A TTL that no test outlasts, and one that a test waits for.
 const LONG: &str = "10m";
-const SHORT: &str = "2s";
+const SHORT: &str = "3s";
 
 /// Prints the ids of the keeper, the command, a child and a child in a session of its own. `sleep`
 /// bounds what a failed test leaves behind.
@@ -182,7 +182,7 @@ fn a_command_that_ignores_sigterm_is_killed_whichever_process_fails() {
 fn a_command_is_stopped_when_the_cluster_does_not_answer() {
     let fixture = Fixture::start();
     let polite = "trap 'exit 0' TERM; echo $$; while :; do sleep 0.1; done";
-    let mut polite = fixture.lock("polite", "3s", polite);
+    let mut polite = fixture.lock("polite", "4s", polite);
     let mut deaf = fixture.lock("deaf", SHORT, &format!("trap '' TERM; {TREE}"));
     let processes = [ids(&mut polite), ids(&mut deaf)].concat();
     let config = fixture.made.cluster.config().path();
