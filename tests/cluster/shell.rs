@@ -1,6 +1,6 @@
 //! The shell at a terminal.
 //!
-//! Goal: commands, completion and the cluster's health work as typed, also while a server is gone.
+//! Goal: commands, pastes, completion and the history work as typed, also while a server is gone.
 //! Method: `script` (util-linux) gives the program a terminal, and types into it.
 
 use std::io::{Read, Write};
@@ -43,6 +43,19 @@ fn commands_are_typed_and_completed() {
             all.lock().expect("the test goes on").push_str(&text);
         }
     });
+    // On a busy machine the cluster can be degraded for a moment. Enter refreshes the prompt.
+    let mut prompts = 0;
+    wait::until("the prompt of a healthy cluster", PATIENCE, || {
+        let shown = shown.lock().expect("the reader is running").clone();
+        if shown.contains("local> ") {
+            return Ok(());
+        }
+        if shown.matches(")> ").count() > prompts {
+            prompts += 1;
+            keyboard.write_all(b"\r").expect("the shell reads");
+        }
+        Err(shown)
+    });
     // Types `line`, and waits until `answer` is shown after it.
     let mut seen = 0;
     let mut type_in = |line: &str, answer: &str| {
@@ -54,9 +67,23 @@ fn commands_are_typed_and_completed() {
             Ok(())
         });
     };
-    type_in("", "local> ");
     type_in("put greeting 'hello you'\r", "stored, revision");
-    type_in("get gree\t\r", "hello you");
+    type_in("get gree\t", "get greeting ");
+    // The value has a line of its own.
+    type_in("\r", "hello you\r\n(");
+    type_in("put draft 1\rput final 2\r put password hunter2\rget password\r", "hunter2\r\n(");
+    // A terminal brackets a paste, and the shell receives its lines as one input.
+    type_in("\x1b[200~delete draft\rget final\x1b[201~\r", "deleted");
+    type_in("", "\n2\r\n(");
+    type_in("get draft\r", "no key \"draft\"");
+    type_in("delete draft; get final\r", "one command per line");
+    type_in("delete final --config other.toml\r", "one cluster");
+    type_in("put poem 'one\r", "a quote is open");
+    type_in("two'\r", "stored, revision");
+    type_in("get poem final\r", "poem\t$'one\\ntwo'\r\nfinal\t2\r\n");
+    let count = 300;
+    let lines = "incr pasted\r".repeat(count);
+    type_in(&format!("\x1b[200~{lines}\x1b[201~\r"), &format!("\n{count}\r\n("));
     type_in("get nothing\r", "code 1)");
     type_in("nonsense\r", "unrecognized subcommand");
     made.cluster.kill(Role::Server(leader)).expect("a running server");
@@ -71,4 +98,6 @@ fn commands_are_typed_and_completed() {
     let history = made.cluster.directory().join("tandem/history");
     let history = std::fs::read_to_string(history).expect("a history");
     assert!(history.contains("put greeting 'hello you'"), "{history}");
+    assert!(history.contains("\ndelete draft\nget final\n"), "{history}");
+    assert!(!history.contains("hunter2"), "{history}");
 }

@@ -9,7 +9,6 @@ use crate::client::{Client, ClientOptions, ScanOptions, block_on};
 use crate::config::ClusterConfig;
 use crate::protocol::message::{ClusterAnswer, ClusterRequest};
 use crate::roles::Exit;
-use crate::text;
 
 /// Keys that are offered at a time.
 const KEYS_MAX: usize = 50;
@@ -75,17 +74,17 @@ impl<'a> Connected<'a> {
         }
     }
 
-    /// Keys that start with `begun`, as they are typed.
+    /// Keys that start with `prefix`.
     #[must_use]
-    pub fn keys(&self, begun: &str) -> Vec<String> {
+    pub fn keys(&self, prefix: &[u8]) -> Vec<Vec<u8>> {
         let Some(client) = self.reader() else { return Vec::new() };
         let session = client.session().with_timeout(PATIENCE);
-        let mut scan = session.scan_keys(begun.to_owned(), ScanOptions::default());
+        let mut scan = session.scan_keys(prefix.to_vec(), ScanOptions::default());
         let mut keys = Vec::new();
         while keys.len() < KEYS_MAX
             && let Ok(Some(record)) = block_on(scan.next())
         {
-            keys.push(text::quoted(&record.key).to_string());
+            keys.push(record.key.to_vec());
         }
         keys
     }

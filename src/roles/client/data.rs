@@ -59,6 +59,10 @@ pub(super) fn get(context: &Context, key: Key, from: ReadFrom) -> Result<Exit, F
         (Format::People, Some(item)) => {
             let mut out = io::stdout().lock();
             out.write_all(&item.value)?;
+            // Pipes and files get the exact bytes. At a terminal the next prompt needs a new line.
+            if out.is_terminal() && !item.value.ends_with(b"\n") {
+                out.write_all(b"\n")?;
+            }
             out.flush()?;
         }
         (Format::People, None) => say(format_args!("tandem: no key {}", text::named(&key))),
