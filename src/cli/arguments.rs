@@ -9,12 +9,12 @@ use encoding_rs::Encoding;
 
 use super::moment::moment;
 use super::options::{
-    Given, duration, encoding, given, lifetime, member, replicas, revision, separator, server,
-    term, watch_interval,
+    Given, duration, encoding, given, leased, lifetime, member, replicas, revision, separator,
+    server, term, watch_interval,
 };
 use crate::client::WatchPosition;
 use crate::protocol::types::{KeySet, Member, Revision, ServerId};
-use crate::roles::client::ReviveSets;
+use crate::roles::client::{Leased, ReviveSets};
 
 /// The configuration, unless another is named.
 pub(super) const CONFIG: &str = "cluster.toml";
@@ -57,11 +57,13 @@ Examples:
   tandem export user/ | tandem --config other.toml import -
   tandem import people.csv                 two columns, as spreadsheets save them
   tandem import old.tsv --encoding windows-1252
+  consul kv export | tandem import -
+  etcdctl get '' --prefix -w json | tandem import - --leased skip
 
-A line is a key, a tab and a value; bytes that are no text are written as $'caf\\xe9'. Or it is
-what `export -o json` prints: {\"key\": \"a\", \"value\": \"1\"}, with key_hex and value_hex for
-other bytes.
-What is stored when an import stops early is said, and importing again is harmless.";
+A line is a key, a tab and a value; binary data is written as $'caf\\xe9'. A header row can name the
+columns key, value and ttl in any order. JSON objects are {\"key\": \"a\", \"value\": \"1\"}, with
+key_hex and value_hex for binary data, and an optional ttl in seconds.
+An import that stops early reports how many keys it stored, and can safely be repeated.";
 
 const TRANSACTION: &str = "\
 Examples:
@@ -379,6 +381,11 @@ pub(super) enum Command {
         /// Take every line as it stands: a key up to the first tab, and all behind it as the value.
         #[arg(long, conflicts_with_all = ["csv", "encoding"])]
         verbatim: bool,
+        /// What to do with keys that have an etcd lease or a Consul session: skip them, keep them
+        /// without a TTL, or store them with a TTL such as 60s. By default they are reported as
+        /// not stored.
+        #[arg(long, value_name = "skip|keep|TIME", value_parser = leased)]
+        leased: Option<Leased>,
     },
     /// Keys that stay as long as their lease is kept alive.
     #[command(subcommand, after_help = LEASE)]

@@ -254,14 +254,15 @@ fn action(command: Command) -> Result<Action, String> {
                         `tandem --role server export`"
                 .to_owned());
         }
-        Command::Import { path, prefix, outstanding, csv, encoding, verbatim } => {
+        Command::Import { path, prefix, outstanding, csv, encoding, verbatim, leased } => {
             let layout = match csv {
                 _ if verbatim => Layout::Verbatim,
                 Some(separator) => Layout::Cells(separator.0),
                 None => Layout::Recognised,
             };
             let (prefix, outstanding) = (bytes("--prefix", prefix)?, usize::from(outstanding));
-            Action::Import(Import { path, prefix, outstanding, layout, encoding })
+            let leased = leased.unwrap_or_default();
+            Action::Import(Import { path, prefix, outstanding, layout, encoding, leased })
         }
         Command::Status { sets, watch, health } => {
             Action::Status { sets, watch, judge: health.exit_code }

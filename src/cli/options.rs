@@ -6,6 +6,7 @@ use std::time::Duration;
 use encoding_rs::Encoding;
 
 use crate::protocol::types::{Incarnation, LossEpoch, Member, Op, Revision, ServerId};
+use crate::roles::client::Leased;
 use crate::roles::say;
 
 /// The shortest time between two looks at the status.
@@ -32,6 +33,17 @@ pub(super) fn separator(text: &str) -> Result<u8, String> {
         [byte] => Ok(*byte),
         b"\\t" | b"tab" => Ok(b'\t'),
         _ => Err("a separator is one character, such as ; or tab".to_owned()),
+    }
+}
+
+/// What an import does with the leased keys of another store.
+pub(super) fn leased(text: &str) -> Result<Leased, String> {
+    match text {
+        "skip" => Ok(Leased::Skip),
+        "keep" => Ok(Leased::Keep),
+        ttl => lifetime(ttl)
+            .map(Leased::Expire)
+            .map_err(|_| "write skip, keep, or a TTL of at least 1ms, such as 60s".to_owned()),
     }
 }
 

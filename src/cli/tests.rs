@@ -17,7 +17,7 @@ use crate::protocol::message::Expect;
 use crate::protocol::types::{Incarnation, KeySet, LossEpoch, Member, Op, Revision, ServerId};
 use crate::redis::Listen;
 use crate::roles::client::{
-    Action, ClientRequest, Format, Import, Input, Layout, ReviveSets, Step,
+    Action, ClientRequest, Format, Import, Input, Layout, Leased, ReviveSets, Step,
 };
 use crate::roles::place::Own;
 
@@ -47,6 +47,7 @@ fn usual_import() -> Import {
         outstanding: 64,
         layout: Layout::Recognised,
         encoding: None,
+        leased: Leased::Refuse,
     }
 }
 

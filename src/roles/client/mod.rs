@@ -38,7 +38,7 @@ use bytes::Bytes;
 pub(crate) use backup::PIECE_BYTES_MAX;
 pub use backup::{Keeping, Restore};
 pub use connected::Connected;
-pub use import::{Import, Layout, records};
+pub use import::{Import, Layout, Leased, records};
 pub use lease::Leasing;
 pub use lock::{Purpose, Taking, needs_supervisor, supervise};
 pub use report::record as print_record;

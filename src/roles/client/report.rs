@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde_json::{Map, Value, json};
 
 use super::Format;
-use super::import::is_header;
+use super::import::is_ambiguous;
 use crate::protocol::types::{Configuration, Member, Position, Revision};
 use crate::text;
 
@@ -49,8 +49,7 @@ pub fn record(
         }
         (Format::People, None) => writeln!(out, "{}", text::shown(key)),
         (Format::People, Some(value)) => {
-            // `import` takes a line of these two words as a header.
-            let key = if is_header(key, value) { text::quoted(key) } else { text::shown(key) };
+            let key = if is_ambiguous(key, value) { text::quoted(key) } else { text::shown(key) };
             writeln!(out, "{key}\t{}", text::shown(value))
         }
     }

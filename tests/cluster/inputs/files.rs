@@ -13,11 +13,17 @@ pub const CASES: &[Case] = &[
     ("saved '\\376\\377\\0v\\0\\t\\0001\\0\\n'; tandem get v", 0, "=1 key stored\n1"),
     ("saved 'n\\0\\t\\0001\\0'", 2, "--encoding utf-16le"),
     ("tandem import a --encoding utf-16le; tandem get n", 0, "=1 key stored\n1"),
-    ("saved 'a\\tcaf\\351\\n'", 2, "line 1 is no UTF-8"),
+    ("saved 'a\\tcaf\\351\\n'", 2, "line 1 is not valid UTF-8"),
     ("tandem import a --encoding windows-1252; tandem get a", 0, "=1 key stored\ncafé"),
     ("tandem import a --encoding latin1; tandem get a", 0, "=1 key stored\ncafé"),
     ("tandem import a --encoding nonsense", 2, "no such encoding"),
     ("tandem import a --verbatim; tandem get a | od -An -tx1", 0, "=1 key stored\n 63 61 66 e9\n"),
+    (
+        "seq 5000 | sed 's,.*,many/&\\tcafé &,' >u; iconv -f utf-8 -t utf-16 u >a; \
+         timeout 60 tandem import a --outstanding 1024; tandem get many/5000",
+        0,
+        "=5000 keys stored\ncafé 5000",
+    ),
     // Empty lines, headers and titles.
     ("saved '\\n\\ne1\\t1\\n\\n \\ne2\\t2\\n\\n'", 0, "=2 keys stored\n"),
     ("saved 'key\\tvalue\\nh\\t1\\n'; tandem get key", 1, "line 1 is a header"),
@@ -49,6 +55,10 @@ pub const CASES: &[Case] = &[
     ("printf '\\037\\213\\010' >a.gz; tandem import a.gz", 2, "gunzip -c"),
     ("head -c 20000000 /dev/zero | tr '\\0' x | tandem import -", 2, "longer than any key"),
     // Spreadsheets.
+    ("saved '\"key\"\\t\"value\"\\n\"q\"\\t\"one\"\\n'", 2, "--csv=tab"),
+    ("tandem import a --csv=tab; tandem get q", 0, "1 key stored\none"),
+    ("printf 'value,key\\ntwo,q\\n' >a.csv; tandem import a.csv; tandem get q", 0, "stored\ntwo"),
+    ("printf 'q,\"one\\nr,two\\n' >a.csv; tandem import a.csv", 2, "line 1 has a quote that is"),
     (
         "printf 'key,value\\r\\nc1,1\\r\\nc2,\"a, b\"\\r\\n' >a.csv; tandem import a.csv",
         0,
@@ -97,10 +107,42 @@ pub const CASES: &[Case] = &[
         "=1 key stored\n2",
     ),
     ("echo '{\"key\": \"j3\", \"value_hex\": \"00ff\"}' | tandem import -", 0, "=1 key stored\n"),
-    ("echo '{\"key\": \"j3\", \"value\": null}' | tandem import -", 2, "a value that is no string"),
+    (
+        "echo '{\"key\": \"j3\", \"value\": null}' | tandem import -",
+        2,
+        "a value that is not a string",
+    ),
     ("echo '{\"a\": \"1\", \"b\": \"2\"}' | tandem import -", 2, "to_entries"),
-    ("printf '{\\n  \"key\": \"a\"\\n}\\n' | tandem import -", 2, "jq -c ."),
+    (
+        "printf '{\\n  \"key\": \"a\",\\n  \"value\": 1\\n}\\n' | tandem import -",
+        0,
+        "=1 key stored\n",
+    ),
+    (
+        r#"echo '{"key": "j4", "value": "1", "ttl": 7200}' | tandem import -; tandem ttl j4"#,
+        0,
+        "1 key stored\n1h 59m",
+    ),
+    ("tandem get j4 -o json | tandem import - --prefix t/; tandem ttl t/j4", 0, "stored\n1h 5"),
     ("echo '[{\"key\": \"a\", \"value\": \"1\"}]' | tandem import -", 2, "jq -c '.[]'"),
+    // Other stores.
+    (
+        r#"echo '[{"key":"db/port","flags":0,"value":"NTQzMg=="}]' >a; tandem import a"#,
+        0,
+        "1 key stored",
+    ),
+    (
+        r#"echo '{"kvs":[{"key":"ZGIvdXA=","value":"MQ==","lease":7},{"key":"ZGIv/w=="}]}' >a
+           tandem import a"#,
+        2,
+        "1 key stored, 1 surely not",
+    ),
+    ("tandem import a --leased skip", 0, "1 key stored"),
+    ("tandem scan db/", 0, "=db/port\t5432\n$'db/\\xff'\t\n"),
+    ("tandem import a --leased 2h; tandem ttl db/up", 0, "2 keys stored\n1h 59m"),
+    ("tandem import a --leased forever", 2, "skip, keep, or a TTL"),
+    ("saved 'REDIS0010\\372\\tredis-ver\\377'", 2, "Redis RDB file"),
+    ("tandem import a --verbatim", 2, "Redis RDB file"),
     // Exports that are imported again.
     (
         "tandem put \"$(printf 'rt/\\001')\" \"$(printf ' \\351\\r\\n\\\\')x\"; \

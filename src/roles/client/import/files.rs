@@ -7,7 +7,7 @@ use std::path::Path;
 use bytes::Bytes;
 use walkdir::{DirEntry, WalkDir};
 
-use super::records::{Item, Items};
+use super::item::{Item, Items, Record};
 
 /// The link that Kubernetes turns when a mounted map changes; what is beside it leads through it.
 const TURNED: &str = "..data";
@@ -32,7 +32,10 @@ pub(super) fn items(root: &Path, length_max: usize) -> Items<'_> {
         }
         let key = path.strip_prefix(root).unwrap_or(path).as_os_str().as_encoded_bytes();
         match read(path, length_max) {
-            Ok(value) => Some(Ok(Item::Record { key: Bytes::copy_from_slice(key), value })),
+            Ok(value) => {
+                let key = Bytes::copy_from_slice(key);
+                Some(Ok(Item::Record(Record { key, value, ttl: None })))
+            }
             Err(words) => missing(format!("cannot read {}: {words}", path.display())),
         }
     }))
@@ -97,7 +100,7 @@ mod tests {
         let (mut keys, mut missing) = (Vec::new(), Vec::new());
         for item in items(root, 4) {
             match item {
-                Ok(Item::Record { key, value }) => {
+                Ok(Item::Record(Record { key, value, .. })) => {
                     keys.push(format!("{}={}", key.escape_ascii(), value.escape_ascii()));
                 }
                 Ok(Item::Note(words) | Item::Missing(words)) | Err(words) => missing.push(words),

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use indicatif::ProgressBar;
 
 use super::exit_of;
+use super::item::Record;
 use crate::client::{Answer, Operation, Result as ClientResult, Session, block_on};
 use crate::clock;
 use crate::protocol::time::Time;
@@ -107,7 +108,7 @@ impl<'a> Flight<'a> {
 
     /// Begins a write when there is room, and none to the same key is under way: the later of two
     /// is the one that stays.
-    pub fn put(&mut self, key: Bytes, value: Bytes) {
+    pub fn put(&mut self, Record { key, value, ttl }: Record) {
         let bytes = value.len();
         while self.flying.len() >= self.outstanding_max
             || self.bytes + bytes > BYTES_MAX
@@ -119,7 +120,11 @@ impl<'a> Flight<'a> {
         }
         self.keys.insert(key.clone());
         self.bytes += bytes;
-        let reply = Box::pin(self.session.begin(Operation::Put { key: key.clone(), value }));
+        let operation = match ttl.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX)) {
+            Some(lifetime_ms) => Operation::PutFor { key: key.clone(), value, lifetime_ms },
+            None => Operation::Put { key: key.clone(), value },
+        };
+        let reply = Box::pin(self.session.begin(operation));
         self.flying.push_back((key, bytes, reply));
     }
 

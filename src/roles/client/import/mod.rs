@@ -1,17 +1,28 @@
 //! `import`: stores many keys, many at a time, and counts what became of each.
 //!
 //! ```text
-//!   folder --files--------------------------+
-//!   text ----lines----rows----records-------+--> flight --> tally
+//!   folder --files---------------------------------+
+//!                               +--csv--+          |
+//!   text ----decoding--scanner--+-------+--table---+--> flight --> tally
+//!                               +--json------------+
 //! ```
 //!
-//! Everything streams: no text is held as a whole, however long it is.
+//! Every format is streamed: memory use depends on the longest record, not on the file.
 
+mod csv;
+mod decoding;
 mod files;
 mod flight;
-mod lines;
+mod header;
+mod item;
+mod json;
 mod records;
-mod row;
+mod scanner;
+mod signature;
+mod table;
+#[cfg(test)]
+mod tests;
+mod ttl;
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -23,10 +34,11 @@ use encoding_rs::Encoding;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
+use self::decoding::Text;
 use self::flight::{Flight, Tally, tell};
-use self::lines::Text;
-use self::records::{Item, Items};
-pub(super) use self::row::is_header;
+use self::item::{Item, Items, Record};
+use self::records::Reading;
+pub(super) use self::records::is_ambiguous;
 use super::{Context, Failure, Format, exit_of, report};
 use crate::protocol::limits::Limits;
 use crate::roles::Exit;
@@ -51,6 +63,19 @@ pub enum Layout {
     Verbatim,
 }
 
+/// What to do with a key that has an etcd lease or a Consul session, whose TTL is not exported.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub enum Leased {
+    /// Report the key as not stored. As a permanent key, a lock would be held forever.
+    #[default]
+    Refuse,
+    Skip,
+    /// Store the key without a TTL.
+    Keep,
+    /// Store the key with this TTL.
+    Expire(Duration),
+}
+
 /// What to store, and how.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Import {
@@ -61,6 +86,7 @@ pub struct Import {
     pub outstanding: usize,
     pub layout: Layout,
     pub encoding: Option<&'static Encoding>,
+    pub leased: Leased,
 }
 
 pub(super) fn run(context: &Context, import: &Import) -> Result<Exit, Failure> {
@@ -74,8 +100,9 @@ pub(super) fn run(context: &Context, import: &Import) -> Result<Exit, Failure> {
     let mut stopped = None;
     for item in items {
         match item {
-            Ok(Item::Record { key, value }) => {
-                flight.put([&import.prefix[..], &key].concat().into(), value);
+            Ok(Item::Record(record)) => {
+                let key = [&import.prefix[..], &record.key].concat().into();
+                flight.put(Record { key, ..record });
             }
             Ok(Item::Note(words)) => tell(&progress, &words),
             Ok(Item::Missing(words)) => flight.tally.miss(&progress, &words),
@@ -166,8 +193,10 @@ fn open<'a>(
         }
         None => style(progress, "{spinner} {msg} keys stored, {bytes}, {elapsed}"),
     }
-    let text = Text::open(progress.wrap_read(from), layout, import.encoding)?;
-    records::items(text, layout, length_max)
+    let text = Text::raw(progress.wrap_read(from));
+    signature::refuse_database(&text.head)?;
+    let Import { encoding, leased, .. } = *import;
+    records::items(text, Reading { layout, encoding, leased, length_max })
 }
 
 fn style(progress: &ProgressBar, template: &str) {
@@ -184,11 +213,11 @@ pub fn records(
     layout: Layout,
 ) -> impl Iterator<Item = Result<(Bytes, Bytes), String>> {
     let length_max = text.len() + LINE_BYTES;
-    let items = Text::open(text, layout, None);
-    let items = items.and_then(|text| records::items(text, layout, length_max));
+    let reading = Reading { layout, encoding: None, leased: Leased::Keep, length_max };
+    let items = records::items(Text::raw(text), reading);
     let items = items.unwrap_or_else(|words| Box::new(std::iter::once(Err(words))));
     items.filter_map(|item| match item {
-        Ok(Item::Record { key, value }) => Some(Ok((key, value))),
+        Ok(Item::Record(Record { key, value, .. })) => Some(Ok((key, value))),
         Ok(Item::Note(_) | Item::Missing(_)) => None,
         Err(words) => Some(Err(words)),
     })
