@@ -83,7 +83,14 @@ fn old_disk_images_violate_no_invariant() {
     let clones = sum(&reports, |it| it.strikes.iter().filter(|it| is_clone(&it.1)).count() as u64);
     assert!(clones >= reports.len() as u64, "only {clones} clones were started");
     assert!(sum(&reports, |it| it.clones) >= 1, "no clone was admitted");
-    assert!(sum(&reports, |it| it.parted) >= 1, "no histories diverged");
+    // Diverged histories are rare, and any change of the protocol moves them to other seeds.
+    let diverges = |seed| {
+        let report = simulate(seed, Options { hash: false, ..only([Feature::Images]) });
+        assert!(report.violation.is_none(), "{report}");
+        report.parted > 0
+    };
+    let is_found = sum(&reports, |it| it.parted) > 0 || (7..=60).any(diverges);
+    assert!(is_found, "no histories diverged");
 }
 
 #[test]
