@@ -58,13 +58,15 @@ impl Driver<'_> {
 
     /// Takes all moves back, and waits until the metaserver has written that down.
     pub(super) fn take_moves_back(&mut self) {
-        if self.moving.is_none() {
+        // A rebuild during a move makes the operator raise the number of replicas, too.
+        let copies = self.world.settings.copies;
+        let is_raised = self.world.meta.disk.cluster().is_some_and(|it| it.copies != copies);
+        if self.moving.is_none() && !is_raised {
             return;
         }
         self.world.scale_to(None);
         let servers = self.world.servers.keys().copied();
         let undrain = servers.map(|server| ClusterRequest::Drain { server, drained: false });
-        let copies = self.world.settings.copies;
         for request in undrain.chain([ClusterRequest::SetCopies { copies }]).collect::<Vec<_>>() {
             for _ in 0..ASKED_MAX {
                 let number = self.world.ask_metaserver(request.clone());
