@@ -91,6 +91,17 @@ pub struct Limits {
     pub min_write_copies: u16,
 }
 
+impl Limits {
+    /// Most bytes in a learner's table of expiries. A primary checks only committed keys against
+    /// `expiries_bytes_max`, so a whole window can exceed it, and a short key counts for up to
+    /// eight times its length. A learner has one such table from the copy and one from the log.
+    #[must_use]
+    pub fn copied_expiries_bytes_max(&self) -> usize {
+        let window = self.window_bytes_max + self.value_bytes_max as usize;
+        2 * (self.expiries_bytes_max as usize + 8 * window)
+    }
+}
+
 impl Default for Limits {
     fn default() -> Limits {
         Limits {

@@ -506,7 +506,7 @@ impl Replica {
             Role::Learner(it) if it.run == run && it.primary == peer => {}
             Role::Learner(_) | Role::Primary(_) | Role::Secondary(_) | Role::Outside => return,
         }
-        if self.expiries.bytes() > 2 * ctx.limits.expiries_bytes_max as usize {
+        if self.expiries.bytes() > ctx.limits.copied_expiries_bytes_max() {
             return ctx.misbehaved(peer, link, "more expiries than there may be");
         }
         self.expiries.extend(&keys);
