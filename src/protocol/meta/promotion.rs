@@ -18,6 +18,9 @@ use crate::protocol::types::{Configuration, Epoch, KeySet, LinkId, Member, Op, S
 /// A primary that gave up its role while its server was up gets it back no sooner than this.
 const HANDOVER_REST: Span = Span::from_millis(10_000);
 
+/// How long an ex-member may take to store the writes that were in flight when its primary died.
+const EX_MEMBER_WAIT: Span = Span::from_millis(5_000);
+
 /// How often the patience with idle primaries may double.
 const IDLE_ROUNDS_MAX: u32 = 5;
 
@@ -189,6 +192,12 @@ impl MetaServer {
             self.cover(failed, set, true);
             let epoch = self.install(set, member, Vec::new()).epoch;
             self.note(MetaNote::Promoted { set, epoch, primary: member });
+            return;
+        }
+        // Nobody is left to send the missing writes, and only a lost set can be recovered.
+        let troubled_since = self.watches[usize::from(set.0)].round.troubled_since;
+        if troubled_since.is_some_and(|it| now.since(it) >= EX_MEMBER_WAIT) {
+            self.lose(set);
         }
     }
 

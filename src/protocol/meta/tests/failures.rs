@@ -259,8 +259,8 @@ fn a_set_whose_members_are_all_dead_is_lost_until_it_is_revived() {
     assert_eq!(configuration.epoch, Epoch(2));
 }
 
-#[test]
-fn below_the_floor_an_ex_member_that_holds_everything_saves_the_set() {
+/// Server 2 was removed at op 9 and has op 8 when the last member dies.
+fn with_a_lagging_ex_member() -> (Cluster, Member) {
     let mut cluster = Cluster::born(MetaSettings { min_write_copies: 2, ..settings(2, 1, 2) });
     cluster.fake(1).last_op = Op(9);
     cluster.fake(1).misses.insert(ServerId(2));
@@ -274,6 +274,19 @@ fn below_the_floor_an_ex_member_that_holds_everything_saves_the_set() {
     cluster.ask(ClusterRequest::FenceAlive { member: survivor });
     cluster.run(Span::from_millis(1_000));
     assert_eq!(cluster.configuration(0).primary, survivor);
+    (cluster, member)
+}
+
+#[test]
+fn a_set_is_lost_if_its_ex_member_stays_behind() {
+    let (mut cluster, _) = with_a_lagging_ex_member();
+    cluster.run(Span::from_millis(6_000));
+    assert_eq!(cluster.status().sets[0].state, SetState::Lost);
+}
+
+#[test]
+fn below_the_floor_an_ex_member_that_holds_everything_saves_the_set() {
+    let (mut cluster, member) = with_a_lagging_ex_member();
     cluster.fake(2).last_op = Op(9);
     cluster.until("2 is primary", |it| it.configuration(0).primary == member);
 }
