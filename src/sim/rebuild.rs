@@ -175,6 +175,10 @@ impl RebuildProcess {
             ToMeta::StateReport(report) => {
                 self.reports.on_state_report(member, WorkerId(0), *report)
             }
+            ToMeta::Sealed { seal, .. } => {
+                self.reports.on_sealed(seal);
+                Ok(())
+            }
             ToMeta::Register(registration) | ToMeta::Enroll { registration, .. } => {
                 self.reports.on_newcomer(Newcomer { registration, memory: None })
             }

@@ -72,11 +72,16 @@ impl Replica {
 
     /// Answers the metaserver if this replica is sealed, and the seal is durable.
     pub(super) fn report_seal(&self, ctx: &mut Context<'_>) {
-        let Some(loss_epoch) = self.sealed_for else { return };
-        if self.is_remembered() || planted(Mutant::SealNotDurable) {
-            let seal = Seal { set: self.set, epoch: self.epoch(), loss_epoch };
-            let message = ToMeta::Sealed { seal, committed: self.log.committed() };
+        if let Some(message) = self.seal_report() {
             ctx.effect(WorkerEffect::SendMeta { message });
         }
+    }
+
+    /// The message that reports this replica's seal; none if it has no durable seal.
+    #[must_use]
+    pub fn seal_report(&self) -> Option<ToMeta> {
+        let seal = Seal { set: self.set, epoch: self.epoch(), loss_epoch: self.sealed_for? };
+        let is_durable = self.is_remembered() || planted(Mutant::SealNotDurable);
+        is_durable.then(|| ToMeta::Sealed { seal, committed: self.log.committed() })
     }
 }

@@ -13,6 +13,9 @@ impl Worker {
         if self.me.is_none() {
             return;
         }
+        // A seal survives a restart, so the rebuilt state must reserve its loss epoch (rule 31).
+        let seals = self.replicas.iter().filter_map(|it| it.seal_report());
+        effects.extend(seals.map(|message| WorkerEffect::SendMeta { message }));
         let replicas = self.replicas.iter().map(|it| it.state_report(now, &self.timing));
         let state_report = StateReport {
             round,

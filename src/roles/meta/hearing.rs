@@ -124,6 +124,7 @@ impl Hearing {
                 let memory = Some((disk, sets));
                 take_in(rebuild, member.server, Newcomer { registration, memory })?;
             }
+            ToMeta::Sealed { seal, .. } => rebuild.on_sealed(seal),
             // A rebuild decides nothing, so it ignores these messages.
             ToMeta::Heartbeat { .. }
             | ToMeta::ProbeAnswer { .. }
@@ -145,7 +146,6 @@ impl Hearing {
             | ToMeta::Load(_)
             | ToMeta::LostWrite { .. }
             | ToMeta::Clock { .. }
-            | ToMeta::Sealed { .. }
             | ToMeta::Idle { .. }
             | ToMeta::Takes { .. } => return Ok(()),
         }

@@ -68,10 +68,10 @@ mod tests;
 use std::collections::BTreeMap;
 
 use super::durable::MetaRecord;
-use crate::protocol::message::{ReplicaStateReport, StateReport};
+use crate::protocol::message::{ReplicaStateReport, Seal, StateReport};
 use crate::protocol::placement;
 use crate::protocol::types::{
-    ClusterId, Configuration, Epoch, Incarnation, KeySet, Member, ServerId, WorkerId,
+    ClusterId, Configuration, Epoch, Incarnation, KeySet, LossEpoch, Member, ServerId, WorkerId,
 };
 use crate::protocol::view::{ServerEntry, SetEntry, SetState};
 pub use gaps::{Gap, sets_in_words};
@@ -112,6 +112,8 @@ pub struct Rebuild {
     round: u64,
     witnesses: BTreeMap<ServerId, Witness>,
     newcomers: BTreeMap<ServerId, Newcomer>,
+    /// The highest loss epoch for which a running replica of each key set is sealed.
+    seals: BTreeMap<KeySet, LossEpoch>,
 }
 
 /// A registered server that has answered, with the reports of its workers in this round.
@@ -167,7 +169,7 @@ impl Rebuild {
     #[must_use]
     pub fn new(settings: RebuildSettings) -> Rebuild {
         let (witnesses, newcomers) = (BTreeMap::new(), BTreeMap::new());
-        Rebuild { settings, round: 1, witnesses, newcomers }
+        Rebuild { settings, round: 1, witnesses, newcomers, seals: BTreeMap::new() }
     }
 
     /// The number that answers of this round carry.
@@ -182,6 +184,12 @@ impl Rebuild {
         let mut next = Rebuild { round: self.round + 1, ..self.clone() };
         next.witnesses.values_mut().for_each(|it| it.words.clear());
         next
+    }
+
+    /// A running replica is sealed (rule 31).
+    pub fn on_sealed(&mut self, seal: Seal) {
+        let highest = self.seals.entry(seal.set).or_default();
+        *highest = seal.loss_epoch.max(*highest);
     }
 
     /// Takes in the report of `worker` of `member`. A report of another round is ignored.

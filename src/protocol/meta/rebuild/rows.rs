@@ -14,13 +14,17 @@ use crate::protocol::view::{ServerEntry, SetEntry, SetState};
 type GivenUp = (KeySet, Member);
 
 impl Rebuild {
-    /// Reserves loss epochs for a lost key set. An unknown server may have been asked to keep its
-    /// old replica in one of the next few, and a sealed replica has stored a higher one.
+    /// Reserves loss epochs for a lost or sealed key set. An unknown server may have been asked to
+    /// keep its old replica in one of the next few, and a sealed replica has stored a higher one.
     fn offered(&self, row: &SetRow) -> Option<LossRow> {
-        let known = row.configuration.as_ref().filter(|_| row.state == SetState::Lost)?;
+        let known = row.configuration.as_ref()?.loss_epoch;
         let stored =
             self.started_anew().filter_map(|it| it.stored(row.set)?.configuration.as_ref());
-        let highest = stored.map(|it| it.loss_epoch).fold(known.loss_epoch, LossEpoch::max);
+        let sealed = stored.map(|it| it.loss_epoch).chain(self.seals.get(&row.set).copied());
+        let highest = sealed.fold(known, LossEpoch::max);
+        if row.state != SetState::Lost && highest == known {
+            return None;
+        }
         let last = LossEpoch(highest.0.saturating_add(LOSS_EPOCH_JUMP));
         Some(LossRow { set: row.set, offered: Some((ServerId(0), last)), ..LossRow::default() })
     }
