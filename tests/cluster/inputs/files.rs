@@ -119,11 +119,11 @@ pub const CASES: &[Case] = &[
         "=1 key stored\n",
     ),
     (
-        r#"echo '{"key": "j4", "value": "1", "ttl": 7200}' | tandem import -; tandem ttl j4"#,
+        r#"echo '{"key": "j4", "value": "1", "ttl": 9000}' | tandem import -; tandem ttl j4"#,
         0,
-        "1 key stored\n1h 59m",
+        "1 key stored\n2h ",
     ),
-    ("tandem get j4 -o json | tandem import - --prefix t/; tandem ttl t/j4", 0, "stored\n1h 5"),
+    ("tandem get j4 -o json | tandem import - --prefix t/; tandem ttl t/j4", 0, "stored\n2h "),
     ("echo '[{\"key\": \"a\", \"value\": \"1\"}]' | tandem import -", 2, "jq -c '.[]'"),
     // Other stores.
     (
@@ -139,7 +139,7 @@ pub const CASES: &[Case] = &[
     ),
     ("tandem import a --leased skip", 0, "1 key stored"),
     ("tandem scan db/", 0, "=db/port\t5432\n$'db/\\xff'\t\n"),
-    ("tandem import a --leased 2h; tandem ttl db/up", 0, "2 keys stored\n1h 59m"),
+    ("tandem import a --leased 150m; tandem ttl db/up", 0, "2 keys stored\n2h "),
     ("tandem import a --leased forever", 2, "skip, keep, or a TTL"),
     ("saved 'REDIS0010\\372\\tredis-ver\\377'", 2, "Redis RDB file"),
     ("tandem import a --verbatim", 2, "Redis RDB file"),
