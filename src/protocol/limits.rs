@@ -85,6 +85,8 @@ pub struct Limits {
     pub early_ops_max: usize,
     /// Most bytes in the watch histories of all key sets of a worker.
     pub watch_history_bytes_max: usize,
+    /// Most recent deletes that replicas remember, in equal shares of all key sets (rule 33).
+    pub recent_deletes_max: usize,
     /// Sets in one heartbeat or beacon datagram, so that it fits in a packet.
     pub datagram_sets_max: usize,
     /// Members that a write needs; below it a set serves reads and refuses writes.
@@ -127,6 +129,7 @@ impl Default for Limits {
             page_bytes_max: 256 << 10,
             early_ops_max: 128,
             watch_history_bytes_max: 64 << 20,
+            recent_deletes_max: 65_536,
             datagram_sets_max: 64,
             min_write_copies: 1,
         }

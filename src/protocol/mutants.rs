@@ -155,6 +155,8 @@ mutants! {
         "a write is acknowledged before the log has it on the disk";
     HalfTransaction "half-transaction"
         "a transaction changes some keys although the condition on another does not hold";
+    AbsentKeyUnchanged "absent-key-unchanged"
+        "a key that was created and deleted again counts as unchanged";
     OldTermWrites "old-term-writes"
         "a metaserver writes its rows although another one has taken over";
     FullIgnored "full-ignored"

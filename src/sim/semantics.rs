@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use crate::protocol::message::{
-    Answer, Expect, KeyUpdate, Operation, Present, Rejection, Request, UPDATE, Update, Updated,
-    transaction_in,
+    Answer, Expect, KeyUpdate, Only, Operation, Present, Rejection, Request, UPDATE, Update,
+    Updated, transaction_in,
 };
 use crate::protocol::types::{Expiry, Key, Record, Revision, Value, Written};
 
@@ -33,6 +33,20 @@ pub fn update_in(operation: &Operation) -> Option<Update> {
     Update::of(&Request { expiry_ms: Some(UPDATE), ..Request::read(operation.clone()) })
 }
 
+/// The keys on which an operation has the condition `Only::AbsentSince`, with its revision.
+#[must_use]
+pub fn absence_conditions(operation: &Operation) -> Vec<(Key, Revision)> {
+    let updates: Vec<(Key, Update)> = match transaction_in(operation) {
+        Some(all) => all.into_iter().map(|it| (it.key, it.update)).collect(),
+        None => operation.key().cloned().zip(update_in(operation)).into_iter().collect(),
+    };
+    let condition = |(key, update): (Key, Update)| match update.only {
+        Only::AbsentSince(since) => Some((key, since)),
+        _ => None,
+    };
+    updates.into_iter().filter_map(condition).collect()
+}
+
 /// Whether `answer` is correct for `operation` in `state`. `changes` are those of the log entry at
 /// the position of an acknowledged write.
 #[must_use]
@@ -44,6 +58,12 @@ pub fn fits(operation: &Operation, answer: &Answer, changes: &Changes, state: &S
         (Operation::Get { key }, Answer::Absent { .. }) => !state.contains_key(key),
         (Operation::Scan { prefix, after, .. }, Answer::Page { records, more, .. }) => {
             is_page(state, prefix, after.as_ref(), records, *more)
+        }
+        // The condition may fail for any absent key. `absent-since` checks its successes.
+        (_, Answer::Mismatch { found: None, .. })
+            if absence_conditions(operation).iter().any(|(key, _)| !state.contains_key(key)) =>
+        {
+            true
         }
         _ => match (evaluate(operation, state), answer) {
             (Some(Evaluation::Write(expected, result)), Answer::Written { written, .. }) => {
@@ -78,6 +98,7 @@ fn evaluate(operation: &Operation, state: &State) -> Option<Evaluation> {
             Updated::Same => Some(Evaluation::Absent),
             Updated::Unmet => Some(mismatch),
             Updated::TooLong => None,
+            Updated::Rejected(reason) => Some(Evaluation::Rejected(reason)),
         };
     }
     Some(match operation {
@@ -109,6 +130,7 @@ fn transaction(updates: &[KeyUpdate], state: &State) -> Option<Evaluation> {
             Updated::Same => {}
             Updated::Unmet => return Some(Evaluation::Mismatch(found.map(|it| it.1))),
             Updated::TooLong => return None,
+            Updated::Rejected(reason) => return Some(Evaluation::Rejected(reason)),
         }
     }
     Some(if changes.is_empty() {
@@ -160,7 +182,7 @@ mod tests {
 
     use super::super::invariants::tests::{position, revision, stored};
     use super::*;
-    use crate::protocol::message::{Action, Lifetime, Only, transaction_operation};
+    use crate::protocol::message::{Action, Lifetime, transaction_operation};
 
     fn state() -> State {
         State::from([(Key::from("a"), (Value::from("x"), revision(1)))])

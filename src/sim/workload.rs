@@ -96,6 +96,7 @@ impl Workload {
             (0, _) => Only::Absent,
             (1, _) => Only::Present,
             (2, Some(&revision)) => Only::Revision(revision),
+            (3, Some(&revision)) => Only::AbsentSince(revision),
             _ => Only::Always,
         };
         let ttl = Lifetime::Milliseconds(rng.between(1, TTL_MS_MAX));
@@ -108,6 +109,7 @@ impl Workload {
             6 => Action::Expire(ttl, When::Always),
             7 => Action::Put(ttl),
             8 => Action::Put(Lifetime::Unchanged),
+            9 => Action::Increment(rng.between(1, 1_000_000) as i64),
             _ => Action::Put(Lifetime::Endless),
         };
         Update { only, action }

@@ -52,8 +52,8 @@ pub use peer::{DedupRecord, DedupSnapshot, LeaseAsk, PeerMessage};
 pub use released::{MetaAnswer, MetaRefusal, MetaRequest};
 pub use state_report::{ReplicaStateReport, StateReport, StoredSet};
 pub use update::{
-    Action, KeyUpdate, Lifetime, Only, Present, TRANSACTION, UPDATE, Update, Updated,
-    WITH_LIFETIME, WITHOUT_VALUE, When, lifetime_bytes, lifetime_of, transaction_in,
-    transaction_of, transaction_operation,
+    Action, KeyUpdate, Lifetime, Only, Present, TRANSACTION, TRANSACTION_KEYS_MAX, UPDATE, Update,
+    Updated, WITH_LIFETIME, WITHOUT_VALUE, When, canonical_integer, lifetime_bytes, lifetime_of,
+    transaction_in, transaction_of, transaction_operation,
 };
 pub use watch::{ToldChange, WATCH, watch, watched_from};

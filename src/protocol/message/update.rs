@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Expect, Operation, Request};
+use super::{Expect, Operation, Rejection, Request};
 use crate::protocol::types::{Change, Expiry, Key, Revision, Value, Written};
 
 /// In a write's `expiry_ms`: its condition is an encoded `Update`.
@@ -46,6 +46,9 @@ pub enum Only {
     Present,
     Value(Value),
     Revision(Revision),
+    /// The key is absent, and was not created and deleted after this revision of its key set. The
+    /// condition also fails if the primary no longer knows that (rule 33).
+    AbsentSince(Revision),
 }
 
 /// What an update does. The operand is a value that is given beside it.
@@ -66,6 +69,9 @@ pub enum Action {
     Expire(Lifetime, When),
     /// Changes nothing: the condition alone counts.
     Check,
+    /// Adds to an integer, like `Operation::Incr`, but rejects a leading zero or plus sign in the
+    /// stored value. The result is the sum.
+    Increment(i64),
 }
 
 /// An update of one key in a transaction.
@@ -74,6 +80,14 @@ pub struct KeyUpdate {
     pub key: Key,
     pub update: Update,
     pub operand: Value,
+}
+
+impl KeyUpdate {
+    /// A condition on a key, which changes nothing.
+    #[must_use]
+    pub fn check(key: Key, only: Only) -> KeyUpdate {
+        KeyUpdate { key, update: Update { only, action: Action::Check }, operand: Value::new() }
+    }
 }
 
 /// How long a value is there from now on.
@@ -124,6 +138,8 @@ pub enum Updated {
     Unmet,
     /// The value would be longer than values may be.
     TooLong,
+    /// The stored value does not permit the action.
+    Rejected(Rejection),
 }
 
 impl Update {
@@ -172,6 +188,14 @@ impl Update {
             Action::Delete if found.is_some() => Updated::Changed(Change::Delete, Written::Deleted),
             Action::Delete => Updated::Unmet,
             Action::Check => Updated::Same,
+            Action::Increment(by) => {
+                let number = found.map_or(Some(0), |it| canonical_integer(it.value));
+                match number.map(|it| it.checked_add(by)) {
+                    Some(Some(sum)) => put(sum.to_string().into_bytes(), sum),
+                    Some(None) => Updated::Rejected(Rejection::Overflow),
+                    None => Updated::Rejected(Rejection::NotANumber),
+                }
+            }
             Action::Append => {
                 let length = value.len() + operand.len();
                 if length > bytes_max {
@@ -213,6 +237,26 @@ impl Update {
     }
 }
 
+impl Request {
+    /// The index of the request's name in `Operation::NAMES`. Both kinds of increment are `incr`.
+    #[must_use]
+    pub fn name_index(&self) -> usize {
+        match Update::of(self) {
+            Some(Update { action: Action::Increment(by), .. }) => {
+                Operation::Incr { key: Key::new(), by }.name_index()
+            }
+            _ => self.operation.name_index(),
+        }
+    }
+}
+
+/// Parses a decimal integer without a plus sign, spaces or leading zeros.
+#[must_use]
+pub fn canonical_integer(text: &[u8]) -> Option<i64> {
+    let is_canonical = matches!(text, b"0" | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
+    std::str::from_utf8(text).ok().filter(|_| is_canonical)?.parse().ok()
+}
+
 /// The operation that carries a transaction, whose updates are at least one.
 #[must_use]
 pub fn transaction_operation(updates: Vec<KeyUpdate>) -> Operation {
@@ -249,10 +293,12 @@ pub fn transaction_in(operation: &Operation) -> Option<Vec<KeyUpdate>> {
 impl Only {
     fn holds(&self, found: Option<Present<'_>>) -> bool {
         match (self, found) {
-            (Only::Always, _) | (Only::Absent, None) | (Only::Present, Some(_)) => true,
+            (Only::Always, _)
+            | (Only::Absent | Only::AbsentSince(_), None)
+            | (Only::Present, Some(_)) => true,
             (Only::Value(value), Some(found)) => value == found.value,
             (Only::Revision(revision), Some(found)) => *revision == found.revision,
-            (Only::Absent, Some(_))
+            (Only::Absent | Only::AbsentSince(_), Some(_))
             | (Only::Present | Only::Value(_) | Only::Revision(_), None) => false,
         }
     }
@@ -354,6 +400,17 @@ mod tests {
         assert_eq!(update(Action::SetBit(6, true), Some(("a", None)), ""), stored("c", None, 0));
         assert_eq!(update(Action::SetBit(7, false), Some(("a", None)), ""), stored("`", None, 1));
         assert_eq!(update(Action::SetBit(64, true), None, ""), Updated::TooLong);
+    }
+
+    #[test]
+    fn only_a_canonical_integer_is_incremented() {
+        let add = |by, value| update(Action::Increment(by), Some((value, Some(5_000))), "");
+        assert_eq!(add(3, "-10"), stored("-7", Some(5_000), -7));
+        assert_eq!(update(Action::Increment(2), None, ""), stored("2", None, 2));
+        assert_eq!(add(i64::MAX, "1"), Updated::Rejected(Rejection::Overflow));
+        for value in ["007", "+1", "-0", " 1", "1 ", "", "9223372036854775808"] {
+            assert_eq!(add(1, value), Updated::Rejected(Rejection::NotANumber), "{value}");
+        }
     }
 
     #[test]

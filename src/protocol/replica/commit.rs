@@ -161,6 +161,7 @@ impl Replica {
         let entry = self.log.commit_next()?;
         self.dedup.record(&entry, loss_epoch, ctx.limits.dedup_records_max);
         self.expiries.record(&entry);
+        self.deletes.record(&entry, ctx.limits.recent_deletes_max / ctx.view.sets.len().max(1));
         self.record_for_watches(ctx, &entry);
         ctx.effect(StoreEffect::Apply {
             set: self.set,

@@ -14,8 +14,8 @@ use super::{Context, Replica, Role};
 use crate::protocol::dedup::Known;
 use crate::protocol::effect::{ReadToken, StoreRead, WorkerEffect};
 use crate::protocol::message::{
-    AckLevel, Answer, Expect, Operation, Present, Refusal, Rejection, Request, TRANSACTION, Update,
-    Updated,
+    AckLevel, Action, Answer, Expect, Operation, Present, Refusal, Rejection, Request, TRANSACTION,
+    Update, Updated,
 };
 use crate::protocol::mutants::{Mutant, planted};
 use crate::protocol::types::{Change, Entry, Expiry, Key, Op, Position, Revision, Value, Written};
@@ -204,7 +204,11 @@ impl Replica {
             found.as_ref().map(|(value, revision)| Present { value, revision: *revision, expiry });
         let now = ctx.clock.map_or(Expiry(0), |(now, _)| now);
         let bytes_max = ctx.value_bytes_max;
-        let (change, written) = match update.apply(present, operand, now, bytes_max as usize) {
+        let updated = match self.history_permits(key, &update.only) {
+            true => update.apply(present, operand, now, bytes_max as usize),
+            false => Updated::Unmet,
+        };
+        let (change, written) = match updated {
             Updated::Changed(change, written) => (change, written),
             Updated::Same => return self.answer_failed(ctx, waiting, Verdict::Absent, seen),
             Updated::Unmet => {
@@ -212,6 +216,9 @@ impl Replica {
                 return self.answer_failed(ctx, waiting, verdict, seen);
             }
             Updated::TooLong => return refuse(ctx, ticket, Refusal::ValueTooLarge { bytes_max }),
+            Updated::Rejected(reason) => {
+                return self.answer_failed(ctx, waiting, Verdict::Rejected(reason), seen);
+            }
         };
         if change.expiry().is_some()
             && let Err(refusal) = self.judge_lifetime(ctx, key)
@@ -219,7 +226,10 @@ impl Replica {
             return refuse(ctx, ticket, refusal);
         }
         let length = found.as_ref().map(|(value, _)| value.len());
-        let full = self.full(ctx).filter(|_| is_longer(&change, length));
+        let full = self.full(ctx).filter(|_| match update.action {
+            Action::Increment(_) => grows(&change, written, length),
+            _ => is_longer(&change, length),
+        });
         if let Some(server) = full {
             return refuse(ctx, ticket, Refusal::Full { server });
         }

@@ -22,6 +22,7 @@ mod changes;
 mod commit;
 mod confirm;
 mod copy;
+mod deletes;
 mod early;
 mod evaluate;
 mod expire;
@@ -238,6 +239,7 @@ pub struct Replica {
     log: Log,
     dedup: Dedup,
     expiries: Expiries,
+    deletes: deletes::RecentDeletes,
     promises: Promises,
     /// The replica holds a complete copy once its log reaches this op. This is set for members of a
     /// new set, and at the end of a copy run. None while a run is unfinished.
@@ -269,6 +271,7 @@ impl Replica {
             log: Log::default(),
             dedup: Dedup::default(),
             expiries: Expiries::default(),
+            deletes: deletes::RecentDeletes::default(),
             promises: Promises::default(),
             whole_from: None,
             base: Vec::new(),

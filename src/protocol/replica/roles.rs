@@ -79,6 +79,7 @@ impl Replica {
     fn start_empty(&mut self, ctx: &mut Context<'_>, member: bool) {
         self.log = Log::default();
         self.watched = None;
+        self.deletes = Default::default();
         self.dedup = Dedup::default();
         self.expiries = Expiries::default();
         self.whole_from = member.then_some(Op(0));
@@ -286,6 +287,7 @@ impl Replica {
         self.whole_from = None;
         self.log = Log::starting_at(committed, &dedup);
         self.watched = None;
+        self.deletes = Default::default();
         self.dedup = Dedup::from_snapshot(dedup);
         self.expiries = Expiries::default();
         self.settle_at = Some(committed);

@@ -124,13 +124,20 @@ impl Replica {
             let expiry = self.expiry_of(key);
             let present =
                 found.as_ref().map(|&(ref value, revision)| Present { value, revision, expiry });
-            let change = match update.apply(present, operand, now, bytes_max as usize) {
+            let updated = match self.history_permits(key, &update.only) {
+                true => update.apply(present, operand, now, bytes_max as usize),
+                false => Updated::Unmet,
+            };
+            let change = match updated {
                 Updated::Changed(change, _) => change,
                 Updated::Same => continue,
                 Updated::Unmet if planted(Mutant::HalfTransaction) => continue,
                 Updated::Unmet => {
                     let revision = found.as_ref().map(|&(_, revision)| revision);
                     return self.answer_failed(ctx, waiting, Verdict::Mismatch(revision), seen);
+                }
+                Updated::Rejected(reason) => {
+                    return self.answer_failed(ctx, waiting, Verdict::Rejected(reason), seen);
                 }
                 Updated::TooLong => {
                     return refuse(ctx, ticket, Refusal::ValueTooLarge { bytes_max });

@@ -294,7 +294,10 @@ fn fits_request(request: &Request, answer: &Answer) -> bool {
         // `Absent` answers one that had nothing to change.
         (ReadLevel::Linearizable, Some(UPDATE | TRANSACTION)) => matches!(
             answer,
-            Answer::Written { .. } | Answer::Absent { .. } | Answer::Mismatch { .. }
+            Answer::Written { .. }
+                | Answer::Absent { .. }
+                | Answer::Mismatch { .. }
+                | Answer::Rejected { .. }
         ),
         (ReadLevel::Linearizable, Some(WATCH)) if !request.operation.is_write() => {
             matches!(answer, Answer::Page { .. } | Answer::Rejected { .. })

@@ -13,7 +13,7 @@ use super::worker::Driver;
 use crate::clock;
 use crate::metrics::{Sheet, Source, Waits};
 use crate::protocol::effect::Ticket;
-use crate::protocol::message::{Answer, Operation};
+use crate::protocol::message::{Answer, Operation, Request};
 use crate::protocol::replica::Replica;
 use crate::protocol::space::Space;
 use crate::protocol::time::{Span, Time};
@@ -82,8 +82,8 @@ impl Figures {
     }
 
     /// A client's request has come.
-    pub fn on_request(&self, ticket: Ticket, operation: &Operation) {
-        let kind = operation.name_index();
+    pub fn on_request(&self, ticket: Ticket, request: &Request) {
+        let kind = request.name_index();
         add(&self.requests[kind], 1);
         if self.requests[kind].load(Relaxed).is_multiple_of(TIMED) {
             let [link, request, since, operation] = &self.timed;

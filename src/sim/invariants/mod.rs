@@ -4,6 +4,7 @@
 //! past. If a fact breaks the property, the answer explains how. A few properties can only be
 //! checked when a run is over. Every file has a test that shows that its property can fail.
 
+pub mod absent_since;
 pub mod ack_everywhere;
 pub mod acknowledged_kept;
 pub mod applied_once;
@@ -60,6 +61,7 @@ impl fmt::Display for Violation {
 /// All properties that are judged fact by fact.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Invariants {
+    absent_since: absent_since::AbsentSince,
     ack_everywhere: ack_everywhere::AckEverywhere,
     acknowledged_kept: acknowledged_kept::AcknowledgedKept,
     applied_once: applied_once::AppliedOnce,
@@ -88,6 +90,7 @@ impl Invariants {
     /// # Errors
     /// The first broken one.
     pub fn judge(&mut self, at: Time, fact: &Fact<'_>, truth: &Truth) -> Result<(), Violation> {
+        judge(&mut self.absent_since, at, fact, truth)?;
         judge(&mut self.ack_everywhere, at, fact, truth)?;
         judge(&mut self.acknowledged_kept, at, fact, truth)?;
         judge(&mut self.applied_once, at, fact, truth)?;

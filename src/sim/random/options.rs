@@ -112,6 +112,7 @@ fn draw_limits(rng: &mut Rng, features: Features) -> Limits {
     let history = usual.watch_history_bytes_max;
     Limits {
         early_ops_max: if has_early_writes || rng.chance(200_000) { early_ops_max } else { 0 },
+        recent_deletes_max: one_of(rng, [usual.recent_deletes_max, 0, 4, 16]),
         watch_history_bytes_max: one_of(rng, [history, history, 1, 300, 2_000, 10_000]),
         window_ops_max: one_of(rng, [usual.window_ops_max, usual.window_ops_max, 2, 6]),
         window_bytes_max: one_of(rng, [usual.window_bytes_max, usual.window_bytes_max, 64]),

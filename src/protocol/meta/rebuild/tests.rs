@@ -140,13 +140,12 @@ fn all_well_makes_rows_far_above_everything_heard() {
 fn the_loss_epoch_of_a_running_replica_s_seal_is_reserved() {
     let mut rebuild = heard(all_well());
     rebuild.on_sealed(Seal { set: SET, epoch: Epoch(5), loss_epoch: LossEpoch(1_000) });
-    let reserved =
-        rebuild
-            .judge()
-            .expect("all members answer")
-            .records
-            .into_iter()
-            .find_map(|it| if let MetaRecord::Loss(row) = it { row.offered } else { None });
+    let reserved = rebuild
+        .judge()
+        .expect("all members answer")
+        .records
+        .into_iter()
+        .find_map(|it| if let MetaRecord::Loss(row) = it { row.offered } else { None });
     assert!(reserved.is_some_and(|(_, it)| it >= LossEpoch(1_000)), "{reserved:?}");
 }
 

@@ -71,6 +71,28 @@ fn an_update_without_its_condition_changes_nothing() {
 }
 
 #[test]
+fn a_key_that_was_created_and_deleted_has_not_stayed_absent() {
+    let mut stage = open_primary(Limits { recent_deletes_max: 2, ..Limits::default() });
+    let churn = |stage: &mut Stage, key| {
+        done(stage, update(key, Only::Always, put(), "v"));
+        let deleted = done(stage, update(key, Only::Always, Action::Delete, ""));
+        deleted.and_then(|it| it.position()).expect("the delete commits").revision()
+    };
+    let holds = |stage: &mut Stage, since| {
+        let answer = done(stage, update("k", Only::AbsentSince(since), Action::Check, ""));
+        matches!(answer.expect("it is answered"), Answer::Absent { .. })
+    };
+    let before = churn(&mut stage, "other");
+    assert!(holds(&mut stage, before));
+    let after = churn(&mut stage, "k");
+    assert!(!holds(&mut stage, before));
+    churn(&mut stage, "other");
+    assert!(holds(&mut stage, after), "other keys do not matter");
+    churn(&mut stage, "other");
+    assert!(!holds(&mut stage, before), "the delete is evicted, and still counts");
+}
+
+#[test]
 fn a_transaction_is_one_entry() {
     let mut stage = open_primary(Limits::default());
     let updates =

@@ -317,7 +317,7 @@ impl FrameHandler for ClientReader {
             request.ack_level = AckLevel::Primary;
             ticket.request |= EARLY_BY_RULE;
         }
-        self.figures.on_request(ticket, &request.operation);
+        self.figures.on_request(ticket, &request);
         tracing::debug!(request = self.connection.request_name(frame.request),
             operation = request.operation.name(), from = %self.connection.party(), "received");
         if let Err(refusal) = self.pass.judge(&self.connection, &request) {
