@@ -235,6 +235,16 @@ pub(super) struct Arguments {
     #[arg(long, help_heading = REDIS)]
     pub resp_split: bool,
 
+    /// Runs the commands of a pipeline concurrently, which is faster. Commands on different keys may
+    /// then take effect in any order.
+    #[arg(long, help_heading = REDIS)]
+    pub resp_unordered: bool,
+
+    /// The most unread replies that a connection buffers. Beyond this size, a client that does not
+    /// read within --timeout is disconnected.
+    #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = size, help_heading = REDIS)]
+    pub resp_reply_buffer: usize,
+
     /// The most connections of those programs.
     #[arg(long, value_name = "N", default_value_t = 10_000, help_heading = REDIS)]
     pub resp_clients: usize,
@@ -886,4 +896,11 @@ fn rate(text: &str) -> Result<u64, String> {
     let size = text.trim().trim_end_matches("/s");
     let bytes = size.parse().ok().or_else(|| crate::config::bytes_of(size));
     bytes.ok_or_else(|| "it is no size such as 500KiB or 100MiB".to_owned())
+}
+
+/// A number of bytes, or a size such as `64MiB`.
+fn size(text: &str) -> Result<usize, String> {
+    let bytes = text.parse().ok().or_else(|| crate::config::bytes_of(text));
+    let bytes = bytes.and_then(|it| usize::try_from(it).ok()).filter(|it| *it > 0);
+    bytes.ok_or_else(|| "expected a size such as 512KiB, 64MiB or 1GiB".to_owned())
 }

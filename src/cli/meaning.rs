@@ -166,6 +166,8 @@ fn resp(arguments: &Arguments) -> Result<Option<Resp>, String> {
         password_file,
         may_flush: arguments.resp_flush,
         may_split: arguments.resp_split,
+        is_unordered: arguments.resp_unordered,
+        reply_bytes_max: arguments.resp_reply_buffer,
         clients_max: arguments.resp_clients,
     }))
 }

@@ -8,32 +8,41 @@
 //! Nothing is locked. A transaction that others got ahead of changes nothing, and its program
 //! begins again. All of its keys must be in one key set.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+
+use futures_util::future::join_all;
 
 use super::answers::Subject;
 use super::error::{Error, Result};
 use super::handle::Session;
-use super::update::UpdateAnswer;
+use super::update::Look;
 use crate::clock;
 use crate::protocol::message::{
-    Action, Answer, KeyUpdate, Lifetime, Only, Present, TRANSACTION, Update, Updated,
-    transaction_operation,
+    Action, Answer, KeyUpdate, Lifetime, Only, Present, Refusal, TRANSACTION, TRANSACTION_KEYS_MAX,
+    UPDATE, Update, Updated, transaction_operation,
 };
-use crate::protocol::session::Unknown;
+use crate::protocol::session::{NotDone, Outcome, Unknown};
 use crate::protocol::types::{Change, Expiry, Key, Position, Revision, Value};
 use crate::text;
+
+/// The most keys that `prefetch` reads concurrently.
+const PREFETCH_KEYS_MAX: usize = 256;
 
 /// A transaction under way. Dropping it changes nothing.
 #[derive(Clone)]
 pub struct Transaction {
     session: Session,
     keys: BTreeMap<Key, Draft>,
+    /// Conditions from reads before the transaction began.
+    guards: BTreeMap<Key, Only>,
 }
 
 /// A key in a transaction.
 #[derive(Clone, Debug)]
 struct Draft {
+    /// The position at which the key was read; none if it was overwritten without a read.
+    read_at: Option<Position>,
     /// What it was when the transaction read it, by this process's clock.
     was: State,
     is: State,
@@ -61,6 +70,11 @@ pub enum CommitError {
         other: Key,
     },
     Failed(Error),
+    /// The transaction has too many keys, or writes too many bytes. Nothing was done.
+    TooLarge {
+        keys_max: usize,
+        bytes_max: usize,
+    },
 }
 
 impl std::error::Error for CommitError {}
@@ -75,6 +89,11 @@ impl fmt::Display for CommitError {
                 text::named(other)
             ),
             CommitError::Failed(error) => error.fmt(f),
+            CommitError::TooLarge { keys_max, bytes_max } => write!(
+                f,
+                "the transaction was not applied: it exceeds the limit of {keys_max} keys, or of \
+                 {bytes_max} bytes for its keys and new values together"
+            ),
         }
     }
 }
@@ -110,7 +129,7 @@ impl Session {
     /// ```
     #[must_use]
     pub fn transaction(&self) -> Transaction {
-        Transaction { session: self.clone(), keys: BTreeMap::new() }
+        Transaction { session: self.clone(), keys: BTreeMap::new(), guards: BTreeMap::new() }
     }
 
     /// Whether one transaction can have all of these keys.
@@ -122,6 +141,49 @@ impl Session {
         let mut sets = keys.iter().map(|it| spread.key_set(it));
         let first = sets.next();
         Ok(sets.all(|it| Some(it) == first))
+    }
+
+    /// The error for a transaction beyond the limits.
+    pub(crate) fn transaction_too_large(&self) -> CommitError {
+        CommitError::TooLarge { keys_max: TRANSACTION_KEYS_MAX, bytes_max: self.value_bytes_max() }
+    }
+
+    /// Applies updates of distinct keys of one key set atomically, if all conditions hold.
+    pub(crate) async fn commit_updates(
+        &self,
+        updates: Vec<KeyUpdate>,
+    ) -> std::result::Result<Commit, CommitError> {
+        if updates.len() > TRANSACTION_KEYS_MAX {
+            return Err(self.transaction_too_large());
+        }
+        let Some(first) = updates.first() else { return Ok(Commit::Done { position: None }) };
+        let is_write = updates.iter().any(|it| it.update.action != Action::Check);
+        let subject = Subject { verb: "transaction on", name: first.key.clone(), is_write };
+        let outcome = match <[KeyUpdate; 1]>::try_from(updates) {
+            Ok([KeyUpdate { key, update, operand }]) => {
+                self.submit_marked(update.operation(key, operand), Some(UPDATE)).await
+            }
+            Err(all) => self.submit_marked(transaction_operation(all), Some(TRANSACTION)).await,
+        };
+        // Conditions alone change nothing, whatever became of an unanswered attempt.
+        let outcome = outcome.map(|it| match it {
+            Outcome::Unknown(Unknown::Earlier(answer)) if !is_write => Outcome::Done(answer),
+            Outcome::Unknown(Unknown::Deadline { waiting }) if !is_write => {
+                Outcome::NotDone(NotDone::Deadline { waiting, refusal: None })
+            }
+            outcome => outcome,
+        });
+        match subject.answer(outcome) {
+            Ok(Answer::Written { position, .. }) => Ok(Commit::Done { position: Some(position) }),
+            Ok(Answer::Absent { .. }) => Ok(Commit::Done { position: None }),
+            Ok(Answer::Mismatch { .. }) => Ok(Commit::Conflict),
+            Ok(_) => Err(Error::Unknown { what: subject.what(), why: Unknown::Misfit }.into()),
+            Err(Error::NotDone {
+                why: NotDone::Refused(Refusal::ValueTooLarge { bytes_max: 1.. }),
+                ..
+            }) => Err(self.transaction_too_large()),
+            Err(error) => Err(error.into()),
+        }
     }
 }
 
@@ -159,6 +221,20 @@ impl Transaction {
         Ok(matches!(updated, Updated::Changed(..)))
     }
 
+    /// Stores a value without reading the key, so concurrent writes to the key do not conflict.
+    pub(crate) fn overwrite(&mut self, key: &Key, value: Value, ttl_ms: Option<u64>) {
+        let unread = Draft { read_at: None, was: None, is: None, is_changed: true };
+        let draft = self.keys.entry(key.clone()).or_insert(unread);
+        let expiry = ttl_ms.map(|it| Expiry(now().0.saturating_add(it)));
+        draft.is = Some((value, draft.revision().unwrap_or_default(), expiry));
+        draft.is_changed = true;
+    }
+
+    /// Makes the commit depend on an earlier read: `Only::Revision`, or a condition of absence.
+    pub(crate) fn guard(&mut self, key: Key, only: Only) {
+        self.guards.insert(key, only);
+    }
+
     /// Does an update on the draft. A value that would be too long changes nothing.
     pub(crate) async fn update(
         &mut self,
@@ -175,7 +251,7 @@ impl Transaction {
         });
         let updated = update.apply(present, operand, now(), bytes_max);
         if let Updated::Changed(change, _) = &updated {
-            let revision = draft.was.as_ref().map(|&(_, revision, _)| revision).unwrap_or_default();
+            let revision = draft.revision().unwrap_or_default();
             draft.is = match change {
                 Change::Put(value) => Some((value.clone(), revision, None)),
                 Change::Expiring(value, expiry) => Some((value.clone(), revision, Some(*expiry))),
@@ -193,9 +269,9 @@ impl Transaction {
         Ok(draft.is.as_ref().map(|(value, _, expiry)| (value.clone(), expiry.map(left))))
     }
 
-    /// The revision that a key had when it was read; none if it was absent.
-    pub(crate) async fn revision(&mut self, key: &Key) -> Result<Option<Revision>> {
-        Ok(self.draft(key).await?.was.as_ref().map(|&(_, revision, _)| revision))
+    /// The keys that the transaction has read or written.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.keys.keys()
     }
 
     /// Whether the transaction has read a key.
@@ -203,16 +279,35 @@ impl Transaction {
         self.keys.contains_key(key)
     }
 
+    /// Reads keys concurrently, so that later operations on them do not wait.
+    pub(crate) async fn prefetch(&mut self, keys: &[Key]) -> Result<()> {
+        let unread: BTreeSet<&Key> = keys.iter().filter(|it| !self.has(it)).collect();
+        for batch in Vec::from_iter(unread).chunks(PREFETCH_KEYS_MAX) {
+            let looks = join_all(batch.iter().map(|&key| self.session.look(key.clone()))).await;
+            for (&key, look) in batch.iter().zip(looks) {
+                self.keys.insert(key.clone(), Draft::read(look?));
+            }
+        }
+        Ok(())
+    }
+
     async fn draft(&mut self, key: &Key) -> Result<&mut Draft> {
         if !self.keys.contains_key(key) {
             let look = self.session.look(key.clone()).await?;
-            let until = |left: std::time::Duration| Expiry(now().0 + left.as_millis() as u64);
-            let expiry = look.expires_in.map(until);
-            let was = look.item.map(|item| (item.value, item.revision, expiry));
-            let draft = Draft { is: was.clone(), was, is_changed: false };
-            self.keys.insert(key.clone(), draft);
+            self.keys.insert(key.clone(), Draft::read(look));
         }
         Ok(self.keys.get_mut(key).expect("it was just read"))
+    }
+
+    /// Whether the transaction only read committed values, all at one position. In one key set,
+    /// such reads are a snapshot and need no validation.
+    fn is_snapshot(&self) -> bool {
+        let position = self.keys.values().next().and_then(|it| it.read_at);
+        let is_part = |it: &Draft| {
+            let is_committed = it.revision() <= position.map(Position::revision);
+            !it.is_changed && it.read_at == position && (is_committed || self.keys.len() == 1)
+        };
+        self.guards.is_empty() && self.keys.values().all(is_part)
     }
 
     /// Makes all changes, if every key is still as it was read.
@@ -220,59 +315,75 @@ impl Transaction {
     /// # Errors
     /// See `CommitError`.
     pub async fn commit(self) -> std::result::Result<Commit, CommitError> {
-        let is_changed = self.keys.values().any(|it| it.is_changed);
-        let mut updates: Vec<KeyUpdate> = self.keys.into_iter().map(Draft::update).collect();
-        // What one read returned was there at one moment.
-        if updates.len() <= 1 && !is_changed {
+        let mut keys = self.keys.keys().chain(self.guards.keys());
+        if let Some(one) = keys.next().filter(|_| self.keys.len() + self.guards.len() > 1) {
+            let spread = self.session.spread().await?;
+            let set = spread.key_set(one);
+            if let Some(other) = keys.find(|it| spread.key_set(it) != set) {
+                return Err(CommitError::Apart { one: one.clone(), other: other.clone() });
+            }
+        }
+        if self.is_snapshot() {
             return Ok(Commit::Done { position: None });
         }
-        if updates.len() == 1
-            && let Some(KeyUpdate { key, update, operand }) = updates.pop()
-        {
-            return Ok(match self.session.update(key, &update, operand).await? {
-                UpdateAnswer::Done { position, .. } => Commit::Done { position: Some(position) },
-                UpdateAnswer::Unmet { .. } => Commit::Conflict,
-            });
+        let Transaction { session, keys, mut guards } = self;
+        let mut updates = Vec::with_capacity(keys.len() + guards.len());
+        for (key, draft) in keys {
+            let only = match (guards.remove(&key), draft.condition()) {
+                (None, own) => own,
+                (Some(guard), Only::Always)
+                | (Some(guard @ Only::AbsentSince(_)), Only::Absent) => guard,
+                (Some(guard), own) if guard == own => guard,
+                (Some(_), _) => return Ok(Commit::Conflict),
+            };
+            let (action, operand) = draft.action();
+            updates.push(KeyUpdate { key, update: Update { only, action }, operand });
         }
-        let spread = self.session.spread().await?;
-        let first = updates[0].key.clone();
-        let set = spread.key_set(&first);
-        if let Some(other) = updates.iter().find(|it| spread.key_set(&it.key) != set) {
-            return Err(CommitError::Apart { one: first, other: other.key.clone() });
-        }
-        let subject = Subject { verb: "transaction on", name: first, is_write: is_changed };
-        let operation = transaction_operation(updates);
-        let outcome = self.session.submit_marked(operation, Some(TRANSACTION)).await;
-        match subject.answer(outcome)? {
-            Answer::Written { position, .. } => Ok(Commit::Done { position: Some(position) }),
-            Answer::Absent { .. } => Ok(Commit::Done { position: None }),
-            Answer::Mismatch { .. } => Ok(Commit::Conflict),
-            _ => Err(Error::Unknown { what: subject.what(), why: Unknown::Misfit }.into()),
-        }
+        updates.extend(guards.into_iter().map(|(key, only)| KeyUpdate::check(key, only)));
+        session.commit_updates(updates).await
     }
 }
 
 impl Draft {
-    /// What the primary has to check and to change.
-    fn update((key, draft): (Key, Draft)) -> KeyUpdate {
-        let only = match &draft.was {
-            Some((_, revision, _)) => Only::Revision(*revision),
-            None => Only::Absent,
-        };
-        let before = draft.was.as_ref().and_then(|&(_, _, expiry)| expiry);
-        let (action, operand) = match draft.is {
-            _ if !draft.is_changed => (Action::Check, Value::new()),
-            None if draft.was.is_none() => (Action::Check, Value::new()),
+    fn read(look: Look) -> Draft {
+        let until = |left: std::time::Duration| Expiry(now().0 + left.as_millis() as u64);
+        let expiry = look.expires_in.map(until);
+        let was = look.item.map(|item| (item.value, item.revision, expiry));
+        Draft { read_at: Some(look.position), is: was.clone(), was, is_changed: false }
+    }
+
+    /// The revision that was read; none if the key was absent or not read.
+    fn revision(&self) -> Option<Revision> {
+        self.was.as_ref().map(|&(_, revision, _)| revision)
+    }
+
+    /// What the primary has to check.
+    fn condition(&self) -> Only {
+        match self.read_at {
+            Some(_) => self.revision().map_or(Only::Absent, Only::Revision),
+            None => Only::Always,
+        }
+    }
+
+    /// What the primary has to change.
+    fn action(self) -> (Action, Value) {
+        let before = self.was.as_ref().and_then(|&(_, _, expiry)| expiry);
+        match self.is {
+            _ if !self.is_changed => (Action::Check, Value::new()),
+            // Unlike `Action::Delete`, a TTL of zero does not require the key to exist.
+            None if self.read_at.is_none() => {
+                (Action::Put(Lifetime::Milliseconds(0)), Value::new())
+            }
+            None if self.was.is_none() => (Action::Check, Value::new()),
             None => (Action::Delete, Value::new()),
             Some((value, _, expiry)) => {
                 let lifetime = match expiry {
-                    _ if expiry == before && draft.was.is_some() => Lifetime::Unchanged,
+                    _ if expiry == before && self.was.is_some() => Lifetime::Unchanged,
                     Some(expiry) => Lifetime::Milliseconds(expiry.0.saturating_sub(now().0).max(1)),
                     None => Lifetime::Endless,
                 };
                 (Action::Put(lifetime), value)
             }
-        };
-        KeyUpdate { key, update: Update { only, action }, operand }
+        }
     }
 }

@@ -33,9 +33,17 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
 
 /// What every matching key begins with.
 #[must_use]
-pub fn prefix(pattern: &[u8]) -> &[u8] {
-    let end = pattern.iter().position(|it| b"*?[\\".contains(it));
-    &pattern[..end.unwrap_or(pattern.len())]
+pub fn prefix(mut pattern: &[u8]) -> Vec<u8> {
+    let mut prefix = Vec::new();
+    loop {
+        match pattern {
+            [] | [b'*' | b'?' | b'[', ..] => return prefix,
+            [b'\\', literal, rest @ ..] | [literal, rest @ ..] => {
+                prefix.push(*literal);
+                pattern = rest;
+            }
+        }
+    }
 }
 
 /// The length of the pattern's first part, if `byte` is as it says.
@@ -93,6 +101,7 @@ mod tests {
             assert_eq!(matches(pattern.as_bytes(), text.as_bytes()), is_match, "{pattern} {text}");
         }
         assert_eq!(prefix(b"user:*:name"), b"user:");
+        assert_eq!(prefix(b"a\\*b/[x]"), b"a*b/");
         let (pattern, text) = ("a*".repeat(40), "a".repeat(60) + "b");
         assert!(!matches((pattern + "c").as_bytes(), text.as_bytes()));
     }

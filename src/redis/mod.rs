@@ -4,24 +4,33 @@
 //!   program --RESP, on this machine--> side-car --QUIC with mutual TLS--> primaries
 //! ```
 //!
-//! The side-car runs on one thread, beside the loop of its client. A connection reads all commands
-//! that have come, has them done in waves, and writes all answers at once.
+//! The sidecar runs on one thread, beside the loop of its client.
 //!
 //! | file | |
 //! |---|---|
-//! | `port.rs`, `connection.rs` | sockets; one client's commands and answers in their order |
-//! | `request.rs`, `reply.rs` | bytes in, bytes out |
-//! | `commands.rs` | the table of commands, and what each asks for (`plan.rs`) |
-//! | `step.rs`, `wave.rs` | one operation on one key; operations that run at the same time |
-//! | `keyspace.rs`, `own.rs` | commands about all keys; commands about the connection |
-//! | `script.rs` | scripts in Lua |
+//! | `port.rs`, `connection.rs` | sockets; the state and the loop of one connection |
+//! | `input.rs`, `request.rs`, `output.rs`, `reply.rs` | buffers, parsing and encoding |
+//! | `commands.rs`, `plan.rs` | the table of commands, and what each does |
+//! | `dispatch.rs` | runs commands in order |
+//! | `step.rs`, `wave.rs` | one operation on one key; operations that are sent together |
+//! | `multi_key.rs` | `MGET`, `MSET`, `DEL` and `EXISTS`, atomic per key set |
+//! | `transaction.rs`, `key_locks.rs` | `MULTI` and `WATCH`; the queue for hot keys |
+//! | `keyspace.rs`, `cursors.rs` | commands on all keys |
+//! | `own.rs` | commands about the connection |
+//! | `script/` | scripts in Lua |
 //! | `subscriptions.rs` | notifications of changed keys |
 
 mod commands;
 mod connection;
+mod cursors;
+mod dispatch;
 mod glob;
+mod input;
+mod key_locks;
 mod keyspace;
+mod multi_key;
 mod number;
+mod output;
 mod own;
 mod plan;
 mod port;
@@ -31,8 +40,7 @@ mod script;
 mod socket_file;
 mod step;
 mod subscriptions;
+mod transaction;
 mod wave;
-
-use plan::Join;
 
 pub use port::{Listen, Options, Port, Socket};

@@ -1,10 +1,11 @@
 //! Numbers as Redis reads and writes them.
 
-/// A whole number without a sign `+`, spaces or leading zeros.
+pub use crate::protocol::message::canonical_integer as integer;
+
+/// Parses a floating-point number, which may be infinite.
 #[must_use]
-pub fn integer(text: &[u8]) -> Option<i64> {
-    let number: i64 = std::str::from_utf8(text).ok()?.parse().ok()?;
-    (number.to_string().as_bytes() == text).then_some(number)
+pub fn float(text: &[u8]) -> Option<f64> {
+    std::str::from_utf8(text).ok()?.parse().ok().filter(|it: &f64| !it.is_nan())
 }
 
 /// The sum of two decimal numbers as text; none if one is no number, or the sum is not finite.
@@ -16,8 +17,8 @@ pub fn sum(one: &[u8], other: &[u8]) -> Option<String> {
     if let (Some(one), Some(other)) = (Decimal::read(one), Decimal::read(other)) {
         return one.plus(other).map(Decimal::text);
     }
-    let read = |it: &str| it.parse::<f64>().ok().filter(|it| !it.is_nan());
-    let sum = read(one)? + read(other)?;
+    // Adding zero turns -0 into 0.
+    let sum = float(one.as_bytes())? + float(other.as_bytes())? + 0.0;
     sum.is_finite().then(|| format!("{sum}"))
 }
 

@@ -3,11 +3,12 @@
 use bytes::Bytes;
 
 use super::commands::{COMMANDS, Command, find, is, syntax, wrong_count};
-use super::connection::{Connection, Queue};
+use super::connection::Connection;
 use super::number::integer;
 use super::plan::Own;
 use super::reply::{Reply, Version};
 use super::step::not_an_integer;
+use super::transaction::{Queue, Watched};
 use crate::clock;
 
 /// The version of Redis whose commands these are.
@@ -33,16 +34,13 @@ impl Connection {
             Own::Config => config(&words[1..]),
             Own::Discard => match self.queue.take() {
                 Some(_) => {
-                    self.watched.clear();
+                    self.watched = Watched::default();
                     Ok(Reply::OK)
                 }
                 None => Err(Reply::error("ERR DISCARD without MULTI")),
             },
             Own::Hello => self.hello(&words[1..]),
             Own::Info => Ok(self.info(&words[1..])),
-            Own::Multi if self.queue.is_some() => {
-                Err(Reply::error("ERR MULTI calls can not be nested"))
-            }
             Own::Multi => {
                 self.queue = Some(Queue::default());
                 Ok(Reply::OK)
@@ -56,7 +54,7 @@ impl Connection {
                 Ok(Reply::Word("RESET"))
             }
             Own::Unwatch => {
-                self.watched.clear();
+                self.watched = Watched::default();
                 Ok(Reply::OK)
             }
             Own::Wait => self.copies(&words[1..]).await,
@@ -66,15 +64,21 @@ impl Connection {
     }
 
     fn auth(&mut self, words: &[Bytes]) -> Result<Reply, Reply> {
-        match words {
-            [password] => self.authenticate(password),
-            [user, password] if is(user, "default") => self.authenticate(password),
-            [_, _] => {
-                Err(Reply::error("WRONGPASS invalid username-password pair or user is disabled."))
+        let wrong =
+            || Reply::error("WRONGPASS invalid username-password pair or user is disabled.");
+        match (words, &self.port.options.password) {
+            ([_], None) => Err(Reply::error(
+                "ERR AUTH <password> called without any password configured for the default user. \
+                 Are you sure your configuration is correct?",
+            )),
+            ([user, _], _) if user != "default" => Err(wrong()),
+            ([given] | [_, given], Some(password)) if !is_same(given, password) => Err(wrong()),
+            ([_] | [_, _], _) => {
+                self.is_stranger = false;
+                Ok(Reply::OK)
             }
             _ => Err(syntax()),
-        }?;
-        Ok(Reply::OK)
+        }
     }
 
     fn hello(&mut self, words: &[Bytes]) -> Result<Reply, Reply> {
@@ -207,6 +211,12 @@ impl Connection {
     }
 }
 
+/// Compares in a time that does not depend on where the two differ.
+fn is_same(one: &[u8], other: &[u8]) -> bool {
+    let differ = one.iter().zip(other).fold(0, |all, (one, other)| all | (one ^ other));
+    one.len() == other.len() && differ == 0
+}
+
 fn is_switch(word: &[u8]) -> bool {
     is(word, "on") || is(word, "off")
 }
@@ -256,7 +266,7 @@ fn command(words: &[Bytes]) -> Result<Reply, Reply> {
         [word, words @ ..] if is(word, "getkeys") && !words.is_empty() => {
             let command =
                 find(&words[0]).ok_or_else(|| Reply::error("ERR Invalid command specified"))?;
-            command.plan(words)?;
+            command.check_arity(words)?;
             let keys: Vec<Reply> = command.keys_of(words).cloned().map(Reply::Text).collect();
             if keys.is_empty() {
                 return Err(Reply::error("ERR The command has no key arguments"));

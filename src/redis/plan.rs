@@ -3,12 +3,12 @@
 
 use bytes::Bytes;
 
-use super::number::sum;
+use super::number::{float, sum};
 use super::reply::Reply;
 use super::script::Script;
-use super::step::{Deed, Outcome, Step, not_an_integer};
+use super::step::{Deed, Outcome, Step, rejected};
 use super::subscriptions::Topic;
-use crate::client::{Error, Lifetime, Transaction, Update};
+use crate::client::{Action, Error, Lifetime, Only, Transaction, Update};
 use crate::protocol::message::Updated;
 use crate::protocol::types::Written;
 
@@ -17,7 +17,7 @@ use crate::protocol::types::Written;
 pub enum Plan {
     Reply(Reply),
     One(Step),
-    /// Steps in no order.
+    /// Steps of one kind on several keys.
     Each(Vec<Step>, Join),
     Together(Together),
     /// A script.
@@ -146,34 +146,31 @@ async fn step(step: &Step, draft: &mut Transaction) -> Result<Reply, Error> {
             }
             None => Outcome::Measure(None, None),
         },
-        Deed::Put(value, lifetime) => {
-            let lifetime = lifetime.map_or(Lifetime::Endless, Lifetime::Milliseconds);
-            draft.put(key.clone(), value.clone(), lifetime).await?;
+        Deed::Put(value, ttl_ms) => {
+            draft.overwrite(key, value.clone(), *ttl_ms);
             Outcome::Done(1)
         }
         Deed::Delete if draft.delete(key.clone()).await? => Outcome::Done(1),
         Deed::Delete => Outcome::Unmet,
         Deed::Add(by) => {
-            let value = draft.get(key.clone()).await?;
-            let known = match &value {
-                Some(value) => super::number::integer(value),
-                None => Some(0),
-            };
-            let Some(known) = known else { return Ok(not_an_integer()) };
-            let Some(sum) = known.checked_add(*by) else {
-                return Ok(Reply::error("ERR increment or decrement would overflow"));
-            };
-            draft.put(key.clone(), sum.to_string(), Lifetime::Unchanged).await?;
-            Outcome::Done(sum)
+            let update = Update { only: Only::Always, action: Action::Increment(*by) };
+            return Ok(update_reply(step, draft.update(key, &update, &Bytes::new()).await?));
         }
-        Deed::Update(update, operand) => match draft.update(key, update, operand).await? {
-            Updated::Changed(_, Written::Counter(number)) => Outcome::Done(number),
-            Updated::Changed(..) | Updated::Same => Outcome::Done(1),
-            Updated::Unmet => Outcome::Unmet,
-            Updated::TooLong => return Ok(too_long()),
-        },
+        Deed::Update(update, operand) => {
+            return Ok(update_reply(step, draft.update(key, update, operand).await?));
+        }
     };
     Ok(step.tell.reply(outcome))
+}
+
+fn update_reply(step: &Step, updated: Updated) -> Reply {
+    step.tell.reply(match updated {
+        Updated::Changed(_, Written::Counter(number)) => Outcome::Done(number),
+        Updated::Changed(..) | Updated::Same => Outcome::Done(1),
+        Updated::Unmet => Outcome::Unmet,
+        Updated::TooLong => return too_long(),
+        Updated::Rejected(reason) => return rejected(reason),
+    })
 }
 
 fn too_long() -> Reply {
@@ -192,7 +189,7 @@ impl Together {
             }
             Together::AddFloat { key, by } => {
                 let value = draft.get(key.clone()).await?.unwrap_or(Bytes::from_static(b"0"));
-                if sum(&value, b"0").is_none() {
+                if float(&value).and(float(by)).is_none() {
                     return Ok(Reply::error("ERR value is not a valid float"));
                 }
                 let Some(sum) = sum(&value, by) else {

@@ -14,14 +14,17 @@ use tokio::net::TcpListener;
 use tokio::task::spawn_local;
 
 use super::connection::Connection;
-use super::keyspace::Notes;
+use super::cursors::Cursors;
+use super::key_locks::KeyLocks;
+use super::keyspace::random_number;
 use super::reply::{Reply, Version};
 use super::request::Sizes;
 use super::socket_file::SocketFile;
 use super::wave::Wave;
 use crate::client::{Client, Session};
 use crate::clock;
-use crate::protocol::time::Time;
+use crate::protocol::placement::Spread;
+use crate::protocol::time::{Span, Time};
 
 /// Where clients connect.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -41,14 +44,19 @@ pub struct Options {
     /// Whether the commands of a transaction may be done one by one, where their keys are in
     /// several key sets.
     pub may_split: bool,
+    /// Whether the single-key commands of a pipeline run concurrently.
+    pub is_unordered: bool,
+    /// The most bytes of replies that a connection buffers.
+    pub reply_bytes_max: usize,
     /// The most connections.
     pub clients_max: usize,
     /// How long an operation may take.
     pub timeout: Duration,
+    pub key_bytes_max: usize,
     pub value_bytes_max: usize,
 }
 
-/// Bytes of unfinished commands that all connections may hold.
+/// Bytes of commands and replies that all connections may buffer, beyond one full reply buffer.
 const HELD_BYTES_MAX: usize = 1 << 30;
 
 /// A connection that holds no more than this is never closed for what others hold.
@@ -61,6 +69,9 @@ const READ_BYTES: usize = 64 << 10;
 const SPARES_MAX: usize = 128;
 const SPARE_STEPS_MAX: usize = 256;
 
+/// How often an HTTP request is logged.
+const HTTP_REPORT_INTERVAL: Span = Span::from_millis(60_000);
+
 /// How long a port that cannot accept rests.
 const REST: Duration = Duration::from_millis(100);
 
@@ -68,7 +79,11 @@ const REST: Duration = Duration::from_millis(100);
 pub struct Port {
     pub client: Client,
     pub options: Options,
-    pub notes: RefCell<Notes>,
+    pub cursors: RefCell<Cursors>,
+    pub key_locks: KeyLocks,
+    /// The cluster's mapping of keys to key sets, which never changes.
+    spread: Cell<Option<Spread>>,
+    http_reported_at: Cell<Option<Time>>,
     pub since: Time,
     pub clients: Cell<usize>,
     pub commands: Cell<u64>,
@@ -118,7 +133,10 @@ impl Port {
         Rc::new(Port {
             client,
             options,
-            notes: RefCell::default(),
+            cursors: RefCell::new(Cursors::new(random_number())),
+            key_locks: KeyLocks::default(),
+            spread: Cell::new(None),
+            http_reported_at: Cell::new(None),
             since: clock::now(),
             clients: Cell::new(0),
             commands: Cell::new(0),
@@ -138,10 +156,12 @@ impl Port {
                 Socket::Tcp(socket) => socket.accept().await.map(|(stream, _)| {
                     // Answers are written as a whole.
                     let _ = stream.set_nodelay(true);
-                    spawn_local(self.clone().serve(stream));
+                    let (reader, writer) = stream.into_split();
+                    spawn_local(self.clone().serve(Box::new(reader), Box::new(writer)));
                 }),
                 Socket::Unix(file) => file.listener.accept().await.map(|(stream, _)| {
-                    spawn_local(self.clone().serve(stream));
+                    let (reader, writer) = stream.into_split();
+                    spawn_local(self.clone().serve(Box::new(reader), Box::new(writer)));
                 }),
             };
             if let Err(error) = accepted {
@@ -151,11 +171,15 @@ impl Port {
         }
     }
 
-    async fn serve(self: Rc<Port>, mut stream: impl AsyncRead + AsyncWrite + Unpin) {
+    async fn serve(
+        self: Rc<Port>,
+        reader: Box<dyn AsyncRead + Unpin>,
+        mut writer: Box<dyn AsyncWrite + Unpin>,
+    ) {
         if self.clients.get() >= self.options.clients_max {
             let mut out = BytesMut::new();
             Reply::error("ERR max number of clients reached").write(Version::Two, &mut out);
-            let _ = stream.write_all(&out).await;
+            let _ = writer.write_all(&out).await;
             return;
         }
         self.clients.set(self.clients.get() + 1);
@@ -163,8 +187,9 @@ impl Port {
         let session = self.sessions.borrow_mut().pop();
         let session =
             session.unwrap_or_else(|| self.client.session().with_timeout(self.options.timeout));
-        let mut connection = Connection::new(self.clone(), self.last_id.get(), session.clone());
-        if let Err(error) = connection.serve(stream).await {
+        let mut connection =
+            Connection::new(self.clone(), self.last_id.get(), session.clone(), reader, writer);
+        if let Err(error) = connection.serve().await {
             tracing::debug!(client = connection.id, "a client's connection broke: {error}");
         }
         drop(connection);
@@ -211,6 +236,55 @@ impl Port {
         Sizes { word_bytes_max, command_bytes_max: 2 * word_bytes_max + (16 << 20) }
     }
 
+    /// # Errors
+    /// Neither the metaserver nor a server is reachable.
+    pub async fn spread(&self) -> Result<Spread, Reply> {
+        if let Some(spread) = self.spread.get() {
+            return Ok(spread);
+        }
+        let view = self.client.view(self.options.timeout).await;
+        let spread = view.map_err(|reason| Reply::Error(format!("TRYAGAIN {reason}")))?.spread();
+        // A cluster that waits for its first servers has no key sets yet.
+        if spread.count == 0 {
+            return Err(Reply::error("TRYAGAIN the cluster has not created its key sets yet"));
+        }
+        self.spread.set(Some(spread));
+        Ok(spread)
+    }
+
+    #[must_use]
+    pub fn known_spread(&self) -> Option<Spread> {
+        self.spread.get()
+    }
+
+    /// # Errors
+    /// The cluster cannot store this key.
+    pub fn check_key(&self, key: &[u8]) -> Result<(), Reply> {
+        let bytes_max = self.options.key_bytes_max;
+        if (1..=bytes_max).contains(&key.len()) {
+            return Ok(());
+        }
+        let cause = if key.is_empty() { "empty" } else { "too large" };
+        Err(Reply::Error(format!("ERR the key is {cause}; a key has 1 to {bytes_max} bytes")))
+    }
+
+    pub fn report_http_request(&self) {
+        let now = clock::now();
+        if self.http_reported_at.get().is_none_or(|it| now.since(it) >= HTTP_REPORT_INTERVAL) {
+            self.http_reported_at.set(Some(now));
+            tracing::warn!(
+                "closing a Redis connection that sent an HTTP request (POST or Host:); this may \
+                 be a cross-protocol scripting attack"
+            );
+        }
+    }
+
+    /// The bytes that connections may still buffer.
+    #[must_use]
+    pub fn free_buffer_bytes(&self) -> usize {
+        HELD_BYTES_MAX.saturating_add(self.options.reply_bytes_max).saturating_sub(self.held.get())
+    }
+
     pub fn count_command(&self) {
         self.commands.set(self.commands.get() + 1);
     }
@@ -222,7 +296,7 @@ impl Port {
     }
 }
 
-/// What a connection holds of unfinished commands.
+/// The bytes that a connection buffers.
 pub struct Hold {
     port: Rc<Port>,
     bytes: usize,
@@ -234,7 +308,7 @@ impl Hold {
         let held = self.port.held.get() - self.bytes + bytes;
         self.port.held.set(held);
         self.bytes = bytes;
-        held <= HELD_BYTES_MAX || bytes <= HELD_BYTES_FREE
+        self.port.free_buffer_bytes() > 0 || bytes <= HELD_BYTES_FREE
     }
 }
 

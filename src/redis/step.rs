@@ -12,7 +12,7 @@ use super::reply::Reply;
 use crate::client::{
     Action, Answer, Error, Lifetime, Only, Operation, Pipeline, Update, measure, update_answer,
 };
-use crate::client::{NotDone, UpdateAnswer};
+use crate::client::{CommitError, NotDone, UpdateAnswer};
 use crate::protocol::message::{Refusal, Rejection};
 use crate::protocol::types::Written;
 
@@ -125,7 +125,10 @@ impl Deed {
                 pipeline.submit(Operation::PutFor { key, value, lifetime_ms }, tag);
             }
             Deed::Delete => pipeline.submit(Operation::Delete { key }, tag),
-            Deed::Add(by) => pipeline.submit(Operation::Incr { key, by: *by }, tag),
+            Deed::Add(by) => {
+                let update = Update { only: Only::Always, action: Action::Increment(*by) };
+                pipeline.submit_update(key, &update, Bytes::new(), tag);
+            }
             Deed::Update(update, operand) => {
                 pipeline.submit_update(key, update, operand.clone(), tag);
             }
@@ -169,10 +172,7 @@ impl Deed {
 pub fn failed(error: &Error) -> Reply {
     let kind = match error {
         error if error.is_forbidden() => "NOPERM",
-        Error::Rejected { why: Rejection::NotANumber, .. } => return not_an_integer(),
-        Error::Rejected { why: Rejection::Overflow, .. } => {
-            return Reply::error("ERR increment or decrement would overflow");
-        }
+        Error::Rejected { why, .. } => return rejected(*why),
         Error::NotDone { why: NotDone::Refused(refusal), .. } => match refusal {
             Refusal::Full { .. } => "OOM",
             _ if error.is_over_quota() => "OOM",
@@ -183,6 +183,7 @@ pub fn failed(error: &Error) -> Reply {
             Refusal::KeyTooLarge { .. }
             | Refusal::EmptyKey
             | Refusal::TooManyExpire { .. }
+            | Refusal::Malformed
             | Refusal::Unsupported => "ERR",
             _ => "TRYAGAIN",
         },
@@ -190,6 +191,44 @@ pub fn failed(error: &Error) -> Reply {
         _ => "UNCERTAIN",
     };
     Reply::Error(format!("{kind} {error}"))
+}
+
+/// The error of an increment that the stored value does not permit.
+#[must_use]
+pub fn rejected(reason: Rejection) -> Reply {
+    match reason {
+        Rejection::Overflow => Reply::error("ERR increment or decrement would overflow"),
+        Rejection::NotANumber | Rejection::ChangesForgotten => not_an_integer(),
+    }
+}
+
+#[must_use]
+pub fn commit_failed(error: &CommitError) -> Reply {
+    match error {
+        CommitError::Failed(error) => failed(error),
+        CommitError::Apart { .. } => {
+            Reply::Error(format!("CROSSSLOT Keys in request don't hash to the same slot: {error}"))
+        }
+        CommitError::TooLarge { .. } => Reply::Error(format!("ERR {error}")),
+    }
+}
+
+#[must_use]
+pub fn contended() -> Reply {
+    Reply::error("TRYAGAIN not applied: timed out while other clients were changing these keys")
+}
+
+/// Whether an error of the cluster is a timeout or an unknown outcome.
+#[must_use]
+pub fn is_unavailable(error: &Reply) -> bool {
+    matches!(error, Reply::Error(it) if it.starts_with("TRYAGAIN") || it.starts_with("UNCERTAIN"))
+}
+
+/// Whether a server of an earlier version has refused an update that it cannot decode.
+#[must_use]
+pub fn is_unknown_to_server(error: &Error) -> bool {
+    let Error::NotDone { why: NotDone::Refused(refusal), .. } = error else { return false };
+    matches!(refusal, Refusal::Malformed | Refusal::Unsupported)
 }
 
 #[must_use]

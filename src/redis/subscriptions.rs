@@ -183,7 +183,7 @@ impl Subscription {
 
 /// A watch of all keys that a subscription may be told of; none if it would be told of none.
 fn watch(session: &Session, topic: Topic, name: &[u8]) -> Option<Watch> {
-    let fixed = if topic == Topic::Pattern { glob::prefix(name) } else { name };
+    let fixed = if topic == Topic::Pattern { glob::prefix(name) } else { name.to_vec() };
     if let Some(key) = fixed.strip_prefix(KEYSPACE).map(Bytes::copy_from_slice) {
         return Some(match topic {
             Topic::Channel => session.watch_key(key, WatchFrom::Now),
@@ -192,6 +192,6 @@ fn watch(session: &Session, topic: Topic, name: &[u8]) -> Option<Watch> {
     }
     let has_event =
         EVENTS.iter().any(|it| topic.matches(name, &[KEYEVENT, it.as_bytes()].concat()));
-    let has_keys = topic == Topic::Pattern && KEYSPACE.starts_with(fixed);
+    let has_keys = topic == Topic::Pattern && KEYSPACE.starts_with(&fixed);
     (has_event || has_keys).then(|| session.watch(Bytes::new(), WatchFrom::Now))
 }

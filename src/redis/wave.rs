@@ -1,10 +1,10 @@
-//! Steps that run at the same time: those of the commands that a client sent without waiting.
+//! A wave: single-key commands of one connection that are sent to the cluster together.
 //!
-//! Steps on one key must come out in their order. A session keeps no order, so a wave has one
-//! operation a key: steps of one kind share it, and any other step waits for the next wave. Reads
-//! share a read. Of several values that are stored the last one is, and sums are added at once, as
-//! if nothing had come between them.
+//! A session keeps no order, so a wave has one operation per key. Commands of one kind on one key
+//! are merged, as if no other client had come between them: reads share a read, the last of several
+//! values is stored, and increments are summed. An ordered connection's wave has only one key.
 
+use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
 
@@ -13,41 +13,51 @@ use hashbrown::HashTable;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::reply::Reply;
-use super::step::{Deed, Outcome, Step, Tell};
-use crate::client::{Ended, Pipeline};
+use super::step::{Deed, Outcome, Step, Tell, is_unavailable, is_unknown_to_server};
+use crate::client::{Answer, Ended, Error, Operation, Pipeline};
+use crate::protocol::message::Rejection;
 
-/// Steps that are to run, or run.
+/// The most commands of a wave.
+const STEPS_MAX: usize = 1_024;
+
+/// The most bytes that the reads of a wave can return, if every value has the largest size.
+const READ_BYTES_MAX: usize = 64 << 20;
+
 #[derive(Default)]
 pub struct Wave {
-    operations: Vec<Operation>,
+    operations: Vec<Merged>,
     /// The hash of each operation's key, and its index.
     by_key: HashTable<(u64, usize)>,
-    steps: Vec<Told>,
+    /// The operations that return a value.
+    reads: usize,
+    steps: VecDeque<Pending>,
     ended: Vec<Ended>,
 }
 
-struct Operation {
+/// The operation on one key.
+struct Merged {
     key: Bytes,
     deed: Deed,
-    /// How many steps share it.
     steps: usize,
-    outcome: Option<Result<Outcome, Reply>>,
+    answer: Option<Result<Answer, Error>>,
 }
 
-/// A step, and which operation does it.
-#[derive(Clone, Copy)]
-struct Told {
+/// A command that waits for its reply.
+struct Pending {
     operation: usize,
     tell: Tell,
-    /// For a sum: what the shared operation had added up to this step.
-    added: i64,
+    /// For an increment: the sum of the merged increments through this one.
+    partial_sum: i64,
 }
 
 /// The deed of two steps on one key; none if they cannot share an operation.
-fn shared(first: &Deed, next: &Deed) -> Option<Deed> {
+fn merge(first: &Deed, next: &Deed) -> Option<Deed> {
     match (first, next) {
         (Deed::Put(..), Deed::Put(..)) => Some(next.clone()),
-        (Deed::Add(one), Deed::Add(other)) => one.checked_add(*other).map(Deed::Add),
+        // With equal signs, no intermediate value overflows unless the final one does.
+        (Deed::Add(one), Deed::Add(other)) if one.signum() == other.signum() => {
+            one.checked_add(*other).map(Deed::Add)
+        }
         _ if first == next && !first.is_write() => Some(next.clone()),
         _ => None,
     }
@@ -76,76 +86,120 @@ impl Wave {
         self.by_key.find(hash, |it| self.operations[it.1].key == key).map(|it| it.1)
     }
 
-    /// Whether a step can run at the same time as all others.
+    /// Whether a step can join the others.
     #[must_use]
-    pub fn takes(&self, step: &Step) -> bool {
-        let known = self.find(hash(&step.key), &step.key).map(|index| &self.operations[index]);
-        known.is_none_or(|it| shared(&it.deed, &step.deed).is_some())
+    pub fn accepts(&self, step: &Step, is_unordered: bool, value_bytes_max: usize) -> bool {
+        self.steps.len() < STEPS_MAX
+            && match self.find(hash(&step.key), &step.key) {
+                Some(index) => merge(&self.operations[index].deed, &step.deed).is_some(),
+                None => is_unordered && self.reads * value_bytes_max < READ_BYTES_MAX,
+            }
     }
 
-    /// Adds a step, which `takes` has allowed.
+    /// Adds the first step, or one that `accepts` has allowed.
     pub fn add(&mut self, step: Step) {
         let Step { key, deed, tell } = step;
         let hash = hash(&key);
         let operation = match self.find(hash, &key) {
             Some(index) => {
-                let known = &mut self.operations[index];
-                known.deed = shared(&known.deed, &deed).unwrap_or(deed);
-                known.steps += 1;
+                let merged = &mut self.operations[index];
+                merged.deed = merge(&merged.deed, &deed).expect("the wave accepts the step");
+                merged.steps += 1;
                 index
             }
             None => {
+                self.reads += usize::from(deed == Deed::Get);
                 self.by_key.insert_unique(hash, (hash, self.operations.len()), |it| it.0);
-                self.operations.push(Operation { key, deed, steps: 1, outcome: None });
+                self.operations.push(Merged { key, deed, steps: 1, answer: None });
                 self.operations.len() - 1
             }
         };
-        let added = if let Deed::Add(by) = self.operations[operation].deed { by } else { 0 };
-        self.steps.push(Told { operation, tell, added });
+        let partial_sum = if let Deed::Add(by) = self.operations[operation].deed { by } else { 0 };
+        self.steps.push_back(Pending { operation, tell, partial_sum });
     }
 
-    /// Runs all steps, and hands over their replies in order.
-    pub async fn run(&mut self, pipeline: &mut Pipeline, mut reply: impl FnMut(Reply)) {
-        for (tag, it) in self.operations.iter().enumerate() {
+    /// Runs all steps. `next_reply` returns their replies.
+    pub async fn run(&mut self, pipeline: &mut Pipeline) {
+        self.run_from(0, pipeline).await;
+        // Only an overflow proves that nothing was applied and that some steps can succeed. After
+        // any other error, and above all an unknown outcome, nothing may be sent again.
+        for index in 0..self.operations.len() {
+            let Merged { steps, answer, .. } = &self.operations[index];
+            let overflows =
+                matches!(answer, Some(Err(Error::Rejected { why: Rejection::Overflow, .. })));
+            if overflows && *steps > 1 {
+                Box::pin(self.run_separately(index, pipeline)).await;
+            }
+        }
+    }
+
+    /// Runs the operations from `first` on concurrently.
+    async fn run_from(&mut self, first: usize, pipeline: &mut Pipeline) {
+        for (tag, it) in self.operations.iter().enumerate().skip(first) {
             it.deed.submit(&it.key, pipeline, tag as u64);
         }
-        self.wait(pipeline).await;
-        // A sum that several steps share may be too large where the first of them is not.
-        let is_refused = |it: &Operation| it.steps > 1 && matches!(it.outcome, Some(Err(_)));
-        let alone: Vec<bool> = self.operations.iter().map(is_refused).collect();
-        let mut before = vec![0; if alone.contains(&true) { self.operations.len() } else { 0 }];
-        for index in 0..self.steps.len() {
-            let Told { operation, tell, added } = self.steps[index];
-            if alone[operation] && matches!(self.operations[operation].deed, Deed::Add(_)) {
-                let by = added - std::mem::replace(&mut before[operation], added);
-                Deed::Add(by).submit(&self.operations[operation].key, pipeline, operation as u64);
-                self.operations[operation].steps = 1;
-                self.operations[operation].deed = Deed::Add(added);
-                self.wait(pipeline).await;
-            }
-            let Operation { deed, steps, outcome, .. } = &mut self.operations[operation];
-            let outcome = if *steps == 1 { outcome.take() } else { outcome.clone() };
-            let outcome = match (outcome, &*deed) {
-                (Some(Ok(Outcome::Done(sum))), Deed::Add(all)) => {
-                    Ok(Outcome::Done(sum - all + added))
-                }
-                (Some(outcome), _) => outcome,
-                (None, _) => Err(Reply::error("UNCERTAIN the operation has no outcome")),
-            };
-            reply(outcome.map_or_else(|error| error, |it| tell.reply(it)));
-        }
-        self.operations.clear();
-        self.by_key.clear();
-        self.steps.clear();
-    }
-
-    async fn wait(&mut self, pipeline: &mut Pipeline) {
         while pipeline.in_flight() > 0 {
             pipeline.next_batch(&mut self.ended).await;
             for (tag, answer) in self.ended.drain(..) {
-                let operation = &mut self.operations[tag as usize];
-                operation.outcome = Some(operation.deed.outcome(answer));
+                let merged = &mut self.operations[tag as usize];
+                // A server of an earlier version has only the more lenient `Incr`.
+                if let (Deed::Add(by), Err(error), None) = (&merged.deed, &answer, &merged.answer)
+                    && is_unknown_to_server(error)
+                {
+                    pipeline.submit(Operation::Incr { key: merged.key.clone(), by: *by }, tag);
+                }
+                merged.answer = Some(answer);
             }
         }
+    }
+
+    /// Runs the increments of a merged operation one after the other.
+    async fn run_separately(&mut self, merged: usize, pipeline: &mut Pipeline) {
+        let (mut before, mut failure) = (0, None);
+        for index in 0..self.steps.len() {
+            let step = &mut self.steps[index];
+            if step.operation != merged {
+                continue;
+            }
+            let by = step.partial_sum - std::mem::replace(&mut before, step.partial_sum);
+            let operation = self.operations.len();
+            (step.operation, step.partial_sum) = (operation, by);
+            let (key, answer) = (self.operations[merged].key.clone(), failure.clone().map(Err));
+            self.operations.push(Merged { key, deed: Deed::Add(by), steps: 1, answer });
+            if failure.is_none() {
+                self.run_from(operation, pipeline).await;
+                let error = self.operations[operation].answer.clone().and_then(Result::err);
+                failure = error.filter(|it| !matches!(it, Error::Rejected { .. }));
+            }
+        }
+    }
+
+    /// The key of an operation that timed out or has an unknown outcome, and whether it is a write.
+    #[must_use]
+    pub fn unavailable(&self) -> Option<(Bytes, bool)> {
+        self.operations.iter().find_map(|it| {
+            let error = super::step::failed(it.answer.as_ref()?.as_ref().err()?);
+            is_unavailable(&error).then(|| (it.key.clone(), it.deed.is_write()))
+        })
+    }
+
+    /// Removes the first step of a wave that has run, and returns its reply.
+    pub fn next_reply(&mut self) -> Option<Reply> {
+        let Pending { operation, tell, partial_sum } = self.steps.pop_front()?;
+        let Merged { deed, steps, answer, .. } = &mut self.operations[operation];
+        let answer = if *steps == 1 { answer.take() } else { answer.clone() };
+        let reply = match (deed.outcome(answer.expect("the wave has run")), &*deed) {
+            (Ok(Outcome::Done(value)), Deed::Add(sum)) => {
+                tell.reply(Outcome::Done(value - (sum - partial_sum)))
+            }
+            (Ok(outcome), _) => tell.reply(outcome),
+            (Err(error), _) => error,
+        };
+        if self.steps.is_empty() {
+            self.operations.clear();
+            self.by_key.clear();
+            self.reads = 0;
+        }
+        Some(reply)
     }
 }

@@ -139,12 +139,7 @@ fn has_replicas(status: &Status, server: ServerId) -> bool {
 fn while_paused<T>(made: &TestCluster, work: impl FnOnce() -> T) -> T {
     let meta = made.cluster.process(Role::Meta).expect("it runs");
     meta.pause(made.cluster.config().path()).expect("it may be stopped");
-    wait::until("a paused metaserver", TIMEOUT, || {
-        let threads = std::fs::read_dir(format!("/proc/{}/task", meta.pid)).expect("it runs");
-        let mut states =
-            threads.flatten().flat_map(|it| std::fs::read_to_string(it.path().join("stat")));
-        states.find(|it| !it.contains(") T ")).map_or(Ok(()), Err)
-    });
+    wait::until_paused(meta.pid, TIMEOUT);
     let result = work();
     meta.resume(made.cluster.config().path()).expect("it may continue");
     result

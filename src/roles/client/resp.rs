@@ -21,6 +21,8 @@ pub struct Resp {
     pub password_file: Option<PathBuf>,
     pub may_flush: bool,
     pub may_split: bool,
+    pub is_unordered: bool,
+    pub reply_bytes_max: usize,
     pub clients_max: usize,
 }
 
@@ -46,6 +48,9 @@ pub fn serve_resp(
         password,
         may_flush: resp.may_flush,
         may_split: resp.may_split,
+        is_unordered: resp.is_unordered,
+        reply_bytes_max: resp.reply_bytes_max,
+        key_bytes_max: options.limits.key_bytes_max as usize,
         clients_max: resp.clients_max,
         timeout: options.timeout,
         value_bytes_max: options.limits.value_bytes_max as usize,

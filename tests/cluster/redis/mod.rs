@@ -5,10 +5,15 @@
 //! Method: real processes; the clients of the test write commands as libraries do, on a socket in
 //! the cluster's folder.
 
+mod pipelines;
+mod scan;
+mod transactions;
+
+use std::fs::File;
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::time::Duration;
 
 use redis_protocol::resp2::{decode::decode, types::OwnedFrame};
@@ -38,7 +43,8 @@ impl SideCar {
         let socket = made.folder.join("redis.sock");
         let mut command: Command = made.cluster.client("app");
         command.arg("--resp").arg(format!("unix:{}", socket.display())).args(options);
-        let process = command.stderr(Stdio::null()).spawn().expect("the binary starts");
+        let log = File::create(socket.with_extension("log")).expect("the folder is ours");
+        let process = command.stderr(log).spawn().expect("the binary starts");
         let side_car = SideCar { process, socket };
         wait::until("the side-car", PATIENCE, || {
             UnixStream::connect(&side_car.socket).map(drop).map_err(|error| error.to_string())
@@ -46,9 +52,17 @@ impl SideCar {
         side_car
     }
 
+    fn until_logged(&self, text: &str) {
+        wait::until("a line in the sidecar's log", PATIENCE, || {
+            let log = std::fs::read_to_string(self.socket.with_extension("log")).expect("the log");
+            if log.contains(text) { Ok(()) } else { Err(log) }
+        });
+    }
+
     fn connect(&self) -> Redis {
         let stream = UnixStream::connect(&self.socket).expect("it listens");
         stream.set_read_timeout(Some(PATIENCE)).expect("the stream is open");
+        stream.set_write_timeout(Some(PATIENCE)).expect("the stream is open");
         Redis { stream, received: Vec::new() }
     }
 }
@@ -84,6 +98,32 @@ impl Redis {
         self.send(words);
         self.receive()
     }
+
+    /// Sends inline commands in one write, and returns their replies.
+    fn pipeline(&mut self, commands: &[&str]) -> Vec<OwnedFrame> {
+        let lines = commands.join("\r\n") + "\r\n";
+        self.stream.write_all(lines.as_bytes()).expect("the sidecar reads");
+        commands.iter().map(|_| self.receive()).collect()
+    }
+
+    /// Repeats an idempotent command until it succeeds.
+    fn until_ok(&mut self, command: &str) {
+        wait::until("a successful command", PATIENCE, || match self.pipeline(&[command]) {
+            replies if replies == [ok()] => Ok(()),
+            replies => Err(format!("{replies:?}")),
+        });
+    }
+}
+
+fn small_cluster(key_sets: u16) -> TestCluster {
+    let made = TestCluster::start(&Plan { servers: 1, replicas: 1, key_sets, ..Plan::default() });
+    until_whole(&client(&made));
+    made
+}
+
+#[track_caller]
+fn assert_error(reply: &OwnedFrame, start: &str) {
+    assert!(matches!(reply, OwnedFrame::Error(it) if it.starts_with(start)), "{reply:?}");
 }
 
 fn text(it: &str) -> OwnedFrame {

@@ -1,6 +1,8 @@
 //! The commands: what each is called, how many words it has, and what it asks for.
 
-use std::collections::HashMap;
+mod bits;
+mod expiry;
+
 use std::sync::LazyLock;
 
 use bytes::Bytes;
@@ -11,10 +13,12 @@ use super::number::integer;
 use super::plan::{Join, Keys, Own, Plan, Together};
 use super::reply::Reply;
 use super::script::{self, eval};
-use super::step::{Deed, Range, Step, Tell, not_an_integer};
+use super::step::{Deed, Step, Tell, not_an_integer};
 use super::subscriptions::Topic;
 use crate::client::{Action, Lifetime, Only, Update, When};
 use crate::clock;
+use bits::{bitcount, bitpos, getbit, setbit};
+use expiry::{expire, getex, set, setex, until};
 
 /// A plan, or why the command is refused.
 type Planned = Result<Plan, Reply>;
@@ -206,17 +210,27 @@ impl Command {
     /// # Errors
     /// The reply to a command that is not well formed.
     pub fn plan(&self, words: &[Bytes]) -> Planned {
+        self.check_arity(words)?;
+        (self.plan)(words)
+    }
+
+    /// # Errors
+    /// The number of arguments is wrong.
+    pub fn check_arity(&self, words: &[Bytes]) -> Result<(), Reply> {
         let count = words.len() as i32;
         let is_right = if self.words < 0 { count >= -self.words } else { count == self.words };
-        if !is_right {
-            return Err(wrong_count(self.name));
-        }
-        (self.plan)(words)
+        if is_right { Ok(()) } else { Err(wrong_count(self.name)) }
     }
 
     /// The keys among its words.
     pub fn keys_of<'a>(&self, words: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
-        let (first, last, step) = self.keys;
+        let (first, last, step) = match self.name.starts_with("eval") {
+            true => {
+                let count = words.get(2).and_then(|it| integer(it)).unwrap_or(0);
+                (3, 2 + count.clamp(0, words.len() as i64) as i32, 1)
+            }
+            false => self.keys,
+        };
         let last = if last < 0 { words.len() as i32 + last } else { last };
         let places = (first..=last).step_by(step.max(1) as usize).filter(move |_| first > 0);
         places.filter_map(|place| words.get(place as usize))
@@ -231,13 +245,15 @@ pub fn unknown(words: &[Bytes]) -> Reply {
         let name = String::from_utf8_lossy(&words[0]).to_uppercase();
         return Reply::Error(format!("ERR {name} needs {what}, and Tandem stores strings alone"));
     }
-    let shown = |it: &Bytes| {
-        let text: String = String::from_utf8_lossy(it).chars().take(128).collect();
-        format!("'{text}' ")
-    };
-    let rest: String = words[1..].iter().take(8).map(shown).collect();
-    let name: String = String::from_utf8_lossy(&words[0]).chars().take(128).collect();
+    let rest: String = words[1..].iter().take(8).map(|it| format!("'{}' ", quoted(it))).collect();
+    let name = quoted(&words[0]);
     Reply::Error(format!("ERR unknown command '{name}', with args beginning with: {rest}"))
+}
+
+/// An argument as Redis quotes it in an error: up to its first NUL, and at most 128 bytes.
+fn quoted(word: &[u8]) -> String {
+    let end = word.iter().take(128).take_while(|it| **it != 0).count();
+    String::from_utf8_lossy(&word[..end]).into_owned()
 }
 
 #[must_use]
@@ -302,14 +318,6 @@ fn decrby(words: &[Bytes]) -> Planned {
 
 fn incrbyfloat(words: &[Bytes]) -> Planned {
     let (key, by) = (words[1].clone(), words[2].clone());
-    if super::number::sum(&by, b"0").is_none() {
-        let is_infinite = std::str::from_utf8(&by).is_ok_and(|it| it.parse::<f64>().is_ok());
-        return Err(Reply::error(if is_infinite {
-            "ERR increment would produce NaN or Infinity"
-        } else {
-            "ERR value is not a valid float"
-        }));
-    }
     Ok(Plan::Together(Together::AddFloat { key, by }))
 }
 
@@ -330,62 +338,8 @@ fn setrange(words: &[Bytes]) -> Planned {
     Ok(Plan::One(Step::change(&words[1], Action::Overwrite(offset), &words[3], Tell::Number)))
 }
 
-/// The place of a bit.
-fn place(word: &[u8]) -> Result<u64, Reply> {
-    let place = integer(word).and_then(|it| u64::try_from(it).ok()).filter(|it| *it < 1 << 32);
-    place.ok_or_else(|| Reply::error("ERR bit offset is not an integer or out of range"))
-}
-
-fn bit(word: &[u8]) -> Result<bool, Reply> {
-    match word {
-        b"0" => Ok(false),
-        b"1" => Ok(true),
-        _ => Err(Reply::error("ERR bit is not an integer or out of range")),
-    }
-}
-
-fn setbit(words: &[Bytes]) -> Planned {
-    let action = Action::SetBit(place(&words[2])?, bit(&words[3])?);
-    Ok(Plan::One(Step::change(&words[1], action, &Bytes::new(), Tell::Number)))
-}
-
-fn getbit(words: &[Bytes]) -> Planned {
-    one(words, Deed::Get, Tell::Bit(place(&words[2])?))
-}
-
 fn getrange(words: &[Bytes]) -> Planned {
     one(words, Deed::Get, Tell::Part(number(&words[2])?, number(&words[3])?))
-}
-
-fn range(words: &[Bytes]) -> Result<Option<Range>, Reply> {
-    let (bounds, unit) = match words {
-        [bounds @ .., unit] if is(unit, "bit") || is(unit, "byte") => (bounds, is(unit, "bit")),
-        bounds => (bounds, false),
-    };
-    match bounds {
-        [] if words.is_empty() => Ok(None),
-        [first] => {
-            Ok(Some(Range { first: number(first)?, last: -1, in_bits: unit, has_end: false }))
-        }
-        [first, last] => {
-            let (first, last) = (number(first)?, number(last)?);
-            Ok(Some(Range { first, last, in_bits: unit, has_end: true }))
-        }
-        _ => Err(syntax()),
-    }
-}
-
-fn bitcount(words: &[Bytes]) -> Planned {
-    let range = range(&words[2..])?;
-    if range.is_some_and(|it| !it.has_end) {
-        return Err(syntax());
-    }
-    one(words, Deed::Get, Tell::Bits(range))
-}
-
-fn bitpos(words: &[Bytes]) -> Planned {
-    let on = bit(&words[2]).map_err(|_| Reply::error("ERR The bit argument must be 1 or 0."))?;
-    one(words, Deed::Get, Tell::FirstBit(on, range(&words[3..])?))
 }
 
 fn pairs(words: &[Bytes]) -> Result<Vec<(Bytes, Bytes)>, Reply> {
@@ -397,11 +351,9 @@ fn pairs(words: &[Bytes]) -> Result<Vec<(Bytes, Bytes)>, Reply> {
 }
 
 fn mset(words: &[Bytes]) -> Planned {
-    // Of two values for one key the later one counts.
-    let last: HashMap<Bytes, Bytes> = pairs(words)?.into_iter().collect();
     let step =
         |(key, value): (Bytes, Bytes)| Step { key, deed: Deed::Put(value, None), tell: Tell::Ok };
-    Ok(Plan::Each(last.into_iter().map(step).collect(), Join::Ok))
+    Ok(Plan::Each(pairs(words)?.into_iter().map(step).collect(), Join::Ok))
 }
 
 fn rename(words: &[Bytes], only_new: bool) -> Planned {
@@ -432,6 +384,9 @@ fn copy(words: &[Bytes]) -> Planned {
 fn base_zero(word: &[u8]) -> Result<(), Reply> {
     match number(word)? {
         0 => Ok(()),
+        index if i32::try_from(index).is_err() => Err(Reply::error(
+            "ERR value is out of range, value must between -2147483648 and 2147483647",
+        )),
         _ => Err(Reply::error("ERR DB index is out of range")),
     }
 }
@@ -450,152 +405,6 @@ fn getset(words: &[Bytes]) -> Planned {
     let (key, operand) = (words[1].clone(), words[2].clone());
     let update = Update { only: Only::Always, action: Action::Put(Lifetime::Endless) };
     Ok(Plan::Together(Together::ReadThen { key, update, operand }))
-}
-
-/// Milliseconds since 1970.
-fn wall_ms() -> i64 {
-    (clock::wall_clock().unix_timestamp_nanos() / 1_000_000) as i64
-}
-
-/// The lifetime that an option of `SET` or `GETEX` gives.
-fn option(name: &[u8], time: &[u8], command: &str) -> Result<Option<Lifetime>, Reply> {
-    let (unit, is_date) = match name {
-        _ if is(name, "ex") => (1_000, false),
-        _ if is(name, "px") => (1, false),
-        _ if is(name, "exat") => (1_000, true),
-        _ if is(name, "pxat") => (1, true),
-        _ => return Ok(None),
-    };
-    let time = number(time)?;
-    if time <= 0 {
-        return Err(invalid_time(command));
-    }
-    lifetime(time, unit, is_date, command).map(Some)
-}
-
-fn invalid_time(command: &str) -> Reply {
-    Reply::Error(format!("ERR invalid expire time in '{command}' command"))
-}
-
-/// A lifetime in `unit` milliseconds; 0 if it is over.
-fn lifetime(time: i64, unit: i64, is_date: bool, command: &str) -> Result<Lifetime, Reply> {
-    let wrong = || invalid_time(command);
-    let time = time.checked_mul(unit).ok_or_else(wrong)?;
-    let now = wall_ms();
-    let left = if is_date {
-        time.saturating_sub(now)
-    } else {
-        time.checked_add(now).ok_or_else(wrong)?;
-        time
-    };
-    Ok(Lifetime::Milliseconds(u64::try_from(left).unwrap_or(0)))
-}
-
-fn set(words: &[Bytes]) -> Planned {
-    let (key, value) = (&words[1], &words[2]);
-    let (mut only, mut lifetime) = (Only::Always, Lifetime::Endless);
-    let mut reads = false;
-    let mut rest = words[3..].iter();
-    while let Some(word) = rest.next() {
-        let free = lifetime == Lifetime::Endless;
-        if is(word, "get") {
-            reads = true;
-        } else if is(word, "nx") && only == Only::Always {
-            only = Only::Absent;
-        } else if is(word, "xx") && only == Only::Always {
-            only = Only::Present;
-        } else if is(word, "keepttl") && free {
-            lifetime = Lifetime::Unchanged;
-        } else {
-            let next = rest.next().ok_or_else(syntax)?;
-            if is(word, "ifeq") && only == Only::Always {
-                only = Only::Value(next.clone());
-            } else {
-                lifetime = option(word, next, "set")?.filter(|_| free).ok_or_else(syntax)?;
-            }
-        }
-    }
-    if reads {
-        let (key, operand) = (key.clone(), value.clone());
-        let update = Update { only, action: Action::Put(lifetime) };
-        return Ok(Plan::Together(Together::ReadThen { key, update, operand }));
-    }
-    let deed = match (only, lifetime) {
-        (Only::Always, Lifetime::Endless) => Deed::Put(value.clone(), None),
-        (Only::Always, Lifetime::Milliseconds(left)) if left > 0 => {
-            Deed::Put(value.clone(), Some(left))
-        }
-        (only, lifetime) => {
-            Deed::Update(Update { only, action: Action::Put(lifetime) }, value.clone())
-        }
-    };
-    Ok(Plan::One(Step::new(key, deed, Tell::Ok)))
-}
-
-fn setex(words: &[Bytes], unit: i64) -> Planned {
-    let name = if unit == 1 { "psetex" } else { "setex" };
-    let time = number(&words[2])?;
-    let lifetime = match time {
-        1.. => lifetime(time, unit, false, name)?,
-        _ => return Err(invalid_time(name)),
-    };
-    let Lifetime::Milliseconds(left) = lifetime else { return Err(invalid_time(name)) };
-    one(words, Deed::Put(words[3].clone(), Some(left)), Tell::Ok)
-}
-
-fn getex(words: &[Bytes]) -> Planned {
-    let key = &words[1];
-    match &words[2..] {
-        [] => one(words, Deed::Get, Tell::Value),
-        [word] if is(word, "persist") => {
-            read_then(key, Only::Present, Action::Expire(Lifetime::Endless, When::Expiring))
-        }
-        [name, time] => {
-            let lifetime = option(name, time, "getex")?.ok_or_else(syntax)?;
-            read_then(key, Only::Present, Action::Expire(lifetime, When::Always))
-        }
-        _ => Err(syntax()),
-    }
-}
-
-fn expire(words: &[Bytes], unit: i64, is_date: bool) -> Planned {
-    let name = String::from_utf8_lossy(&words[0]).to_lowercase();
-    let (mut nx, mut xx, mut gt, mut lt) = (false, false, false, false);
-    for word in &words[3..] {
-        match word {
-            _ if is(word, "nx") => nx = true,
-            _ if is(word, "xx") => xx = true,
-            _ if is(word, "gt") => gt = true,
-            _ if is(word, "lt") => lt = true,
-            _ => {
-                let word = String::from_utf8_lossy(word);
-                return Err(Reply::Error(format!("ERR Unsupported option {word}")));
-            }
-        }
-    }
-    if nx && (xx || gt || lt) {
-        return Err(Reply::error(
-            "ERR NX and XX, GT or LT options at the same time are not compatible",
-        ));
-    }
-    if gt && lt {
-        return Err(Reply::error("ERR GT and LT options at the same time are not compatible"));
-    }
-    let when = match (nx, xx, gt, lt) {
-        (true, ..) => When::Endless,
-        (_, _, true, _) => When::Later,
-        (_, true, _, true) => When::ExpiringSooner,
-        (_, _, _, true) => When::Sooner,
-        (_, true, ..) => When::Expiring,
-        _ => When::Always,
-    };
-    let lifetime = lifetime(number(&words[2])?, unit, is_date, &name)?;
-    Ok(Plan::One(Step::expire(&words[1], lifetime, when)))
-}
-
-fn until(words: &[Bytes], seconds: bool) -> Planned {
-    let now = u64::try_from(wall_ms()).unwrap_or(0);
-    one(words, Deed::Measure, Tell::Until { seconds, now })
 }
 
 fn time(_: &[Bytes]) -> Planned {
@@ -655,9 +464,16 @@ fn scan(words: &[Bytes]) -> Planned {
             pattern = value.clone();
         } else if is(name, "count") {
             let asked = number(value)?;
-            count = u32::try_from(asked).ok().filter(|it| *it > 0).ok_or_else(syntax)?;
+            if asked < 1 {
+                return Err(syntax());
+            }
+            count = u32::try_from(asked).unwrap_or(u32::MAX);
         } else if is(name, "type") {
             is_other_type = !is(value, "string");
+            let others = ["hash", "list", "set", "stream", "zset"];
+            if is_other_type && !others.iter().any(|it| is(value, it)) {
+                return Err(Reply::Error(format!("ERR unknown type name '{}'", quoted(value))));
+            }
         } else {
             return Err(syntax());
         }
@@ -673,7 +489,7 @@ mod tests {
     use super::*;
 
     fn planned(line: &str) -> Planned {
-        let words = super::super::request::words(line.as_bytes()).expect("its quotes end");
+        let words = crate::redis::request::words(line.as_bytes()).expect("its quotes end");
         find(&words[0]).ok_or_else(|| unknown(&words))?.plan(&words)
     }
 

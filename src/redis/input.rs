@@ -1,0 +1,102 @@
+//! The bytes that a client has sent, and the commands in them.
+//!
+//! Many libraries write a whole pipeline before they read a reply, under a socket timeout. So a
+//! connection reads ahead while its commands run.
+
+use std::collections::VecDeque;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::FutureExt;
+use tokio::io::AsyncRead;
+
+use super::port::Port;
+use super::request::{Fault, Received, Requests};
+
+/// The most bytes that a connection reads ahead of its parser.
+const AHEAD_BYTES_MAX: usize = 64 << 20;
+
+/// The reading half of a connection.
+pub struct Input {
+    reader: Box<dyn AsyncRead + Unpin>,
+    requests: Requests,
+    /// What was read ahead. Separate chunks keep the parser's buffer, which is copied, small.
+    ahead: VecDeque<Bytes>,
+    ahead_bytes: usize,
+    received_bytes: u64,
+    has_ended: bool,
+}
+
+impl Input {
+    #[must_use]
+    pub fn new(reader: Box<dyn AsyncRead + Unpin>, requests: Requests) -> Input {
+        let ahead = VecDeque::new();
+        Input { reader, requests, ahead, ahead_bytes: 0, received_bytes: 0, has_ended: false }
+    }
+
+    /// The next complete command. Stricter size limits apply until the client has authenticated.
+    ///
+    /// # Errors
+    /// The client violates the protocol.
+    pub fn next(&mut self, is_stranger: bool) -> Result<Option<Received>, Fault> {
+        self.requests.is_stranger = is_stranger;
+        loop {
+            if let Some(received) = self.requests.next()? {
+                return Ok(Some(received));
+            }
+            let Some(chunk) = self.ahead.pop_front() else { return Ok(None) };
+            self.ahead_bytes -= chunk.len();
+            self.requests.received.extend_from_slice(&chunk);
+        }
+    }
+
+    /// Waits for more bytes, once `next` has returned none. Dropping the future loses nothing.
+    pub async fn read(&mut self, port: &Port) {
+        // Thousands of idle connections may wait here.
+        if self.requests.received.is_empty() {
+            self.requests.received = BytesMut::new();
+        }
+        let count = port.read(&mut self.reader, &mut self.requests.received).await;
+        self.note_read(count.unwrap_or(0));
+    }
+
+    /// Reads what has arrived, without waiting.
+    pub fn read_ahead(&mut self, port: &Port) {
+        let bytes_max = AHEAD_BYTES_MAX.min(self.ahead_bytes + port.free_buffer_bytes());
+        while !self.has_ended && !self.requests.is_stranger && self.ahead_bytes < bytes_max {
+            let mut chunk = BytesMut::new();
+            let read = tokio::task::unconstrained(port.read(&mut self.reader, &mut chunk));
+            let Some(count) = read.now_or_never() else { break };
+            self.note_read(count.unwrap_or(0));
+            self.ahead_bytes += chunk.len();
+            self.ahead.push_back(chunk.freeze());
+        }
+    }
+
+    fn note_read(&mut self, count: usize) {
+        self.received_bytes += count as u64;
+        self.has_ended = count == 0;
+    }
+
+    /// Whether the client has closed its side, or the connection broke.
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    #[must_use]
+    pub fn buffered_bytes(&self) -> usize {
+        self.requests.received.len() + self.ahead_bytes
+    }
+
+    /// The offset of the end of all input so far.
+    #[must_use]
+    pub fn received_offset(&self) -> u64 {
+        self.received_bytes
+    }
+
+    /// The offset of the end of the command that `next` returned last.
+    #[must_use]
+    pub fn parsed_offset(&self) -> u64 {
+        self.received_bytes - self.buffered_bytes() as u64
+    }
+}

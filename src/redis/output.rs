@@ -1,0 +1,75 @@
+//! The replies that a client has not read yet.
+//!
+//! Writing never blocks a connection below the limit of its buffer, because a client that is still
+//! writing a pipeline does not read, and both sides would wait forever.
+
+use std::io;
+
+use bytes::{Buf, BytesMut};
+use futures_util::FutureExt;
+use tokio::io::{AsyncWrite, AsyncWriteExt};
+
+use super::reply::{Reply, Version};
+
+/// The writing half of a connection.
+pub struct Output {
+    /// None once the connection is broken. As in Redis, the received commands still run.
+    writer: Option<Box<dyn AsyncWrite + Unpin>>,
+    pub buffer: BytesMut,
+}
+
+impl Output {
+    #[must_use]
+    pub fn new(writer: Box<dyn AsyncWrite + Unpin>) -> Output {
+        Output { writer: Some(writer), buffer: BytesMut::new() }
+    }
+
+    pub fn push(&mut self, reply: &Reply, version: Version) {
+        if self.writer.is_some() {
+            reply.write(version, &mut self.buffer);
+        }
+    }
+
+    /// Waits until the socket takes some of the buffer. Dropping the future loses nothing.
+    pub async fn write_some(&mut self) {
+        let Some(writer) = &mut self.writer else { return };
+        match writer.write(&self.buffer).await {
+            Ok(count @ 1..) => self.buffer.advance(count),
+            Ok(0) | Err(_) => self.discard(),
+        }
+    }
+
+    /// Writes what the socket takes without waiting.
+    pub fn try_write(&mut self) {
+        while !self.buffer.is_empty()
+            && tokio::task::unconstrained(self.write_some()).now_or_never().is_some()
+        {}
+    }
+
+    /// Drops all unsent and future replies.
+    pub fn discard(&mut self) {
+        self.writer = None;
+        self.buffer = BytesMut::new();
+    }
+
+    /// # Errors
+    /// The connection broke.
+    pub async fn shutdown(&mut self) -> io::Result<()> {
+        match &mut self.writer {
+            Some(writer) => writer.shutdown().await,
+            None => Ok(()),
+        }
+    }
+}
+
+/// The bytes of the values in a reply. Values are shared until they are written, so a short command
+/// can have a reply that is larger than memory.
+#[must_use]
+pub fn value_bytes(reply: &Reply) -> usize {
+    match reply {
+        Reply::Text(text) => text.len(),
+        Reply::List(replies) => replies.iter().map(value_bytes).sum(),
+        Reply::Map(pairs) => pairs.iter().map(|it| value_bytes(&it.0) + value_bytes(&it.1)).sum(),
+        _ => 0,
+    }
+}

@@ -1,0 +1,255 @@
+//! `MULTI`, `WATCH` and `EXEC`, and single commands that need a transaction (rule 22).
+//!
+//! ```text
+//!   queue for the keys --> read them --> run the commands on a draft --> commit
+//!                              ^------------------ conflict ---------------'
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::commands::Command;
+use super::connection::Connection;
+use super::dispatch::cancelled;
+use super::multi_key::{Observation, submit_all};
+use super::plan::{Plan, draft};
+use super::reply::Reply;
+use super::step::{Deed, commit_failed, contended, failed, is_unknown_to_server};
+use crate::client::{Commit, CommitError, Only, Transaction};
+use crate::clock;
+use crate::protocol::message::TRANSACTION_KEYS_MAX;
+use crate::protocol::time::{Span, Time};
+
+/// The most commands of a transaction.
+const COMMANDS_MAX: usize = 1 << 16;
+
+/// A command as it was sent. It is planned when it runs, as Redis checks its arguments only then.
+struct Queued {
+    command: &'static Command,
+    words: Vec<Bytes>,
+}
+
+/// The commands since `MULTI`.
+#[derive(Default)]
+pub struct Queue {
+    commands: Vec<Queued>,
+    bytes: usize,
+    is_aborted: bool,
+}
+
+impl Queue {
+    /// Makes `EXEC` fail.
+    pub fn abort(&mut self) {
+        self.is_aborted = true;
+    }
+}
+
+/// The keys since `WATCH`.
+#[derive(Default)]
+pub struct Watched {
+    /// The condition that each key is unchanged.
+    guards: BTreeMap<Bytes, Only>,
+    /// A `WATCH` failed. Its client may have pipelined the `EXEC`, which must not run unguarded.
+    is_incomplete: bool,
+}
+
+impl Connection {
+    pub(super) fn enqueue(
+        &mut self,
+        command: &'static Command,
+        words: Vec<Bytes>,
+    ) -> Result<(), Reply> {
+        let (name, bytes_max) = (command.name, self.port.sizes().command_bytes_max);
+        let queue = self.queue.as_mut().expect("the client is in MULTI");
+        if matches!(name, "multi" | "watch") || name.ends_with("subscribe") {
+            let message = format!("ERR Command '{name}' not allowed inside a transaction");
+            return Err(Reply::Error(message));
+        }
+        // Each argument counts with its overhead, because empty ones take memory too.
+        queue.bytes += words.iter().map(|it| it.len() + size_of::<Bytes>()).sum::<usize>();
+        if queue.commands.len() >= COMMANDS_MAX || queue.bytes > bytes_max {
+            return Err(Reply::Error(format!(
+                "ERR a transaction can queue at most {COMMANDS_MAX} commands and {bytes_max} bytes"
+            )));
+        }
+        queue.commands.push(Queued { command, words });
+        Ok(())
+    }
+
+    pub(super) async fn watch(&mut self, keys: &[Bytes]) -> Result<Reply, Reply> {
+        let result = self.add_guards(keys).await;
+        self.watched.is_incomplete |= result.is_err();
+        result.map(|()| Reply::OK)
+    }
+
+    async fn add_guards(&mut self, keys: &[Bytes]) -> Result<(), Reply> {
+        if self.is_cancelled(None) {
+            return Err(cancelled());
+        }
+        let guards = &mut self.watched.guards;
+        let new: BTreeSet<&Bytes> = keys.iter().filter(|it| !guards.contains_key(*it)).collect();
+        if guards.len() + new.len() > TRANSACTION_KEYS_MAX {
+            let message = format!("ERR a client can watch at most {TRANSACTION_KEYS_MAX} keys");
+            return Err(Reply::Error(message));
+        }
+        let answers = submit_all(&self.session, new.iter().map(|&key| (key, &Deed::Measure))).await;
+        for (key, answer) in new.into_iter().zip(answers) {
+            let Observation { position, revision } = Observation::of(&answer)?;
+            let only = revision.map_or(Only::AbsentSince(position.revision()), Only::Revision);
+            guards.insert(Bytes::copy_from_slice(key), only);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn exec(&mut self) -> Result<Reply, Reply> {
+        let Some(Queue { commands, is_aborted, .. }) = self.queue.take() else {
+            return Err(Reply::error("ERR EXEC without MULTI"));
+        };
+        let Watched { guards, is_incomplete } = std::mem::take(&mut self.watched);
+        if is_aborted {
+            return Err(Reply::error(
+                "EXECABORT Transaction discarded because of previous errors.",
+            ));
+        }
+        if self.is_cancelled(None) {
+            return Err(cancelled());
+        }
+        if is_incomplete {
+            return Ok(Reply::NullList);
+        }
+        if self.port.options.may_split && guards.is_empty() {
+            let keys = Vec::from_iter(self.keys_of(&commands));
+            if !self.session.are_together(&keys).await.map_err(|error| failed(&error))? {
+                return Ok(self.run_separately(commands).await);
+            }
+        }
+        Ok(self.commit(&commands, guards).await?.map_or(Reply::NullList, Reply::List))
+    }
+
+    /// Runs the commands of a transaction like a pipeline.
+    async fn run_separately(&mut self, commands: Vec<Queued>) -> Reply {
+        let mut replies = Vec::with_capacity(commands.len());
+        for Queued { command, words } in commands {
+            let plan = self.plan(command, &words);
+            replies.push(Box::pin(self.run(command, &words, plan)).await);
+        }
+        Reply::List(replies)
+    }
+
+    /// Runs one command as a transaction. It neither depends on `WATCH` nor ends it.
+    pub(super) async fn commit_one(
+        &mut self,
+        command: &'static Command,
+        words: &[Bytes],
+    ) -> Result<Reply, Reply> {
+        let commands = [Queued { command, words: words.to_vec() }];
+        let replies = self.commit(&commands, BTreeMap::new()).await?;
+        Ok(replies.and_then(|mut it| it.pop()).expect("a command without guards has a reply"))
+    }
+
+    /// The valid keys that commands name.
+    fn keys_of<'a>(&self, commands: impl IntoIterator<Item = &'a Queued>) -> BTreeSet<Bytes> {
+        let keys = commands.into_iter().flat_map(|it| it.command.keys_of(&it.words));
+        keys.filter(|it| self.port.check_key(it).is_ok()).cloned().collect()
+    }
+
+    /// Runs commands atomically, and retries conflicts until the timeout. Returns none if a watched
+    /// key has changed. Each sidecar has only one attempt per key in flight, and a backoff would
+    /// only let another sidecar win every race, so there is none.
+    async fn commit(
+        &mut self,
+        commands: &[Queued],
+        mut guards: BTreeMap<Bytes, Only>,
+    ) -> Result<Option<Vec<Reply>>, Reply> {
+        let port = self.port.clone();
+        let deadline = clock::now() + Span::from(port.options.timeout);
+        let mut keys = self.keys_of(commands);
+        if keys.len() > TRANSACTION_KEYS_MAX {
+            return Err(commit_failed(&self.session.transaction_too_large()));
+        }
+        let (mut locks, mut locked_keys) = (Vec::new(), 0);
+        let plans = loop {
+            // A script may have used keys that it did not declare.
+            if locked_keys < keys.len() {
+                locks.clear();
+                locks = until(deadline, port.key_locks.lock(keys.clone())).await?;
+                locked_keys = keys.len();
+            }
+            let mut transaction = self.guarded(&guards);
+            let plans = self.draft_all(commands, &mut transaction).await?;
+            keys.extend(transaction.keys().cloned());
+            match transaction.commit().await {
+                Ok(Commit::Done { .. }) => break plans,
+                Ok(Commit::Conflict) => match self.guarded(&guards).commit().await {
+                    Ok(Commit::Done { .. }) => {}
+                    Ok(Commit::Conflict) => return Ok(None),
+                    Err(CommitError::Failed(error)) if is_unknown_to_server(&error) => {
+                        downgrade(&mut guards);
+                    }
+                    Err(error) => return Err(commit_failed(&error)),
+                },
+                Err(CommitError::Failed(error))
+                    if is_unknown_to_server(&error) && downgrade(&mut guards) => {}
+                Err(error) => return Err(commit_failed(&error)),
+            }
+            if clock::now() >= deadline {
+                return Err(contended());
+            }
+        };
+        drop(locks);
+        // Commands about the connection take effect once, and only after a commit.
+        let mut replies = Vec::with_capacity(plans.len());
+        for plan in plans {
+            replies.push(match plan {
+                Plan::Own(own, words) => self.own(own, &words).await,
+                Plan::Reply(reply) => reply,
+                _ => unreachable!("all other commands ran on the draft"),
+            });
+        }
+        Ok(Some(replies))
+    }
+
+    fn guarded(&self, guards: &BTreeMap<Bytes, Only>) -> Transaction {
+        let mut transaction = self.session.transaction();
+        guards.iter().for_each(|(key, only)| transaction.guard(key.clone(), only.clone()));
+        transaction
+    }
+
+    /// Runs commands on a draft. Each result is a `Plan::Reply`, or a `Plan::Own` that has not run.
+    async fn draft_all(
+        &self,
+        commands: &[Queued],
+        transaction: &mut Transaction,
+    ) -> Result<Vec<Plan>, Reply> {
+        // A key that is overwritten first is never read, so other writers do not conflict with it.
+        let mut is_read = BTreeMap::new();
+        for queued in commands {
+            let reads = !matches!(queued.command.name, "mset" | "psetex" | "set" | "setex");
+            for key in self.keys_of([queued]) {
+                is_read.entry(key).or_insert(reads);
+            }
+        }
+        let keys: Vec<Bytes> = is_read.into_iter().filter(|it| it.1).map(|it| it.0).collect();
+        transaction.prefetch(&keys).await.map_err(|error| failed(&error))?;
+        let mut results = Vec::with_capacity(commands.len());
+        for Queued { command, words } in commands {
+            results.push(match self.plan(command, words) {
+                own @ Plan::Own(..) => own,
+                plan => Plan::Reply(draft(&plan, transaction).await.map_err(|it| failed(&it))?),
+            });
+        }
+        Ok(results)
+    }
+}
+
+/// Weakens the guards for a server of an earlier version. False if there was nothing to weaken.
+fn downgrade(guards: &mut BTreeMap<Bytes, Only>) -> bool {
+    let newer = guards.values_mut().filter(|it| matches!(it, Only::AbsentSince(_)));
+    newer.map(|it| *it = Only::Absent).count() > 0
+}
+
+async fn until<T>(deadline: Time, future: impl Future<Output = T>) -> Result<T, Reply> {
+    let left = deadline.since(clock::now()).into();
+    tokio::time::timeout(left, future).await.map_err(|_| contended())
+}

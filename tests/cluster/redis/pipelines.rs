@@ -1,0 +1,162 @@
+//! Goal: pipelined commands take effect once and in order, also after errors, and a pipeline of any
+//! length is answered or ends with a closed connection.
+//! Method: real processes, some of them paused or killed for longer than the sidecar's timeout.
+
+use std::io::{Read, Write};
+
+use redis_protocol::resp2::types::OwnedFrame::{Integer, Null};
+use tandem::protocol::types::ServerId;
+use tandem_local::{Plan, Role, keys_led_by};
+
+use super::{PATIENCE, SideCar, assert_error, ok, small_cluster, text};
+use crate::cluster::loopback::{busiest, client, until_whole};
+use crate::cluster::{TestCluster, wait};
+
+#[test]
+fn an_increment_with_an_unknown_outcome_is_not_sent_again() {
+    let made = TestCluster::start(&Plan { servers: 2, key_sets: 1, ..Plan::default() });
+    let secondary = ServerId(3 - busiest(&until_whole(&client(&made))).0);
+    let sidecar = SideCar::start(&made, &["--timeout", "1s"]);
+    let mut redis = sidecar.connect();
+    redis.until_ok("SET counter 0");
+    let config = made.cluster.config().path();
+    let stalled = [Role::Meta, Role::Server(secondary)];
+    let stalled = stalled.map(|role| made.cluster.process(role).expect("it runs"));
+    for process in stalled {
+        process.pause(config).expect("it may be paused");
+        wait::until_paused(process.pid, PATIENCE);
+    }
+    let replies = redis.pipeline(&["INCR counter", "INCR counter", "SET later 1"]);
+    stalled.iter().for_each(|it| it.resume(config).expect("it may continue"));
+    assert_error(&replies[0], "UNCERTAIN");
+    assert_error(&replies[1], "UNCERTAIN");
+    assert_error(&replies[2], "TRYAGAIN not executed");
+    redis.until_ok("SET barrier 1");
+    let state = redis.pipeline(&["GET counter", "GET later"]);
+    assert!(state == [text("2"), Null] || state == [text("0"), Null], "{state:?}");
+}
+
+#[test]
+fn merged_increments_overflow_where_single_ones_do() {
+    let made = small_cluster(1);
+    let sidecar = SideCar::start(&made, &[]);
+    let mut redis = sidecar.connect();
+    let almost = format!("SET n {}", i64::MAX - 1);
+    for increments in [["INCR n", "INCR n", "DECR n"], ["INCR n", "INCRBY n 5", "INCRBY n -1"]] {
+        let replies = redis.pipeline(&[&[almost.as_str()], &increments[..]].concat());
+        assert_eq!((&replies[1], &replies[3]), (&Integer(i64::MAX), &Integer(i64::MAX - 1)));
+        assert_error(&replies[2], "ERR increment or decrement would overflow");
+    }
+}
+
+#[test]
+fn a_reader_sees_pipelined_writes_in_order() {
+    const ROUNDS: i64 = 300;
+    let made = TestCluster::start(&Plan::default());
+    let status = until_whole(&client(&made));
+    let key = |server: usize| keys_led_by(&status.servers[server], &status, "k", 1).expect("keys");
+    let (first, second) = (key(0).remove(0), key(1).remove(0));
+    let sidecar = SideCar::start(&made, &["--timeout", "30s"]);
+    let (mut writer, mut reader) = (sidecar.connect(), sidecar.connect());
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let round = [format!("INCR {first}"), format!("INCR {second}")];
+            let commands = round.iter().map(String::as_str).cycle().take(2 * ROUNDS as usize);
+            writer.pipeline(&commands.collect::<Vec<_>>());
+        });
+        let reads = [&second, &first, &second].map(|key| format!("INCRBY {key} 0"));
+        loop {
+            let replies = reader.pipeline(&reads.each_ref().map(String::as_str));
+            let [Integer(before), Integer(first), Integer(after)] = replies[..] else {
+                panic!("{replies:?}");
+            };
+            assert!(before <= first && first <= after + 1, "{replies:?}");
+            if after == ROUNDS {
+                break;
+            }
+        }
+    });
+}
+
+#[test]
+fn nothing_overtakes_a_failed_write_and_a_partial_write_is_uncertain() {
+    let plan = Plan { servers: 2, replicas: 1, key_sets: 2, spawn: false, ..Plan::default() };
+    let mut made = TestCluster::start(&plan);
+    let status = until_whole(&client(&made));
+    let key = |server: usize| keys_led_by(&status.servers[server], &status, "k", 1).expect("keys");
+    let (live, dead) = (key(0).remove(0), key(1).remove(0));
+    made.cluster.kill(Role::Server(status.servers[1].id)).expect("it runs");
+    let (set_dead, get_dead) = (format!("SET {dead} 1"), format!("GET {dead}"));
+    let (set_live, del_live) = (format!("SET {live} 1"), format!("DEL {live}"));
+
+    let sidecar = SideCar::start(&made, &["--timeout", "1s"]);
+    let mut redis = sidecar.connect();
+    redis.until_ok(&set_live);
+    let replies = redis.pipeline(&[&set_dead, &del_live, "MULTI", &del_live, "EXEC", "PING"]);
+    assert_error(&replies[1], "TRYAGAIN not executed");
+    assert_error(&replies[4], "TRYAGAIN not executed");
+    // A failed read cancels only the commands for its key set.
+    let replies = redis.pipeline(&[&get_dead, &get_dead.replace("GET", "TTL"), &del_live]);
+    assert_error(&replies[1], "TRYAGAIN not executed");
+    assert_eq!(replies[2], Integer(1));
+    assert_error(&redis.ask(&["MSET", &dead, "2", &live, "2"]), "UNCERTAIN");
+    assert_error(&redis.ask(&["DEL", &dead, &live]), "UNCERTAIN");
+    // A transaction does not run without the WATCH that failed.
+    assert_error(&redis.ask(&["WATCH", &dead]), "TRYAGAIN");
+    assert_eq!(redis.pipeline(&["MULTI", &set_live, "EXEC"])[2], Null);
+    drop(sidecar);
+
+    let unordered = SideCar::start(&made, &["--timeout", "1s", "--resp-unordered"]);
+    let mut redis = unordered.connect();
+    redis.until_ok(&set_live);
+    assert_eq!(redis.pipeline(&[&set_dead, &del_live])[1], Integer(1));
+}
+
+/// Writes `count` commands that each have a reply of about a kilobyte, without reading.
+fn write_long_pipeline(stream: &mut impl Write, count: usize) -> std::io::Result<()> {
+    let command = format!("ECHO {}\r\n", "v".repeat(1_000));
+    (0..count).try_for_each(|_| stream.write_all(command.as_bytes()))
+}
+
+#[test]
+fn a_client_may_write_a_long_pipeline_before_it_reads() {
+    const COUNT: usize = 10_000;
+    let made = small_cluster(1);
+    let sidecar = SideCar::start(&made, &[]);
+    let mut redis = sidecar.connect();
+    write_long_pipeline(&mut redis.stream, COUNT).expect("the sidecar keeps reading");
+    redis.stream.shutdown(std::net::Shutdown::Write).expect("the stream is open");
+    let mut replies = Vec::new();
+    redis.stream.read_to_end(&mut replies).expect("the sidecar answers");
+    assert_eq!(replies.len(), COUNT * "$1000\r\n\r\n".len() + COUNT * 1_000);
+}
+
+#[test]
+fn a_client_that_does_not_read_is_disconnected_at_the_limit() {
+    let made = small_cluster(1);
+    let sidecar = SideCar::start(&made, &["--resp-reply-buffer", "64KiB", "--timeout", "1s"]);
+    let error = write_long_pipeline(&mut sidecar.connect().stream, 1_000_000).expect_err("limit");
+    assert_ne!(error.kind(), std::io::ErrorKind::WouldBlock, "the connection is closed");
+    sidecar.until_logged("--resp-reply-buffer");
+    // A client that reads may receive any amount.
+    let mut redis = sidecar.connect();
+    let value = "v".repeat(50_000);
+    redis.until_ok(&format!("SET k {value}"));
+    assert!(redis.pipeline(&["GET k"; 100]).iter().all(|it| *it == text(&value)));
+}
+
+#[test]
+fn the_body_of_an_http_request_is_not_executed() {
+    let made = small_cluster(1);
+    let sidecar = SideCar::start(&made, &[]);
+    assert_eq!(sidecar.connect().ask(&["SET", "k", "before"]), ok());
+    for head in ["POST / HTTP/1.0\r\n", "PUT / HTTP/1.1\r\nhost: localhost\r\n"] {
+        let mut stream = sidecar.connect().stream;
+        stream.write_all(format!("{head}\r\nSET k after\r\n").as_bytes()).expect("it reads");
+        let mut replies = String::new();
+        stream.read_to_string(&mut replies).expect("the sidecar closes the connection");
+        assert!(!replies.contains("OK"), "{replies}");
+    }
+    assert_eq!(sidecar.connect().ask(&["GET", "k"]), text("before"));
+    sidecar.until_logged("HTTP request");
+}

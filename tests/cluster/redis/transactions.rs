@@ -1,0 +1,143 @@
+//! Goal: multi-key commands are atomic within a key set, `WATCH` notices every change, and `MULTI`
+//! reports errors as Redis does.
+//! Method: real processes, with concurrent clients of one sidecar.
+
+use redis_protocol::resp2::types::OwnedFrame::{self, Array, Integer, Null};
+use tandem_local::{Plan, Role};
+
+use super::{SideCar, assert_error, ok, small_cluster, text};
+use crate::cluster::loopback::{busiest, client, until_whole};
+use crate::cluster::{TestCluster, metrics};
+
+fn elements(reply: OwnedFrame) -> Vec<OwnedFrame> {
+    let Array(elements) = reply else { panic!("{reply:?}") };
+    elements
+}
+
+#[test]
+fn multi_key_commands_are_atomic_within_a_key_set() {
+    let made = TestCluster::start(&Plan { key_sets: 1, ..Plan::default() });
+    until_whole(&client(&made));
+    let sidecar = SideCar::start(&made, &["--timeout", "30s"]);
+    std::thread::scope(|scope| {
+        let writers = ["x", "y"].map(|value| {
+            let mut redis = sidecar.connect();
+            scope.spawn(move || {
+                for _ in 0..100 {
+                    assert_eq!(redis.ask(&["MSET", "a", value, "b", value, "c", value]), ok());
+                    let deleted = redis.ask(&["DEL", "a", "b", "c", "a"]);
+                    assert!(matches!(deleted, Integer(0 | 3)), "{deleted:?}");
+                }
+            })
+        });
+        let mut redis = sidecar.connect();
+        while !writers.iter().all(|it| it.is_finished()) {
+            let values = elements(redis.ask(&["MGET", "a", "b", "c"]));
+            assert!(values.iter().all(|it| *it == values[0]), "{values:?}");
+            let count = redis.ask(&["EXISTS", "a", "b", "c", "a"]);
+            assert!(matches!(count, Integer(0 | 4)), "{count:?}");
+        }
+    });
+}
+
+#[test]
+fn multi_key_commands_may_exceed_the_limits_of_a_transaction() {
+    let made = small_cluster(2);
+    let sidecar = SideCar::start(&made, &["--timeout", "30s"]);
+    let mut redis = sidecar.connect();
+    let keys: Vec<String> = (0..5_000).map(|it| format!("key-{it}")).collect();
+    let with = |name, repeats| {
+        let words = keys.iter().flat_map(|it| std::iter::repeat_n(it.as_str(), repeats));
+        std::iter::once(name).chain(words).collect::<Vec<_>>()
+    };
+    assert_eq!(redis.ask(&with("MSET", 2)), ok());
+    assert_eq!(redis.ask(&with("MGET", 1)), Array(keys.iter().map(|it| text(it)).collect()));
+    assert_eq!(redis.ask(&with("DEL", 1)), Integer(5_000));
+    let large = "v".repeat(600_000);
+    assert_eq!(redis.ask(&["MSET", "a", &large, "b", &large, "c", &large]), ok());
+    assert_error(&redis.ask(&["MSET", "new", "1", "", "1"]), "ERR the key is empty");
+    assert_eq!(redis.ask(&["EXISTS", "a", "b", "c", "new"]), Integer(3));
+}
+
+#[test]
+fn watch_notices_a_key_that_was_created_and_deleted_also_across_a_failover() {
+    let mut made = TestCluster::start(&Plan { key_sets: 1, ..Plan::default() });
+    let primary = busiest(&until_whole(&client(&made)));
+    let sidecar = SideCar::start(&made, &["--timeout", "30s"]);
+    let [mut changed, mut unchanged, mut other] = [(); 3].map(|()| sidecar.connect());
+    assert_eq!(changed.ask(&["WATCH", "job"]), ok());
+    assert_eq!(unchanged.ask(&["WATCH", "idle"]), ok());
+    other.pipeline(&["SET job 1", "DEL job", "SET unrelated 1"]);
+    made.cluster.kill(Role::Server(primary)).expect("it runs");
+    other.until_ok("SET unrelated 2");
+    let transaction = ["MULTI", "INCR taken", "EXEC"];
+    assert_eq!(changed.pipeline(&transaction)[2], Null);
+    assert_eq!(unchanged.pipeline(&transaction)[2], Array(vec![Integer(1)]));
+}
+
+#[test]
+fn only_exec_depends_on_watch() {
+    let made = small_cluster(1);
+    let sidecar = SideCar::start(&made, &[]);
+    let mut redis = sidecar.connect();
+    let replies = redis.pipeline(&["WATCH a", "SET a 1", "GETSET b 2", "GET b"]);
+    assert_eq!(replies[2..], [Null, text("2")]);
+    let replies = redis.pipeline(&["MULTI", "UNWATCH", "CLIENT SETNAME n", "EXEC"]);
+    assert_eq!((&replies[3], redis.ask(&["CLIENT", "GETNAME"])), (&Null, Null));
+}
+
+#[test]
+fn errors_of_a_transaction_are_those_of_redis() {
+    let made = small_cluster(1);
+    let sidecar = SideCar::start(&made, &[]);
+    let mut redis = sidecar.connect();
+    let unknown_script = format!("EVALSHA {} 0", "0".repeat(40));
+    let commands = ["MULTI", "SET a 007", "SET b 1 EX 0", &unknown_script, "INCR a", "EXEC"];
+    let replies = elements(redis.pipeline(&commands).remove(5));
+    assert_eq!(replies[0], ok());
+    assert_error(&replies[1], "ERR invalid expire time");
+    assert_error(&replies[2], "NOSCRIPT");
+    assert_error(&replies[3], "ERR value is not an integer");
+    assert_error(&redis.ask(&["INCR", "a"]), "ERR value is not an integer");
+    assert_error(&redis.pipeline(&["MULTI", "SET a 2", "GET", "EXEC"])[3], "EXECABORT");
+    assert_eq!(redis.ask(&["AUTH", "default", "anything"]), ok());
+
+    let large = "v".repeat(600_000);
+    for (count, value) in [(1_025, "v"), (2, &large)] {
+        redis.ask(&["MULTI"]);
+        (0..count).for_each(|key| drop(redis.ask(&["SET", &key.to_string(), value])));
+        assert_error(&redis.ask(&["EXEC"]), "ERR the transaction was not applied: it exceeds");
+    }
+}
+
+#[test]
+fn an_absolute_expiry_is_evaluated_at_exec() {
+    let made = small_cluster(1);
+    let sidecar = SideCar::start(&made, &[]);
+    let mut redis = sidecar.connect();
+    let now_ms = || std::time::UNIX_EPOCH.elapsed().expect("the clock is set").as_millis();
+    let expiry = now_ms() + 200;
+    redis.pipeline(&["MULTI", &format!("SET k v PXAT {expiry}"), "EXISTS k"]);
+    let is_over = || if now_ms() > expiry { Ok(()) } else { Err("not yet".to_owned()) };
+    crate::cluster::wait::until("the expiry time", super::PATIENCE, is_over);
+    assert_eq!(redis.ask(&["EXEC"]), Array(vec![ok(), Integer(0)]));
+}
+
+#[test]
+fn scripts_on_a_hot_key_do_not_conflict() {
+    let (made, port) = metrics::start(Plan { servers: 1, replicas: 1, ..Plan::default() });
+    until_whole(&client(&made));
+    let sidecar = SideCar::start(&made, &["--timeout", "30s"]);
+    std::thread::scope(|scope| {
+        for _ in 0..25 {
+            let mut redis = sidecar.connect();
+            scope.spawn(move || {
+                for _ in 0..4 {
+                    redis.ask(&["EVAL", "return redis.call('INCR', KEYS[1])", "1", "hot"]);
+                }
+            });
+        }
+    });
+    assert_eq!(sidecar.connect().ask(&["GET", "hot"]), text("100"));
+    assert_eq!(metrics::figure(port + 1, "tandem_answers_total{outcome=\"mismatch\"}"), Ok(0.0));
+}

@@ -1,0 +1,219 @@
+"""Seeded batches of commands: single, pipelined, in MULTI, under WATCH and in scripts.
+
+The generator avoids only the differences that docs/redis.md lists. Comments name them.
+"""
+
+import hashlib
+import random
+import re
+from dataclasses import dataclass
+
+from servers import Command
+
+# The keys of a tag share a key set. Transactions and scripts stay within one tag (CROSSSLOT).
+TAGS = [[b"{%s}%s" % (tag, name) for name in (b"a", b"b", b"c \xff")] for tag in (b"x", b"y", b"z")]
+KEYS = [key for keys in TAGS for key in keys]
+
+MAX, MIN = b"9223372036854775807", b"-9223372036854775808"
+INTEGERS = [b"0", b"1", b"-1", b"2", b"7", b"-30", b"100", MAX, MIN, b"9223372036854775806"]
+ODD = [b"", b"007", b"+1", b"-0", b" 1", b"1 ", b"1.5", b"abc", b"9223372036854775808", b"\x00\r\n"]
+# Sums of these are exact in every floating-point format (INCRBYFLOAT).
+FLOATS = [b"0.5", b"-2.25", b"3", b"1e2", b"5.0E-1", b".5", b"5.", b"inf", b"-inf", b"nan", b"1e"]
+OPTIONS = b"NX XX GT LT GET KEEPTTL PERSIST EX PX EXAT PXAT REPLACE BIT BYTE IFEQ DB".split()
+
+# k key, v value, i integer, n small integer, b bit, f float, t time, a|b a choice, ?x optional.
+SYNTAX = """
+SET k v; SET k v; SET k i; SET k v ?NX|XX ?GET ?KEEPTTL; SET k v ?NX|XX EX|PX|EXAT|PXAT t ?GET;
+SET k v IFEQ v ?GET; GET k; GET k; GETSET k v; GETDEL k; GETEX k ?PERSIST; GETEX k EX|PX|EXAT|PXAT t;
+SETNX k v; SETEX k t v; PSETEX k t v; MGET k ?k ?k; MSET k v; MSET k v k v k v; MSETNX k v k v;
+APPEND k v; APPEND k n; STRLEN k; GETRANGE k n n; GETRANGE k i i; SUBSTR k n n; SETRANGE k n v;
+INCR k; INCR k; DECR k; INCRBY k i; INCRBY k n; DECRBY k i; INCRBYFLOAT k f; GETBIT k n;
+SETBIT k n b; BITCOUNT k; BITCOUNT k n ?n ?BIT|BYTE; BITPOS k b ?n ?n ?BIT|BYTE; DEL k ?k ?k;
+UNLINK k ?k; DELIFEQ k v; EXISTS k ?k ?k; TOUCH k ?k; TYPE k; RENAME k k; RENAMENX k k;
+COPY k k ?REPLACE; COPY k k DB b; EXPIRE k t ?NX|XX ?GT|LT; PEXPIRE k t ?NX|XX|GT|LT;
+EXPIREAT k t ?NX|XX|GT|LT; PEXPIREAT k t; TTL k; PTTL k; EXPIRETIME k; PEXPIRETIME k; PERSIST k;
+PING ?v; ECHO v; SELECT b; NOSUCHCOMMAND ?v
+"""
+TEMPLATES = [line.encode().split() for line in SYNTAX.split(";")]
+MULTI_KEY = (b"MGET", b"MSET", b"DEL", b"UNLINK", b"EXISTS", b"TOUCH")
+CONNECTION = """
+UNWATCH; CLIENT SETNAME hello|caf\xe9; CLIENT GETNAME; AUTH v; AUTH default v; AUTH other v; DISCARD; EXEC;
+SCRIPT EXISTS v; EVALSHA v b; EVAL v; EVAL return n
+"""
+CONNECTION_TEMPLATES = [line.encode().split() for line in CONNECTION.split(";")]
+PATTERNS = [b"*", b"{x}*", b"{?}a", b"*[ab]", b"*[^a]", b"\\{y*", b"*[a-b]", b"{x}a", b"", b"[", b"*\\"]
+
+CALL = b"redis.call(unpack(ARGV))"
+PCALL = b"redis.pcall(unpack(ARGV))"
+SCRIPTS = [
+    b"return " + CALL,
+    b"return " + PCALL,
+    b"redis.setresp(3) return " + PCALL,
+    b"return {%s, %s}" % (PCALL, PCALL),
+    b"redis.call('APPEND', KEYS[1], '+') return " + CALL,
+    b"return type(%s)" % PCALL,
+    PCALL + b" return {1, 2.7, 'x', true, false, {ok = 'FINE'}, {err = 'MY error'}, nil, 5}",
+    PCALL + b" return redis.error_reply('no kind')",
+    PCALL + b" return redis.status_reply('DONE')",
+    b"#!lua\nreturn " + PCALL,
+    b"#!lua flags=no-writes\nreturn " + PCALL,
+    b"return redis.call('SET', KEYS[1], #ARGV / 2)",
+]
+
+
+@dataclass
+class Step:
+    """Commands that one of two clients sends before it reads their replies."""
+
+    client: int
+    commands: list[Command]
+
+
+class Generator:
+    def __init__(self, seed: int) -> None:
+        self.random = random.Random(seed)
+        self.keys = self.random.choice(TAGS)
+        # Different TTLs are at least 1,000 s apart, so no reply depends on timing.
+        self.ttls = self.random.sample(range(1_000, 1_000_000, 1_000), 400)
+
+    def chance(self, probability: float) -> bool:
+        return self.random.random() < probability
+
+    def word(self, kind: bytes, keys: list[bytes]) -> bytes:
+        choice = self.random.choice
+        match kind:
+            case b"k":
+                return choice(keys)
+            case b"v":
+                return choice(choice([INTEGERS, ODD, [b"hello", b"x" * 50], FLOATS[:4]]))
+            case b"i":
+                return choice(INTEGERS)
+            case b"n":
+                return b"%d" % self.random.randint(-6, 20)
+            case b"b":
+                return choice([b"0", b"1"])
+            case b"f":
+                return choice(FLOATS)
+            case b"t":
+                return b"1" if self.chance(0.85) else choice([b"0", b"-1", MAX, MIN])
+            case _:
+                word = choice(kind.split(b"|"))
+                return word.lower() if self.chance(0.2) else word
+
+    def fill(self, template: list[bytes], keys: list[bytes]) -> list[bytes]:
+        present = [it for it in template if not it.startswith(b"?") or self.chance(0.5)]
+        return [self.word(it.removeprefix(b"?"), keys) for it in present]
+
+    def mutate(self, words: list[bytes]) -> None:
+        """Drops, replaces or inserts an argument. Keys stay valid and in their places."""
+        first = 1 + max((place for place, it in enumerate(words) if it in KEYS), default=0)
+        if words[0].upper() in (*MULTI_KEY, b"MSETNX") or self.chance(0.25):
+            del words[max(1, len(words) - 1) :]
+            return
+        place = self.random.randint(first, len(words))
+        odd = self.random.choice(self.random.choice([ODD, OPTIONS, INTEGERS]))
+        words[place : place + self.random.randint(0, 1)] = [odd]
+
+    def fix_times(self, words: list[bytes], now: int) -> None:
+        """Replaces each valid future time by a distinct one that is far away."""
+        name = words[0].upper()
+        for place in range(2, len(words)):
+            unit = words[place - 1].upper()
+            if place == 2 and (b"EXPIRE" in name or name in (b"SETEX", b"PSETEX")):
+                unit = (b"PX" if name.startswith(b"P") else b"EX") + b"AT" * name.endswith(b"AT")
+            is_time = unit in (b"EX", b"PX", b"EXAT", b"PXAT")
+            if not is_time or not re.fullmatch(rb"[1-9]\d*", words[place]):
+                continue
+            overflows = int(words[place]) > 1 << 62 and unit != b"PXAT"
+            if not overflows and not (unit.endswith(b"AT") and self.chance(0.1) and words[place] == b"1"):
+                seconds = self.ttls.pop() + (now if unit.endswith(b"AT") else 0)
+                words[place] = b"%d" % (seconds * (1_000 if unit.startswith(b"P") else 1))
+
+    def command(self, now: int, is_atomic: bool) -> list[bytes]:
+        template = self.random.choice(TEMPLATES)
+        spans_tags = template[0] in MULTI_KEY and not is_atomic and self.chance(0.5)
+        words = self.fill(template, KEYS if spans_tags else self.keys)
+        if self.chance(0.2):
+            self.mutate(words)
+        self.fix_times(words, now)
+        return words
+
+    def script(self, now: int) -> list[Command]:
+        source = self.random.choice(SCRIPTS)
+        command = self.command(now, True)
+        # The second call would compare a TTL with itself.
+        if source.count(PCALL) > 1 and b"EXPIRE" in command[0].upper():
+            source = SCRIPTS[0]
+        arguments = [b"3", *self.keys, *command]
+        suffix = b"_RO" if self.chance(0.2) else b""
+        if self.chance(0.8):
+            return [[b"EVAL" + suffix, source, *arguments]]
+        digest = hashlib.sha1(source).hexdigest().encode()
+        return [[b"SCRIPT", b"LOAD", source], [b"EVALSHA" + suffix, digest, *arguments]]
+
+    def commands(self, now: int, count: int, is_atomic: bool) -> list[Command]:
+        commands: list[Command] = []
+        for _ in range(count):
+            draw = self.random.random()
+            if draw < 0.12:
+                commands += self.script(now)
+            elif draw < 0.17:
+                templates = CONNECTION_TEMPLATES
+                commands.append(self.fill(self.random.choice(templates), self.keys))
+            elif draw < 0.20 and not is_atomic:
+                pattern = self.random.choice(PATTERNS)
+                options = self.random.choice([b"", b"TYPE string", b"TYPE set", b"TYPE no", b"COUNT"])
+                scan = [b"SCAN", b"0", b"MATCH", pattern, b"COUNT", b"1000", *options.split()]
+                commands.append(self.random.choice([[b"DBSIZE"], [b"KEYS", pattern], scan]))
+            elif draw < 0.27:
+                # Runs on one key are merged.
+                key, name = self.random.choice(self.keys), self.random.choice([b"INCRBY", b"SET"])
+                commands += [[name, key, self.random.choice(INTEGERS)] for _ in range(3)]
+            else:
+                commands.append(self.command(now, is_atomic))
+        return commands
+
+    def transaction(self, now: int) -> list[Command]:
+        commands = self.commands(now, self.random.randint(0, 6), True)
+        if self.chance(0.05):
+            nested = self.random.choice([[b"MULTI"], [b"WATCH", self.keys[0]]])
+            commands.insert(self.random.randint(0, len(commands)), nested)
+        return [[b"MULTI"], *commands, [b"DISCARD" if self.chance(0.05) else b"EXEC"]]
+
+    def interference(self) -> list[Command]:
+        """Commands that clearly change a key or clearly do not (WATCH and no-op writes)."""
+        key = self.random.choice(self.keys)
+        return self.random.choice(
+            [
+                [[b"SET", key, b"1"]],
+                [[b"SET", key, b"1"], [b"DEL", key]],
+                [[b"MULTI"], [b"SET", key, b"1"], [b"DEL", key], [b"EXEC"]],
+                [[b"DEL", key]],
+                [[b"INCR", key]],
+                [[b"SETNX", key, b"2"]],
+                [[b"PERSIST", key]],
+                [[b"EXPIRE", key, b"%d" % self.ttls.pop()]],
+                [[b"RENAME", key, self.random.choice(self.keys)]],
+                [[b"GET", key]],
+            ]
+        )
+
+    def batch(self, now: int) -> list[Step]:
+        """A batch starts without keys, and gives some of them values first."""
+        steps = [Step(0, [[b"HELLO", self.random.choice([b"2", b"3"])]])]
+        for key in KEYS:
+            if self.chance(0.6 if key in self.keys else 0.3):
+                ttl = [b"EX", b"%d" % self.ttls.pop()] if self.chance(0.3) else []
+                steps[0].commands.append([b"SET", key, self.word(b"v", []), *ttl])
+        match self.random.choice(["single", "pipeline", "multi", "watch"]):
+            case "single":
+                steps += [Step(0, [it]) for it in self.commands(now, 4, False)]
+            case "pipeline":
+                steps.append(Step(0, self.commands(now, self.random.randint(2, 12), False)))
+            case "multi":
+                steps.append(Step(0, self.transaction(now)))
+            case _:
+                steps.append(Step(0, [self.fill([b"WATCH", b"k", b"?k"], self.keys)]))
+                steps.append(Step(self.random.randint(0, 1), self.interference()))
+                steps.append(Step(0, self.transaction(now)))
+        return steps
