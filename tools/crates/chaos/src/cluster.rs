@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -214,6 +214,16 @@ impl Stage {
     /// A command of the client role with the administrator's certificate.
     pub fn admin_command(&self) -> Command {
         self.lock().cluster.client(ADMIN)
+    }
+
+    /// A command of the client role with an ordinary client's certificate.
+    pub fn client_command(&self) -> Command {
+        self.lock().cluster.client(CLIENT)
+    }
+
+    /// The absolute path of the cluster's files.
+    pub fn directory(&self) -> PathBuf {
+        self.lock().cluster.directory().to_owned()
     }
 
     /// A client whose sockets are in the network of `node`.

@@ -322,6 +322,7 @@ mod tests {
             recoveries: Vec::new(),
             traffic: Traffic::default(),
             history: History::default(),
+            apps: None,
         }
     }
 

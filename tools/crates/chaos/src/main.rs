@@ -5,6 +5,7 @@
 //! for the end of the run, a signal or the time limit, and then ends all processes. If this process
 //! is killed, the kernel ends them.
 
+mod apps;
 mod audit;
 mod cluster;
 mod disks;
@@ -46,6 +47,11 @@ use crate::verdict::Verdict;
 /// write exactly once and in order, and the archive must have no gap, unless all replicas of a key
 /// set restarted or `watch_history` overflowed. Afterwards `--restores` random moments are restored
 /// into new clusters and compared with the history.
+///
+/// Two Redis sidecars stall for longer than their timeout while they serve pipelines, MSET and
+/// transfers: no command may be lost, duplicated or reordered. Three `tandem lock` contenders get
+/// signals and partitions: no two commands may overlap, and fencing tokens must increase. These
+/// workloads and their faults are part of every run, whatever `--nemesis` says.
 ///
 /// With `--nemesis power` the power is cut `--rounds` times, often shortly after some or all
 /// processes were killed: nothing that was acknowledged may be gone when they are back. As root

@@ -1,9 +1,13 @@
-//! The nodes on the network: the metaserver, the servers, the tester's clients and its observer.
+//! The nodes on the network: the metaserver, the servers, the clients and the observer.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
 use tandem::protocol::types::ServerId;
+
+/// The number of Redis sidecars, and of `tandem lock` contenders.
+pub const SIDECARS: u8 = 2;
+pub const CONTENDERS: u8 = 3;
 
 /// A node with a network of its own. Numbers count from 1.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
@@ -11,6 +15,10 @@ pub enum Node {
     Meta,
     Server(u8),
     Client(u8),
+    /// A Redis sidecar and its clients.
+    Sidecar(u8),
+    /// Runs `tandem lock`.
+    Contender(u8),
     /// Asks for the status; no fault ever affects its links.
     Observer,
 }
@@ -23,7 +31,10 @@ impl Node {
     /// All nodes of a run.
     pub fn all(servers: u8, clients: u8) -> Vec<Node> {
         let servers = (1..=servers).map(Node::Server);
-        let clients = (1..=clients).map(Node::Client);
+        let clients = (1..=clients)
+            .map(Node::Client)
+            .chain((1..=SIDECARS).map(Node::Sidecar))
+            .chain((1..=CONTENDERS).map(Node::Contender));
         [Node::Meta].into_iter().chain(servers).chain(clients).chain([Node::Observer]).collect()
     }
 
@@ -33,6 +44,8 @@ impl Node {
             Node::Server(number) => (1, number),
             Node::Client(number) => (2, number),
             Node::Observer => (3, 1),
+            Node::Sidecar(number) => (4, number),
+            Node::Contender(number) => (5, number),
         };
         IpAddr::V4(Ipv4Addr::new(10, 77, kind, number))
     }
@@ -45,6 +58,8 @@ impl Node {
             [10, 77, 1, number] => Some(Node::Server(number)),
             [10, 77, 2, number] => Some(Node::Client(number)),
             [10, 77, 3, 1] => Some(Node::Observer),
+            [10, 77, 4, number] => Some(Node::Sidecar(number)),
+            [10, 77, 5, number] => Some(Node::Contender(number)),
             _ => None,
         }
     }
@@ -55,6 +70,8 @@ impl Node {
             Node::Meta => "meta".to_owned(),
             Node::Server(number) => format!("s{number}"),
             Node::Client(number) => format!("c{number}"),
+            Node::Sidecar(number) => format!("sidecar-{number}"),
+            Node::Contender(number) => format!("contender-{number}"),
             Node::Observer => "observer".to_owned(),
         }
     }
@@ -66,6 +83,8 @@ impl fmt::Display for Node {
             Node::Meta => f.write_str("meta"),
             Node::Server(number) => write!(f, "server {number}"),
             Node::Client(number) => write!(f, "client {number}"),
+            Node::Sidecar(number) => write!(f, "sidecar {number}"),
+            Node::Contender(number) => write!(f, "contender {number}"),
             Node::Observer => f.write_str("observer"),
         }
     }
@@ -99,7 +118,7 @@ mod tests {
     #[test]
     fn addresses_name_nodes() {
         let nodes = Node::all(3, 2);
-        assert_eq!(nodes.len(), 7);
+        assert_eq!(nodes.len(), 12);
         for node in nodes {
             assert_eq!(Node::of(node.address()), Some(node));
         }

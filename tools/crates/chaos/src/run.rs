@@ -15,6 +15,7 @@ use tandem::protocol::types::KeySet;
 use tandem_history::History;
 use tandem_local::{Plan, wait};
 
+use crate::apps::{self, Apps};
 use crate::audit::{self, Followers, Recording};
 use crate::cluster::{Stage, complaints};
 use crate::disks::{self, Disks, Syncs};
@@ -61,6 +62,8 @@ pub struct Outcome {
     pub recoveries: Vec<RecoverySeen>,
     pub traffic: Traffic,
     pub history: History,
+    /// None if the applications could not be controlled.
+    pub apps: Option<apps::Report>,
 }
 
 /// Does the whole run.
@@ -109,6 +112,9 @@ pub fn run(arguments: &Arguments, seed: u64, verdict: &Verdict) -> Result<Summar
     for line in complaints(&folder.join("logs"))? {
         verdict.note(format!("a log tells of what must not be: {line}"));
     }
+    if let Some(apps) = &outcome.apps {
+        apps.judge(verdict);
+    }
     let findings = judge::judge(&outcome, verdict);
     let audit = recording.map(|it| audit::audit(arguments, &outcome, it, verdict)).transpose()?;
     let summary = Summary::new(arguments, &outcome, &findings, audit.as_ref(), verdict.broken());
@@ -138,6 +144,7 @@ fn torture(
     stage.watch(verdict.clone(), stop.clone())?;
     let mut load = Load::new(history, arguments.key_sets, seed, verdict.clone())?;
     let followers = Followers::start(arguments, seed, &stage, verdict)?;
+    let apps = Apps::start(&stage, &board, verdict, seed)?;
     let begin = clock::now();
     populate(arguments, &stage, &mut load)?;
     let length = Duration::from_secs(u64::from(arguments.seconds));
@@ -162,6 +169,7 @@ fn torture(
         verdict.note(format!("{error:#}"));
         None
     });
+    apps.heal();
     board.heal();
     let chaos_end = clock::now();
     println!("  {:7.1} s  healed", seconds(chaos_end.since(begin)));
@@ -176,6 +184,7 @@ fn torture(
     let (aged, old) = load.aged_reads();
     println!("  {aged} reads allowed an old value, and {old} got one");
     read_all(&stage, &load, verdict)?;
+    let apps = apps.finish().inspect_err(|error| verdict.note(format!("{error:#}"))).ok();
     let recording = Some(followers).filter(|_| !verdict.is_broken()).and_then(|followers| {
         let finished = followers.finish(&stage, load.take_other_writes());
         finished.inspect_err(|error| verdict.note(format!("{error:#}"))).ok()
@@ -198,6 +207,7 @@ fn torture(
         recoveries: observer.recoveries(),
         traffic: board.traffic(),
         history: load.close()?,
+        apps,
     };
     Ok((outcome, recording))
 }

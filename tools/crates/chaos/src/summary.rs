@@ -7,6 +7,7 @@ use tandem::protocol::time::{Span, Time};
 use tandem_history::Tally;
 
 use crate::Arguments;
+use crate::apps;
 use crate::audit::Report;
 use crate::judge::{Findings, Pause, longest};
 use crate::load::Ending;
@@ -34,7 +35,9 @@ impl Summary {
     ) -> Summary {
         let mut value = value(arguments, outcome, findings, &broken);
         value["audit"] = audit.map(Report::value).into();
+        value["apps"] = outcome.apps.as_ref().map(apps::Report::value).into();
         let mut lines = lines(outcome, findings);
+        lines.extend(outcome.apps.iter().flat_map(apps::Report::lines));
         match audit {
             Some(audit) => lines.extend(audit.lines()),
             None => lines.push("watch and archive: not checked, because the run failed".to_owned()),

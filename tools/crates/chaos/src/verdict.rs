@@ -6,6 +6,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// Further failures are not recorded.
 const KEPT_MAX: usize = 100;
 
+/// The most failures that one check reports.
+const PER_CHECK_MAX: usize = 5;
+
 /// All failures of a run; clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct Verdict {
@@ -21,6 +24,16 @@ impl Verdict {
         if !closed && broken.len() < KEPT_MAX && !broken.contains(&words) {
             eprintln!("  BROKEN: {words}");
             broken.push(words);
+        }
+    }
+
+    /// Notes the first few `failures` of one check, and the number of the others.
+    pub fn note_all(&self, subject: &str, failures: &[String]) {
+        for failure in failures.iter().take(PER_CHECK_MAX) {
+            self.note(format!("{subject}: {failure}"));
+        }
+        if failures.len() > PER_CHECK_MAX {
+            self.note(format!("{subject}: {} more failures", failures.len() - PER_CHECK_MAX));
         }
     }
 

@@ -6,6 +6,7 @@
 //!
 //! - Events of a key set arrive in revision order, and none arrives twice.
 //! - Every event is an acknowledged write, an unknown write (used once), or the end of a TTL.
+//!   Changes of the applications' keys are accepted as delivered: `apps` checks their values.
 //! - Every change in the log was delivered, unless a restart skipped it.
 //! - A restart follows a documented loss of history.
 
@@ -18,6 +19,7 @@ use tandem_history::Text;
 use super::limits::HistoryLosses;
 use super::watcher::{Event, Observation};
 use super::{Change, Effect, Write};
+use crate::apps;
 
 /// The logs of all key sets.
 pub struct CommitLog {
@@ -35,7 +37,7 @@ pub struct SetLog {
 }
 
 pub struct Commit {
-    /// None for an expiry.
+    /// None for an expiry, and for a write of an application.
     pub invoked: Option<Time>,
     pub acknowledged: Option<Time>,
 }
@@ -129,7 +131,16 @@ impl SetLog {
     fn explain(&mut self, event: &Observation, has_restarted: bool) -> Result<(), String> {
         let Observation { key, value, revision, .. } = event;
         let unwritten = || Err(format!("{} was never written", describe(event)));
-        if self.commits.contains_key(revision) {
+        // Further keys of an application's transaction share the revision of its first key.
+        let commit = self.commits.get(revision);
+        if apps::owns(key.as_bytes()) && commit.is_none_or(|it| it.invoked.is_none()) {
+            let put = |value| Effect::Put { value, ttl_ms: apps::ttl_ms(key) };
+            let effect = value.clone().map_or(Effect::Delete, put);
+            let commit = Commit { invoked: None, acknowledged: None };
+            self.insert(*revision, commit, vec![Change { key: key.clone(), effect }]);
+            return Ok(());
+        }
+        if commit.is_some() {
             let effect = self.versions.get(key).and_then(|it| it.get(revision));
             let matches = effect.is_some_and(|it| it.value() == value.as_ref());
             return if matches { Ok(()) } else { unwritten() };
@@ -326,6 +337,16 @@ mod tests {
         fails("never written", |it| it.push(deleted("a", 9)));
         fails("never written", |it| it.push(deleted("long", 9)));
         fails("without a restart", |it| it.push(Event::Present(observation("a", Some("2"), 3))));
+    }
+
+    #[test]
+    fn an_application_s_changes_need_no_known_write_but_an_order_and_their_own_revision() {
+        let transaction = [changed("~app/a", "1", 9), changed("~app/b", "1", 9)];
+        let none = HistoryLosses::default();
+        assert_eq!(failures(&none, |it| it.extend(transaction.clone())), [""; 0]);
+        fails("delivered twice", |it| it.extend([&transaction[..], &transaction].concat()));
+        fails("delivered after op 9", |it| it.insert(0, changed("~app/a", "1", 9)));
+        fails("never written", |it| it.push(changed("~app/a", "1", 8)));
     }
 
     #[test]

@@ -32,6 +32,7 @@ use tandem::sim::rng::Rng;
 use tandem_local::Place;
 
 use crate::Arguments;
+use crate::apps;
 use crate::cluster::Stage;
 use crate::nemesis::Kind;
 use crate::nodes::Node;
@@ -44,9 +45,6 @@ use limits::HistoryLosses;
 use watcher::{Event, Watcher};
 
 pub use writes::{Acknowledgement, Change, Effect, Write};
-
-/// The most failures that one check reports.
-const FAILURES_MAX: usize = 5;
 
 /// The running watcher and archiver.
 pub struct Followers {
@@ -123,7 +121,7 @@ pub fn audit(
     recording: Recording,
     verdict: &Verdict,
 ) -> Result<Report> {
-    let Recording { mut writes, events, archive, end } = recording;
+    let Recording { mut writes, mut events, archive, end } = recording;
     let mut report = Report {
         transactions: writes.iter().filter(|it| it.is_committed_transaction()).count(),
         archiver_restarts: archive.restarts,
@@ -131,23 +129,22 @@ pub fn audit(
     };
     writes.extend(writes::of_history(&outcome.history, outcome.key_sets));
     let losses = HistoryLosses::new(&outcome.faults, &outcome.fortunes, &writes);
-    let note = |subject: &str, failures: Vec<String>| {
-        for failure in failures.iter().take(FAILURES_MAX) {
-            verdict.note(format!("{subject}: {failure}"));
-        }
-        if failures.len() > FAILURES_MAX {
-            verdict.note(format!("{subject}: {} more failures", failures.len() - FAILURES_MAX));
-        }
-    };
+    // The watch is the only record of the applications' changes, and a restart leaves gaps in it.
+    let has_restarted = events.iter().any(|it| matches!(it, Event::Restarted { .. }));
+    let is_audited = |key: &str| !(has_restarted && apps::owns(key.as_bytes()));
+    report.count_events(&events);
+    events.retain(|event| match event {
+        Event::Changed(it) | Event::Present(it) => is_audited(&it.key),
+        Event::Restarted { .. } => true,
+    });
 
     let (log, mut failures) = CommitLog::build(outcome.key_sets, writes, &events, &losses);
     failures.extend(state::check(&log, &watcher::final_state(&events), end));
-    note("watch", failures);
-    report.count_events(&events);
+    verdict.note_all("watch", &failures);
 
     let coverage = Coverage::new(archive.spans, outcome.begin..end);
     report.archive_gaps = coverage.gaps().len();
-    note("archive", coverage.check(&losses));
+    verdict.note_all("archive", &coverage.check(&losses));
 
     let place =
         Place { binary: arguments.binary.clone(), folder: arguments.folder.join("restore") };
@@ -155,7 +152,10 @@ pub fn audit(
     for _ in 0..arguments.restores {
         let Some(moment) = coverage.draw(&mut rng) else { break };
         let failures = match restore::restore(&place, &archive.directory, moment)? {
-            Ok(restored) => state::check(&log, &restored, moment),
+            Ok(mut restored) => {
+                restored.retain(|key, _| is_audited(key));
+                state::check(&log, &restored, moment)
+            }
             Err(refusal) => vec![refusal],
         };
         report.restores += 1;
@@ -163,7 +163,8 @@ pub fn audit(
         let at = crate::summary::seconds(moment.since(outcome.begin));
         let result = if failures.is_empty() { "exact" } else { "WRONG" };
         println!("  {at:7.1} s  restored: {result}");
-        note(&format!("restore of {} ({at} s)", archiver::timestamp(moment)), failures);
+        verdict
+            .note_all(&format!("restore of {} ({at} s)", archiver::timestamp(moment)), &failures);
     }
     if !verdict.is_broken() {
         remove(&archive.directory)?;

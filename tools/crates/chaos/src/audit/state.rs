@@ -181,6 +181,15 @@ mod tests {
     }
 
     #[test]
+    fn a_state_has_whole_transactions_of_the_applications() {
+        let writes = [put("a", "1", 2)];
+        let events = [changed("~app/x", "t", 1), changed("~app/y", "t", 1), changed("a", "1", 2)];
+        assert!(passes(&writes, &events, "~app/x=t ~app/y=t a=1", 500));
+        assert!(!passes(&writes, &events, "~app/x=t", 105));
+        assert!(!passes(&writes, &events, "a=1", 500));
+    }
+
+    #[test]
     fn a_key_keeps_its_ttl() {
         let writes = [put_for("long", "1", LONG_TTL_MS, 1), put_for("short", "1", 900, 2)];
         for keys in ["long=1* short=1*", "long=1*"] {

@@ -98,6 +98,7 @@ fn read(
             shared.keys.was_used(range.set, key)
                 || key == super::ages::COUNTER.as_bytes()
                 || super::transactions::owns(key)
+                || crate::apps::owns(key)
         };
         if let Some(words) = fault(range, records, shared.keys.key_sets, wrote) {
             shared.verdict.note(format!("a page of key set {} {words}", range.set));

@@ -298,6 +298,8 @@ fn role(node: Node) -> Result<Role> {
     match node {
         Node::Meta => Ok(Role::Meta),
         Node::Server(number) => Ok(Role::Server(ServerId(u16::from(number)))),
-        Node::Client(_) | Node::Observer => bail!("{node} is no process of the cluster"),
+        Node::Client(_) | Node::Sidecar(_) | Node::Contender(_) | Node::Observer => {
+            bail!("{node} is no process of the cluster")
+        }
     }
 }

@@ -18,6 +18,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::{Domain, Protocol, Socket, Type};
 use tandem::clock;
 use tandem::protocol::time::Time;
@@ -48,6 +49,10 @@ const TURN_PACKETS: usize = 64;
 /// # Errors
 /// An address cannot be bound.
 pub fn start(board: Board, listening: Vec<SocketAddr>, seed: u64) -> Result<()> {
+    // Each short-lived client leaves a socket behind, so a long run needs many descriptors.
+    let limit = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })
+        .context("raising the limit of open files")?;
     let (ready, started) = std::sync::mpsc::channel();
     std::thread::Builder::new().name("relay".to_owned()).spawn(move || {
         let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {

@@ -1,0 +1,109 @@
+//! What one `tandem lock` process runs, and the fault that hits it while it holds the lock.
+
+use std::fmt;
+
+use rustix::process::Signal;
+use tandem::protocol::time::Span;
+use tandem::sim::rng::Rng;
+
+use super::TTL;
+use crate::apps::Deck;
+use crate::summary::seconds;
+
+const SHORT: Span = Span::from_millis(200);
+
+/// Long enough for the lock to expire and the next command to start, unless the lock is renewed.
+pub const LONG: Span = Span(TTL.0 + Span::from_millis(1_000).0);
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Fault {
+    /// A signal to the `tandem lock` process alone, with its name.
+    Signal(Signal, &'static str),
+    /// The holder is cut off from the cluster.
+    Partition,
+    /// Renewals arrive, but their replies do not.
+    RepliesLost,
+}
+
+const FAULTS: &[Option<Fault>] = &[
+    None,
+    None,
+    Some(Fault::Signal(Signal::TERM, "SIGTERM")),
+    Some(Fault::Signal(Signal::HUP, "SIGHUP")),
+    Some(Fault::Signal(Signal::QUIT, "SIGQUIT")),
+    Some(Fault::Signal(Signal::INT, "SIGINT")),
+    Some(Fault::Signal(Signal::KILL, "SIGKILL")),
+    Some(Fault::Partition),
+    Some(Fault::RepliesLost),
+];
+
+/// What the command does while its worker runs: it waits even after a signal, dies at a signal, or
+/// exits at once.
+const PARENTS: &[&str] = &["waits", "dies", "detaches"];
+
+/// How long the worker takes to exit after a signal; none if it ignores signals.
+const STOPS: &[Option<Span>] = &[Some(SHORT), Some(SHORT), Some(LONG), None];
+
+impl Fault {
+    pub fn name(self) -> &'static str {
+        match self {
+            Fault::Signal(_, name) => name,
+            Fault::Partition => "partition",
+            Fault::RepliesLost => "one-way partition",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Plan {
+    pub fault: Option<Fault>,
+    /// The time from the start of the command to the fault.
+    pub delay: Span,
+    parent: &'static str,
+    stop: Option<Span>,
+}
+
+impl Plan {
+    /// The arguments of `job.sh` after the attempt's number.
+    pub fn arguments(&self) -> [String; 3] {
+        let work = if self.fault.is_some() { LONG + self.delay } else { SHORT };
+        let stop = self.stop.map_or_else(|| "never".to_owned(), |it| seconds(it).to_string());
+        [self.parent.to_owned(), seconds(work).to_string(), stop]
+    }
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [parent, work, stop] = self.arguments();
+        let fault = self.fault.map_or("no fault", Fault::name);
+        write!(f, "{fault}; parent={parent} work={work} stop={stop}")
+    }
+}
+
+/// An endless sequence of plans.
+pub struct Plans {
+    rng: Rng,
+    faults: Deck<Option<Fault>>,
+    parents: Deck<&'static str>,
+    stops: Deck<Option<Span>>,
+}
+
+impl Plans {
+    pub fn new(rng: Rng) -> Plans {
+        Plans {
+            rng,
+            faults: Deck::new(FAULTS),
+            parents: Deck::new(PARENTS),
+            stops: Deck::new(STOPS),
+        }
+    }
+
+    pub fn draw(&mut self) -> Plan {
+        Plan {
+            fault: self.faults.draw(&mut self.rng),
+            delay: self.rng.span(Span::ZERO, SHORT),
+            parent: self.parents.draw(&mut self.rng),
+            stop: self.stops.draw(&mut self.rng),
+        }
+    }
+}

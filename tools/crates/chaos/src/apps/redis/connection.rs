@@ -1,0 +1,160 @@
+//! A blocking Redis connection, and the meaning of the sidecar's replies.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::str::FromStr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use bytes::{Bytes, BytesMut};
+use redis_protocol::resp2::decode::decode;
+use redis_protocol::resp2::encode::extend_encode;
+use redis_protocol::resp2::types::{BytesFrame, OwnedFrame};
+
+/// Far more than the sidecar's timeout for every command of a pipeline, plus a stall.
+const REPLY: Duration = Duration::from_secs(60);
+
+/// A command and its arguments.
+pub type Request = Vec<String>;
+
+/// A request whose arguments contain no spaces.
+pub fn request(line: &str) -> Request {
+    line.split(' ').map(str::to_owned).collect()
+}
+
+/// The outcome of a command.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Outcome<T> {
+    Applied(T),
+    /// `TRYAGAIN`, or a transaction that `WATCH` aborted.
+    NotApplied,
+    /// `UNCERTAIN`: applied at most once, possibly after later commands.
+    Uncertain,
+}
+
+impl<T> Outcome<T> {
+    /// Classifies `reply`; `parse` reads a reply that is no error.
+    ///
+    /// # Errors
+    /// The reply is another error, or `parse` rejects it.
+    pub fn of(reply: &OwnedFrame, parse: impl FnOnce(&OwnedFrame) -> Option<T>) -> Result<Self> {
+        match reply {
+            OwnedFrame::Error(text) if text.starts_with("TRYAGAIN") => Ok(Outcome::NotApplied),
+            OwnedFrame::Error(text) if text.starts_with("UNCERTAIN") => Ok(Outcome::Uncertain),
+            OwnedFrame::Error(text) => bail!("unexpected error reply: {text}"),
+            _ => parse(reply)
+                .map(Outcome::Applied)
+                .ok_or_else(|| anyhow!("unexpected reply: {reply:?}")),
+        }
+    }
+
+    pub fn applied(self) -> Option<T> {
+        match self {
+            Outcome::Applied(result) => Some(result),
+            Outcome::NotApplied | Outcome::Uncertain => None,
+        }
+    }
+}
+
+pub fn ok(reply: &OwnedFrame) -> Option<()> {
+    matches!(reply, OwnedFrame::SimpleString(text) if text == b"OK").then_some(())
+}
+
+pub fn integer(reply: &OwnedFrame) -> Option<u64> {
+    let OwnedFrame::Integer(number) = reply else { return None };
+    u64::try_from(*number).ok()
+}
+
+/// A value that is a decimal number; zero for a missing key.
+pub fn number<T: FromStr + Default>(reply: &OwnedFrame) -> Option<T> {
+    match reply {
+        OwnedFrame::BulkString(text) => str::from_utf8(text).ok()?.parse().ok(),
+        OwnedFrame::Null => Some(T::default()),
+        _ => None,
+    }
+}
+
+/// The reply to an `MGET` of `N` numbers.
+pub fn numbers<T: FromStr + Default, const N: usize>(reply: &OwnedFrame) -> Option<[T; N]> {
+    let OwnedFrame::Array(values) = reply else { return None };
+    values.iter().map(number).collect::<Option<Vec<T>>>()?.try_into().ok()
+}
+
+pub struct Connection {
+    stream: TcpStream,
+    received: Vec<u8>,
+}
+
+impl Connection {
+    /// # Errors
+    /// The socket's options cannot be set.
+    pub fn new(stream: TcpStream) -> Result<Connection> {
+        stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(REPLY))?;
+        Ok(Connection { stream, received: Vec::new() })
+    }
+
+    /// Sends `requests` in one write.
+    ///
+    /// # Errors
+    /// The connection is closed.
+    pub fn send(&mut self, requests: &[Request]) -> Result<()> {
+        let mut bytes = BytesMut::new();
+        for request in requests {
+            let words = request.iter().map(|it| BytesFrame::BulkString(Bytes::from(it.clone())));
+            extend_encode(&mut bytes, &BytesFrame::Array(words.collect()), false)?;
+        }
+        self.stream.write_all(&bytes).context("sending to the sidecar")
+    }
+
+    /// Reads the next `count` replies.
+    ///
+    /// # Errors
+    /// The connection is closed, or a reply is malformed or does not arrive.
+    pub fn receive(&mut self, count: usize) -> Result<Vec<OwnedFrame>> {
+        let mut replies = Vec::with_capacity(count);
+        while replies.len() < count {
+            if let Some((reply, length)) = decode(&self.received).context("decoding a reply")? {
+                self.received.drain(..length);
+                replies.push(reply);
+                continue;
+            }
+            let mut buffer = [0; 4_096];
+            let length = match self.stream.read(&mut buffer) {
+                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
+                read => read.with_context(|| format!("waiting up to {REPLY:?} for a reply"))?,
+            };
+            ensure!(length > 0, "the sidecar closed the connection");
+            self.received.extend_from_slice(&buffer[..length]);
+        }
+        Ok(replies)
+    }
+
+    /// Sends `requests` and reads their replies.
+    ///
+    /// # Errors
+    /// See `send` and `receive`.
+    pub fn pipeline(&mut self, requests: &[Request]) -> Result<Vec<OwnedFrame>> {
+        self.send(requests)?;
+        self.receive(requests.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: only `TRYAGAIN` and `UNCERTAIN` are acceptable errors.
+    //! Method: a reply of each kind to a command that returns an integer.
+
+    use super::*;
+
+    #[test]
+    fn other_errors_and_replies_of_the_wrong_type_fail() {
+        let outcome = |reply| Outcome::of(&reply, integer).ok();
+        let error = |text: &str| outcome(OwnedFrame::Error(text.to_owned()));
+        assert_eq!(outcome(OwnedFrame::Integer(3)), Some(Outcome::Applied(3)));
+        assert_eq!(error("TRYAGAIN timed out"), Some(Outcome::NotApplied));
+        assert_eq!(error("UNCERTAIN timed out"), Some(Outcome::Uncertain));
+        assert_eq!(error("ERR timed out"), None);
+        assert_eq!(outcome(OwnedFrame::Null), None);
+    }
+}

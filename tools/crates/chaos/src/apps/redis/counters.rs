@@ -1,0 +1,90 @@
+//! Pipelined runs of `INCR` on one counter and of `APPEND` on one log, from both sidecars.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use anyhow::{Context, Result};
+use tandem::clock;
+
+use super::connection::{Outcome, integer, request};
+use super::sequence::{Call, check_counter, check_log, entry, new_id, position};
+use super::workload::{Caller, Generations, ReadKey, Tally, Workload, about, lock};
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
+enum Verb {
+    Incr,
+    Append,
+}
+
+pub struct Counters {
+    generations: Generations,
+    calls: Mutex<BTreeMap<(String, Verb), Vec<Call>>>,
+}
+
+impl Counters {
+    pub fn new(key_sets: u16) -> Counters {
+        Counters { generations: Generations::new(key_sets), calls: Mutex::default() }
+    }
+
+    fn key(&self, generation: u64, verb: Verb) -> String {
+        match verb {
+            Verb::Incr => self.generations.key(generation, "counter"),
+            Verb::Append => self.generations.key(generation, "log"),
+        }
+    }
+}
+
+impl Workload for Counters {
+    fn name(&self) -> &'static str {
+        "INCR/APPEND"
+    }
+
+    fn round(&self, caller: &mut Caller) -> Result<Tally> {
+        let generation = self.generations.next();
+        let mut verbs = [Verb::Incr, Verb::Append];
+        verbs.rotate_left(caller.rng.below(2) as usize);
+        let (mut planned, mut requests) = (Vec::new(), Vec::new());
+        for verb in verbs {
+            let key = self.key(generation, verb);
+            for _ in 0..caller.rng.between(2, 4) {
+                let id = new_id();
+                requests.push(request(&match verb {
+                    Verb::Incr => format!("INCR {key}"),
+                    Verb::Append => format!("APPEND {key} {}", entry(id)),
+                }));
+                planned.push((id, key.clone(), verb));
+            }
+        }
+        let sent = clock::now();
+        let replies = caller.own.pipeline(&requests)?;
+        let (answered, mut tally) = (clock::now(), Tally::default());
+        for ((id, key, verb), reply) in planned.into_iter().zip(&replies) {
+            let parse = if verb == Verb::Incr { integer } else { position };
+            let outcome = tally.write(Outcome::of(reply, parse)?);
+            let call = Call { id, sidecar: caller.sidecar, sent, answered, outcome };
+            lock(&self.calls).entry((key, verb)).or_default().push(call);
+        }
+        // Each uncertain increment that was not applied could hide a later duplicate.
+        if tally.uncertain > 0 {
+            self.generations.retire(generation);
+        }
+        Ok(tally)
+    }
+
+    fn check(&self, read: ReadKey<'_>) -> Result<Vec<String>> {
+        let mut failures = Vec::new();
+        for ((key, verb), calls) in lock(&self.calls).iter() {
+            let value = read(key)?;
+            let found = match verb {
+                Verb::Incr if value.is_empty() => check_counter(calls, 0),
+                Verb::Incr => {
+                    let number = value.parse().with_context(|| format!("'{key}' is {value:?}"))?;
+                    check_counter(calls, number)
+                }
+                Verb::Append => check_log(calls, &value),
+            };
+            failures.extend(about(key, found));
+        }
+        Ok(failures)
+    }
+}

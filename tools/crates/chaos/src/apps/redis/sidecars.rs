@@ -1,0 +1,149 @@
+//! The sidecar processes, and the stalls that hit one of them at a time.
+
+use std::net::{Ipv4Addr, TcpStream};
+use std::ops::Range;
+use std::os::unix::process::CommandExt;
+use std::process::Child;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use rustix::process::{Pid, Signal, kill_process};
+use tandem::clock;
+use tandem::protocol::time::Span;
+use tandem::sim::rng::Rng;
+use tandem_local::wait;
+
+use super::connection::Connection;
+use crate::apps::{Deck, Site};
+use crate::nodes::{Edge, Node, SIDECARS};
+use crate::relay::Impairment;
+
+/// The sidecars' `--timeout`.
+pub const TIMEOUT: Span = Span::from_millis(500);
+
+/// The length of a stall: long enough for a command that is sent after its start to time out.
+const STALL: Range<Span> = Span::from_millis(800)..Span::from_millis(1_600);
+
+/// The time between two stalls.
+const REST: Range<Span> = Span::from_millis(500)..Span::from_millis(2_000);
+
+/// The delay of a slow link. Commands still succeed, but those for other servers can overtake them.
+const DELAY: Span = Span::from_millis(150);
+
+/// Each sidecar listens on the loopback device of its own network namespace.
+const PORT: u16 = 6379;
+
+const STARTUP: Duration = Duration::from_secs(30);
+
+const POLL: Duration = Duration::from_millis(20);
+
+#[derive(Clone, Copy, Debug)]
+enum Stall {
+    /// Writes are applied, but the sidecar does not learn it.
+    RepliesLost,
+    /// Writes arrive when QUIC retransmits them, possibly after their timeout.
+    RequestsLost,
+    ServerUnreachable,
+    ServerSlow,
+    /// SIGSTOP.
+    Paused,
+}
+
+const STALLS: &[Stall] = &[
+    Stall::RepliesLost,
+    Stall::RequestsLost,
+    Stall::ServerUnreachable,
+    Stall::ServerSlow,
+    Stall::Paused,
+];
+
+/// The running sidecars; sidecar `n` is at index `n - 1`.
+pub struct Sidecars(Vec<Child>);
+
+impl Sidecars {
+    /// # Errors
+    /// A process cannot start.
+    pub fn start(site: &Site) -> Result<Sidecars> {
+        let start = |number| {
+            let mut command = site.stage.client_command();
+            command.args(["--timeout", &format!("{}ms", TIMEOUT.as_millis())]);
+            command.args(["--resp", &PORT.to_string()]).process_group(0);
+            site.spawn(Node::Sidecar(number), &mut command)
+        };
+        Ok(Sidecars((1..=SIDECARS).map(start).collect::<Result<_>>()?))
+    }
+
+    /// Stalls the sidecars until the cluster is healed; returns the number of stalls.
+    ///
+    /// # Errors
+    /// A process cannot be signalled.
+    pub fn disturb(&self, site: &Site) -> Result<u64> {
+        let (mut rng, mut deck, mut stalls) = (site.rng("stalls"), Deck::new(STALLS), 0);
+        while elapses(site, rng.span(REST.start, REST.end)) {
+            self.stall(site, deck.draw(&mut rng), &mut rng)?;
+            stalls += 1;
+        }
+        Ok(stalls)
+    }
+
+    fn stall(&self, site: &Site, stall: Stall, rng: &mut Rng) -> Result<()> {
+        let number = rng.between(1, SIDECARS.into()) as u8;
+        let (node, length) = (Node::Sidecar(number), rng.span(STALL.start, STALL.end));
+        let server = rng.pick(site.stage.config.servers()).context("a cluster has servers")?;
+        let server = Node::server(server.id);
+        site.record(node, &format!("{stall:?} for {} ms", length.as_millis()))?;
+        let (edges, impairment) = match stall {
+            Stall::RepliesLost => (site.edges_to(node), Impairment::CUT),
+            Stall::RequestsLost => (site.edges_from(node), Impairment::CUT),
+            Stall::ServerUnreachable => (Edge::both(node, server).to_vec(), Impairment::CUT),
+            Stall::ServerSlow => {
+                (vec![Edge::new(node, server)], Impairment { delay: DELAY, ..Default::default() })
+            }
+            Stall::Paused => {
+                let process = Pid::from_child(&self.0[usize::from(number) - 1]);
+                kill_process(process, Signal::STOP).context("pausing a sidecar")?;
+                elapses(site, length);
+                return kill_process(process, Signal::CONT).context("resuming a sidecar");
+            }
+        };
+        let fault = site.board.impose(&edges, impairment);
+        elapses(site, length);
+        site.board.lift(fault);
+        Ok(())
+    }
+
+    /// Kills the sidecars, so that they retransmit nothing while the final values are read.
+    ///
+    /// # Errors
+    /// A sidecar has exited by itself, or cannot be killed.
+    pub fn stop(self) -> Result<()> {
+        for (number, mut child) in (1..).zip(self.0) {
+            if let Some(status) = child.try_wait()? {
+                bail!("{} exited by itself ({status})", Node::Sidecar(number));
+            }
+            child.kill()?;
+            child.wait()?;
+        }
+        Ok(())
+    }
+}
+
+/// Connects to the sidecar `number` as soon as it listens.
+///
+/// # Errors
+/// It does not listen in time.
+pub fn connect(site: &Site, number: u8) -> Result<Connection> {
+    let node = Node::Sidecar(number);
+    let connect = || TcpStream::connect((Ipv4Addr::LOCALHOST, PORT)).map_err(|it| it.to_string());
+    let what = format!("a connection to {node}");
+    Connection::new(site.stage.topology.on(node, || wait::until(&what, STARTUP, connect))??)
+}
+
+/// Waits for `span`; returns false as soon as the cluster is healed.
+fn elapses(site: &Site, span: Span) -> bool {
+    let end = clock::now() + span;
+    while site.healed().is_none() && clock::now() < end {
+        std::thread::sleep(POLL);
+    }
+    site.healed().is_none()
+}

@@ -1,0 +1,126 @@
+//! What all Redis workloads have in common: their clients, their keys and their counts.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use anyhow::Result;
+use tandem::protocol::types::KeySet;
+use tandem::sim::rng::Rng;
+use tandem_local::key_in;
+
+use super::connection::{Connection, Outcome};
+use crate::apps::PREFIX;
+
+/// Rounds after which a workload moves to new keys.
+const ROUNDS_PER_GENERATION: u64 = 24;
+
+/// Reads a key without a sidecar; a missing key is empty.
+pub type ReadKey<'a> = &'a dyn Fn(&str) -> Result<String>;
+
+/// A workload with one client at each sidecar.
+pub trait Workload: Send + Sync {
+    /// Its name in the summary.
+    fn name(&self) -> &'static str;
+
+    /// Sends a few commands, and records their outcomes.
+    ///
+    /// # Errors
+    /// The connection failed, or a reply was unexpected.
+    fn round(&self, caller: &mut Caller) -> Result<Tally>;
+
+    /// The failures in the recorded outcomes and the final values.
+    ///
+    /// # Errors
+    /// A final value cannot be read.
+    fn check(&self, read: ReadKey<'_>) -> Result<Vec<String>>;
+}
+
+/// A client of a workload.
+pub struct Caller {
+    /// The number of its sidecar.
+    pub sidecar: u8,
+    pub own: Connection,
+    /// A connection to the other sidecar.
+    pub other: Connection,
+    pub rng: Rng,
+}
+
+/// Counts of commands by their outcome.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct Tally {
+    pub applied: u64,
+    pub not_applied: u64,
+    pub uncertain: u64,
+    pub reads: u64,
+    pub failed_reads: u64,
+}
+
+impl Tally {
+    /// Counts a write, and returns its outcome.
+    pub fn write<T>(&mut self, outcome: Outcome<T>) -> Outcome<T> {
+        match outcome {
+            Outcome::Applied(_) => self.applied += 1,
+            Outcome::NotApplied => self.not_applied += 1,
+            Outcome::Uncertain => self.uncertain += 1,
+        }
+        outcome
+    }
+
+    /// Counts a read, and returns its result.
+    pub fn read<T>(&mut self, outcome: Outcome<T>) -> Option<T> {
+        let result = outcome.applied();
+        self.reads += u64::from(result.is_some());
+        self.failed_reads += u64::from(result.is_none());
+        result
+    }
+
+    pub fn add(&mut self, other: Tally) {
+        self.applied += other.applied;
+        self.not_applied += other.not_applied;
+        self.uncertain += other.uncertain;
+        self.reads += other.reads;
+        self.failed_reads += other.failed_reads;
+    }
+
+    /// Whether something was written, and every command succeeded.
+    pub fn is_success(&self) -> bool {
+        self.applied > 0 && self.not_applied + self.uncertain + self.failed_reads == 0
+    }
+}
+
+/// The keys of a workload. They change regularly, so that values stay short and every key set gets
+/// its turn. All keys of a generation are in one key set.
+pub struct Generations {
+    key_sets: u16,
+    rounds: AtomicU64,
+}
+
+impl Generations {
+    pub fn new(key_sets: u16) -> Generations {
+        Generations { key_sets, rounds: AtomicU64::new(0) }
+    }
+
+    /// The generation of the next round.
+    pub fn next(&self) -> u64 {
+        self.rounds.fetch_add(1, Ordering::Relaxed) / ROUNDS_PER_GENERATION
+    }
+
+    /// Ends `generation` early.
+    pub fn retire(&self, generation: u64) {
+        self.rounds.fetch_max((generation + 1) * ROUNDS_PER_GENERATION, Ordering::Relaxed);
+    }
+
+    pub fn key(&self, generation: u64, name: &str) -> String {
+        let set = KeySet((generation % u64::from(self.key_sets)) as u16);
+        key_in(set, self.key_sets, &format!("{PREFIX}{name}-{generation}"))
+    }
+}
+
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Prefixes each failure with the key that it concerns.
+pub fn about(key: &str, failures: Vec<String>) -> impl Iterator<Item = String> {
+    failures.into_iter().map(move |it| format!("'{key}': {it}"))
+}
