@@ -4,7 +4,7 @@
 //! time during which a machine is suspended. So a primary that wakes up knows that its leases are
 //! over.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 #[cfg(feature = "hooks")]
 use std::{cell::Cell, marker::PhantomData, rc::Rc};
 
@@ -25,6 +25,14 @@ pub fn now() -> Time {
     let seconds = u64::try_from(reading.tv_sec).expect("the time since boot is positive");
     let nanoseconds = u64::try_from(reading.tv_nsec).expect("a fraction of a second is positive");
     Time(seconds * 1_000_000_000 + nanoseconds)
+}
+
+/// The processor time that the calling thread has used.
+#[must_use]
+pub fn thread_time() -> Duration {
+    #[expect(clippy::disallowed_methods, reason = "this is the one place that reads it")]
+    let reading = clock_gettime(ClockId::ThreadCPUTime);
+    Duration::try_from(reading).expect("processor time is positive")
 }
 
 /// The wall clock in UTC, for messages to people and the validity of certificates. It may step

@@ -27,6 +27,17 @@ pub enum Reply {
     Map(Vec<(Reply, Reply)>),
     /// What concerns a subscription.
     Push(Vec<Reply>),
+    /// A status reply with a script's own text.
+    Status(Bytes),
+    /// This and the following types exist in RESP3 only, and fall back to those of RESP2.
+    Boolean(bool),
+    Double(f64),
+    BigNumber(Bytes),
+    Verbatim {
+        format: [u8; 3],
+        text: Bytes,
+    },
+    Set(Vec<Reply>),
 }
 
 impl Reply {
@@ -52,19 +63,25 @@ impl Reply {
     pub fn write(&self, version: Version, out: &mut BytesMut) {
         match (self, version) {
             (Reply::Word(word), _) => line(out, b'+', word.as_bytes()),
-            (Reply::Error(words), _) => {
-                // A line ends the error, whatever the words quote.
-                let words: String =
-                    words.chars().map(|it| if it < ' ' { ' ' } else { it }).collect();
-                line(out, b'-', words.as_bytes());
-            }
+            (Reply::Status(text), _) => line(out, b'+', &one_line(text)),
+            (Reply::Error(words), _) => line(out, b'-', &one_line(words.as_bytes())),
             (Reply::Number(number), _) => head(out, b':', *number),
-            (Reply::Text(text), _) => {
-                out.reserve(text.len() + 32);
-                head(out, b'$', text.len() as i64);
-                out.extend_from_slice(text);
-                out.extend_from_slice(b"\r\n");
+            (Reply::Boolean(flag), Version::Two) => head(out, b':', i64::from(*flag)),
+            (Reply::Boolean(flag), Version::Three) => {
+                line(out, b'#', if *flag { b"t" } else { b"f" });
             }
+            (Reply::Double(number), Version::Two) => bulk(out, double_text(*number).as_bytes()),
+            (Reply::Double(number), Version::Three) => {
+                line(out, b',', double_text(*number).as_bytes());
+            }
+            (Reply::BigNumber(digits), Version::Two) => bulk(out, &one_line(digits)),
+            (Reply::BigNumber(digits), Version::Three) => line(out, b'(', &one_line(digits)),
+            (Reply::Verbatim { format, text }, Version::Three) => {
+                head(out, b'=', (format.len() + 1 + text.len()) as i64);
+                out.extend_from_slice(format);
+                line(out, b':', text);
+            }
+            (Reply::Text(text) | Reply::Verbatim { text, .. }, _) => bulk(out, text),
             (Reply::Null, Version::Two) => out.extend_from_slice(b"$-1\r\n"),
             (Reply::NullList, Version::Two) => out.extend_from_slice(b"*-1\r\n"),
             (Reply::Null | Reply::NullList, Version::Three) => out.extend_from_slice(b"_\r\n"),
@@ -72,7 +89,11 @@ impl Reply {
                 head(out, b'>', replies.len() as i64);
                 replies.iter().for_each(|it| it.write(version, out));
             }
-            (Reply::List(replies) | Reply::Push(replies), _) => {
+            (Reply::Set(replies), Version::Three) => {
+                head(out, b'~', replies.len() as i64);
+                replies.iter().for_each(|it| it.write(version, out));
+            }
+            (Reply::List(replies) | Reply::Push(replies) | Reply::Set(replies), _) => {
                 head(out, b'*', replies.len() as i64);
                 replies.iter().for_each(|it| it.write(version, out));
             }
@@ -88,6 +109,39 @@ impl Reply {
             }
         }
     }
+}
+
+/// A number as Redis prints it: the shortest digits that identify it, with an exponent if it is
+/// very large or has a long fraction.
+#[must_use]
+pub fn double_text(number: f64) -> String {
+    if number.is_nan() {
+        return "nan".to_owned();
+    }
+    if number != 0.0 && number.fract() == 0.0 && number.abs() <= (1_u64 << 62) as f64 {
+        return (number as i64).to_string();
+    }
+    let scientific = format!("{number:e}");
+    let Some((mantissa, exponent)) = scientific.split_once('e') else { return scientific };
+    let exponent: i32 = exponent.parse().expect("an exponent is an integer");
+    let digits = mantissa.bytes().filter(u8::is_ascii_digit).count() as i32;
+    let is_plain = match digits - 1 - exponent {
+        ..=0 => exponent < digits + 7,
+        decimals => decimals < 7 || exponent.abs() < 4,
+    };
+    if is_plain { number.to_string() } else { format!("{mantissa}e{exponent:+}") }
+}
+
+/// Replaces line breaks, which would end the reply early.
+fn one_line(text: &[u8]) -> Vec<u8> {
+    text.iter().map(|&it| if matches!(it, b'\r' | b'\n') { b' ' } else { it }).collect()
+}
+
+fn bulk(out: &mut BytesMut, text: &[u8]) {
+    out.reserve(text.len() + 32);
+    head(out, b'$', text.len() as i64);
+    out.extend_from_slice(text);
+    out.extend_from_slice(b"\r\n");
 }
 
 fn line(out: &mut BytesMut, kind: u8, text: &[u8]) {

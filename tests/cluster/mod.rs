@@ -50,6 +50,7 @@ mod restore;
 mod revisions;
 mod rolling;
 mod scratch;
+mod scripts;
 mod services;
 mod shell;
 mod silence;

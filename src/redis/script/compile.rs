@@ -1,0 +1,139 @@
+//! Compiles a script's source, within a time limit.
+//!
+//! The interpreter only loads bytecode that this file produced. Lua's compiler cannot be
+//! interrupted, and takes quadratic time for long chains of conditions and for constants with
+//! colliding hashes. Long scripts are therefore compiled on a thread that can be abandoned.
+
+use std::cell::Cell;
+use std::sync::mpsc::sync_channel;
+use std::thread::{Builder, JoinHandle};
+use std::time::Duration;
+
+use bytes::Bytes;
+use mlua::chunk::ChunkMode;
+use mlua::{Lua, LuaOptions, StdLib};
+
+use super::budget::BYTES_MAX;
+use crate::redis::reply::Reply;
+use crate::redis::request;
+
+/// How Lua's messages refer to the script.
+pub const CHUNK_NAME: &str = "@user_script";
+
+/// Up to this length, even quadratic time is a few milliseconds.
+const INLINE_BYTES_MAX: usize = 16 << 10;
+
+const COMPILE_TIME_MAX: Duration = Duration::from_millis(300);
+
+/// Without this limit, a chain of conditions could occupy the abandoned thread for a minute.
+const JUMPS_MAX: usize = 20_000;
+
+thread_local! {
+    /// The thread that exceeded the time limit last. No other is started while it runs.
+    static ABANDONED: Cell<Option<JoinHandle<()>>> = const { Cell::new(None) };
+}
+
+/// A compiled script.
+#[derive(Debug, PartialEq)]
+pub struct Program {
+    pub source: Bytes,
+    pub bytecode: Vec<u8>,
+    pub writes: Writes,
+}
+
+/// What a script's `#!lua` line says about writes.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Writes {
+    /// The script has no such line.
+    Undeclared,
+    Possible,
+    Forbidden,
+}
+
+/// Compiles a script, or returns the error reply.
+pub fn compile(source: &[u8]) -> Result<Program, Reply> {
+    // A slice of the request would keep the whole request in the cache.
+    let source = Bytes::copy_from_slice(source);
+    let (writes, body) = if source.starts_with(b"#!") {
+        let end = source.iter().position(|it| *it == b'\n');
+        let end = end.ok_or_else(|| Reply::error("ERR Invalid script shebang"))?;
+        // The body keeps the line break, so that line numbers are right.
+        (shebang(&source[..end])?, source.slice(end..))
+    } else {
+        (Writes::Undeclared, source.clone())
+    };
+    let bytecode = if body.len() <= INLINE_BYTES_MAX { bytecode(&body) } else { on_thread(body) };
+    let bytecode = bytecode.map_err(|cause| {
+        Reply::Error(format!("ERR Error compiling script (new function): {cause}"))
+    })?;
+    Ok(Program { source, bytecode, writes })
+}
+
+fn shebang(line: &[u8]) -> Result<Writes, Reply> {
+    let refuse = |cause: &str, word: &[u8], end: &str| {
+        Err(Reply::Error(format!("ERR {cause}{}{end}", String::from_utf8_lossy(word))))
+    };
+    let words = request::words(line).unwrap_or_default();
+    let Some(engine) = words.first().and_then(|it| it.strip_prefix(b"#!")) else {
+        return Err(Reply::error("ERR Invalid engine in script shebang"));
+    };
+    let mut writes = Writes::Possible;
+    for option in &words[1..] {
+        let Some(flags) = option.strip_prefix(b"flags=") else {
+            return refuse("Unknown lua shebang option: ", option, "");
+        };
+        for flag in flags.split(|it| *it == b',').filter(|_| !flags.is_empty()) {
+            match flag {
+                b"no-writes" => writes = Writes::Forbidden,
+                b"allow-oom" | b"allow-stale" | b"no-cluster" | b"allow-cross-slot-keys" => {}
+                _ => return refuse("Unexpected flag in script shebang: ", flag, ""),
+            }
+        }
+    }
+    if !engine.eq_ignore_ascii_case(b"lua") {
+        return refuse("Could not find scripting engine '", engine, "'");
+    }
+    Ok(writes)
+}
+
+fn on_thread(body: Bytes) -> Result<Vec<u8>, String> {
+    let words = body.split(|it| !it.is_ascii_alphabetic() && *it != b'_');
+    if words.filter(|it| matches!(*it, b"and" | b"or" | b"elseif" | b"break")).count() > JUMPS_MAX {
+        return Err(format!("over {JUMPS_MAX} uses of 'and', 'or', 'elseif' and 'break'"));
+    }
+    if let Some(thread) = ABANDONED.take().filter(|it| !it.is_finished()) {
+        ABANDONED.set(Some(thread));
+        return Err("the compiler is still busy with another long script; retry later".into());
+    }
+    let (sender, receiver) = sync_channel(1);
+    let thread = Builder::new().name("lua-compiler".into()).spawn(move || {
+        // After a timeout there is no receiver.
+        let _ = sender.send(bytecode(&body));
+    });
+    let thread = thread.map_err(|error| format!("cannot start a thread: {error}"))?;
+    receiver.recv_timeout(COMPILE_TIME_MAX).unwrap_or_else(|_| {
+        ABANDONED.set(Some(thread));
+        Err(format!("compiling took too long (over {} ms)", COMPILE_TIME_MAX.as_millis()))
+    })
+}
+
+fn bytecode(body: &[u8]) -> Result<Vec<u8>, String> {
+    // The signature of bytecode. Text mode refuses it too, but not with Redis's message.
+    if body.starts_with(b"\x1b") {
+        return Err("user_script:1: unexpected symbol near 'char(27)'".into());
+    }
+    let compile = || {
+        let lua = Lua::new_with(StdLib::NONE, LuaOptions::default())?;
+        // A collection during parsing can free the chunk's name (CVE-2025-49844).
+        lua.gc_stop();
+        lua.set_memory_limit(BYTES_MAX)?;
+        let chunk = lua.load(body).set_name(CHUNK_NAME).set_mode(ChunkMode::Text);
+        let function = chunk.into_function()?;
+        lua.set_memory_limit(0)?;
+        Ok(function.dump(false))
+    };
+    compile().map_err(|error| match error {
+        mlua::Error::SyntaxError { message, .. } => message,
+        other => other.to_string(),
+    })
+}

@@ -1,0 +1,137 @@
+//! The commands `EVAL`, `EVALSHA`, their read-only forms, and `SCRIPT`.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::Script;
+use super::cache::{Cache, Origin};
+use super::compile::{Program, Writes, compile};
+use crate::redis::commands::{is, wrong_count};
+use crate::redis::number::integer;
+use crate::redis::plan::Plan;
+use crate::redis::reply::Reply;
+
+const SOURCE_BYTES_MAX: usize = 1 << 20;
+const DIGEST_BYTES: usize = 40;
+
+const HELP: &[&str] = &[
+    "SCRIPT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "EXISTS <sha1> [<sha1> ...]",
+    "    Return whether the scripts are in the script cache.",
+    "FLUSH [ASYNC|SYNC]",
+    "    Empty the script cache.",
+    "KILL",
+    "    Does nothing: a script is stopped at its time limit.",
+    "LOAD <script>",
+    "    Load a script into the script cache without executing it.",
+    "SHOW <sha1>",
+    "    Show a script from the script cache.",
+    "HELP",
+    "    Print this help.",
+];
+
+thread_local! {
+    /// All connections are on one thread.
+    static CACHE: RefCell<Cache> = RefCell::default();
+}
+
+/// `EVAL`, `EVALSHA`, `EVAL_RO` and `EVALSHA_RO`.
+///
+/// # Errors
+/// The reply to a malformed command, an unknown digest or a script that does not compile.
+pub fn eval(words: &[Bytes]) -> Result<Plan, Reply> {
+    let has_source = is(&words[0], "eval") || is(&words[0], "eval_ro");
+    if !has_source && words[1].len() != DIGEST_BYTES {
+        return Err(no_script());
+    }
+    let count = integer(&words[2]);
+    let count = count.ok_or_else(|| Reply::error("ERR value is not an integer or out of range"))?;
+    let count =
+        usize::try_from(count).map_err(|_| Reply::error("ERR Number of keys can't be negative"))?;
+    let Some((keys, arguments)) = words[3..].split_at_checked(count) else {
+        return Err(Reply::error("ERR Number of keys can't be greater than number of args"));
+    };
+    let program = if has_source { load(&words[1], Origin::Eval)?.1 } else { cached(&words[1])? };
+    let is_read_only = is(&words[0], "eval_ro") || is(&words[0], "evalsha_ro");
+    if is_read_only && program.writes == Writes::Possible {
+        let message = "ERR Can not execute a script with write flag using *_ro command.";
+        return Err(Reply::error(message));
+    }
+    let is_read_only = is_read_only || program.writes == Writes::Forbidden;
+    let (keys, arguments) = (keys.to_vec(), arguments.to_vec());
+    Ok(Plan::Eval(Script { program, keys, arguments, is_read_only }))
+}
+
+/// `SCRIPT`, which takes effect immediately.
+///
+/// # Errors
+/// The error reply.
+pub fn manage(words: &[Bytes]) -> Result<Plan, Reply> {
+    let name = String::from_utf8_lossy(&words[1][..words[1].len().min(128)]);
+    let reply = match (name.to_ascii_lowercase().as_str(), &words[2..]) {
+        ("load", [source]) => Reply::text(load(source, Origin::Load)?.0),
+        ("show", [digest]) => Reply::Text(cached(digest)?.source.clone()),
+        ("exists", digests @ [_, ..]) => CACHE.with_borrow(|cache| {
+            let exists = |it: &Bytes| normalized(it).is_some_and(|it| cache.contains(&it));
+            Reply::List(digests.iter().map(|it| Reply::Number(exists(it).into())).collect())
+        }),
+        ("flush", []) => flush(),
+        ("flush", [mode]) if is(mode, "sync") || is(mode, "async") => flush(),
+        ("flush", _) => Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"),
+        ("kill", []) => Reply::error("NOTBUSY No scripts in execution right now."),
+        ("debug", [mode] | [mode, _]) if is(mode, "no") => Reply::OK,
+        ("debug", [mode] | [mode, _]) if is(mode, "yes") || is(mode, "sync") => {
+            Reply::error("ERR the Lua debugger is not supported")
+        }
+        ("debug", [_, ..]) => Reply::error("ERR Use SCRIPT DEBUG YES/SYNC/NO"),
+        ("help", []) => Reply::List(HELP.iter().copied().map(Reply::Word).collect()),
+        (known @ ("load" | "show" | "exists" | "kill" | "debug" | "help"), _) => {
+            wrong_count(&format!("script|{known}"))
+        }
+        _ => Reply::Error(format!("ERR unknown subcommand '{name}'. Try SCRIPT HELP.")),
+    };
+    match reply {
+        Reply::Error(_) => Err(reply),
+        _ => Ok(Plan::Reply(reply)),
+    }
+}
+
+fn flush() -> Reply {
+    CACHE.take();
+    Reply::OK
+}
+
+/// The digest of a source and its program, which is compiled unless it is cached.
+fn load(source: &[u8], origin: Origin) -> Result<(String, Arc<Program>), Reply> {
+    if source.len() > SOURCE_BYTES_MAX {
+        return Err(Reply::Error(format!("ERR a script has at most {SOURCE_BYTES_MAX} bytes")));
+    }
+    let digest = sha1_smol::Sha1::from(source).digest().to_string();
+    CACHE.with_borrow_mut(|cache| {
+        // SHA-1 collisions are practical, and must not run another client's script.
+        match cache.get(&digest, origin) {
+            Some(program) if program.source == source => Ok((digest, program)),
+            Some(_) => Err(Reply::error("ERR another script has the same SHA-1 digest")),
+            None => {
+                let program = Arc::new(compile(source)?);
+                cache.insert(&digest, program.clone(), origin);
+                Ok((digest, program))
+            }
+        }
+    })
+}
+
+fn cached(digest: &[u8]) -> Result<Arc<Program>, Reply> {
+    let find = |digest: String| CACHE.with_borrow_mut(|cache| cache.get(&digest, Origin::Eval));
+    normalized(digest).and_then(find).ok_or_else(no_script)
+}
+
+fn normalized(digest: &[u8]) -> Option<String> {
+    (digest.len() == DIGEST_BYTES).then(|| String::from_utf8_lossy(digest).to_ascii_lowercase())
+}
+
+fn no_script() -> Reply {
+    Reply::error("NOSCRIPT No matching script.")
+}

@@ -1,0 +1,55 @@
+//! Functions of Lua's `math` library: Redis's random numbers, and bounded `min` and `max`.
+
+use super::native::{Call, Library};
+
+/// The generator of POSIX `lrand48`, so that a seed gives the same numbers as in Redis.
+pub struct Random(u64);
+
+impl Random {
+    pub fn new(state: u64) -> Random {
+        Random(state)
+    }
+
+    /// The state after `srand48`.
+    fn seeded(seed: u32) -> Random {
+        Random((u64::from(seed) << 16) | 0x330e)
+    }
+
+    /// A number in `[0, 1)`.
+    fn next(&mut self) -> f64 {
+        const RANGE: u64 = i32::MAX as u64;
+        self.0 = self.0.wrapping_mul(0x5_deec_e66d).wrapping_add(0xb) & ((1 << 48) - 1);
+        ((self.0 >> 17) % RANGE) as f64 / RANGE as f64
+    }
+}
+
+pub fn define(math: &Library) -> mlua::Result<()> {
+    math.define("random", random)?;
+    math.define("randomseed", |call| {
+        call.host.execution().random = Random::seeded(call.int(1)? as u32);
+        Ok(())
+    })?;
+    // Lua's own versions could convert thousands of long strings without a check of the budget.
+    math.define("min", |call| extreme(call, |number, best| number < best))?;
+    math.define("max", |call| extreme(call, |number, best| number > best))
+}
+
+fn random(call: &Call) -> mlua::Result<f64> {
+    let fraction = call.host.execution().random.next();
+    let (low, high) = match call.count() {
+        0 => return Ok(fraction),
+        1 => (1, call.int(1)?),
+        2 => (call.int(1)?, call.int(2)?),
+        _ => return Err(call.error("wrong number of arguments")),
+    };
+    if low > high {
+        return Err(call.bad_argument(call.count(), "interval is empty"));
+    }
+    Ok((fraction * (high - low + 1) as f64).floor() + low as f64)
+}
+
+fn extreme(call: &Call, is_better: fn(f64, f64) -> bool) -> mlua::Result<f64> {
+    (2..=call.count()).try_fold(call.number(1)?, |best, argument| {
+        call.number(argument).map(|number| if is_better(number, best) { number } else { best })
+    })
+}

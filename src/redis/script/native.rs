@@ -1,0 +1,170 @@
+//! Lua functions that are written in Rust: their shared state and their arguments.
+//!
+//! Arguments are checked as by Lua's auxiliary library, with the same messages.
+
+use std::cell::{RefCell, RefMut};
+use std::rc::Rc;
+use std::time::Duration;
+
+use mlua::{IntoLuaMulti, Lua, LuaString, MultiValue, Table, Value};
+
+use super::budget::{Budget, Limit, Tier};
+use super::execution::Execution;
+use super::failure::position;
+
+/// What the native functions of one interpreter share.
+pub struct Host {
+    pub budget: Budget,
+    execution: RefCell<Option<Execution>>,
+}
+
+impl Host {
+    pub fn new(tier: Tier) -> Host {
+        Host { budget: Budget::new(tier), execution: RefCell::default() }
+    }
+
+    /// Lends an execution to the native functions while `work` runs Lua code.
+    pub fn during<T>(
+        &self,
+        execution: Execution,
+        deadline: Duration,
+        work: impl FnOnce() -> T,
+    ) -> (T, Execution) {
+        self.budget.start(deadline);
+        self.execution.replace(Some(execution));
+        let result = work();
+        (result, self.execution.take().expect("native functions only borrow the execution"))
+    }
+
+    pub fn execution(&self) -> RefMut<'_, Execution> {
+        RefMut::map(self.execution.borrow_mut(), |it| it.as_mut().expect("a script is running"))
+    }
+}
+
+/// A table to which native functions are added.
+pub struct Library<'a> {
+    pub lua: &'a Lua,
+    pub table: Table,
+    host: &'a Rc<Host>,
+}
+
+impl<'a> Library<'a> {
+    pub fn new(lua: &'a Lua, host: &'a Rc<Host>, table: Table) -> Library<'a> {
+        Library { lua, table, host }
+    }
+
+    pub fn define<R: IntoLuaMulti>(
+        &self,
+        name: &str,
+        function: impl Fn(&Call) -> mlua::Result<R> + 'static,
+    ) -> mlua::Result<()> {
+        self.define_boxed(name, Box::new(move |call| function(call)?.into_lua_multi(call.lua)))
+    }
+
+    /// Not generic, so that mlua's glue code is compiled once instead of for each function.
+    fn define_boxed(&self, name: &str, function: Box<Native>) -> mlua::Result<()> {
+        let host = self.host.clone();
+        let function = self.lua.create_function(move |lua, arguments| {
+            function(&Call { lua, host: &host, arguments }).map_err(|error| match error {
+                mlua::Error::MemoryError(_) => host.budget.exceed(Limit::Memory),
+                other => other,
+            })
+        })?;
+        self.table.raw_set(name, function)
+    }
+}
+
+type Native = dyn Fn(&Call) -> mlua::Result<MultiValue>;
+
+/// One call of a native function. Arguments are numbered from 1, as in Lua.
+pub struct Call<'a> {
+    pub lua: &'a Lua,
+    pub host: &'a Host,
+    pub arguments: MultiValue,
+}
+
+impl Call<'_> {
+    pub fn count(&self) -> usize {
+        self.arguments.len()
+    }
+
+    /// An argument, or `nil` if there are fewer.
+    pub fn value(&self, number: usize) -> &Value {
+        self.arguments.get(number - 1).unwrap_or(&Value::Nil)
+    }
+
+    pub fn table(&self, number: usize) -> mlua::Result<&Table> {
+        self.value(number).as_table().ok_or_else(|| self.wrong_type(number, "table"))
+    }
+
+    pub fn string(&self, number: usize) -> mlua::Result<LuaString> {
+        let string = self.lua.coerce_string(self.value(number).clone())?;
+        string.ok_or_else(|| self.wrong_type(number, "string"))
+    }
+
+    pub fn number(&self, number: usize) -> mlua::Result<f64> {
+        // Converting a long string to a number takes time.
+        if self.value(number).is_string() {
+            self.host.budget.check()?;
+        }
+        let value = self.lua.coerce_number(self.value(number).clone())?;
+        value.ok_or_else(|| self.wrong_type(number, "number"))
+    }
+
+    /// An argument as a `ptrdiff_t` of C.
+    pub fn offset(&self, number: usize) -> mlua::Result<i64> {
+        self.number(number).map(truncate)
+    }
+
+    /// An argument as an `int` of C, which wraps around.
+    pub fn int(&self, number: usize) -> mlua::Result<i64> {
+        self.offset(number).map(|it| i64::from(it as i32))
+    }
+
+    pub fn int_or(&self, number: usize, default: i64) -> mlua::Result<i64> {
+        if self.value(number).is_nil() { Ok(default) } else { self.int(number) }
+    }
+
+    /// An error whose message starts with the caller's position.
+    pub fn error(&self, message: &str) -> mlua::Error {
+        mlua::Error::runtime(position(self.lua) + message)
+    }
+
+    pub fn bad_argument(&self, number: usize, cause: &str) -> mlua::Error {
+        let names = self.lua.inspect_stack(0, |frame| {
+            let names = frame.names();
+            (names.name.map(String::from), names.name_what == Some("method"))
+        });
+        let (name, is_method) = names.unwrap_or_default();
+        let name = name.as_deref().unwrap_or("?");
+        self.error(&match number - usize::from(is_method) {
+            0 => format!("calling '{name}' on bad self ({cause})"),
+            number => format!("bad argument #{number} to '{name}' ({cause})"),
+        })
+    }
+
+    fn wrong_type(&self, number: usize, expected: &str) -> mlua::Error {
+        let found = if number > self.count() { "no value" } else { type_name(self.value(number)) };
+        self.bad_argument(number, &format!("{expected} expected, got {found}"))
+    }
+}
+
+/// The result of Lua's `type`.
+pub fn type_name(value: &Value) -> &'static str {
+    if value.is_integer() { "number" } else { value.type_name() }
+}
+
+/// The value of a Lua number, which mlua presents as an integer if it has no fraction.
+pub fn as_number(value: &Value) -> Option<f64> {
+    value.as_number().or_else(|| value.as_integer().map(|it| it as f64))
+}
+
+/// Drops the fraction. Numbers out of range become `i64::MIN`, as in Redis on x86-64.
+pub fn truncate(number: f64) -> i64 {
+    if number.abs() < -(i64::MIN as f64) { number as i64 } else { i64::MIN }
+}
+
+/// The bytes before the first NUL, where C strings end.
+pub fn until_nul(bytes: &[u8]) -> &[u8] {
+    &bytes[..memchr::memchr(0, bytes).unwrap_or(bytes.len())]
+}

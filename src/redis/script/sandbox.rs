@@ -1,0 +1,144 @@
+//! A Lua 5.1 interpreter with a budget and read-only globals.
+//!
+//! One interpreter is reused for most scripts. A script cannot leave anything behind in it: all
+//! tables that outlive an attempt are read-only (see `prelude.lua`), and the script's function is
+//! loaded from its bytecode for each attempt.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use mlua::chunk::ChunkMode;
+use mlua::{
+    Function, HookTriggers, Lua, LuaOptions, RegistryKey, StdLib, Table, Thread, Value, VmState,
+};
+
+use super::budget::{Limit, Stop, Tier};
+use super::compile::CHUNK_NAME;
+use super::execution::Execution;
+use super::native::{Host, Library};
+use super::{Script, api, convert, failure, math, strings, tables};
+use crate::redis::reply::Reply;
+
+/// The hook enforces the tier's heap limit. The allocator only refuses this much above it, so
+/// that the interpreter has room to unwind.
+const HEAP_RESERVE_BYTES: usize = 8 << 20;
+
+/// An interpreter whose heap has grown beyond this is not reused.
+const REUSED_HEAP_BYTES_MAX: usize = 2 << 20;
+
+thread_local! {
+    static IDLE: Cell<Option<Sandbox>> = const { Cell::new(None) };
+}
+
+pub struct Sandbox {
+    /// The table that `prelude.lua` returns. A `Table` would occupy one of the 8,000 slots for
+    /// values that Rust holds, which the arguments of a call need.
+    prelude: RegistryKey,
+    host: Rc<Host>,
+    lua: Lua,
+}
+
+/// A script that is suspended whenever it needs a key.
+pub struct DryRun {
+    thread: Thread,
+    sandbox: Sandbox,
+}
+
+impl Sandbox {
+    /// Runs a script once, until `deadline` on the thread's processor clock at most.
+    pub fn attempt(
+        tier: Tier,
+        script: &Script,
+        execution: Execution,
+        deadline: Duration,
+    ) -> mlua::Result<(Result<Reply, Stop>, Execution)> {
+        let idle = if tier == Tier::SMALL { IDLE.take() } else { None };
+        let sandbox = idle.map_or_else(|| Sandbox::new(tier), Ok)?;
+        let (result, execution) = sandbox.host.during(execution, deadline, || sandbox.run(script));
+        let outcome = match (sandbox.host.budget.stopped(), result) {
+            (Some(stop), _) => Err(stop),
+            (None, Ok(reply)) => Ok(reply),
+            (None, Err(mlua::Error::MemoryError(_))) => Err(Stop::Exceeded(Limit::Memory)),
+            (None, Err(error)) => return Err(error),
+        };
+        if tier == Tier::SMALL
+            && !matches!(outcome, Err(Stop::Exceeded(_)))
+            && sandbox.lua.used_memory() <= REUSED_HEAP_BYTES_MAX
+        {
+            IDLE.set(Some(sandbox));
+        }
+        Ok((outcome, execution))
+    }
+
+    /// Prepares a dry run in an interpreter of its own.
+    pub fn dry_run(script: &Script, deadline: Duration) -> mlua::Result<DryRun> {
+        let sandbox = Sandbox::new(Tier::SMALL)?;
+        sandbox.host.budget.start(deadline);
+        let thread = sandbox.enter("dry_run", script)?;
+        Ok(DryRun { thread, sandbox })
+    }
+
+    fn new(tier: Tier) -> mlua::Result<Sandbox> {
+        let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
+        let lua = Lua::new_with(libraries, LuaOptions::default())?;
+        let host = Rc::new(Host::new(tier));
+        let library = |table| Library::new(&lua, &host, table);
+        let globals = lua.globals();
+        // Functions that only the prelude may call.
+        let private = library(lua.create_table()?);
+        strings::define(&library(globals.get("string")?), &private)?;
+        tables::define(&library(globals.get("table")?), &private)?;
+        math::define(&library(globals.get("math")?))?;
+        failure::define(&private)?;
+        let redis = library(lua.create_table()?);
+        api::define(&redis, &private)?;
+        let prelude = lua.load(include_str!("prelude.lua")).set_name(failure::PRELUDE_NAME);
+        let prelude: Table = prelude.call((private.table, redis.table))?;
+        let prelude = lua.create_registry_value(prelude)?;
+
+        lua.set_memory_limit(tier.heap_bytes + HEAP_RESERVE_BYTES)?;
+        // Without `on_calls`, a C function could call another one in a loop unchecked, as in
+        // `table.sort(list, rawequal)`. Coroutines inherit a global hook.
+        let triggers =
+            HookTriggers::new().on_calls().every_nth_instruction(tier.instructions_per_check);
+        let hooked = host.clone();
+        lua.set_global_hook(triggers, move |lua, _| {
+            hooked.budget.check_bytes(lua.used_memory()).map(|()| VmState::Continue)
+        })?;
+        Ok(Sandbox { prelude, host, lua })
+    }
+
+    fn run(&self, script: &Script) -> mlua::Result<Reply> {
+        match self.enter("run", script)? {
+            (true, value) => convert::reply(&self.host, &value),
+            (false, value) => failure::reply(&self.host, &value),
+        }
+    }
+
+    /// Calls a function of the prelude with the script's function, `KEYS` and `ARGV`.
+    fn enter<R: mlua::FromLuaMulti>(&self, name: &str, script: &Script) -> mlua::Result<R> {
+        let lua = &self.lua;
+        let prelude: Table = lua.registry_value(&self.prelude)?;
+        let chunk = lua.load(&script.program.bytecode[..]).set_mode(ChunkMode::Binary);
+        let chunk = chunk.set_name(CHUNK_NAME).set_environment(prelude.raw_get("globals")?);
+        let list = |words: &[Bytes]| {
+            let list = lua.create_table_with_capacity(words.len(), 0)?;
+            for (index, word) in words.iter().enumerate() {
+                list.raw_set(index + 1, Value::String(lua.create_string(word)?))?;
+            }
+            mlua::Result::Ok(list)
+        };
+        let arguments = (chunk.into_function()?, list(&script.keys)?, list(&script.arguments)?);
+        prelude.raw_get::<Function>(name)?.call(arguments)
+    }
+}
+
+impl DryRun {
+    /// Continues the script. Returns whether it is suspended again.
+    pub fn resume(&self, execution: Execution, deadline: Duration) -> (bool, Execution) {
+        let resume = || self.thread.resume::<()>(()).is_ok() && self.thread.is_resumable();
+        self.sandbox.host.during(execution, deadline, resume)
+    }
+}
