@@ -70,11 +70,6 @@ pub enum CommitError {
         other: Key,
     },
     Failed(Error),
-    /// The transaction has too many keys, or writes too many bytes. Nothing was done.
-    TooLarge {
-        keys_max: usize,
-        bytes_max: usize,
-    },
 }
 
 impl std::error::Error for CommitError {}
@@ -89,11 +84,6 @@ impl fmt::Display for CommitError {
                 text::named(other)
             ),
             CommitError::Failed(error) => error.fmt(f),
-            CommitError::TooLarge { keys_max, bytes_max } => write!(
-                f,
-                "the transaction was not applied: it exceeds the limit of {keys_max} keys, or of \
-                 {bytes_max} bytes for its keys and new values together"
-            ),
         }
     }
 }
@@ -144,8 +134,11 @@ impl Session {
     }
 
     /// The error for a transaction beyond the limits.
-    pub(crate) fn transaction_too_large(&self) -> CommitError {
-        CommitError::TooLarge { keys_max: TRANSACTION_KEYS_MAX, bytes_max: self.value_bytes_max() }
+    pub(crate) fn transaction_too_large(&self) -> Error {
+        let bytes_max = self.value_bytes_max() as u32;
+        let what =
+            format!("a transaction of more than {TRANSACTION_KEYS_MAX} keys or {bytes_max} bytes");
+        Error::NotDone { what, why: NotDone::Refused(Refusal::ValueTooLarge { bytes_max }) }
     }
 
     /// Applies updates of distinct keys of one key set atomically, if all conditions hold.
@@ -154,7 +147,7 @@ impl Session {
         updates: Vec<KeyUpdate>,
     ) -> std::result::Result<Commit, CommitError> {
         if updates.len() > TRANSACTION_KEYS_MAX {
-            return Err(self.transaction_too_large());
+            return Err(self.transaction_too_large().into());
         }
         let Some(first) = updates.first() else { return Ok(Commit::Done { position: None }) };
         let is_write = updates.iter().any(|it| it.update.action != Action::Check);
@@ -181,7 +174,7 @@ impl Session {
             Err(Error::NotDone {
                 why: NotDone::Refused(Refusal::ValueTooLarge { bytes_max: 1.. }),
                 ..
-            }) => Err(self.transaction_too_large()),
+            }) => Err(self.transaction_too_large().into()),
             Err(error) => Err(error.into()),
         }
     }

@@ -13,7 +13,7 @@ use crate::client::{
     Action, Answer, Error, Lifetime, Only, Operation, Pipeline, Update, measure, update_answer,
 };
 use crate::client::{CommitError, NotDone, UpdateAnswer};
-use crate::protocol::message::{Refusal, Rejection};
+use crate::protocol::message::{Refusal, Rejection, TRANSACTION_KEYS_MAX};
 use crate::protocol::types::Written;
 
 /// What is done to a key.
@@ -205,11 +205,17 @@ pub fn rejected(reason: Rejection) -> Reply {
 #[must_use]
 pub fn commit_failed(error: &CommitError) -> Reply {
     match error {
+        CommitError::Failed(Error::NotDone {
+            why: NotDone::Refused(Refusal::ValueTooLarge { bytes_max: bytes_max @ 1.. }),
+            ..
+        }) => Reply::Error(format!(
+            "ERR the transaction was not applied: it exceeds the limit of {TRANSACTION_KEYS_MAX} \
+             keys, or of {bytes_max} bytes for its keys and new values together"
+        )),
         CommitError::Failed(error) => failed(error),
         CommitError::Apart { .. } => {
             Reply::Error(format!("CROSSSLOT Keys in request don't hash to the same slot: {error}"))
         }
-        CommitError::TooLarge { .. } => Reply::Error(format!("ERR {error}")),
     }
 }
 

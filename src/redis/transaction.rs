@@ -166,7 +166,7 @@ impl Connection {
         let deadline = clock::now() + Span::from(port.options.timeout);
         let mut keys = self.keys_of(commands);
         if keys.len() > TRANSACTION_KEYS_MAX {
-            return Err(commit_failed(&self.session.transaction_too_large()));
+            return Err(commit_failed(&self.session.transaction_too_large().into()));
         }
         let (mut locks, mut locked_keys) = (Vec::new(), 0);
         let plans = loop {

@@ -94,6 +94,7 @@ pub fn reach(mutant: Mutant) -> Reach {
         Mutant::OldTermWrites => Out("there is one metaserver here"),
         Mutant::EarlyWithoutLease => Out("no client here asks for an early answer"),
         Mutant::HalfTransaction => Out("the key set has one key here, and a transaction two"),
+        Mutant::AbsentKeyUnchanged => Out("no client here sends a condition on a key's history"),
         Mutant::FullIgnored => Out("no server is full here: no world measures space"),
         Mutant::DelayedRemoval => Out(
             "needs the production metaserver, a link cut and mended, and a question in between: \
