@@ -11,7 +11,7 @@ use tandem_history::{Outcome, Text, What};
 use super::keys::Use;
 
 /// The default limit of `cluster.toml` for a value.
-pub const VALUE_BYTES_MAX: usize = 1 << 20;
+const VALUE_BYTES_MAX: usize = 1 << 20;
 
 /// Marks the end of the name within its value.
 const END: u8 = b'~';

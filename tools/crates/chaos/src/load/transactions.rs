@@ -14,7 +14,7 @@ use tandem_history::Text;
 use tandem_local::key_in;
 
 use super::Shared;
-use super::asked::{VALUE_BYTES_MAX, padded};
+use super::asked::padded;
 use crate::audit::{Acknowledgement, Change, Effect, Write};
 
 const PAIR: [&str; 2] = ["txn-a", "txn-b"];
@@ -83,8 +83,8 @@ async fn prepare(
 }
 
 fn commit(Prepared { transaction, changes, read }: Prepared, set: KeySet, shared: &Shared) {
-    let mut write = Write { set, invoked: clock::now(), changes, acknowledgement: None };
-    write.acknowledgement = match block_on(transaction.commit()) {
+    let invoked = clock::now();
+    let acknowledgement = match block_on(transaction.commit()) {
         Ok(Commit::Done { position: Some(position) }) => {
             if read[0] != read[1] {
                 shared.verdict.note(format!("a committed transaction read a torn pair: {read:?}"));
@@ -94,9 +94,7 @@ fn commit(Prepared { transaction, changes, read }: Prepared, set: KeySet, shared
         Ok(Commit::Conflict) => return,
         Err(CommitError::Failed(error)) if error.is_surely_not_done() => return,
         Err(CommitError::Failed(_)) => None,
-        // The largest value leaves no room for the other keys.
-        Err(_) if write.bytes() > VALUE_BYTES_MAX => return,
         other => return shared.verdict.note(format!("a transaction ended with {other:?}")),
     };
-    shared.record(write);
+    shared.record(Write { set, invoked, changes, acknowledgement });
 }
