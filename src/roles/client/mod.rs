@@ -355,7 +355,10 @@ fn run_with(
     }
     open_files::raise();
     if moves_much(&request.action) {
-        inherited::let_others_first();
+        // An archiver that waits for a processor records late commit times.
+        if !matches!(request.action, Action::Archive { .. }) {
+            inherited::let_others_first();
+        }
         memory::stay_small();
     }
     let client = match connect(config, &request) {
