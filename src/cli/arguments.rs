@@ -235,14 +235,15 @@ pub(super) struct Arguments {
     #[arg(long, help_heading = REDIS)]
     pub resp_split: bool,
 
-    /// Runs the commands of a pipeline concurrently, which is faster. Commands on different keys may
-    /// then take effect in any order.
+    /// Runs the commands of a pipeline concurrently, which is faster. Commands on different keys
+    /// may then take effect in any order.
     #[arg(long, help_heading = REDIS)]
     pub resp_unordered: bool,
 
     /// The most unread replies that a connection buffers. Beyond this size, a client that does not
     /// read within --timeout is disconnected.
-    #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = size, help_heading = REDIS)]
+    #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = size)]
+    #[arg(help_heading = REDIS)]
     pub resp_reply_buffer: usize,
 
     /// The most connections of those programs.

@@ -194,7 +194,7 @@ impl MetaServer {
             self.note(MetaNote::Promoted { set, epoch, primary: member });
             return;
         }
-        // Nobody is left to send the missing writes, and only a lost set can be recovered.
+        // No replica can send the missing writes, and only a lost key set can be recovered.
         let troubled_since = self.watches[usize::from(set.0)].round.troubled_since;
         if troubled_since.is_some_and(|it| now.since(it) >= EX_MEMBER_WAIT) {
             self.lose(set);

@@ -50,18 +50,6 @@ pub struct Script {
 }
 
 impl Script {
-    /// The keys that the caller declared.
-    #[must_use]
-    pub fn keys(&self) -> &[Bytes] {
-        &self.keys
-    }
-
-    /// Whether the script is forbidden to write.
-    #[must_use]
-    pub fn is_read_only(&self) -> bool {
-        self.is_read_only
-    }
-
     /// Runs the script on a transaction. As in Redis, writes that precede an error are kept, so
     /// the caller commits after an error reply too. A script that exceeds a limit writes nothing.
     ///

@@ -1,5 +1,5 @@
-//! Goal: a complete `SCAN` returns every key, also across a restart of the sidecar, and needs access
-//! only to the prefix of its pattern.
+//! Goal: a complete `SCAN` returns every key, also across a restart of the sidecar, and needs
+//! access only to the prefix of its pattern.
 //! Method: real processes.
 
 use std::collections::BTreeSet;

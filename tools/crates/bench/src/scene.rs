@@ -168,7 +168,7 @@ impl Scene {
     pub fn start_side_car(&mut self, setup: &Setup) -> Result<()> {
         let port = ports::free(1)?[0];
         let mut command = self.stage.cluster.client(CLIENT);
-        command.arg("--resp").arg(port.to_string()).stderr(Stdio::null());
+        command.args(["--resp", &port.to_string(), "--resp-unordered"]).stderr(Stdio::null());
         setup.children.start(&mut command)?;
         wait::until("the side-car", UP, || {
             TcpStream::connect((Ipv4Addr::LOCALHOST, port)).map_err(|error| error.to_string())
