@@ -148,6 +148,9 @@ fn start_client(
                 break;
             }
         }
+        let Progress { tally, has_recovered } = progress;
+        let event = format!("{} ended; recovered: {has_recovered}; {tally:?}", workload.name());
+        site.record(Node::Sidecar(sidecar), &event)?;
         Ok(progress)
     })?)
 }
