@@ -19,7 +19,8 @@ impl Invariant for AppliedOnce {
         let Some(write) = entry.origin.map(write_id) else { return Ok(()) };
         let Some(&(loss_epoch, op)) = truth.writes.get(&(set, write)) else { return Ok(()) };
         let first = Revision { loss_epoch, op };
-        if first != revision && truth.survives(set, first, revision.loss_epoch) {
+        // A recovered learner commits entries that its copy already reflects, at their old ops.
+        if first.op != revision.op && truth.survives(set, first, revision.loss_epoch) {
             return Err(format!("{write:?} of {set} was applied at {first:?} and at {revision:?}"));
         }
         Ok(())
