@@ -122,7 +122,7 @@ def main() -> int:
             if difference is not None:
                 failures += 1
                 if failures <= FAILURES_SHOWN_MAX:
-                    print(f"seed {seed}: {difference}")
+                    print(f"seed {seed}: {difference}", flush=True)
                 if options.batches == 1:
                     print(*(f"{it.client}: {show(c)}" for it in steps for c in it.commands), sep="\n")
     for name, count in documented.items():
