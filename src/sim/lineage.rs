@@ -36,7 +36,8 @@ impl World {
         let mut open = self.loss_epochs.range((set, LossEpoch(0))..(set, loss_epoch));
         if let Some(&(_, current)) = open.next_back() {
             let ancestor = Revision { loss_epoch: current, op: EVERY_OP };
-            self.truth.ancestors.insert((set, loss_epoch), ancestor);
+            // An old replica that is kept for `recover` reports its loss epoch in the same way.
+            self.truth.ancestors.entry((set, loss_epoch)).or_insert(ancestor);
         }
     }
 

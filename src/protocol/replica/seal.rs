@@ -9,7 +9,7 @@ use super::{Context, Replica, Role};
 use crate::protocol::effect::WorkerEffect;
 use crate::protocol::message::{Seal, ToMeta};
 use crate::protocol::mutants::{Mutant, planted};
-use crate::protocol::types::Op;
+use crate::protocol::types::{Configuration, Op};
 
 impl Replica {
     /// Whether the key set depends on this replica: it is primary, secondary or sealed.
@@ -83,5 +83,15 @@ impl Replica {
         let seal = Seal { set: self.set, epoch: self.epoch(), loss_epoch: self.sealed_for? };
         let is_durable = self.is_remembered() || planted(Mutant::SealNotDurable);
         is_durable.then(|| ToMeta::Sealed { seal, committed: self.log.committed() })
+    }
+
+    /// The same message for an old replica that `keep_for` has moved beyond the loss epoch of its
+    /// lost key set.
+    #[must_use]
+    pub fn kept_report(&self, lost: &Configuration) -> Option<ToMeta> {
+        let loss_epoch = self.position().loss_epoch;
+        let seal = Seal { set: self.set, epoch: self.epoch(), loss_epoch };
+        let is_kept = seal.epoch == lost.epoch && loss_epoch > lost.loss_epoch;
+        is_kept.then(|| ToMeta::Sealed { seal, committed: self.log.committed() })
     }
 }

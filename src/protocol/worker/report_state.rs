@@ -13,8 +13,11 @@ impl Worker {
         if self.me.is_none() {
             return;
         }
-        // A seal survives a restart, so the rebuilt state must reserve its loss epoch (rule 31).
-        let seals = self.replicas.iter().filter_map(|it| it.seal_report());
+        // A replica keeps its data in the loss epoch of an unfinished raise or `recover`, also
+        // after a restart. The rebuilt state must not reopen the key set at or below it (rule 31).
+        let seals = self.replicas.iter().filter_map(|it| {
+            it.seal_report().or_else(|| it.kept_report(self.view.configuration(it.set())?))
+        });
         effects.extend(seals.map(|message| WorkerEffect::SendMeta { message }));
         let replicas = self.replicas.iter().map(|it| it.state_report(now, &self.timing));
         let state_report = StateReport {
