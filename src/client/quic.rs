@@ -207,6 +207,7 @@ impl Transport for QuicTransport {
             self.events.push(refused(Refusal::Busy));
             return;
         }
+        let request = &*wire::update_for(connection.ack().features, request);
         let sent = if wire::is_large_request(request) {
             let encode = |limits: &Limits| wire::request_pieces(limits, id, request);
             connection.send_pieces(Lane::Control, encode)

@@ -99,6 +99,18 @@ fn now() -> Expiry {
     Expiry(clock::now().0 / 1_000_000)
 }
 
+/// The outcome of a transaction that changes nothing, whatever became of an unanswered attempt.
+fn as_read(outcome: Outcome) -> Outcome {
+    match outcome {
+        Outcome::Unknown(Unknown::Earlier(answer)) => Outcome::Done(answer),
+        Outcome::Unknown(Unknown::Refused(refusal)) => Outcome::NotDone(NotDone::Refused(refusal)),
+        Outcome::Unknown(Unknown::Deadline { waiting }) => {
+            Outcome::NotDone(NotDone::Deadline { waiting, refusal: None })
+        }
+        outcome => outcome,
+    }
+}
+
 impl Session {
     /// Begins a transaction.
     ///
@@ -141,6 +153,30 @@ impl Session {
         Error::NotDone { what, why: NotDone::Refused(Refusal::ValueTooLarge { bytes_max }) }
     }
 
+    /// Reads distinct keys of one key set atomically, and returns those that exist. None if the
+    /// values are too large for one answer, or the primary has an earlier version.
+    pub(crate) async fn get_together(
+        &self,
+        keys: impl Iterator<Item = &Key>,
+    ) -> Result<Option<BTreeMap<Key, Value>>> {
+        let update = Update { only: Only::Always, action: Action::Get };
+        let get = |key: &Key| KeyUpdate {
+            key: key.clone(),
+            update: update.clone(),
+            operand: Value::new(),
+        };
+        let operation = transaction_operation(keys.map(get).collect());
+        let subject = Subject { verb: "get", is_write: false, ..Subject::of(&operation) };
+        let outcome = self.submit_marked(operation, Some(TRANSACTION)).await;
+        match subject.answer(outcome.map(as_read)) {
+            Ok(Answer::Page { records, .. }) => {
+                Ok(Some(records.into_iter().map(|it| (it.key, it.value)).collect()))
+            }
+            Ok(_) | Err(Error::NotDone { why: NotDone::Refused(_), .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Applies updates of distinct keys of one key set atomically, if all conditions hold.
     pub(crate) async fn commit_updates(
         &self,
@@ -158,14 +194,7 @@ impl Session {
             }
             Err(all) => self.submit_marked(transaction_operation(all), Some(TRANSACTION)).await,
         };
-        // Conditions alone change nothing, whatever became of an unanswered attempt.
-        let outcome = outcome.map(|it| match it {
-            Outcome::Unknown(Unknown::Earlier(answer)) if !is_write => Outcome::Done(answer),
-            Outcome::Unknown(Unknown::Deadline { waiting }) if !is_write => {
-                Outcome::NotDone(NotDone::Deadline { waiting, refusal: None })
-            }
-            outcome => outcome,
-        });
+        let outcome = if is_write { outcome } else { outcome.map(as_read) };
         match subject.answer(outcome) {
             Ok(Answer::Written { position, .. }) => Ok(Commit::Done { position: Some(position) }),
             Ok(Answer::Absent { .. }) => Ok(Commit::Done { position: None }),
@@ -297,7 +326,9 @@ impl Transaction {
     fn is_snapshot(&self) -> bool {
         let position = self.keys.values().next().and_then(|it| it.read_at);
         let is_part = |it: &Draft| {
-            let is_committed = it.revision() <= position.map(Position::revision);
+            // An absence may come from a primary-only delete that is not committed.
+            let is_committed =
+                it.revision().zip(position).is_some_and(|(it, at)| it <= at.revision());
             !it.is_changed && it.read_at == position && (is_committed || self.keys.len() == 1)
         };
         self.guards.is_empty() && self.keys.values().all(is_part)

@@ -23,7 +23,7 @@ use crate::protocol::time::{Span, Time};
 const WRITE_BYTES: usize = 64 << 10;
 
 /// How often a long pipeline uses its socket and yields to other connections.
-const POLL_INTERVAL: Span = Span::from_millis(5);
+pub const POLL_INTERVAL: Span = Span::from_millis(5);
 
 pub struct Connection {
     pub port: Rc<Port>,
@@ -93,7 +93,7 @@ impl Connection {
             self.wait().await;
         }
         while !self.output.buffer.is_empty() {
-            self.write_or_close().await;
+            self.output.write_some().await;
         }
         self.output.shutdown().await
     }
@@ -145,10 +145,10 @@ impl Connection {
 
     /// Buffers a reply. At the buffer's limit, waits until the client reads.
     pub(super) async fn reply(&mut self, reply: Reply) {
-        let limit = self.port.options.reply_bytes_max;
-        if value_bytes(&reply) > limit.max(self.port.options.value_bytes_max) {
-            return self.disconnect("a single reply is larger than the buffer");
-        }
+        // A client without the password must not be able to take much memory.
+        let limit = if self.is_stranger { WRITE_BYTES } else { self.port.options.reply_bytes_max };
+        // Only a read can fail here: a transaction checks its replies before it commits.
+        let reply = self.port.check_reply_size(value_bytes(&reply)).err().unwrap_or(reply);
         self.output.push(&reply, self.version);
         if self.output.buffer.len() >= WRITE_BYTES.min(limit) {
             self.output.try_write();
@@ -175,19 +175,14 @@ impl Connection {
     async fn write_or_close(&mut self) {
         let timeout = self.port.options.timeout;
         if tokio::time::timeout(timeout, self.output.write_some()).await.is_err() {
-            self.disconnect("the client does not read its replies");
+            tracing::error!(
+                client = self.id,
+                buffered_bytes = self.output.buffer.len(),
+                limit_bytes = self.port.options.reply_bytes_max,
+                "closing a Redis connection that does not read its replies (--resp-reply-buffer)"
+            );
+            self.abort();
         }
-    }
-
-    /// Closes the connection without further replies.
-    fn disconnect(&mut self, reason: &str) {
-        tracing::error!(
-            client = self.id,
-            buffered_bytes = self.output.buffer.len(),
-            limit_bytes = self.port.options.reply_bytes_max,
-            "closing a Redis connection: {reason} (see --resp-reply-buffer)"
-        );
-        self.abort();
     }
 
     /// Drops the unsent replies and the commands that have not run.

@@ -174,7 +174,10 @@ impl Connection {
             Plan::Own(Own::Exec, _) => self.exec().await,
             Plan::Own(Own::Watch, _) => self.watch(&words[1..]).await,
             Plan::Own(own, _) => return self.own(own, words).await,
-            Plan::One(step) if self.is_cancelled(Some(&step.key)) => return cancelled(),
+            Plan::One(step) if self.is_cancelled(Some(&step.key)) => {
+                self.backlog.follows_write |= step.deed.is_write();
+                return cancelled();
+            }
             _ if self.is_cancelled(None) => return cancelled(),
             Plan::One(step) => {
                 self.wave.add(step);

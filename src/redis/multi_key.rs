@@ -70,9 +70,7 @@ pub async fn run(
             let is_change = |it: &&Reply| steps[0].deed.is_write() && **it != Reply::Number(0);
             return Err(combine(errors, replies.values().filter(is_change).count()));
         }
-        if reply_bytes > port.options.reply_bytes_max.max(port.options.value_bytes_max) {
-            return Err(Reply::error("ERR the reply is larger than --resp-reply-buffer"));
-        }
+        port.check_reply_size(reply_bytes)?;
     }
     // A key that is named twice is read twice, but deleted once.
     Ok(join.reply(match steps[0].deed.is_write() {
@@ -178,13 +176,28 @@ async fn delete(session: &Session, steps: &[&Step]) -> Result<Option<Vec<Outcome
     Ok(commit(session, updates).await?.then_some(outcomes))
 }
 
-/// Reads the keys concurrently, and validates the reads unless their positions prove a snapshot.
+/// Reads the keys concurrently. If their positions do not prove a snapshot, the primary reads them
+/// in one transaction, or else validates the reads.
 async fn read(session: &Session, steps: &[&Step]) -> Result<Option<Vec<Outcome>>, Reply> {
     let answers = submit_all(session, steps.iter().map(|it| (&it.key, &it.deed))).await;
     let seen: Vec<Observation> = answers.iter().map(Observation::of).collect::<Result<_, _>>()?;
     if !is_snapshot(&seen) {
+        let needs_values = steps[0].deed == Deed::Get;
+        let keys = steps.iter().map(|it| &it.key);
+        if needs_values
+            && let Some(mut values) = session.get_together(keys).await.map_err(|it| failed(&it))?
+        {
+            return Ok(Some(
+                steps.iter().map(|it| Outcome::Value(values.remove(&it.key))).collect(),
+            ));
+        }
         let check = |(step, seen): (&&Step, &Observation)| {
-            KeyUpdate::check(step.key.clone(), seen.revision.map_or(Only::Absent, Only::Revision))
+            let only = match seen.revision {
+                Some(revision) if needs_values => Only::Revision(revision),
+                Some(_) => Only::Present,
+                None => Only::Absent,
+            };
+            KeyUpdate::check(step.key.clone(), only)
         };
         if !commit(session, steps.iter().zip(&seen).map(check).collect()).await? {
             return Ok(None);

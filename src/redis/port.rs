@@ -268,6 +268,15 @@ impl Port {
         Err(Reply::Error(format!("ERR the key is {cause}; a key has 1 to {bytes_max} bytes")))
     }
 
+    /// # Errors
+    /// A reply with so many bytes of values cannot be buffered.
+    pub fn check_reply_size(&self, bytes: usize) -> Result<(), Reply> {
+        if bytes > self.options.reply_bytes_max.max(self.options.value_bytes_max) {
+            return Err(Reply::error("ERR not applied: the reply exceeds --resp-reply-buffer"));
+        }
+        Ok(())
+    }
+
     pub fn report_http_request(&self) {
         let now = clock::now();
         if self.http_reported_at.get().is_none_or(|it| now.since(it) >= HTTP_REPORT_INTERVAL) {

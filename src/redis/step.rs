@@ -137,7 +137,15 @@ impl Deed {
 
     /// What the answer to this deed means.
     pub fn outcome(&self, answer: Result<Answer, Error>) -> Result<Outcome, Reply> {
-        let answer = answer.map_err(|error| failed(&error))?;
+        let answer = answer.map_err(|mut error| {
+            // An update travels as a `cas`, which the user has not sent.
+            if let Error::NotDone { what, .. } | Error::Unknown { what, .. } = &mut error
+                && let Some(key) = what.strip_prefix("cas ")
+            {
+                *what = format!("update {key}");
+            }
+            failed(&error)
+        })?;
         let outcome = match self {
             Deed::Get => match answer {
                 Answer::Found { value, .. } => Some(Outcome::Value(Some(value))),
@@ -213,9 +221,11 @@ pub fn commit_failed(error: &CommitError) -> Reply {
              keys, or of {bytes_max} bytes for its keys and new values together"
         )),
         CommitError::Failed(error) => failed(error),
-        CommitError::Apart { .. } => {
-            Reply::Error(format!("CROSSSLOT Keys in request don't hash to the same slot: {error}"))
-        }
+        CommitError::Apart { .. } => Reply::Error(format!(
+            "CROSSSLOT Keys in request don't hash to the same slot: {error}. Give them one \
+                 {{tag}} in a cluster with hash_tags = true, or let --resp-split run a MULTI \
+                 without atomicity"
+        )),
     }
 }
 
@@ -228,13 +238,6 @@ pub fn contended() -> Reply {
 #[must_use]
 pub fn is_unavailable(error: &Reply) -> bool {
     matches!(error, Reply::Error(it) if it.starts_with("TRYAGAIN") || it.starts_with("UNCERTAIN"))
-}
-
-/// Whether a server of an earlier version has refused an update that it cannot decode.
-#[must_use]
-pub fn is_unknown_to_server(error: &Error) -> bool {
-    let Error::NotDone { why: NotDone::Refused(refusal), .. } = error else { return false };
-    matches!(refusal, Refusal::Malformed | Refusal::Unsupported)
 }
 
 #[must_use]
@@ -250,7 +253,8 @@ impl Tell {
             (Tell::Value, Outcome::Value(value)) => Reply::value(value),
             (Tell::Part(first, last), Outcome::Value(value)) => {
                 let value = value.unwrap_or_default();
-                Reply::Text(value.slice(part(first, last, value.len())))
+                // A slice would keep the whole value in memory.
+                Reply::Text(Bytes::copy_from_slice(&value[part(first, last, value.len())]))
             }
             (Tell::Bit(place), Outcome::Value(value)) => {
                 Reply::Number(i64::from(bit(&value.unwrap_or_default(), place)))

@@ -10,13 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::commands::Command;
-use super::connection::Connection;
+use super::connection::{Connection, POLL_INTERVAL};
 use super::dispatch::cancelled;
 use super::multi_key::{Observation, submit_all};
+use super::output::value_bytes;
 use super::plan::{Plan, draft};
 use super::reply::Reply;
-use super::step::{Deed, commit_failed, contended, failed, is_unknown_to_server};
-use crate::client::{Commit, CommitError, Only, Transaction};
+use super::step::{Deed, commit_failed, contended, failed};
+use crate::client::{Commit, Only, Transaction};
 use crate::clock;
 use crate::protocol::message::TRANSACTION_KEYS_MAX;
 use crate::protocol::time::{Span, Time};
@@ -160,7 +161,7 @@ impl Connection {
     async fn commit(
         &mut self,
         commands: &[Queued],
-        mut guards: BTreeMap<Bytes, Only>,
+        guards: BTreeMap<Bytes, Only>,
     ) -> Result<Option<Vec<Reply>>, Reply> {
         let port = self.port.clone();
         let deadline = clock::now() + Span::from(port.options.timeout);
@@ -179,19 +180,11 @@ impl Connection {
             let mut transaction = self.guarded(&guards);
             let plans = self.draft_all(commands, &mut transaction).await?;
             keys.extend(transaction.keys().cloned());
-            match transaction.commit().await {
-                Ok(Commit::Done { .. }) => break plans,
-                Ok(Commit::Conflict) => match self.guarded(&guards).commit().await {
-                    Ok(Commit::Done { .. }) => {}
-                    Ok(Commit::Conflict) => return Ok(None),
-                    Err(CommitError::Failed(error)) if is_unknown_to_server(&error) => {
-                        downgrade(&mut guards);
-                    }
-                    Err(error) => return Err(commit_failed(&error)),
-                },
-                Err(CommitError::Failed(error))
-                    if is_unknown_to_server(&error) && downgrade(&mut guards) => {}
-                Err(error) => return Err(commit_failed(&error)),
+            if commit(transaction).await? {
+                break plans;
+            }
+            if !commit(self.guarded(&guards)).await? {
+                return Ok(None);
             }
             if clock::now() >= deadline {
                 return Err(contended());
@@ -233,20 +226,30 @@ impl Connection {
         let keys: Vec<Bytes> = is_read.into_iter().filter(|it| it.1).map(|it| it.0).collect();
         transaction.prefetch(&keys).await.map_err(|error| failed(&error))?;
         let mut results = Vec::with_capacity(commands.len());
+        let (mut reply_bytes, mut yielded_at) = (0, clock::now());
         for Queued { command, words } in commands {
-            results.push(match self.plan(command, words) {
+            let result = match self.plan(command, words) {
                 own @ Plan::Own(..) => own,
-                plan => Plan::Reply(draft(&plan, transaction).await.map_err(|it| failed(&it))?),
-            });
+                plan => {
+                    let reply = draft(&plan, transaction).await.map_err(|it| failed(&it))?;
+                    reply_bytes += value_bytes(&reply);
+                    Plan::Reply(reply)
+                }
+            };
+            results.push(result);
+            self.port.check_reply_size(reply_bytes)?;
+            if clock::now().since(yielded_at) >= POLL_INTERVAL {
+                tokio::task::yield_now().await;
+                yielded_at = clock::now();
+            }
         }
         Ok(results)
     }
 }
 
-/// Weakens the guards for a server of an earlier version. False if there was nothing to weaken.
-fn downgrade(guards: &mut BTreeMap<Bytes, Only>) -> bool {
-    let newer = guards.values_mut().filter(|it| matches!(it, Only::AbsentSince(_)));
-    newer.map(|it| *it = Only::Absent).count() > 0
+/// Whether the transaction was committed; false after a conflict.
+async fn commit(transaction: Transaction) -> Result<bool, Reply> {
+    Ok(transaction.commit().await.map_err(|error| commit_failed(&error))? != Commit::Conflict)
 }
 
 async fn until<T>(deadline: Time, future: impl Future<Output = T>) -> Result<T, Reply> {

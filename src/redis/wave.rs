@@ -13,8 +13,8 @@ use hashbrown::HashTable;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::reply::Reply;
-use super::step::{Deed, Outcome, Step, Tell, is_unavailable, is_unknown_to_server};
-use crate::client::{Answer, Ended, Error, Operation, Pipeline};
+use super::step::{Deed, Outcome, Step, Tell, is_unavailable};
+use crate::client::{Answer, Ended, Error, Pipeline};
 use crate::protocol::message::Rejection;
 
 /// The most commands of a wave.
@@ -141,14 +141,7 @@ impl Wave {
         while pipeline.in_flight() > 0 {
             pipeline.next_batch(&mut self.ended).await;
             for (tag, answer) in self.ended.drain(..) {
-                let merged = &mut self.operations[tag as usize];
-                // A server of an earlier version has only the more lenient `Incr`.
-                if let (Deed::Add(by), Err(error), None) = (&merged.deed, &answer, &merged.answer)
-                    && is_unknown_to_server(error)
-                {
-                    pipeline.submit(Operation::Incr { key: merged.key.clone(), by: *by }, tag);
-                }
-                merged.answer = Some(answer);
+                self.operations[tag as usize].answer = Some(answer);
             }
         }
     }

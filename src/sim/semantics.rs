@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use crate::protocol::message::{
-    Answer, Expect, KeyUpdate, Only, Operation, Present, Rejection, Request, UPDATE, Update,
-    Updated, transaction_in,
+    Action, Answer, Expect, KeyUpdate, Only, Operation, Present, Rejection, Request, UPDATE,
+    Update, Updated, transaction_in,
 };
 use crate::protocol::types::{Expiry, Key, Record, Revision, Value, Written};
 
@@ -23,6 +23,8 @@ enum Evaluation {
     Write(Changes, Written),
     /// There is nothing to change.
     Absent,
+    /// The same, for a transaction that reads these records.
+    Read(Vec<Record>),
     Mismatch(Option<Revision>),
     Rejected(Rejection),
 }
@@ -68,6 +70,9 @@ pub fn fits(operation: &Operation, answer: &Answer, changes: &Changes, state: &S
         _ => match (evaluate(operation, state), answer) {
             (Some(Evaluation::Write(expected, result)), Answer::Written { written, .. }) => {
                 expected == *changes && result == *written
+            }
+            (Some(Evaluation::Read(expected)), Answer::Page { records, .. }) => {
+                expected == *records
             }
             (Some(Evaluation::Absent), Answer::Absent { .. }) => true,
             (Some(Evaluation::Mismatch(expected)), Answer::Mismatch { found, .. }) => {
@@ -133,7 +138,15 @@ fn transaction(updates: &[KeyUpdate], state: &State) -> Option<Evaluation> {
             Updated::Rejected(reason) => return Some(Evaluation::Rejected(reason)),
         }
     }
-    Some(if changes.is_empty() {
+    let reads: Vec<&Key> =
+        updates.iter().filter(|it| it.update.action == Action::Get).map(|it| &it.key).collect();
+    Some(if changes.is_empty() && !reads.is_empty() {
+        let record = |key: &Key| {
+            let (value, revision) = state.get(key)?.clone();
+            Some(Record { key: key.clone(), value, revision })
+        };
+        Evaluation::Read(reads.into_iter().filter_map(record).collect())
+    } else if changes.is_empty() {
         Evaluation::Absent
     } else {
         Evaluation::Write(changes, Written::Stored)
@@ -182,7 +195,7 @@ mod tests {
 
     use super::super::invariants::tests::{position, revision, stored};
     use super::*;
-    use crate::protocol::message::{Action, Lifetime, transaction_operation};
+    use crate::protocol::message::{Lifetime, transaction_operation};
 
     fn state() -> State {
         State::from([(Key::from("a"), (Value::from("x"), revision(1)))])

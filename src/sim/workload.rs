@@ -119,12 +119,14 @@ impl Workload {
     fn transaction(&self, rng: &mut Rng, key: &Key, unique: u64) -> Operation {
         let set = key_set(key, self.key_sets);
         let mut updates = Vec::new();
+        let read =
+            rng.chance(200_000).then_some(Update { only: Only::Always, action: Action::Get });
         for other in self.keys.iter().filter(|it| key_set(it, self.key_sets) == set) {
             if other == key || rng.chance(600_000) {
                 let operand = Value::from(format!("{unique}{}", updates.len()));
                 updates.push(KeyUpdate {
                     key: other.clone(),
-                    update: self.update(rng, other),
+                    update: read.clone().unwrap_or_else(|| self.update(rng, other)),
                     operand,
                 });
             }

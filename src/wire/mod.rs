@@ -36,4 +36,6 @@ pub use request::{
     answer_pieces, decode_answer, decode_request, encode_answer, encode_request, is_large_answer,
     is_large_request, request_pieces,
 };
-pub use versions::{FEATURES, answer_for, for_metaserver, is_for_peer, is_for_server, request_for};
+pub use versions::{
+    FEATURES, answer_for, for_metaserver, is_for_peer, is_for_server, request_for, update_for,
+};

@@ -4,12 +4,14 @@
 use std::borrow::Cow;
 
 use crate::protocol::message::{
-    ClusterAnswer, ClusterRequest, ElasticRequest, FEATURE_ACCESS, FEATURE_CLOCK,
+    Action, ClusterAnswer, ClusterRequest, ElasticRequest, FEATURE_ACCESS, FEATURE_CLOCK,
     FEATURE_CLOCK_RELAY, FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN, FEATURE_EARLY,
     FEATURE_ELASTIC, FEATURE_FAILOVER_POLL, FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEYS,
     FEATURE_LIFETIMES, FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_PATIENCE, FEATURE_POINTS,
     FEATURE_RAISE, FEATURE_RESTART, FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS,
-    FEATURE_TRANSACTIONS, FEATURE_WATCHES, MetaRefusal, MoveCommand, PeerMessage, ToMeta, ToServer,
+    FEATURE_STRICT_UPDATES, FEATURE_TRANSACTIONS, FEATURE_WATCHES, MetaRefusal, MoveCommand, Only,
+    Operation, PeerMessage, Request, ToMeta, ToServer, Update, transaction_of,
+    transaction_operation,
 };
 
 /// The features that this build has beyond the oldest version.
@@ -36,7 +38,39 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_KEYS
     | FEATURE_MEMBERSHIP
     | FEATURE_CLOCK_RELAY
-    | FEATURE_RAISE;
+    | FEATURE_RAISE
+    | FEATURE_STRICT_UPDATES;
+
+/// The form of a client's request for a server with these features. The request keeps its origin,
+/// so it is applied once even if its attempts go to servers of different versions.
+#[must_use]
+pub fn update_for(features: u64, request: &Request) -> Cow<'_, Request> {
+    if features & FEATURE_STRICT_UPDATES != 0 {
+        return Cow::Borrowed(request);
+    }
+    let weaken = |update: &mut Update| {
+        if let Only::AbsentSince(_) = update.only {
+            update.only = Only::Absent;
+        }
+    };
+    let with = |operation| Request { operation, ..request.clone() };
+    if let Some(mut updates) = transaction_of(request) {
+        updates.iter_mut().for_each(|it| weaken(&mut it.update));
+        return Cow::Owned(with(transaction_operation(updates)));
+    }
+    let (Some(mut update), Operation::Cas { key, value: Some(operand), .. }) =
+        (Update::of(request), &request.operation)
+    else {
+        return Cow::Borrowed(request);
+    };
+    weaken(&mut update);
+    Cow::Owned(match update {
+        Update { only: Only::Always, action: Action::Increment(by) } => {
+            Request { expiry_ms: None, ..with(Operation::Incr { key: key.clone(), by }) }
+        }
+        update => with(update.operation(key.clone(), operand.clone())),
+    })
+}
 
 /// The form of `message` for a metaserver with these features; none if that metaserver neither
 /// knows nor needs the message.
@@ -161,6 +195,24 @@ mod tests {
     use super::*;
     use crate::protocol::message::Seal;
     use crate::protocol::types::{Epoch, Expiry, Incarnation, KeySet, LossEpoch, Op};
+
+    #[test]
+    fn an_older_server_gets_the_nearest_update_that_it_knows() {
+        use crate::protocol::message::{KeyUpdate, TRANSACTION, UPDATE};
+        let (key, older) = (bytes::Bytes::from("k"), FEATURES & !FEATURE_STRICT_UPDATES);
+        let marked = |operation, mark| Request { expiry_ms: mark, ..Request::read(operation) };
+        let increment = Update { only: Only::Always, action: Action::Increment(2) };
+        let increment = marked(increment.operation(key.clone(), "".into()), Some(UPDATE));
+        assert_eq!(*update_for(FEATURES, &increment), increment);
+        let plain = marked(Operation::Incr { key: key.clone(), by: 2 }, None);
+        assert_eq!(*update_for(older, &increment), plain);
+        let check = |only| {
+            let updates = vec![KeyUpdate::check(key.clone(), only)];
+            marked(transaction_operation(updates), Some(TRANSACTION))
+        };
+        let strict = check(Only::AbsentSince(Default::default()));
+        assert_eq!(*update_for(older, &strict), check(Only::Absent));
+    }
 
     #[test]
     fn clock_readings_and_seals_go_only_to_sides_that_know_them() {

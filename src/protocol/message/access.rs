@@ -59,7 +59,10 @@ impl Request {
     #[must_use]
     pub fn stores(&self) -> bool {
         let stores = |update: &Update| {
-            !matches!(update.action, Action::Check | Action::Delete | Action::Expire(..))
+            !matches!(
+                update.action,
+                Action::Check | Action::Get | Action::Delete | Action::Expire(..)
+            )
         };
         match &self.operation {
             Operation::Cas { .. } if self.expiry_ms == Some(UPDATE) => {
@@ -92,7 +95,7 @@ impl Grant {
     #[must_use]
     pub fn allows(&self, request: &Request) -> bool {
         let updates = |key: &[u8], update: &Update| match update.action {
-            Action::Check => self.reads(key),
+            Action::Check | Action::Get => self.reads(key),
             _ => self.writes(key),
         };
         match &request.operation {

@@ -72,6 +72,8 @@ pub enum Action {
     /// Adds to an integer, like `Operation::Incr`, but rejects a leading zero or plus sign in the
     /// stored value. The result is the sum.
     Increment(i64),
+    /// Like `Check`. A transaction that changes nothing returns the records of these keys.
+    Get,
 }
 
 /// An update of one key in a transaction.
@@ -187,7 +189,7 @@ impl Update {
             }
             Action::Delete if found.is_some() => Updated::Changed(Change::Delete, Written::Deleted),
             Action::Delete => Updated::Unmet,
-            Action::Check => Updated::Same,
+            Action::Check | Action::Get => Updated::Same,
             Action::Increment(by) => {
                 let number = found.map_or(Some(0), |it| canonical_integer(it.value));
                 match number.map(|it| it.checked_add(by)) {

@@ -209,7 +209,8 @@ impl Requests {
         if self.waiters.iter().any(|(_, it)| is_gone(it)) {
             for (op, waiter) in std::mem::take(&mut self.waiters) {
                 match waiter {
-                    Waiter::Judged(waiting, _) if leaves(&waiting) => {
+                    Waiter::Judged(waiting, verdict) if leaves(&waiting) => {
+                        self.bytes_waiting -= verdict.bytes();
                         self.judged_waiting -= 1;
                         gone.push(*waiting);
                     }
@@ -232,7 +233,7 @@ impl Requests {
         if self.turns_away(ctx, &waiting) {
             return refuse(ctx, waiting.ticket, Refusal::Busy);
         }
-        self.bytes_waiting += waiting.bytes();
+        self.bytes_waiting += waiting.bytes() + verdict.bytes();
         self.judged_waiting += 1;
         self.wait_for(op, Waiter::Judged(Box::new(waiting), verdict));
     }
@@ -296,9 +297,9 @@ impl Requests {
     pub fn next_waiter(&mut self, op: Op) -> Option<Waiter> {
         self.waiters.front().filter(|&&(it, _)| it <= op)?;
         let (_, waiter) = self.waiters.pop_front()?;
-        if let Waiter::Judged(waiting, _) = &waiter {
+        if let Waiter::Judged(waiting, verdict) = &waiter {
             self.judged_waiting -= 1;
-            self.bytes_waiting -= waiting.bytes();
+            self.bytes_waiting -= waiting.bytes() + verdict.bytes();
         }
         Some(waiter)
     }

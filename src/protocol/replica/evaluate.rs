@@ -18,14 +18,18 @@ use crate::protocol::message::{
     Update, Updated,
 };
 use crate::protocol::mutants::{Mutant, planted};
-use crate::protocol::types::{Change, Entry, Expiry, Key, Op, Position, Revision, Value, Written};
+use crate::protocol::types::{
+    Change, Entry, Expiry, Key, Op, Position, Record, Revision, Value, Written,
+};
 
 /// The answer to a write that changes nothing.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum Verdict {
     Absent,
     Mismatch(Option<Revision>),
     Rejected(Rejection),
+    /// What a transaction has read.
+    Records(Vec<Record>),
 }
 
 impl Verdict {
@@ -34,7 +38,14 @@ impl Verdict {
             Verdict::Absent => Answer::Absent { position },
             Verdict::Mismatch(found) => Answer::Mismatch { position, found },
             Verdict::Rejected(reason) => Answer::Rejected { position, reason },
+            Verdict::Records(records) => Answer::Page { position, records, more: false },
         }
+    }
+
+    /// An upper bound on the bytes of the answer's records.
+    pub fn bytes(&self) -> usize {
+        let Verdict::Records(records) = self else { return 0 };
+        records.iter().map(|it| 32 + it.key.len() + it.value.len()).sum()
     }
 }
 

@@ -9,9 +9,11 @@ use super::early::Asker;
 use super::evaluate::{Found, Verdict, hold, is_longer};
 use super::{Context, Replica, Role};
 use crate::protocol::effect::{ReadToken, StoreRead};
-use crate::protocol::message::{KeyUpdate, Present, Refusal, Request, Updated, transaction_of};
+use crate::protocol::message::{
+    Action, KeyUpdate, Present, Refusal, Request, Updated, transaction_of,
+};
 use crate::protocol::mutants::{Mutant, planted};
-use crate::protocol::types::{Change, Expiry, Op, Part, Written};
+use crate::protocol::types::{Change, Expiry, Op, Part, Record, Written};
 
 /// A transaction whose keys are being read.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -161,11 +163,25 @@ impl Replica {
             parts.push(Part { key, value: change.value().cloned(), expiry });
         }
         let Some(first) = parts.first() else {
-            return self.answer_failed(ctx, waiting, Verdict::Absent, seen);
+            let verdict = reads(updates, found);
+            if verdict.bytes() > ctx.limits.page_bytes_max.max(bytes_max) as usize {
+                return refuse(ctx, ticket, Refusal::ValueTooLarge { bytes_max });
+            }
+            return self.answer_failed(ctx, waiting, verdict, seen);
         };
         let key = first.key.clone();
         let Request { origin, ack_level, .. } = waiting.request;
         let asker = Asker { ticket, origin, ack_level };
         self.place(ctx, &asker, key, Change::Several(parts), Written::Stored);
     }
+}
+
+/// The result of a transaction that changes nothing.
+fn reads(updates: &[KeyUpdate], found: &[Found]) -> Verdict {
+    let is_read = |it: &KeyUpdate| it.update.action == Action::Get;
+    let records = updates.iter().zip(found).filter(|it| is_read(it.0)).filter_map(|(it, found)| {
+        let (value, revision) = found.clone()?;
+        Some(Record { key: it.key.clone(), value, revision })
+    });
+    if updates.iter().any(is_read) { Verdict::Records(records.collect()) } else { Verdict::Absent }
 }

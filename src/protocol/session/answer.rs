@@ -298,6 +298,7 @@ fn fits_request(request: &Request, answer: &Answer) -> bool {
                 | Answer::Absent { .. }
                 | Answer::Mismatch { .. }
                 | Answer::Rejected { .. }
+                | Answer::Page { .. }
         ),
         (ReadLevel::Linearizable, Some(WATCH)) if !request.operation.is_write() => {
             matches!(answer, Answer::Page { .. } | Answer::Rejected { .. })

@@ -156,34 +156,34 @@ pub const COMMANDS: &[Command] = &[
 /// Redis's commands for what Tandem does not store, and what they need.
 const OTHERS: &[(&str, &str)] = &[
     (
-        "a list",
+        "lists",
         "blmove blmpop blpop brpop brpoplpush lindex linsert llen lmove lmpop lpop lpos lpush \
          lpushx lrange lrem lset ltrim rpop rpoplpush rpush rpushx",
     ),
     (
-        "a hash",
+        "hashes",
         "hdel hexists hget hgetall hincrby hincrbyfloat hkeys hlen hmget hmset hrandfield hscan \
          hset hsetnx hstrlen hvals",
     ),
     (
-        "a set",
+        "sets",
         "sadd scard sdiff sdiffstore sinter sintercard sinterstore sismember smembers smismember \
          smove spop srandmember srem sscan sunion sunionstore",
     ),
     (
-        "a sorted set",
+        "sorted sets",
         "bzmpop bzpopmax bzpopmin geoadd geodist geohash geopos georadius geosearch \
          geosearchstore zadd zcard zcount zdiff zincrby zinter zmscore zpopmax zpopmin zrange \
          zrangebylex zrangebyscore zrank zrem zremrangebyrank zremrangebyscore zrevrange zrevrank \
          zscan zscore zunion",
     ),
     (
-        "a stream",
+        "streams",
         "xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread xreadgroup \
          xrevrange xtrim",
     ),
-    ("a channel", "publish pubsub spublish ssubscribe"),
-    ("a HyperLogLog", "pfadd pfcount pfmerge"),
+    ("channels", "publish pubsub spublish ssubscribe"),
+    ("HyperLogLogs", "pfadd pfcount pfmerge"),
 ];
 
 /// The command of this name, in capitals or not.
@@ -243,7 +243,8 @@ pub fn unknown(words: &[Bytes]) -> Reply {
     let is_it = |(_, names): &&(&str, &str)| names.split(' ').any(|it| is(&words[0], it));
     if let Some((what, _)) = OTHERS.iter().find(is_it) {
         let name = String::from_utf8_lossy(&words[0]).to_uppercase();
-        return Reply::Error(format!("ERR {name} needs {what}, and Tandem stores strings alone"));
+        let message = format!("ERR {name} is not supported: Tandem has only strings, not {what}");
+        return Reply::Error(message);
     }
     let rest: String = words[1..].iter().take(8).map(|it| format!("'{}' ", quoted(it))).collect();
     let name = quoted(&words[0]);
@@ -537,8 +538,8 @@ mod tests {
             ("MSET a 1 b", "ERR wrong number of arguments for 'mset' command"),
             ("INCRBY k 1.5", "ERR value is not an integer or out of range"),
             ("SELECT 1", "ERR DB index is out of range"),
-            ("LPUSH k v", "ERR LPUSH needs a list, and Tandem stores strings alone"),
-            ("PUBLISH c m", "ERR PUBLISH needs a channel, and Tandem stores strings alone"),
+            ("LPUSH k v", "ERR LPUSH is not supported: Tandem has only strings, not lists"),
+            ("PUBLISH c m", "ERR PUBLISH is not supported: Tandem has only strings, not channels"),
             ("FROB a b", "ERR unknown command 'FROB', with args beginning with: 'a' 'b' "),
             (
                 "EXPIRE k 1 NX GT",

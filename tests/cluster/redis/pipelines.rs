@@ -99,6 +99,8 @@ fn nothing_overtakes_a_failed_write_and_a_partial_write_is_uncertain() {
     let replies = redis.pipeline(&[&get_dead, &get_dead.replace("GET", "TTL"), &del_live]);
     assert_error(&replies[1], "TRYAGAIN not executed");
     assert_eq!(replies[2], Integer(1));
+    // A cancelled write is a failed write too.
+    assert_error(&redis.pipeline(&[&get_dead, &set_dead, &set_live])[2], "TRYAGAIN not executed");
     assert_error(&redis.ask(&["MSET", &dead, "2", &live, "2"]), "UNCERTAIN");
     assert_error(&redis.ask(&["DEL", &dead, &live]), "UNCERTAIN");
     // A transaction does not run without the WATCH that failed.
@@ -143,6 +145,18 @@ fn a_client_that_does_not_read_is_disconnected_at_the_limit() {
     let value = "v".repeat(50_000);
     redis.until_ok(&format!("SET k {value}"));
     assert!(redis.pipeline(&["GET k"; 100]).iter().all(|it| *it == text(&value)));
+}
+
+#[test]
+fn a_client_without_the_password_gets_no_large_buffer() {
+    let made = small_cluster(1);
+    let file = made.folder.join("password");
+    std::fs::write(&file, "secret").expect("the folder is ours");
+    let options = ["--resp-password-file", &file.display().to_string(), "--timeout", "1s"];
+    let sidecar = SideCar::start(&made, &options);
+    let mut stream = sidecar.connect().stream;
+    let error = stream.write_all(&b"GET a\r\n".repeat(1_000_000)).expect_err("the limit");
+    assert_ne!(error.kind(), std::io::ErrorKind::WouldBlock, "the connection is closed");
 }
 
 #[test]

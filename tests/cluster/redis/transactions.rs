@@ -60,6 +60,40 @@ fn multi_key_commands_may_exceed_the_limits_of_a_transaction() {
 }
 
 #[test]
+fn a_large_mget_is_not_starved_by_writes() {
+    let made = small_cluster(1);
+    let sidecar = SideCar::start(&made, &["--timeout", "30s"]);
+    let keys: Vec<String> = (0..1_000).map(|it| format!("{it:0200}")).collect();
+    let mget: Vec<&str> = std::iter::once("MGET").chain(keys.iter().map(String::as_str)).collect();
+    std::thread::scope(|scope| {
+        let (mut reader, mut writer) = (sidecar.connect(), sidecar.connect());
+        let reads = scope.spawn(move || {
+            for _ in 0..5 {
+                let mut values = elements(reader.ask(&mget));
+                values.retain(|it| *it != Null);
+                assert!(values.iter().all(|it| *it == values[0]), "{values:?}");
+            }
+        });
+        for round in (0..).take_while(|_| !reads.is_finished()) {
+            let pairs: String =
+                keys.iter().step_by(100).map(|it| format!(" {it} {round}")).collect();
+            assert_eq!(writer.pipeline(&[&format!("MSET{pairs}")]), [ok()]);
+        }
+    });
+}
+
+#[test]
+fn a_transaction_with_an_oversized_reply_is_not_applied() {
+    let made = small_cluster(1);
+    let sidecar = SideCar::start(&made, &["--resp-reply-buffer", "1MiB"]);
+    let mut redis = sidecar.connect();
+    assert_eq!(redis.ask(&["SET", "k", &"v".repeat(600_000)]), ok());
+    let replies = redis.pipeline(&["MULTI", "GET k", "APPEND k x", "GET k", "EXEC", "STRLEN k"]);
+    assert_error(&replies[4], "ERR not applied");
+    assert_eq!(replies[5], Integer(600_000));
+}
+
+#[test]
 fn watch_notices_a_key_that_was_created_and_deleted_also_across_a_failover() {
     let mut made = TestCluster::start(&Plan { key_sets: 1, ..Plan::default() });
     let primary = busiest(&until_whole(&client(&made)));

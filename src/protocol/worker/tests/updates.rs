@@ -148,6 +148,18 @@ fn a_transaction_sees_the_one_before_it() {
 }
 
 #[test]
+fn a_transaction_returns_what_it_reads_once_that_is_committed() {
+    let mut stage = open_primary(Limits::default());
+    stage.put("v");
+    let get = |key| update(key, Only::Always, Action::Get, "");
+    let number = stage.transact(vec![get("absent"), get("k")]);
+    assert_eq!(stage.answer(number), None, "the secondary does not have the write");
+    acknowledge(&mut stage);
+    let Some(Answer::Page { records, .. }) = stage.answer(number) else { panic!("no page") };
+    assert!(matches!(&records[..], [it] if it.key == "k" && it.value == "v"), "{records:?}");
+}
+
+#[test]
 fn a_malformed_transaction_is_refused() {
     let mut stage = open_primary(Limits::default());
     let twice = vec![update("a", Only::Always, put(), "1"), update("a", Only::Always, put(), "2")];
