@@ -155,7 +155,7 @@ impl Session {
 
     /// Reads distinct keys of one key set atomically, and returns those that exist. None if the
     /// values are too large for one answer, or the primary has an earlier version.
-    pub(crate) async fn get_together(
+    pub(crate) async fn read_atomically(
         &self,
         keys: impl Iterator<Item = &Key>,
     ) -> Result<Option<BTreeMap<Key, Value>>> {

@@ -185,7 +185,8 @@ async fn read(session: &Session, steps: &[&Step]) -> Result<Option<Vec<Outcome>>
         let needs_values = steps[0].deed == Deed::Get;
         let keys = steps.iter().map(|it| &it.key);
         if needs_values
-            && let Some(mut values) = session.get_together(keys).await.map_err(|it| failed(&it))?
+            && let Some(mut values) =
+                session.read_atomically(keys).await.map_err(|it| failed(&it))?
         {
             return Ok(Some(
                 steps.iter().map(|it| Outcome::Value(values.remove(&it.key))).collect(),

@@ -75,8 +75,11 @@ fn a_key_that_was_created_and_deleted_has_not_stayed_absent() {
     let mut stage = open_primary(Limits { recent_deletes_max: 2, ..Limits::default() });
     let churn = |stage: &mut Stage, key| {
         done(stage, update(key, Only::Always, put(), "v"));
-        let deleted = done(stage, update(key, Only::Always, Action::Delete, ""));
-        deleted.and_then(|it| it.position()).expect("the delete commits").revision()
+        // The stage's store finds no key, so the delete must be unconditional.
+        let delete = Action::Put(Lifetime::Milliseconds(0));
+        let deleted = done(stage, update(key, Only::Always, delete, ""));
+        let Some(Answer::Written { position, .. }) = deleted else { panic!("{deleted:?}") };
+        position.revision()
     };
     let holds = |stage: &mut Stage, since| {
         let answer = done(stage, update("k", Only::AbsentSince(since), Action::Check, ""));
