@@ -7,18 +7,31 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::{fs, io};
 
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group, set_child_subreaper};
+use rustix::process::{Pid, Signal, getpid, kill_process, set_child_subreaper};
 
 /// The fields of /proc/PID/stat that place a process.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-struct Process {
-    id: i32,
-    parent: i32,
+pub(super) struct Process {
+    pub id: i32,
+    pub parent: i32,
     group: i32,
     /// 0 if the session began in another PID namespace.
     session: i32,
     /// In clock ticks since boot. With `id`, it identifies the process.
-    started: u64,
+    pub started: u64,
+    /// The mask of ignored signals.
+    ignored: u64,
+}
+
+impl Process {
+    pub fn ignores(&self, signal: Signal) -> bool {
+        self.ignored & (1 << (signal.as_raw() - 1)) != 0
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        // It may have exited or may belong to another user; `Descendants::kill` reports the latter.
+        let _ = Pid::from_raw(self.id).map(|id| kill_process(id, signal));
+    }
 }
 
 /// The processes that this process starts from now on, and all that those start.
@@ -59,22 +72,28 @@ impl Descendants {
         Ok(self.list()?.iter().any(|it| it.session == session.0))
     }
 
-    /// Sends `signal` once to each descendant. `group` must contain descendants only. It is
-    /// signalled as a whole, which also reaches a process that is being forked.
+    /// Repeats a signal from the terminal for the children of `parent` that have left this
+    /// process's group, and for the other members of their groups. Of the children in other
+    /// sessions, only `command` counts: the others are daemons.
     ///
     /// # Errors
     /// /proc cannot be read.
-    pub fn signal(&self, signal: Signal, group: Option<Pid>) -> io::Result<()> {
-        let (members, others): (Vec<_>, Vec<_>) = self
-            .list()?
-            .into_iter()
-            .partition(|it| group.is_some_and(|id| id.as_raw_pid() == it.group));
-        // A process may have exited or may belong to another user; `kill` reports the latter.
-        if let Some(group) = group.filter(|_| !members.is_empty()) {
-            let _ = kill_process_group(group, signal);
-        }
-        for id in others.iter().filter_map(|it| Pid::from_raw(it.id)) {
-            let _ = kill_process(id, signal);
+    pub fn signal_other_groups(
+        &self,
+        signal: Signal,
+        parent: Pid,
+        command: Option<Pid>,
+    ) -> io::Result<()> {
+        let (own, all) = (own_process()?, self.list()?);
+        let groups: BTreeSet<i32> = all
+            .iter()
+            .filter(|it| it.parent == parent.as_raw_pid() && it.group != own.group)
+            .filter(|it| it.session == own.session || Pid::from_raw(it.id) == command)
+            .map(|it| it.group)
+            .collect();
+        for process in all.iter().filter(|it| groups.contains(&it.group)) {
+            process.signal(signal);
+            process.signal(Signal::CONT);
         }
         Ok(())
     }
@@ -101,7 +120,7 @@ impl Descendants {
     }
 
     /// All descendants, parents before their children.
-    fn list(&self) -> io::Result<Vec<Process>> {
+    pub(super) fn list(&self) -> io::Result<Vec<Process>> {
         let mut children: BTreeMap<i32, Vec<Process>> = BTreeMap::new();
         for entry in fs::read_dir("/proc")? {
             let Some(id) = entry?.file_name().to_str().and_then(|it| it.parse().ok()) else {
@@ -141,8 +160,12 @@ pub struct Session(i32);
 /// # Errors
 /// /proc cannot be read.
 pub fn own_session() -> io::Result<Session> {
+    Ok(Session(own_process()?.session))
+}
+
+fn own_process() -> io::Result<Process> {
     let own = parse(getpid().as_raw_pid(), &fs::read("/proc/self/stat")?);
-    own.map(|it| Session(it.session)).ok_or_else(|| io::Error::other("an unknown /proc/self/stat"))
+    own.ok_or_else(|| io::Error::other("an unknown /proc/self/stat"))
 }
 
 /// Parses /proc/PID/stat. The name in parentheses may contain any bytes.
@@ -155,6 +178,7 @@ fn parse(id: i32, stat: &[u8]) -> Option<Process> {
         group: fields.next()?.parse().ok()?,
         session: fields.next()?.parse().ok()?,
         started: fields.nth(15)?.parse().ok()?,
+        ignored: fields.nth(10)?.parse().ok()?,
     })
 }
 
@@ -166,8 +190,10 @@ mod tests {
 
     #[test]
     fn a_name_may_contain_any_bytes() {
-        let stat = b"7 (a) \xff (b) S 1 2 3 0 -1 4194304 90 0 0 0 0 0 0 0 20 0 1 0 4711 5 6\n";
-        let expected = Process { id: 7, parent: 1, group: 2, session: 3, started: 4711 };
+        let stat = b"7 (a) \xff (b) S 1 2 3 0 -1 4194304 90 0 0 0 0 0 0 0 20 0 1 0 4711 5 6 \
+                     0 0 0 0 0 0 0 0 6 0\n";
+        let expected =
+            Process { id: 7, parent: 1, group: 2, session: 3, started: 4711, ignored: 6 };
         assert_eq!(parse(7, stat), Some(expected));
     }
 }

@@ -29,6 +29,7 @@ pub mod notify;
 pub mod open_files;
 mod ownership;
 pub mod proof;
+pub mod relay;
 pub mod spawner;
 pub mod state_dir;
 

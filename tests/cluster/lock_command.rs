@@ -110,7 +110,10 @@ fn a_signal_stops_every_process_before_the_lock_is_released() {
         let name = format!("signal-{}", signal.as_raw());
         let mut holder = fixture.lock(&name, LONG, TREE);
         let processes = ids(&mut holder);
-        assert_eq!(stat(processes[1], 2), Some(processes[1].to_string()), "its own process group");
+        let group = stat(processes[1], 2).expect("the command runs");
+        for other in [holder.id(), processes[0], processes[1]] {
+            assert_ne!(group, other.to_string(), "a separate group with another leader");
+        }
         holder.signal(signal);
         fixture.succeed(&name, &processes[1..]);
         assert_eq!(holder.exit_code(), code);
@@ -227,6 +230,13 @@ fn a_contender_tries_once_or_says_why_it_waits() {
     interrupted.stderr.until("without a TTL");
     interrupted.signal(Signal::TERM);
     assert_eq!(interrupted.exit_code(), Some(3));
+    let mut bereft = fixture.lock("deploy", LONG, "exit 9");
+    bereft.stderr.until("without a TTL");
+    let children = format!("/proc/{0}/task/{0}/children", bereft.id());
+    let keeper = std::fs::read_to_string(children).expect("it runs").trim().parse().ok();
+    kill_process(keeper.and_then(Pid::from_raw).expect("a keeper"), Signal::KILL).expect("it runs");
+    assert_eq!(bereft.exit_code(), Some(4));
+    bereft.stderr.until("has died");
     patient.stderr.until("without a TTL");
     block_on(fixture.session.delete("deploy")).expect("it serves");
     assert_eq!(patient.exit_code(), Some(9));
@@ -242,6 +252,68 @@ fn sighup_stays_ignored_under_nohup() {
     holder.signal(Signal::HUP);
     holder.signal(Signal::INT);
     assert_eq!(holder.exit_code(), Some(8));
+}
+
+#[test]
+fn an_ignored_sigint_stays_ignored() {
+    let fixture = Fixture::start();
+    let mut holder = fixture.lock_with("env --ignore-signal=INT", &["job"], "kill -INT $$; exit 8");
+    assert_eq!(holder.exit_code(), Some(8));
+}
+
+#[test]
+fn a_command_may_start_a_session_or_signal_its_group() {
+    let fixture = Fixture::start();
+    let mut holder = fixture.lock("job", "4s", "exec setsid sh -c 'echo ready; read line; exit 7'");
+    holder.stdout.until("ready");
+    fixture.until_renewed("job", 1);
+    holder.write("finish\n");
+    assert_eq!(holder.exit_code(), Some(7));
+    assert_eq!(fixture.lock("job", LONG, "kill -KILL 0").exit_code(), Some(137));
+}
+
+/// Prints a line for each SIGTERM, and exits when it reads a line. Python's wakeup descriptor
+/// records signals that a shell's trap would merge.
+const COUNTER: &str = "import os, select, signal
+r, w = os.pipe()
+os.set_blocking(w, False)
+signal.set_wakeup_fd(w)
+signal.signal(signal.SIGTERM, lambda *_: None)
+print('ready', flush=True)
+while r in select.select([0, r], [], [])[0]:
+    print('TERM\\n' * len(os.read(r, 99)), flush=True)
+print('end', flush=True)";
+
+#[test]
+fn a_forwarded_signal_arrives_once() {
+    let fixture = Fixture::start();
+    let counter = fixture.made.folder.join("counter.py");
+    std::fs::write(&counter, COUNTER).expect("it is written");
+    let job = format!("python3 '{}'", counter.display());
+    let config = fixture.made.cluster.config().path().display();
+    let cases = [
+        ("plain", format!("exec {job}")),
+        ("foreground", format!("{job}; :")),
+        ("trap", format!("trap : TERM; {job}; :")),
+        ("background", format!("exec 3<&0; {job} <&3 & wait")),
+        ("wrapper", format!("exec 3<&0; trap 'sleep 0.1; kill $!' TERM; {job} <&3 & wait; wait")),
+        ("nested", format!("exec '{BINARY}' --config '{config}' lock inner -- {job}")),
+    ];
+    let fixture = &fixture;
+    std::thread::scope(|scope| {
+        for (name, script) in &cases {
+            scope.spawn(move || {
+                let mut holder = fixture.lock(name, "4s", script);
+                holder.stdout.until("ready");
+                holder.signal(Signal::TERM);
+                holder.stdout.until("TERM");
+                fixture.until_renewed(name, 2);
+                holder.write("finish\n");
+                assert_eq!(holder.stdout.until("end").trim(), "", "{name}");
+                assert!(holder.exit_code().is_some() && !fixture.is_taken(name), "{name}");
+            });
+        }
+    });
 }
 
 /// `script` (util-linux) gives an interactive shell a terminal, and types into it.
@@ -272,6 +344,13 @@ fn job_control_works_at_a_terminal() {
     type_in("fg; echo \"code $?\"\n", "lock job");
     type_in("two\n", "got two");
     type_in("end\n", "code 7");
+    // These commands leave the foreground process group.
+    for launcher in ["timeout 100", "setsid"] {
+        let job = "sh -c 'echo started $((6 * 7)); exec sleep 100'";
+        type_in(&format!("\"$BINARY\" lock job -- {launcher} {job}\n"), "started 42");
+        type_in("\x03", "^C");
+        type_in("echo \"code $?\"\n", "code 130");
+    }
     assert_eq!(terminal.stdout.text().matches("interrupted").count(), 1);
     assert!(!fixture.is_taken("job"));
 }

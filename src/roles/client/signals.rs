@@ -8,24 +8,37 @@ use tokio::signal::unix::{self, SignalKind};
 
 use crate::process::inherited;
 
-/// SIGTERM and SIGINT; also SIGHUP and SIGQUIT unless they are ignored, as under `nohup`. Without a
-/// handler they stay ignored for the command too.
-pub(super) fn stop_signals() -> Vec<Signal> {
+/// SIGTERM; also SIGINT, SIGHUP and SIGQUIT unless they are ignored, as after `&` in a script or
+/// under `nohup`. Without a handler they stay ignored for the command of `lock` too.
+pub(super) fn stop_signals_for_command() -> Vec<Signal> {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let ignored = mask.and_then(|it| u128::from_str_radix(it.trim(), 16).ok()).unwrap_or(0);
     let is_wanted = |signal: &Signal| ignored & (1 << (signal.as_raw() - 1)) == 0;
-    let optional = [Signal::HUP, Signal::QUIT].into_iter().filter(is_wanted);
-    [Signal::TERM, Signal::INT].into_iter().chain(optional).collect()
+    let optional = [Signal::INT, Signal::HUP, Signal::QUIT].into_iter().filter(is_wanted);
+    [Signal::TERM].into_iter().chain(optional).collect()
 }
 
-/// Receives the `stop_signals`.
+/// Receives the signals that ask this process to stop.
 pub(super) struct Signals(Vec<(Signal, unix::Signal)>);
 
 impl Signals {
+    /// For a process that runs no command: SIGINT counts even if it was ignored.
     pub(super) fn listen() -> io::Result<Signals> {
+        let mut signals = stop_signals_for_command();
+        if !signals.contains(&Signal::INT) {
+            signals.push(Signal::INT);
+        }
+        Signals::listen_to(signals)
+    }
+
+    pub(super) fn listen_for_command() -> io::Result<Signals> {
+        Signals::listen_to(stop_signals_for_command())
+    }
+
+    fn listen_to(signals: Vec<Signal>) -> io::Result<Signals> {
         let listen = |it: Signal| Ok((it, unix::signal(SignalKind::from_raw(it.as_raw()))?));
-        let streams = stop_signals().into_iter().map(listen).collect::<io::Result<_>>()?;
+        let streams = signals.into_iter().map(listen).collect::<io::Result<_>>()?;
         inherited::leave_signals_to_role();
         Ok(Signals(streams))
     }

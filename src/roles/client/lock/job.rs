@@ -1,6 +1,6 @@
 //! The command that runs under a lock, with all processes that it starts.
 //!
-//! Without a terminal the command gets a process group of its own. At a terminal it stays in the
+//! Without a terminal the command runs in a separate process group. At a terminal it stays in the
 //! caller's group, so that the shell's job control and the other commands of a pipeline work as
 //! they do without `lock`. In both cases the keeper moves to a new session, where Ctrl-Z and
 //! signals to the caller's group do not reach it.
@@ -8,7 +8,7 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::{Command, ExitStatus};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use rustix::io::Errno;
@@ -18,10 +18,12 @@ use tokio::time::timeout;
 
 use crate::clock;
 use crate::process::descendants::{Descendants, Session, own_session};
+use crate::process::relay::Relay;
 use crate::protocol::time::{Span, Time};
 use crate::roles::say;
 
-/// How often the processes that outlive the command are checked: `setsid` raises no SIGCHLD.
+/// How often the processes are checked after a signal or the command's exit: neither `setsid` nor
+/// the adoption of an orphan raises SIGCHLD.
 const RECHECK: Duration = Duration::from_millis(200);
 
 /// A shorter wait for those processes is not reported.
@@ -31,8 +33,6 @@ pub(super) struct Job {
     descendants: Descendants,
     child_exits: unix::Signal,
     command: Pid,
-    /// The command's process group, if it has its own.
-    group: Option<Pid>,
     /// The session in which the command started.
     session: Session,
     /// The command's exit status, once it has exited.
@@ -40,6 +40,8 @@ pub(super) struct Job {
     /// When to report that other processes have outlived the command.
     report_at: Option<Time>,
     is_signalled: bool,
+    /// The latest signal.
+    relay: Option<Relay>,
 }
 
 impl Job {
@@ -48,32 +50,35 @@ impl Job {
         let has_terminal = File::open("/dev/tty").is_ok();
         if !has_terminal {
             setsid()?;
-            command.process_group(0);
         }
         let session = own_session()?;
-        let command = Pid::from_child(&command.spawn()?);
+        let child = if has_terminal { command.spawn() } else { spawn_in_new_group(command) };
+        let command = Pid::from_child(&child?);
         if has_terminal {
             // This fails only in a process group leader, which the keeper is not.
             let _ = setsid();
         }
-        let group = (!has_terminal).then_some(command);
         Ok(Job {
             descendants,
             child_exits,
             command,
-            group,
             session,
             status: None,
             report_at: None,
             is_signalled: false,
+            relay: None,
         })
     }
 
-    /// Sends a signal to all processes, and resumes those that are stopped so that they handle it.
+    pub(super) fn command(&self) -> Pid {
+        self.command
+    }
+
+    /// Starts to deliver a signal to all processes; `finished` continues the delivery.
     pub(super) fn signal(&mut self, signal: Signal) -> io::Result<()> {
         self.is_signalled = true;
-        self.descendants.signal(signal, self.group)?;
-        self.descendants.signal(Signal::CONT, self.group)
+        self.relay = Some(Relay::start(&self.descendants, signal)?);
+        Ok(())
     }
 
     pub(super) fn kill(&mut self) -> io::Result<()> {
@@ -87,11 +92,16 @@ impl Job {
     pub(super) async fn finished(&mut self) -> io::Result<ExitStatus> {
         loop {
             let has_children = self.reap()?;
-            let Some(status) = self.status else {
+            if let Some(relay) = &mut self.relay {
+                relay.reach_orphans(&self.descendants)?;
+            } else if self.status.is_none() {
                 self.child_exits.recv().await;
                 continue;
-            };
-            if !has_children || !(self.is_signalled || self.descendants.any_in(self.session)?) {
+            }
+            if let Some(status) = self.status
+                && (!has_children
+                    || !(self.is_signalled || self.descendants.any_in(self.session)?))
+            {
                 return Ok(status);
             }
             if self.report_at.take_if(|at| *at <= clock::now()).is_some() {
@@ -118,6 +128,20 @@ impl Job {
             }
         }
     }
+}
+
+/// Starts `command` in a new process group that a short-lived placeholder leads. The command must
+/// not lead it, because a leader cannot call `setsid`. The keeper must not be in it, because scripts
+/// signal their whole group with `kill 0`.
+fn spawn_in_new_group(command: &mut Command) -> io::Result<Child> {
+    let mut placeholder = Command::new("/proc/self/exe");
+    placeholder.arg("--version").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    let mut leader = placeholder.process_group(0).spawn()?;
+    // The group exists until its leader is reaped.
+    let child = command.process_group(Pid::from_child(&leader).as_raw_pid()).spawn();
+    // If this fails, the placeholder exits by itself and `Job::reap` reaps it.
+    let _ = leader.kill().and_then(|()| leader.wait());
+    child
 }
 
 /// The exit code that shells report for a status.

@@ -68,6 +68,8 @@ pub(super) async fn run(
             return Err(Failure::usage(format!("cannot start {program}: {error}")));
         }
     };
+    link.set_command(job.command());
+    link.set_deadline(Some(schedule.backstop)).map_err(unsupervised)?;
     let mut keeper = Keeper { lock, job, link, schedule, is_lost: false, phase: Phase::Running };
     // After an error the supervisor still has its deadline, and stops the command.
     let status = keeper.keep(signals).await.map_err(unsupervised)?;

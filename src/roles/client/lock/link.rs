@@ -1,7 +1,8 @@
 //! The pipe through which the keeper sends its deadline to the supervisor.
 //!
-//! A message is the time by which the command must be dead, or `DISARMED`. Only the latest message
-//! counts. Messages are shorter than `PIPE_BUF`, so they are written and read atomically.
+//! A message is the time by which the command must be dead, or `DISARMED`, and the command's process
+//! id, or 0. Only the latest message counts. Messages are shorter than `PIPE_BUF`, so they are
+//! written and read atomically.
 
 use std::fs::File;
 use std::io::{self, PipeReader, Read, Write};
@@ -19,6 +20,8 @@ pub(super) const VARIABLE: &str = "TANDEM_LOCK_SUPERVISOR";
 /// The message that no command is running. Later deadlines are rounded down to differ from it.
 const DISARMED: u64 = u64::MAX;
 
+const MESSAGE_BYTES: usize = size_of::<u64>() + size_of::<i32>();
+
 /// The keeper discards the oldest messages beyond this, because a supervisor that was stopped by
 /// Ctrl-Z reads none. A pipe holds at least 4,096 bytes.
 const BACKLOG_BYTES_MAX: u64 = 256;
@@ -29,6 +32,7 @@ pub(super) struct KeeperLink {
     /// Keeps the pipe from reporting its end, which would wake the supervisor in a loop.
     _writer: io::PipeWriter,
     deadline: Option<Time>,
+    command: Option<Pid>,
 }
 
 impl KeeperLink {
@@ -38,17 +42,29 @@ impl KeeperLink {
         ioctl_fionbio(&pipe, true)?;
         fcntl_setfd(&writer, FdFlags::empty())?;
         let child = keeper.env(VARIABLE, format!("{} {}", getpid(), writer.as_raw_fd())).spawn()?;
-        Ok((KeeperLink { pipe, _writer: writer, deadline: None }, child))
+        Ok((KeeperLink { pipe, _writer: writer, deadline: None, command: None }, child))
     }
 
     /// The keeper's latest deadline; none while no command is running.
     pub(super) fn deadline(&mut self) -> Option<Time> {
-        let mut message = [0; 8];
-        while self.pipe.read_exact(&mut message).is_ok() {
-            self.deadline =
-                Some(u64::from_le_bytes(message)).filter(|&it| it != DISARMED).map(Time);
-        }
+        self.receive();
         self.deadline
+    }
+
+    /// The command's process id, once it has started.
+    pub(super) fn command(&mut self) -> Option<Pid> {
+        self.receive();
+        self.command
+    }
+
+    fn receive(&mut self) {
+        let mut message = [0; MESSAGE_BYTES];
+        while self.pipe.read_exact(&mut message).is_ok() {
+            let [deadline @ .., a, b, c, d] = message;
+            self.deadline =
+                Some(u64::from_le_bytes(deadline)).filter(|&it| it != DISARMED).map(Time);
+            self.command = Pid::from_raw(i32::from_le_bytes([a, b, c, d]));
+        }
     }
 }
 
@@ -62,6 +78,7 @@ impl AsFd for KeeperLink {
 pub(super) struct SupervisorLink {
     pipe: File,
     supervisor: Pid,
+    command: Option<Pid>,
 }
 
 impl SupervisorLink {
@@ -82,16 +99,22 @@ impl SupervisorLink {
         let pipe = File::options().read(true).write(true).open(path)?;
         nix::unistd::close(descriptor)?;
         ioctl_fionbio(&pipe, true)?;
-        Ok(SupervisorLink { pipe, supervisor })
+        Ok(SupervisorLink { pipe, supervisor, command: None })
     }
 
     pub(super) fn is_supervisor_alive(&self) -> bool {
         getppid() == Some(self.supervisor)
     }
 
+    /// Names the command in all later messages.
+    pub(super) fn set_command(&mut self, command: Pid) {
+        self.command = Some(command);
+    }
+
     /// Has the supervisor kill the keeper and the command at `deadline`; none cancels that.
     pub(super) fn set_deadline(&mut self, deadline: Option<Time>) -> io::Result<()> {
-        let mut message = deadline.map_or(DISARMED, |it| it.0.min(DISARMED - 1)).to_le_bytes();
+        let deadline = deadline.map_or(DISARMED, |it| it.0.min(DISARMED - 1)).to_le_bytes();
+        let mut message = [&deadline[..], &Pid::as_raw(self.command).to_le_bytes()].concat();
         self.pipe.write_all(&message)?;
         if ioctl_fionread(&self.pipe)? > BACKLOG_BYTES_MAX {
             // This fails if the supervisor has just emptied the pipe.
@@ -114,8 +137,8 @@ mod tests {
         let path = format!("/proc/self/fd/{}", writer.as_raw_fd());
         let end = File::options().read(true).write(true).open(path).expect("/proc is mounted");
         ioctl_fionbio(&pipe, true).and(ioctl_fionbio(&end, true)).expect("they are pipes");
-        let mut keeper = SupervisorLink { pipe: end, supervisor: getpid() };
-        let mut supervisor = KeeperLink { pipe, _writer: writer, deadline: None };
+        let mut keeper = SupervisorLink { pipe: end, supervisor: getpid(), command: None };
+        let mut supervisor = KeeperLink { pipe, _writer: writer, deadline: None, command: None };
         for time in 0..=20_000 {
             keeper.set_deadline(Some(Time(time))).expect("the pipe has room");
         }

@@ -53,7 +53,10 @@ pub struct Taking {
 pub(super) fn run(context: &Context, taking: Taking) -> Result<Exit, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let mut signals = Signals::listen()?;
+        let mut signals = match taking.purpose {
+            Purpose::Run(_) => Signals::listen_for_command()?,
+            Purpose::Hold { .. } | Purpose::Listen => Signals::listen()?,
+        };
         match &taking.purpose {
             Purpose::Run(command) => keeper::run(context, &taking, command, &mut signals).await,
             Purpose::Hold { value } => election::hold(context, &taking, value, &mut signals).await,

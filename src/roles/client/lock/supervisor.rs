@@ -21,8 +21,9 @@ use super::link::{self, KeeperLink};
 use super::{Purpose, Taking};
 use crate::clock;
 use crate::process::descendants::Descendants;
+use crate::process::relay::Relay;
 use crate::protocol::time::{Span, Time};
-use crate::roles::client::signals::stop_signals;
+use crate::roles::client::signals::stop_signals_for_command;
 use crate::roles::client::{Action, ClientRequest};
 use crate::roles::{Exit, say};
 
@@ -59,7 +60,7 @@ impl Supervisor {
     fn start() -> io::Result<Supervisor> {
         let descendants = Descendants::track()?;
         let mut mask = SigSet::from(signal::SIGCHLD);
-        for stop in stop_signals() {
+        for stop in stop_signals_for_command() {
             mask.add(signal::Signal::try_from(stop.as_raw())?);
         }
         mask.thread_block()?;
@@ -75,7 +76,7 @@ impl Supervisor {
             // The clock is read first: a pause after it must not make a fresh deadline look old.
             let now = clock::now();
             match (self.status, self.link.deadline()) {
-                (Some(status), None) => return Ok(Exit::Command(exit_code(status))),
+                (Some(status), None) => return Ok(exit_without_command(status)),
                 (Some(status), Some(deadline)) => return self.replace_keeper(status, deadline),
                 (None, Some(deadline)) if deadline <= now => {
                     self.descendants.kill()?;
@@ -92,11 +93,11 @@ impl Supervisor {
     fn replace_keeper(mut self, status: ExitStatus, deadline: Time) -> io::Result<Exit> {
         let deadline = deadline.min(clock::now() + ABRUPT_GRACE_MAX);
         if clock::now() < deadline {
-            self.descendants.signal(Signal::TERM, None)?;
-            self.descendants.signal(Signal::CONT, None)?;
-        }
-        while clock::now() < deadline && !self.descendants.is_empty()? {
-            self.step(Some(deadline))?;
+            let mut relay = Relay::start(&self.descendants, Signal::TERM)?;
+            while clock::now() < deadline && !self.descendants.is_empty()? {
+                self.step(Some(deadline))?;
+                relay.reach_orphans(&self.descendants)?;
+            }
         }
         self.descendants.kill()?;
         say(format_args!(
@@ -119,9 +120,12 @@ impl Supervisor {
             let signal = i32::try_from(received.ssi_signo).ok().and_then(Signal::from_named_raw);
             let Some(signal) = signal.filter(|&it| it != Signal::CHILD) else { continue };
             // The terminal sends Ctrl-C and Ctrl-\ to the whole foreground process group, which
-            // includes the command, or the keeper until the command starts.
+            // includes the keeper until the command starts, and then the command unless it has
+            // left the group, as `timeout` does.
             let is_typed = received.ssi_code == nix::libc::SI_KERNEL && signal != Signal::HUP;
-            if !is_typed && self.status.is_none() {
+            if is_typed {
+                self.descendants.signal_other_groups(signal, self.keeper, self.link.command())?;
+            } else if self.status.is_none() {
                 kill_process(self.keeper, signal)?;
             }
         }
@@ -131,5 +135,20 @@ impl Supervisor {
             }
         }
         Ok(())
+    }
+}
+
+/// The exit for a keeper that has ended while no command was running.
+fn exit_without_command(keeper: ExitStatus) -> Exit {
+    match keeper.signal().map(Signal::from_named_raw) {
+        None => Exit::Command(exit_code(keeper)),
+        // The signal ended the wait before the keeper had installed its handlers.
+        Some(Some(Signal::TERM | Signal::INT | Signal::HUP | Signal::QUIT)) => Exit::Unavailable,
+        Some(_) => {
+            say(format_args!(
+                "tandem: the process that acquires and renews the lock has died ({keeper})"
+            ));
+            Exit::Unknown
+        }
     }
 }
