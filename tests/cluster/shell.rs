@@ -58,8 +58,8 @@ fn commands_are_typed_and_completed() {
     });
     // Types `line`, and waits until `answer` is shown after it.
     let mut seen = 0;
-    let mut type_in = |line: &str, answer: &str| {
-        keyboard.write_all(line.as_bytes()).and_then(|()| keyboard.flush()).expect("it reads");
+    let mut type_bytes = |line: &[u8], answer: &str| {
+        keyboard.write_all(line).and_then(|()| keyboard.flush()).expect("it reads");
         wait::until(answer, PATIENCE, || {
             let shown = shown.lock().expect("the reader goes on");
             let place = shown[seen..].find(answer).ok_or_else(|| shown[seen..].to_owned())?;
@@ -67,6 +67,12 @@ fn commands_are_typed_and_completed() {
             Ok(())
         });
     };
+    // Neither the part before an invalid byte nor the part after it is run.
+    type_bytes(b"put broken \xff", "not valid UTF-8");
+    type_bytes(b"", "press Enter");
+    type_bytes(b"put broken rest\r", "> ");
+    type_bytes(b"get broken\r", "no key \"broken\"");
+    let mut type_in = |line: &str, answer: &str| type_bytes(line.as_bytes(), answer);
     type_in("put greeting 'hello you'\r", "stored, revision");
     type_in("get gree\t", "get greeting ");
     // The value has a line of its own.

@@ -7,6 +7,7 @@ mod editing;
 mod words;
 
 use std::ffi::OsString;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -24,6 +25,9 @@ use crate::roles::{Exit, say};
 
 /// Where lines are kept, below the folder for such files.
 const HISTORY: &str = "tandem/history";
+
+/// The prompt for the rest of a line with an invalid byte, which must not run as a command.
+const DISCARDING: &str = "(press Enter to continue) ";
 
 /// The options that were given with the shell count for each of its commands.
 pub(super) struct Given {
@@ -51,11 +55,25 @@ pub(super) fn run(config: &ClusterConfig, given: &Given) -> Exit {
         let _ = editor.load_history(history);
     }
     println!("`help` shows the commands, Tab completes them and their keys, Ctrl-D ends.");
-    'input: loop {
-        let input = match editor.readline(&prompt(config, &connected)) {
-            Ok(input) => input,
-            Err(ReadlineError::Interrupted) => continue,
-            Err(_) => break,
+    let mut is_discarding = false;
+    let exit = 'input: loop {
+        let prompt = if is_discarding { DISCARDING.to_owned() } else { prompt(config, &connected) };
+        let input = match editor.readline(&prompt) {
+            Ok(input) if !is_discarding => input,
+            Ok(_) | Err(ReadlineError::Interrupted) => {
+                is_discarding = false;
+                continue;
+            }
+            Err(ReadlineError::Eof) => break Exit::Done,
+            Err(ReadlineError::Io(error)) if error.kind() == ErrorKind::InvalidData => {
+                say(r"tandem: the line is not valid UTF-8 and is not run; write bytes as $'\xe9'");
+                is_discarding = true;
+                continue;
+            }
+            Err(error) => {
+                say(format_args!("tandem: cannot read from the terminal: {error}"));
+                break Exit::Usage;
+            }
         };
         let entered = words::split(&input);
         if !entered.is_complete {
@@ -65,7 +83,7 @@ pub(super) fn run(config: &ClusterConfig, given: &Given) -> Exit {
         for statement in entered.statements.iter().filter(|it| !it.words.is_empty()) {
             let arguments = statement.arguments();
             if arguments.as_ref().is_ok_and(|it| it[0] == "exit" || it[0] == "quit") {
-                break 'input;
+                break 'input Exit::Done;
             }
             // As in bash, a leading space keeps a secret out of the history.
             if !statement.text.starts_with(' ') {
@@ -80,9 +98,9 @@ pub(super) fn run(config: &ClusterConfig, given: &Given) -> Exit {
                 Err(wrong) => say(format_args!("tandem: {wrong}")),
             }
         }
-    }
+    };
     connected.close();
-    Exit::Done
+    exit
 }
 
 /// Does one command, and tells how long it took.
