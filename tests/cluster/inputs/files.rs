@@ -54,6 +54,20 @@ pub const CASES: &[Case] = &[
     ("printf 'PK\\003\\004' >a.xlsx; tandem import a.xlsx", 2, "save it as CSV"),
     ("printf '\\037\\213\\010' >a.gz; tandem import a.gz", 2, "gunzip -c"),
     ("head -c 20000000 /dev/zero | tr '\\0' x | tandem import -", 2, "longer than any key"),
+    (
+        "mkdir -p redis/aof; printf '*1\\r\\n$4\\r\\nPING\\r\\n' >redis/aof/a.aof.1.incr.aof; \
+         echo file >redis/aof/a.aof.manifest; tandem import redis/aof",
+        2,
+        "Redis append-only directory",
+    ),
+    ("tandem import redis", 0, "is stored as one value; it is a Redis file"),
+    (
+        "echo '{\"header\": {\"revision\": 9}, \"kvs\": [{\"key\": \"Y3V0\", \"value\": \"MQ==\", \
+         \"create_revision\": 2, \"mod_revision\": 2}], \"more\": true, \"count\": 3000}' | \
+         tandem import -",
+        2,
+        "1 key stored; the import is incomplete",
+    ),
     // Spreadsheets.
     ("saved '\"key\"\\t\"value\"\\n\"q\"\\t\"one\"\\n'", 2, "--csv=tab"),
     ("tandem import a --csv=tab; tandem get q", 0, "1 key stored\none"),

@@ -4,32 +4,22 @@
 //! Here a quoted cell must be closed, and must end at its closing quote. A quote inside an unquoted
 //! cell, as in `24" monitor`, is unambiguous and is kept.
 
-use super::scanner::{Scanner, TOO_LONG, at};
+use super::scanner::{Scanner, TOO_LONG};
 use super::table::COLUMNS_MAX;
 
 /// The separators that are detected. The first is the default.
 const SEPARATORS: [u8; 3] = *b",;\t";
 
-pub(super) struct CsvRow {
-    pub line: u64,
-    pub cells: Vec<Vec<u8>>,
-}
-
-/// The next row that is not an empty line.
-pub(super) fn next_row(from: &mut Scanner<'_>, separator: u8) -> Result<Option<CsvRow>, String> {
-    if !from.skip_empty_lines().map_err(|words| at(from.line(), &words))? {
-        return Ok(None);
-    }
-    let line = from.start_record();
-    let cells = cells(from, separator).map_err(|words| at(line, &words))?;
-    Ok(Some(CsvRow { line, cells }))
-}
-
-fn cells(from: &mut Scanner<'_>, separator: u8) -> Result<Vec<Vec<u8>>, String> {
+/// The cells of a row, of which the bytes `taken` have been consumed already.
+pub(super) fn cells(
+    from: &mut Scanner<'_>,
+    separator: u8,
+    mut taken: Vec<u8>,
+) -> Result<Vec<Vec<u8>>, String> {
     let mut cells = Vec::new();
     while cells.len() < COLUMNS_MAX {
-        let mut cell = Vec::new();
-        let next = if from.peek()? == Some(b'"') {
+        let mut cell = std::mem::take(&mut taken);
+        let next = if cell.is_empty() && from.peek()? == Some(b'"') {
             quoted(from, &mut cell).map_err(|words| match &words[..] {
                 TOO_LONG => format!("{words}: is a quote not closed?"),
                 _ => words,

@@ -8,9 +8,39 @@ use bytes::Bytes;
 use walkdir::{DirEntry, WalkDir};
 
 use super::item::{Item, Items, Record};
+use super::signature::{REDIS_ADVICE, is_redis};
 
 /// The link that Kubernetes turns when a mounted map changes; what is beside it leads through it.
 const TURNED: &str = "..data";
+
+/// # Errors
+/// `root` is the `appendonlydir` of Redis 7 or later, whose files are useless as values.
+pub(super) fn refuse_redis(root: &Path) -> Result<(), String> {
+    // `items` reports a directory that cannot be read.
+    let mut entries = root.read_dir().into_iter().flatten().flatten();
+    if entries.any(|it| it.file_name().as_encoded_bytes().ends_with(b".aof.manifest")) {
+        return Err(format!("it is a Redis append-only directory, {REDIS_ADVICE}"));
+    }
+    Ok(())
+}
+
+/// Warns about the first file of Redis's that is stored as a value.
+pub(super) fn with_redis_warning(items: Items<'_>) -> Items<'_> {
+    let mut has_warned = false;
+    Box::new(items.flat_map(move |item| {
+        let note = match &item {
+            Ok(Item::Record(Record { key, value, .. })) if !has_warned && is_redis(value) => {
+                has_warned = true;
+                let key = crate::text::named(key);
+                let words =
+                    format!("{key} is stored as one value; it is a Redis file, {REDIS_ADVICE}");
+                Some(Ok(Item::Note(words)))
+            }
+            _ => None,
+        };
+        note.into_iter().chain([item])
+    }))
+}
 
 /// The files below `root` in the order of their paths. Links are followed. What cannot be read,
 /// or is longer than `length_max` bytes, is told of.

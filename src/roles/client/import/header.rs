@@ -50,6 +50,11 @@ impl Columns {
     }
 }
 
+/// Whether a cell is the name of a column.
+pub(super) fn is_column_name(cell: &str) -> bool {
+    is_key(cell.as_bytes()) || is_value(cell.as_bytes()) || TtlField::named(cell.trim()).is_some()
+}
+
 /// Whether two cells are the names of the two columns, in either order.
 pub(super) fn is_header(first: &[u8], second: &[u8]) -> bool {
     (is_key(first) && is_value(second)) || (is_value(first) && is_key(second))

@@ -143,6 +143,9 @@ fn summarise(context: &Context, tally: &Tally, stopped: Option<&str>) -> io::Res
         (Format::People, None) if not_done + unknown == 0 => {
             report::line(format_args!("{done} {keys} stored"))
         }
+        (Format::People, Some(_)) if not_done + unknown == 0 => {
+            report::line(format_args!("{done} {keys} stored; the import is incomplete"))
+        }
         (Format::People, _) => report::line(format_args!(
             "{done} {keys} stored, {not_done} surely not, {unknown} unknown; importing again is \
              harmless"
@@ -176,8 +179,9 @@ fn open<'a>(
     } else {
         let metadata = path.metadata().map_err(|error| error.to_string())?;
         if metadata.is_dir() {
+            files::refuse_redis(path)?;
             style(progress, "{spinner} {msg} keys stored, {elapsed}");
-            return Ok(files::items(path, value_max));
+            return Ok(files::with_redis_warning(files::items(path, value_max)));
         }
         let is_sheet = path.extension().is_some_and(|it| it.eq_ignore_ascii_case("csv"));
         if is_sheet && layout == Layout::Recognised {

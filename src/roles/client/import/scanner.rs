@@ -8,6 +8,18 @@ use super::decoding::BUFFER_BYTES;
 
 pub(super) const TOO_LONG: &str = "is longer than any key and value can be";
 
+/// The byte order mark in UTF-8.
+const MARK: &[u8] = "\u{feff}".as_bytes();
+
+/// The start of a row of a table.
+pub(super) struct RowStart {
+    pub line: u64,
+    /// Whether a byte order mark preceded the row: another file begins here.
+    pub is_marked: bool,
+    /// The first bytes of the row, if they were consumed because a mark begins with them too.
+    pub taken: Vec<u8>,
+}
+
 /// Which bytes end a line.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(super) enum LineEnds {
@@ -79,6 +91,23 @@ impl<'a> Scanner<'a> {
     pub fn skip_empty_lines(&mut self) -> Result<bool, String> {
         let ends = self.ends;
         Ok(self.skip(|byte| ends.contains(byte))?.is_some())
+    }
+
+    /// Consumes line ends and byte order marks, which concatenated files have between their rows.
+    /// Starts a record unless the input has ended. An error includes its line number.
+    pub fn start_row(&mut self) -> Result<Option<RowStart>, String> {
+        let mut is_marked = false;
+        while self.skip_empty_lines().map_err(|words| at(self.line, &words))? {
+            let (line, mut taken) = (self.start_record(), Vec::new());
+            for &byte in MARK {
+                if self.peek().map_err(|words| at(line, &words))? != Some(byte) {
+                    return Ok(Some(RowStart { line, is_marked, taken }));
+                }
+                taken.extend(self.take().map_err(|words| at(line, &words))?);
+            }
+            is_marked = true;
+        }
+        Ok(None)
     }
 
     /// Appends to `out` up to the next line end or byte that `is_stop` accepts, and peeks at it.

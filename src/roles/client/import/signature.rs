@@ -3,12 +3,21 @@
 /// The magic number of bbolt, after the 16-byte header of its first page.
 const BBOLT: &[u8] = &[0xed, 0xda, 0x0c, 0xed];
 
+/// What to do with Redis's files. Replaying an append-only file through a sidecar would lose data:
+/// it may use several databases, transactions across key sets, and a base file in RDB format.
+pub(super) const REDIS_ADVICE: &str = "which import cannot read: load it into Redis, and export the \
+    keys as JSON lines such as {\"key\": \"a\", \"value\": \"1\", \"ttl\": 60}";
+
+/// Whether `head` is the start of an RDB file or an append-only file.
+pub(super) fn is_redis(head: &[u8]) -> bool {
+    is_rdb(head) || is_resp(head)
+}
+
 /// # Errors
 /// `head` is the start of another database's file. No option makes such a file importable.
 pub(super) fn refuse_database(head: &[u8]) -> Result<(), String> {
     let words = if is_rdb(head) {
-        "it is a Redis RDB file, which import cannot read: load it into Redis, and export the keys \
-         as JSON lines such as {\"key\": \"a\", \"value\": \"1\", \"ttl\": 60}"
+        &format!("it is a Redis RDB file, {REDIS_ADVICE}")
     } else if has_at(head, 16, BBOLT) {
         "it is an etcd snapshot or another bbolt database: import the output of `etcdctl get '' \
          --prefix -w json`"
@@ -40,9 +49,7 @@ pub(super) fn refuse_binary(head: &[u8]) -> Result<(), String> {
              import the output of `consul kv export`"
                 .to_owned()
         }
-        _ if is_resp(head) => "it contains Redis commands (an append-only file): send it to a \
-                               sidecar with `redis-cli --pipe`"
-            .to_owned(),
+        _ if is_resp(head) => format!("it is a Redis append-only file, {REDIS_ADVICE}"),
         _ => return Ok(()),
     })
 }

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use super::csv::{self, CsvRow};
-use super::header::Columns;
+use super::csv;
+use super::header::{Columns, is_column_name};
 use super::item::{Item, Output, Reader, Record};
-use super::scanner::{Scanner, at};
+use super::scanner::{RowStart, Scanner, at};
 use crate::text;
 
 /// The width of the widest spreadsheets.
@@ -27,6 +27,8 @@ pub(super) enum Dialect {
 
 struct Row {
     line: u64,
+    /// Whether the row is the first of a later file in a concatenation.
+    follows_mark: bool,
     /// At least one. Empty cells after the second are removed from the end, because a spreadsheet
     /// pads all rows to the width of the longest.
     cells: Vec<String>,
@@ -62,6 +64,14 @@ impl Reader for Table<'_> {
             (self.header, self.is_at_top) = (Some(columns), false);
             return Ok(true);
         }
+        if let Ok(Some(row)) = &next
+            && (self.is_at_top || row.follows_mark)
+            && row.cells.iter().any(|cell| is_column_name(cell))
+        {
+            let words = "looks like a header but is read as data, because a header names both key \
+                         and value: rename the columns, or remove the line";
+            out.note_once("header", || at(row.line, words));
+        }
         self.is_at_top = false;
         title.into_iter().try_for_each(|row| self.emit(row, out))?;
         let Some(row) = next? else { return Ok(false) };
@@ -76,25 +86,32 @@ impl<'a> Table<'a> {
 
     /// The next row that is not blank.
     fn next_row(&mut self) -> Result<Option<Row>, String> {
+        let mut follows_mark = false;
         loop {
-            let (line, cells) = match self.dialect {
+            let Some(RowStart { line, is_marked, mut taken }) = self.from.start_row()? else {
+                return Ok(None);
+            };
+            follows_mark |= is_marked;
+            let cells: Vec<Vec<u8>> = match self.dialect {
                 Dialect::Tabs => {
-                    let Some((line, bytes)) = self.from.next_line()? else { return Ok(None) };
-                    let cells = bytes.splitn(COLUMNS_MAX, |&byte| byte == b'\t');
-                    (line, cells.map(<[u8]>::to_vec).collect())
+                    self.from.copy_until(&mut taken, |_| false).map_err(|it| at(line, &it))?;
+                    taken.splitn(COLUMNS_MAX, |&byte| byte == b'\t').map(<[u8]>::to_vec).collect()
                 }
-                Dialect::Csv { separator } => match csv::next_row(&mut self.from, separator)? {
-                    None => return Ok(None),
+                Dialect::Csv { separator } => {
+                    let cells =
+                        csv::cells(&mut self.from, separator, taken).map_err(|it| at(line, &it))?;
                     // Excel's hint, which `csv::separator_of` reads.
-                    Some(CsvRow { line: 1, cells }) if cells[0] == b"sep=" => continue,
-                    Some(CsvRow { line, cells }) => (line, cells),
-                },
+                    if (line == 1 || is_marked) && cells[0] == b"sep=" {
+                        continue;
+                    }
+                    cells
+                }
             };
             let cells: Result<Vec<String>, _> = cells.into_iter().map(utf8).collect();
             let mut cells = cells.map_err(|words| at(line, words))?;
             while cells.len() > 2 && cells.pop_if(|cell| cell.is_empty()).is_some() {}
             if !cells.iter().all(|cell| cell.trim().is_empty()) {
-                return Ok(Some(Row { line, cells }));
+                return Ok(Some(Row { line, follows_mark, cells }));
             }
         }
     }
@@ -105,11 +122,11 @@ impl<'a> Table<'a> {
             columns if self.is_at_top => Some(columns),
             Ok(columns) if columns == self.header.unwrap_or(Columns::DEFAULT) => Some(Ok(columns)),
             // Earlier versions of `export` print the key "value" with the value "key" unquoted.
-            Ok(Columns { ttl: None, .. }) if self.header.is_none() => None,
+            Ok(Columns { ttl: None, .. }) if self.header.is_none() && !row.follows_mark => None,
             Ok(_) => Some(Err("is a header with other columns than the rows above: import each \
                                part separately, or write the key as $'...' if the row is data"
                 .to_owned())),
-            Err(_) => None,
+            Err(words) => row.follows_mark.then_some(Err(words)),
         }
     }
 
@@ -120,7 +137,7 @@ impl<'a> Table<'a> {
         Ok(())
     }
 
-    fn record(&self, Row { line, mut cells }: Row, out: &mut Output) -> Result<Record, String> {
+    fn record(&self, Row { line, mut cells, .. }: Row, out: &mut Output) -> Result<Record, String> {
         let columns = self.header.unwrap_or(Columns::DEFAULT);
         if self.dialect == Dialect::Tabs && columns == Columns::DEFAULT && cells.len() > 2 {
             let words = "has more than two columns: everything after the first tab is the value";

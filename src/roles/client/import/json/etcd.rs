@@ -57,15 +57,16 @@ impl Etcd {
     }
 
     /// Reports what only the end of the input shows.
-    pub fn finish(&self, out: &mut Output) {
+    pub fn finish(&self, out: &mut Output) -> Result<(), String> {
         if self.has_entries && !self.has_values {
             let words = "all values of the etcd export are empty: was it made with --keys-only?";
             out.push(Item::Note(words.to_owned()));
         }
         if self.has_more {
             let words = "the etcd export is incomplete (\"more\": true): export without --limit";
-            out.push(Item::Missing(words.to_owned()));
+            return Err(words.to_owned());
         }
+        Ok(())
     }
 }
 

@@ -38,7 +38,7 @@ struct Entry {
 impl Reader for Json<'_> {
     fn advance(&mut self, out: &mut Output) -> Result<bool, String> {
         let Some(object) = self.objects.read()? else {
-            self.etcd.finish(out);
+            self.etcd.finish(out)?;
             return Ok(false);
         };
         self.emit(&object, out).map_err(|words| at(object.line, &words))?;

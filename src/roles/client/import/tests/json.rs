@@ -110,7 +110,7 @@ fn etcd() {
         (br#"{"kvs":[{"key":"YQ=="}]}"#, &["note: etcd", "a=", "note: --keys-only"]),
         (
             br#"{"kvs":[{"key":"YQ==","value":"MQ=="}],"more":true,"count":2}"#,
-            &["note: etcd", "a=1", "missing: without --limit"],
+            &["note: etcd", "a=1", "error: without --limit"],
         ),
         (
             br#"{"kvs":[{"key":"YQ==","value":"MQ=="}],"more":true} {"kvs":[{"key":"Yg=="}]}"#,

@@ -77,6 +77,11 @@ fn headers() {
                 b"key\tvalue\tttl\na\t1\t60\nb\t2\t\nc\t\t1h\nkey\tvalue\t5",
                 &["note: header", "a=1 for 60s", "b=2", "c= for 3600s", "key=value for 5s"],
             ),
+            (b"key\t1", &["note: line 1 looks like a header", "key=1"]),
+            (
+                b"name\tvalue\tttl",
+                &["note: looks like a header", "note: more than two", r"name=$'value\tttl'"],
+            ),
             (b"key\tvalue\tcomment\na\t1\tx", &["error: line 1 is a header whose column 3"]),
         ],
     );
@@ -91,6 +96,8 @@ fn headers() {
             (b"TTL_ms;Value;Key\n1500;1;a\n-1;2;b", &["note: header", "a=1 for 1.5s", "b=2"]),
             (b"key,value,ttl\na,1,soon", &["note: header", "error: line 2 has an invalid TTL"]),
             (b"key,value,expires_at\na,1,\nb,2,9", &["note: header", "a=1", "error: an expiry"]),
+            (b"value,name\n1,ttl", &["note: line 1 looks like a header", "value=name", "1=ttl"]),
+            (b"name,email\na,b", &["name=email", "a=b"]),
             (b"id,key,value\n7,a,1", &["error: column 1 cannot be imported"]),
         ],
     );
@@ -116,6 +123,30 @@ fn csv() {
             (b"a", &["error: one column"]),
             (b"a,caf\xe9", &["error: --encoding"]),
         ],
+    );
+}
+
+#[test]
+fn concatenated_files_have_byte_order_marks() {
+    check(
+        reading(Layout::Cells(Some(b',')), None),
+        &[
+            ("a,1\r\n\u{feff}b,2\r\n\u{feff}\u{feff}\r\n\u{feff}".as_bytes(), &["a=1", "b=2"]),
+            (
+                "key,value\na,1\n\u{feff}sep=,\n\u{feff}\"key\",value\n\u{feff}\"b,\",2".as_bytes(),
+                &["note: line 1 is a header", "a=1", "note: line 4 is a header", "b,=2"],
+            ),
+            ("a,1\n\u{feff}value,key".as_bytes(), &["a=1", "error: line 2 is a header with other"]),
+            ("a,\"1\n\u{feff}\"".as_bytes(), &[r"a=$'1\n\xef\xbb\xbf'"]),
+            // These keys begin with one and two bytes of a mark.
+            ("\u{ff21},1\n\u{fefb},2".as_bytes(), &["\u{ff21}=1", "\u{fefb}=2"]),
+        ],
+    );
+    const LINES: &[u8] = "a\t1\n\u{feff}key\tvalue\n\u{fefb}\t2".as_bytes();
+    check(reading(Layout::Recognised, None), &[(LINES, &["a=1", "note: header", "\u{fefb}=2"])]);
+    check(
+        reading(Layout::Verbatim, None),
+        &[(LINES, &["a=1", r"$'\xef\xbb\xbfkey'=value", "\u{fefb}=2"])],
     );
 }
 
@@ -153,7 +184,7 @@ fn binary_files_are_named() {
     let table: [(&[u8], &str); 11] = [
         (b"REDIS0010\xfa\x09redis-ver\x067.0.15\xff", "error: Redis RDB file"),
         (b"VALKEY080\xfa\x0avalkey-ver", "error: Redis RDB file"),
-        (b"*2\r\n$6\r\nSELECT\r\n", "error: redis-cli --pipe"),
+        (b"*2\r\n$6\r\nSELECT\r\n", "error: append-only file, which import cannot read: load it"),
         (&at(16, b"\xed\xda\x0c\xed\x02"), "error: etcd snapshot"),
         (&at(257, b"ustar\x0000"), "error: tar archive"),
         (b"SQLite format 3\0", "error: SQLite"),
