@@ -272,24 +272,19 @@ fn a_command_may_start_a_session_or_signal_its_group() {
     assert_eq!(fixture.lock("job", LONG, "kill -KILL 0").exit_code(), Some(137));
 }
 
-/// Prints a line for each SIGTERM, and exits when it reads a line. Python's wakeup descriptor
-/// records signals that a shell's trap would merge.
-const COUNTER: &str = "import os, select, signal
-r, w = os.pipe()
-os.set_blocking(w, False)
-signal.set_wakeup_fd(w)
-signal.signal(signal.SIGTERM, lambda *_: None)
-print('ready', flush=True)
-while r in select.select([0, r], [], [])[0]:
-    print('TERM\\n' * len(os.read(r, 99)), flush=True)
-print('end', flush=True)";
+/// A Perl program that prints a line for each SIGTERM, and exits when it has input.
+const COUNTER: &str = r#"$| = 1;
+$SIG{TERM} = sub { print "TERM\n" };
+print "ready\n";
+1 until select(my $input = "\x01", undef, undef, 0.1) > 0;
+print "end\n";"#;
 
 #[test]
 fn a_forwarded_signal_arrives_once() {
     let fixture = Fixture::start();
-    let counter = fixture.made.folder.join("counter.py");
+    let counter = fixture.made.folder.join("counter.pl");
     std::fs::write(&counter, COUNTER).expect("it is written");
-    let job = format!("python3 '{}'", counter.display());
+    let job = format!("perl '{}'", counter.display());
     let config = fixture.made.cluster.config().path().display();
     let cases = [
         ("plain", format!("exec {job}")),

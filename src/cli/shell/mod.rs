@@ -21,7 +21,7 @@ use super::understand;
 use crate::clock;
 use crate::config::ClusterConfig;
 use crate::roles::client::Connected;
-use crate::roles::{Exit, say};
+use crate::roles::{Exit, finish_logs, say};
 
 /// Where lines are kept, below the folder for such files.
 const HISTORY: &str = "tandem/history";
@@ -67,6 +67,8 @@ pub(super) fn run(config: &ClusterConfig, given: &Given) -> Exit {
             Err(ReadlineError::Eof) => break Exit::Done,
             Err(ReadlineError::Io(error)) if error.kind() == ErrorKind::InvalidData => {
                 say(r"tandem: the line is not valid UTF-8 and is not run; write bytes as $'\xe9'");
+                // The message must precede the prompt.
+                finish_logs();
                 is_discarding = true;
                 continue;
             }

@@ -5,8 +5,8 @@ const BBOLT: &[u8] = &[0xed, 0xda, 0x0c, 0xed];
 
 /// What to do with Redis's files. Replaying an append-only file through a sidecar would lose data:
 /// it may use several databases, transactions across key sets, and a base file in RDB format.
-pub(super) const REDIS_ADVICE: &str = "which import cannot read: load it into Redis, and export the \
-    keys as JSON lines such as {\"key\": \"a\", \"value\": \"1\", \"ttl\": 60}";
+pub(super) const REDIS_ADVICE: &str = "which import cannot read: load it into Redis, and export \
+    the keys as JSON lines such as {\"key\": \"a\", \"value\": \"1\", \"ttl\": 60}";
 
 /// Whether `head` is the start of an RDB file or an append-only file.
 pub(super) fn is_redis(head: &[u8]) -> bool {

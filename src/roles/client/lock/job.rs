@@ -131,8 +131,8 @@ impl Job {
 }
 
 /// Starts `command` in a new process group that a short-lived placeholder leads. The command must
-/// not lead it, because a leader cannot call `setsid`. The keeper must not be in it, because scripts
-/// signal their whole group with `kill 0`.
+/// not lead it, because a leader cannot call `setsid`. The keeper must not be in it, because
+/// scripts signal their whole group with `kill 0`.
 fn spawn_in_new_group(command: &mut Command) -> io::Result<Child> {
     let mut placeholder = Command::new("/proc/self/exe");
     placeholder.arg("--version").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());

@@ -1,8 +1,8 @@
 //! The pipe through which the keeper sends its deadline to the supervisor.
 //!
-//! A message is the time by which the command must be dead, or `DISARMED`, and the command's process
-//! id, or 0. Only the latest message counts. Messages are shorter than `PIPE_BUF`, so they are
-//! written and read atomically.
+//! A message is the time by which the command must be dead, or `DISARMED`, and the command's
+//! process id, or 0. Only the latest message counts. Messages are shorter than `PIPE_BUF`, so they
+//! are written and read atomically.
 
 use std::fs::File;
 use std::io::{self, PipeReader, Read, Write};
