@@ -2,6 +2,7 @@
 
 import argparse
 import re
+import signal
 import sys
 import time
 from collections import Counter
@@ -107,6 +108,8 @@ def main() -> int:
     parser.add_argument("--batches", type=int, default=5_000)
     parser.add_argument("--seed", type=int, default=1, help="the seed of the first batch")
     options = parser.parse_args()
+    # An exception stops the servers, which the default action would leave running.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     commands, failures = 0, 0
     documented: Counter[str] = Counter()
     with servers(options.build.resolve()) as paths:
