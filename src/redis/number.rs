@@ -14,8 +14,9 @@ pub fn float(text: &[u8]) -> Option<f64> {
 #[must_use]
 pub fn sum(one: &[u8], other: &[u8]) -> Option<String> {
     let (one, other) = (std::str::from_utf8(one).ok()?, std::str::from_utf8(other).ok()?);
-    if let (Some(one), Some(other)) = (Decimal::read(one), Decimal::read(other)) {
-        return one.plus(other).map(Decimal::text);
+    if let Some(exact) = Decimal::read(one).zip(Decimal::read(other)).and_then(|it| it.0.plus(it.1))
+    {
+        return Some(exact.text());
     }
     // Adding zero turns -0 into 0.
     let sum = float(one.as_bytes())? + float(other.as_bytes())? + 0.0;
@@ -33,14 +34,20 @@ const BEHIND_MAX: u32 = 17;
 
 impl Decimal {
     fn read(text: &str) -> Option<Decimal> {
-        let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-        let behind = u32::try_from(fraction.len()).ok().filter(|it| *it <= BEHIND_MAX)?;
-        let digits = whole.strip_prefix('-').unwrap_or(whole);
-        let is_digits = |it: &str| it.bytes().all(|it| it.is_ascii_digit());
-        if digits.is_empty() || digits.len() > 20 || !is_digits(digits) || !is_digits(fraction) {
+        let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+        let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+        if !fraction.bytes().all(|it| it.is_ascii_digit()) {
             return None;
         }
-        Some(Decimal { digits: format!("{whole}{fraction}").parse().ok()?, behind })
+        let digits: i128 = format!("{whole}{fraction}").parse().ok()?;
+        let behind = i32::try_from(fraction.len()).ok()?.checked_sub(exponent.parse().ok()?)?;
+        match u32::try_from(behind) {
+            Ok(behind) => (behind <= BEHIND_MAX).then_some(Decimal { digits, behind }),
+            Err(_) => {
+                let digits = digits.checked_mul(10i128.checked_pow(behind.unsigned_abs())?)?;
+                Some(Decimal { digits, behind: 0 })
+            }
+        }
     }
 
     fn plus(self, other: Decimal) -> Option<Decimal> {
@@ -77,6 +84,8 @@ mod tests {
             ("3", "1.5", "4.5"),
             ("1.5", "1.5", "3"),
             ("-0.5", "0.5", "0"),
+            ("-2.2514", "5.0E-1", "-1.7514"),
+            ("+9223372036854775807", ".5", "9223372036854775807.5"),
             ("5.0e3", "2.0e2", "5200"),
             ("17179869184", "1.5", "17179869185.5"),
         ] {

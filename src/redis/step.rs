@@ -251,6 +251,8 @@ impl Tell {
     pub fn reply(self, outcome: Outcome) -> Reply {
         match (self, outcome) {
             (Tell::Value, Outcome::Value(value)) => Reply::value(value),
+            (Tell::Part(first, last), _) if is_reversed(first, last) => Reply::text(""),
+            (Tell::Bits(Some(it)), _) if is_reversed(it.first, it.last) => Reply::Number(0),
             (Tell::Part(first, last), Outcome::Value(value)) => {
                 let value = value.unwrap_or_default();
                 // A slice would keep the whole value in memory.
@@ -304,13 +306,15 @@ fn time(milliseconds: u64, seconds: bool) -> Reply {
     Reply::Number(if seconds { (milliseconds + 500) / 1_000 } else { milliseconds } as i64)
 }
 
+/// `GETRANGE` and `BITCOUNT` take such a range as empty, even if both ends are before the start.
+fn is_reversed(first: i64, last: i64) -> bool {
+    last < first && first < 0
+}
+
 /// The bytes from `first` to `last`, counted from the end where negative.
 fn part(first: i64, last: i64, length: usize) -> std::ops::Range<usize> {
     let length = length as i64;
     let place = |it: i64| if it < 0 { (length.saturating_add(it)).max(0) } else { it };
-    if first < 0 && last < 0 && first > last {
-        return 0..0;
-    }
     let (first, last) = (place(first), place(last).min(length - 1));
     if length == 0 || first > last { 0..0 } else { first as usize..last as usize + 1 }
 }
@@ -412,6 +416,9 @@ mod tests {
         }
         let bytes = Range { first: 1, last: 1, in_bits: false, has_end: true };
         assert_eq!(bits(b"foobar", Some(bytes)), 6);
+        let reversed = Some(Range { first: -2, last: -5, ..bytes });
+        assert_eq!(Tell::Bits(reversed).reply(value("7")), Reply::Number(0));
+        assert_eq!(Tell::FirstBit(true, reversed).reply(value("7")), Reply::Number(2));
         assert_eq!((bits(b"foobar", None), first_bit(Some(b"\xff\xff"), false, None)), (26, 16));
         assert_eq!((first_bit(None, false, None), first_bit(None, true, None)), (0, -1));
     }
