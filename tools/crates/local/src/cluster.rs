@@ -287,7 +287,10 @@ impl Cluster {
         let path = self.config.path().to_path_buf();
         let config = ClusterConfig::parse(text, &path)?;
         tandem_certs::init(&config, Issue::default()).context("making certificates")?;
-        std::fs::write(&path, text).with_context(|| format!("writing {}", path.display()))?;
+        // A process that is starting must not read an empty file.
+        let next = path.with_extension("next");
+        let replaced = std::fs::write(&next, text).and_then(|()| std::fs::rename(&next, &path));
+        replaced.with_context(|| format!("writing {}", path.display()))?;
         self.config = config;
         Ok(())
     }
