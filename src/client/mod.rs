@@ -57,6 +57,7 @@ mod restraint;
 mod scan;
 mod shell;
 mod snapshot;
+mod sockets;
 mod start;
 #[cfg(test)]
 mod tests;

@@ -30,7 +30,16 @@ pub(super) fn find(endpoint: &Endpoint) -> Vec<Address> {
     let known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
     let place = known.iter().find(|it| it.endpoint == *endpoint);
     let found = place.map(|it| it.book.find_all(it.party)).unwrap_or_default();
-    if found.is_empty() { vec![endpoint.address.into()] } else { found }
+    if !found.is_empty() {
+        return found;
+    }
+    // The endpoint comes from a view, or from the program.
+    let mut listed = known.iter().rev().filter(|it| it.endpoint.identity == endpoint.identity);
+    let name = listed.find_map(|it| match it.party {
+        Party::Server(id) => it.book.name_for_loopback(id, endpoint.address),
+        Party::Meta | Party::MetaForClients => None,
+    });
+    vec![name.unwrap_or_else(|| endpoint.address.into())]
 }
 
 /// Whether a new dial of `endpoint` would go to the same place as one to `dialled`. That is not

@@ -7,7 +7,6 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -15,6 +14,7 @@ use super::dials::Dials;
 use super::failovers::FAILOVER_POLL;
 use super::places;
 use super::probe::{PROBE, Traffic};
+use super::sockets::Sockets;
 use super::transport::{Endpoint, Event, Events, Transport};
 use crate::clock;
 use crate::net::{
@@ -50,17 +50,12 @@ type Questions = Rc<RefCell<BTreeMap<LinkId, Time>>>;
 
 /// Connections over QUIC.
 pub(super) struct QuicTransport {
-    credentials: LiveCredentials,
+    sockets: Rc<Sockets>,
     limits: Limits,
-    /// The program ends soon.
-    brief: bool,
     events: Events,
     dials: Dials,
     links: Links,
     questions: Questions,
-    /// The sockets for either version of IP, bound when first needed.
-    v4: Option<Rc<net::Endpoint>>,
-    v6: Option<Rc<net::Endpoint>>,
 }
 
 impl QuicTransport {
@@ -72,32 +67,18 @@ impl QuicTransport {
         events: Events,
     ) -> QuicTransport {
         let dials = Dials::new(random, events.restraint.clone());
-        let (links, v4, v6) = (Links::default(), None, None);
-        let questions = Questions::default();
-        QuicTransport { credentials, limits, brief, events, dials, links, questions, v4, v6 }
-    }
-
-    /// The socket from which `to` can be reached.
-    fn socket(&mut self, to: SocketAddr) -> Result<Rc<net::Endpoint>, String> {
-        let (socket, any) = match to {
-            SocketAddr::V4(_) => (&mut self.v4, SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))),
-            SocketAddr::V6(_) => (&mut self.v6, SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0))),
-        };
-        if let Some(socket) = socket {
-            return Ok(socket.clone());
-        }
         // Twice this side's limit, plus the request that exceeded it: so this side never closes a
         // connection for being slow.
         let usual = EndpointOptions::default();
         let options = EndpointOptions {
-            packet_bytes_max: if self.brief { usual.mtu } else { usual.packet_bytes_max },
-            limits: self.limits,
-            queue_bytes_max: 2 * QUEUE_BYTES_MAX + self.limits.body_bytes_max(Kind::Request),
+            packet_bytes_max: if brief { usual.mtu } else { usual.packet_bytes_max },
+            limits,
+            queue_bytes_max: 2 * QUEUE_BYTES_MAX + limits.body_bytes_max(Kind::Request),
             ..usual
         };
-        let bound = net::Endpoint::bind(any, self.credentials.clone(), options)
-            .map_err(|error| error.to_string())?;
-        Ok(socket.insert(Rc::new(bound)).clone())
+        let sockets = Rc::new(Sockets::new(credentials, options));
+        let (links, questions) = (Links::default(), Questions::default());
+        QuicTransport { sockets, limits, events, dials, links, questions }
     }
 }
 
@@ -114,27 +95,21 @@ fn note(links: &mut Vec<(LinkId, OpenLink)>, link: LinkId, open: OpenLink) {
 impl Transport for QuicTransport {
     fn dial(&mut self, link: LinkId, endpoint: &Endpoint, peer: Option<Member>) {
         let addresses = places::find(endpoint);
-        // A name is looked up for the version of IP that nearly every machine has.
-        let socket = match self.socket(addresses[0].or_unspecified()) {
-            Ok(socket) => socket,
-            Err(reason) => {
-                self.events.push(Event::Down { link, reason });
-                return;
-            }
-        };
+        let sockets = self.sockets.clone();
         let (events, links, endpoint) = (self.events.clone(), self.links.clone(), endpoint.clone());
         let (dials, questions) = (self.dials.clone(), self.questions.clone());
         let names: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         tokio::task::spawn_local(async move {
             let (identity, door) = (&endpoint.identity, endpoint.address);
             let dial = async |patience| {
-                // The hello names no incarnation. The answer tells which one was reached.
-                let hello = wire::client_hello(None);
+                let dial_address = async |to| {
+                    // The hello names no incarnation. The answer tells which one was reached.
+                    let hello = wire::client_hello(None);
+                    sockets.towards(to)?.dial_with(to, identity, hello, patience).await
+                };
                 match addresses.as_slice() {
-                    [address] if let Some(ip) = address.ip() => {
-                        socket.dial_with(ip, identity, hello, patience).await
-                    }
-                    _ => socket.dial_any(&names, identity, hello, patience).await,
+                    [address] if let Some(ip) = address.ip() => dial_address(ip).await,
+                    _ => net::dial_names(&names, dial_address).await,
                 }
             };
             let say = |error: &dyn Display| {
@@ -255,7 +230,7 @@ impl Transport for QuicTransport {
     }
 
     async fn shutdown(&mut self) {
-        for socket in [self.v4.take(), self.v6.take()].into_iter().flatten() {
+        for socket in self.sockets.bound() {
             // A server that has not heard of it by then learns it from the silence.
             let _ = tokio::time::timeout(FAREWELL_MAX, socket.shutdown()).await;
         }

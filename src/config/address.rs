@@ -47,6 +47,12 @@ impl Address {
         }
     }
 
+    /// Whether this is a name that other machines may resolve to this one. `localhost` always means
+    /// the loopback (RFC 6761).
+    pub(crate) fn may_be_remote_name(&self) -> bool {
+        matches!(&self.0, Kind::Name { host, .. } if host.rsplit('.').next() != Some("localhost"))
+    }
+
     /// The same host at another port.
     #[must_use]
     pub fn at(&self, port: u16) -> Address {
@@ -121,6 +127,13 @@ mod tests {
         for text in ["::1:80", "a b:80", "a..b:80", "http://a:80", "a/b:80", "bücher:80"] {
             assert_eq!(Address::parse(text), None, "{text}");
         }
+    }
+
+    #[test]
+    fn localhost_and_ip_addresses_are_not_remote_names() {
+        let is_remote = |text| Address::parse(text).expect("an address").may_be_remote_name();
+        assert!(["node-2:1", "localhost.example.org:1"].into_iter().all(is_remote));
+        assert!(!["localhost:1", "a.localhost:1", "10.0.0.1:1"].into_iter().any(is_remote));
     }
 
     #[test]

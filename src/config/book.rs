@@ -1,7 +1,8 @@
 //! The current addresses of a cluster's processes, for a process that runs while others move.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use super::{Address, ClusterConfig};
@@ -50,16 +51,7 @@ impl AddressBook {
     /// Like `find`, for a party that may be one of several: only the active metaserver answers.
     #[must_use]
     pub fn find_all(&self, party: Party) -> Vec<Address> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let stamp = stamp(&self.path);
-        if stamp.is_some() && stamp != known.stamp {
-            known.stamp = stamp;
-            if let Ok(config) = ClusterConfig::load(&self.path)
-                && config.name() == known.config.name()
-            {
-                known.config = config;
-            }
-        }
+        let known = self.current();
         let addresses = known.config.addresses();
         let metaservers = || {
             let standbys = known.config.standbys().iter().map(|it| &it.addresses);
@@ -73,6 +65,36 @@ impl AddressBook {
                 server.and_then(|it| it.advertise.first()).cloned().into_iter().collect()
             }
         }
+    }
+
+    /// The listed name to dial instead of `advertised`, if server `id` advertises a loopback
+    /// address. That address is what the name means on the server's machine, not on this one.
+    pub(crate) fn name_for_loopback(
+        &self,
+        id: ServerId,
+        advertised: SocketAddr,
+    ) -> Option<Address> {
+        if !advertised.ip().is_loopback() {
+            return None;
+        }
+        let known = self.current();
+        let listed = &known.config.addresses().servers.get(&id)?.advertise;
+        listed.iter().find(|it| it.may_be_remote_name() && it.port() == advertised.port()).cloned()
+    }
+
+    /// The configuration, reloaded if the file has changed.
+    fn current(&self) -> MutexGuard<'_, Known> {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let stamp = stamp(&self.path);
+        if stamp.is_some() && stamp != known.stamp {
+            known.stamp = stamp;
+            if let Ok(config) = ClusterConfig::load(&self.path)
+                && config.name() == known.config.name()
+            {
+                known.config = config;
+            }
+        }
+        known
     }
 }
 

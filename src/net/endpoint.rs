@@ -219,6 +219,13 @@ impl Endpoint {
         let credentials = self.credentials.now();
         let witness = Witness::new(expected.to_string());
         let not_started = |words: String| HandshakeError::NotStarted(words);
+        let own = self.address().map_err(|error| not_started(error.to_string()))?;
+        if !can_reach(own, address) {
+            return Err(not_started(format!(
+                "{address} cannot be reached from {own}, which has another IP version; listen on \
+                 [::] to use both"
+            )));
+        }
         let tls = credentials
             .dialling(witness.clone())
             .map_err(|error| not_started(error.to_string()))?;
@@ -371,6 +378,12 @@ fn server_config(
         .incoming_buffer_size(INCOMING_BYTES_MAX)
         .incoming_buffer_size_total(INCOMING_BYTES_TOTAL_MAX);
     Ok(config)
+}
+
+/// Whether a socket that is bound to `own` can send to `remote`. Only `[::]` is dual-stack.
+fn can_reach(own: SocketAddr, remote: SocketAddr) -> bool {
+    own.ip().to_canonical().is_ipv4() == remote.ip().to_canonical().is_ipv4()
+        || own.is_ipv6() && own.ip().is_unspecified()
 }
 
 /// The dialler's address. A socket for both versions of IP reports IPv4 addresses as IPv6.

@@ -41,6 +41,7 @@ pub use certificate::{CertificateRefusal, Fault, PeerCertificate};
 pub use connection::{Connection, FrameHandler, Lane, SendError};
 pub use endpoint::{Acceptor, BindError, Endpoint, EndpointOptions};
 pub use files::CredentialsError;
+pub(crate) use names::dial_names;
 pub use names::look_up;
 pub use patience::Patience;
 pub use reason::{CloseReason, HandshakeError};

@@ -1,16 +1,22 @@
-//! Host names, resolved again for each dial: a machine that has a new address is found.
+//! Dialling by host name. Names are resolved at every dial, so a host may change its address.
+//!
+//! The addresses of one name are raced as in Happy Eyeballs (RFC 8305): the next attempt starts
+//! when the previous one fails, or after `ATTEMPT_DELAY`, and the first connection wins.
 
 use std::io;
 use std::net::SocketAddr;
+use std::time::Duration;
 
+use futures_util::StreamExt;
 use futures_util::future::select_ok;
+use futures_util::stream::FuturesUnordered;
 
 use super::{Connection, Endpoint, HandshakeError, Patience};
 use crate::identity::Identity;
 use crate::protocol::message::Hello;
 
-/// The number of addresses that are tried for one name.
-const TRIED_MAX: usize = 4;
+/// The "Connection Attempt Delay" that RFC 8305 recommends.
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// The addresses of `host:port`, where `host` is an IP address or a name.
 ///
@@ -22,6 +28,63 @@ pub async fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
         return Err(io::Error::other("the name has no address"));
     }
     Ok(found)
+}
+
+/// Resolves all `names` concurrently, calls `dial` for their addresses, and returns the first
+/// connection.
+///
+/// # Errors
+/// No name yields a connection. The error is that of the name that failed last.
+pub(crate) async fn dial_names(
+    names: &[String],
+    dial: impl AsyncFn(SocketAddr) -> Result<Connection, HandshakeError>,
+) -> Result<Connection, HandshakeError> {
+    let dial = &dial;
+    let attempts = names.iter().map(|name| {
+        Box::pin(async move {
+            let found = look_up(name).await;
+            let unresolved = |error| HandshakeError::NotStarted(format!("{name}: {error}"));
+            race(&found.map_err(unresolved)?, dial).await
+        })
+    });
+    select_ok(attempts).await.map(|(connection, _)| connection)
+}
+
+/// Tries every address, in order. If all fail, returns the most informative error.
+async fn race<T>(
+    addresses: &[SocketAddr],
+    dial: impl AsyncFn(SocketAddr) -> Result<T, HandshakeError>,
+) -> Result<T, HandshakeError> {
+    let mut waiting = addresses.iter();
+    let mut running = FuturesUnordered::new();
+    let mut failure = HandshakeError::NotStarted("the name has no address".to_owned());
+    loop {
+        running.extend(waiting.next().map(|&address| dial(address)));
+        tokio::select! {
+            biased;
+            outcome = running.next() => match outcome {
+                Some(Ok(connection)) => return Ok(connection),
+                Some(Err(error)) if relevance(&error) >= relevance(&failure) => failure = error,
+                Some(Err(_)) => {}
+                None => return Err(failure),
+            },
+            () = tokio::time::sleep(ATTEMPT_DELAY), if waiting.len() > 0 => {}
+        }
+    }
+}
+
+/// A reply says more than a timeout. `TurnedAway` ranks highest, because the caller retries it.
+fn relevance(error: &HandshakeError) -> u8 {
+    match error {
+        HandshakeError::NotStarted(_) => 0,
+        HandshakeError::TimedOut => 1,
+        HandshakeError::Certificate(_)
+        | HandshakeError::OwnCertificate { .. }
+        | HandshakeError::Refused(_)
+        | HandshakeError::Wire(_)
+        | HandshakeError::Ended(_) => 2,
+        HandshakeError::TurnedAway => 3,
+    }
 }
 
 impl Endpoint {
@@ -37,15 +100,16 @@ impl Endpoint {
         hello: Hello,
         patience: Patience,
     ) -> Result<Connection, HandshakeError> {
-        let dial = |it| Box::pin(self.dial_name(it, expected, hello.clone(), patience));
-        select_ok(addresses.iter().map(|it| dial(it))).await.map(|(connection, _)| connection)
+        dial_names(addresses, async |it| {
+            self.dial_with(it, expected, hello.clone(), patience).await
+        })
+        .await
     }
 
     /// Connects to `expected` at `address`, which may be a name.
     ///
     /// # Errors
-    /// The name cannot be resolved, or `dial` fails for each address that was tried; the last error
-    /// counts.
+    /// The name cannot be resolved, or `dial` fails for all of its addresses.
     pub async fn dial_name(
         &self,
         address: &str,
@@ -53,18 +117,37 @@ impl Endpoint {
         hello: Hello,
         patience: Patience,
     ) -> Result<Connection, HandshakeError> {
-        let not_started = |words: String| HandshakeError::NotStarted(words);
-        let own = self.address().map_err(|error| not_started(error.to_string()))?;
-        let found = look_up(address).await;
-        let found = found.map_err(|error| not_started(format!("{address}: {error}")))?;
-        let reachable = found.iter().filter(|it| it.is_ipv4() == own.is_ipv4());
-        let mut outcome = Err(not_started(format!("{address} has no address of this kind of IP")));
-        for &it in reachable.take(TRIED_MAX) {
-            outcome = self.dial_with(it, expected, hello.clone(), patience).await;
-            if outcome.is_ok() {
-                break;
-            }
-        }
-        outcome
+        self.dial_any(&[address.to_owned()], expected, hello, patience).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: every address of a name is tried, a silent address does not block later ones, and a
+    //! failure is reported by its most informative error.
+    //! Method: a mock dial function, whose outcome depends on the port.
+
+    use super::*;
+
+    fn addresses(count: u16) -> Vec<SocketAddr> {
+        (1..=count).map(|port| SocketAddr::from(([127, 0, 0, 1], port))).collect()
+    }
+
+    #[tokio::test]
+    async fn the_last_of_many_addresses_is_tried() {
+        let dial = async |to: SocketAddr| match to.port() {
+            1 => std::future::pending().await,
+            9 => Ok(9),
+            _ => Err(HandshakeError::TimedOut),
+        };
+        assert_eq!(race(&addresses(9), dial).await.ok(), Some(9));
+    }
+
+    #[tokio::test]
+    async fn a_reply_is_reported_rather_than_a_timeout() {
+        let dial = async |to: SocketAddr| -> Result<(), _> {
+            Err(if to.port() == 2 { HandshakeError::TurnedAway } else { HandshakeError::TimedOut })
+        };
+        assert!(matches!(race(&addresses(3), dial).await, Err(HandshakeError::TurnedAway)));
     }
 }

@@ -245,6 +245,10 @@ impl HmacKey for ResetKey {
 /// The address cannot be bound.
 pub(super) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
+    if address.is_ipv6() && address.ip().is_unspecified() {
+        // `[::]` is dual-stack, whatever the default in net.ipv6.bindv6only is.
+        socket.set_only_v6(false)?;
+    }
     socket.bind(&address.into())?;
     // The system reduces these sizes without an error, so the actual sizes are read back.
     socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;

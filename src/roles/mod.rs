@@ -5,6 +5,7 @@ use std::process::ExitCode;
 pub mod client;
 mod logs;
 pub mod meta;
+mod own_address;
 pub mod place;
 pub mod server;
 

@@ -3,22 +3,15 @@
 //! `cluster.toml` says this for every process. Orchestrators can tell each process its own place by
 //! its environment. Names are looked up before the process listens.
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::thread;
-use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 
-use crate::clock;
+use super::own_address::{OwnAddresses, look_up};
 use crate::config::{Address, ClusterConfig, CredentialFiles, MetaConfig, ServerConfig};
 use crate::net::https::Shown;
-use crate::protocol::time::Span;
 use crate::protocol::types::ServerId;
-
-/// How long a container's own name may take to be known, and the pause between two lookups.
-const KNOWN_AFTER: Span = Span::from_millis(10_000);
-const AGAIN: Duration = Duration::from_millis(200);
 
 /// What a process was told in place of `cluster.toml`.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -46,9 +39,10 @@ pub fn of_meta(config: &ClusterConfig, id: Option<u16>, own: &Own) -> Result<Clu
         None => (&config.addresses().meta, config.meta()),
     };
     let config = config.with_metrics(metrics(config, 0)?);
+    let resolver = OwnAddresses::new(&config);
     Ok(config.with_meta(MetaConfig {
-        listen: look_up(&addresses.listen)?,
-        client_listen: look_up(&addresses.client_listen)?,
+        listen: resolver.listen(&addresses.listen)?,
+        client_listen: resolver.listen(&addresses.client_listen)?,
         state: own.state.clone().unwrap_or_else(|| meta.state.clone()),
         ..meta.clone()
     }))
@@ -66,10 +60,14 @@ pub fn of_server(config: &ClusterConfig, id: ServerId, own: &Own) -> Result<Clus
     };
     let advertise = advertised(&own.advertise, &addresses.advertise)?;
     let config = config.with_metrics(metrics(config, id.0)?);
-    let all = |those: &[Address]| those.iter().map(look_up).collect::<Result<Vec<_>>>();
+    let resolver = OwnAddresses::new(&config);
+    let workers = addresses.workers.iter().map(|it| resolver.listen(it));
+    let workers = workers.collect::<Result<Vec<_>>>()?;
+    let advertise = advertise.iter().zip(&workers).map(|(it, &at)| resolver.advertise(it, at));
+    let advertise = advertise.collect::<Result<_>>()?;
     Ok(config.with_server(ServerConfig {
-        workers: all(&addresses.workers)?,
-        advertise: all(&advertise)?,
+        workers,
+        advertise,
         state: own.state.clone().unwrap_or_else(|| server.state.clone()),
         ..server.clone()
     }))
@@ -114,29 +112,6 @@ fn advertised(told: &[String], listed: &[Address]) -> Result<Vec<Address>> {
             );
             told.iter().map(|it| Address::parse(it).with_context(|| wrong(it))).collect()
         }
-    }
-}
-
-/// Resolves an address. A name may become known only some time after its container has started.
-fn look_up(address: &Address) -> Result<SocketAddr> {
-    if let Some(ip) = address.ip() {
-        return Ok(ip);
-    }
-    let name = address.to_string();
-    let until = clock::now() + KNOWN_AFTER;
-    loop {
-        let found: Vec<SocketAddr> = match name.to_socket_addrs() {
-            Ok(found) => found.collect(),
-            Err(error) if clock::now() >= until => {
-                bail!("no name server knows {name}: {error}; check it, or write an IP address")
-            }
-            Err(_) => {
-                thread::sleep(AGAIN);
-                continue;
-            }
-        };
-        let v4 = found.iter().find(|it| it.is_ipv4());
-        return v4.or(found.first()).copied().with_context(|| format!("{name} has no address"));
     }
 }
 

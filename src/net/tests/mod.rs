@@ -5,6 +5,7 @@
 
 mod admission;
 mod fixture;
+mod ip_versions;
 mod lines;
 mod renewal;
 mod sets;

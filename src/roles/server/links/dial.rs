@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -12,6 +13,7 @@ use super::super::plan::Plan;
 use super::super::shell::ServerShell;
 use super::super::worker::Driver;
 use super::accept::PeerReader;
+use super::failures::DialFailures;
 use crate::clock;
 use crate::config::Party;
 use crate::identity::{Identity, PartyRole};
@@ -194,12 +196,14 @@ async fn pause(time: Duration) {
 /// Keeps a replication link to a follower while it is wanted.
 pub async fn keep_peer_link(driver: Driver, peer: Member, wanted: Rc<Wanted>) {
     let mut backoff = Backoff::new();
+    let mut failures = DialFailures::default();
     while !wanted.ended.get() {
-        match dial_peer(&driver, peer, Purpose::Replication).await {
+        match try_dial_peer(&driver, peer, Purpose::Replication).await {
             // A later task may already keep a link to the same peer, and this one must not replace
             // it.
-            Some(connection) if wanted.ended.get() => connection.close(CloseReason::Done),
-            Some(connection) => {
+            Ok(connection) if wanted.ended.get() => connection.close(CloseReason::Done),
+            Ok(connection) => {
+                failures = DialFailures::default();
                 backoff = Backoff::new();
                 let link = driver.with(|_, shell| {
                     let link = shell.next_link();
@@ -227,26 +231,43 @@ pub async fn keep_peer_link(driver: Driver, peer: Member, wanted: Rc<Wanted>) {
                 });
                 driver.submit(WorkerInput::PeerDown { link });
             }
-            None => wanted.pause(backoff.next()).await,
+            Err(error) => {
+                if let Some(span) = failures.record(clock::now()) {
+                    tracing::warn!(
+                        "cannot connect to server {} for {} s, still retrying: {error:#}",
+                        peer.server.0,
+                        Duration::from(span).as_secs()
+                    );
+                } else {
+                    tracing::debug!(%peer, "no link: {error:#}");
+                }
+                wanted.pause(backoff.next()).await;
+            }
         }
     }
 }
 
 pub async fn dial_peer(driver: &Driver, peer: Member, purpose: Purpose) -> Option<Connection> {
-    let (endpoint, from, worker, view, name) = driver.with(|_, shell| {
-        let name = shell.plan().cluster_name.clone();
-        (shell.endpoint.clone(), shell.member, shell.worker(), shell.view.clone(), name)
+    let dialled = try_dial_peer(driver, peer, purpose).await;
+    dialled.inspect_err(|error| tracing::debug!(%peer, "no link: {error:#}")).ok()
+}
+
+async fn try_dial_peer(driver: &Driver, peer: Member, purpose: Purpose) -> Result<Connection> {
+    let (endpoint, from, worker, view, cluster) = driver.with(|_, shell| {
+        let cluster = shell.plan().cluster_name.clone();
+        (shell.endpoint.clone(), shell.member, shell.worker(), shell.view.clone(), cluster)
     });
-    let entry = view.server(peer.server)?;
-    let address = *entry.workers.get(usize::from(worker.0))?;
-    let identity = Identity::new(&name, PartyRole::Server, &peer.server.0.to_string()).ok()?;
-    let hello = hello(view.cluster, purpose, from?, worker, Some(peer));
-    match endpoint.dial(address, &identity, hello).await {
-        Ok(connection) => Some(connection),
-        Err(error) => {
-            tracing::debug!(%peer, "no link: {error}");
-            None
+    let address = view.server(peer.server).and_then(|it| it.workers.get(usize::from(worker.0)));
+    let address = *address.context("the metaserver has not announced its address")?;
+    let identity = Identity::new(&cluster, PartyRole::Server, &peer.server.0.to_string())?;
+    let from = from.context("this server is not registered")?;
+    let hello = hello(view.cluster, purpose, from, worker, Some(peer));
+    match driver.with(|_, shell| shell.plan().book.name_for_loopback(peer.server, address)) {
+        Some(name) => {
+            let name = name.to_string();
+            endpoint.dial_name(&name, &identity, hello, Patience::Brief).await.context(name)
         }
+        None => endpoint.dial(address, &identity, hello).await.context(address),
     }
 }
 

@@ -9,3 +9,4 @@
 pub mod accept;
 pub mod bulk;
 pub mod dial;
+mod failures;
