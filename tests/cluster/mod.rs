@@ -39,6 +39,7 @@ mod names;
 mod near;
 mod network;
 mod odd_disks;
+mod packaging;
 mod power;
 mod rebuild;
 mod recreated;

@@ -7,8 +7,8 @@ x-process: &process
   build:
     context: ../..
     dockerfile: tools/packaging/Containerfile
-  # Not "always": what `admin stop-cluster` ends stays down.
-  restart: on-failure
+  # "on-failure" does not survive a reboot. README.md says how to stop the cluster.
+  restart: always
   # A server hands over what it is primary of before it ends.
   stop_grace_period: 5m
   read_only: true
@@ -17,6 +17,8 @@ x-process: &process
   ulimits:
     nofile: 65536
 
+# This directory is mounted rather than cluster.toml itself: editors replace the file when they save
+# it, and a single-file mount would keep showing the old one.
 services:
   certs:
     <<: *process
@@ -24,27 +26,27 @@ services:
     restart: "no"
     entrypoint: ["/usr/bin/tandem-certs"]
     command: ["init", "--config", "/etc/tandem/cluster.toml"]
-    volumes: ["./cluster.toml:/etc/tandem/cluster.toml:ro", "certs:/etc/tandem/certs"]
+    volumes: ["./:/etc/tandem:ro", "certs:/etc/tandem/certs"]
 
   meta:
     <<: *process
     command: ["--role", "meta", "--config", "/etc/tandem/cluster.toml"]
-    volumes: ["./cluster.toml:/etc/tandem/cluster.toml:ro", "certs:/etc/tandem/certs:ro", "meta:/var/lib/tandem"]
+    volumes: ["./:/etc/tandem:ro", "certs:/etc/tandem/certs:ro", "meta:/var/lib/tandem"]
 
   server-1:
     <<: *process
     command: ["--role", "server", "--id", "1", "--config", "/etc/tandem/cluster.toml"]
-    volumes: ["./cluster.toml:/etc/tandem/cluster.toml:ro", "certs:/etc/tandem/certs:ro", "server-1:/var/lib/tandem"]
+    volumes: ["./:/etc/tandem:ro", "certs:/etc/tandem/certs:ro", "server-1:/var/lib/tandem"]
 
   server-2:
     <<: *process
     command: ["--role", "server", "--id", "2", "--config", "/etc/tandem/cluster.toml"]
-    volumes: ["./cluster.toml:/etc/tandem/cluster.toml:ro", "certs:/etc/tandem/certs:ro", "server-2:/var/lib/tandem"]
+    volumes: ["./:/etc/tandem:ro", "certs:/etc/tandem/certs:ro", "server-2:/var/lib/tandem"]
 
   server-3:
     <<: *process
     command: ["--role", "server", "--id", "3", "--config", "/etc/tandem/cluster.toml"]
-    volumes: ["./cluster.toml:/etc/tandem/cluster.toml:ro", "certs:/etc/tandem/certs:ro", "server-3:/var/lib/tandem"]
+    volumes: ["./:/etc/tandem:ro", "certs:/etc/tandem/certs:ro", "server-3:/var/lib/tandem"]
 
 volumes:
   certs:
