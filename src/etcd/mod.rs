@@ -11,19 +11,26 @@
 //! directly after the batch before it: one that was sent again, or arrives late, changes nothing.
 
 mod api;
+mod backoff;
+mod client;
+mod error;
+mod http;
+mod resolver;
 mod term;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::thread;
-use std::time::Duration;
 
+use crate::clock;
 use crate::config::ClusterConfig;
 use crate::protocol::meta::durable::MetaRecord;
 use crate::store::journal::JournalError;
 use crate::store::rows::{MetaStore, RowError, decode, encode, row};
-use api::{Api, CallError, Condition, Put, Stored, Transacted};
+use api::{Api, Condition, Put, Stored, Transacted};
+use backoff::Backoff;
+use error::CallError;
+use term::PATIENCE;
 pub use term::{News, Term};
 
 /// Pages of each kind of row: those of all seven kinds, and the batch, fit into one transaction.
@@ -31,9 +38,6 @@ const PAGES: u64 = 16;
 
 /// Version of the pages' encoding.
 const FORMAT: u8 = 1;
-
-/// Pause before a batch that etcd did not answer is sent again.
-const AGAIN: Duration = Duration::from_millis(100);
 
 /// The kind of its rows, and its number.
 type PageId = (u8, u8);
@@ -64,20 +68,23 @@ impl EtcdRows {
     pub fn open(
         config: &ClusterConfig,
         name: &str,
-        report: impl FnMut(News) -> bool,
+        mut report: impl FnMut(News) -> bool,
     ) -> Result<EtcdRows, JournalError> {
         let path = place(config);
-        let refused = |detail: String| JournalError::Io { path: path.clone(), detail };
+        let refused = |detail: String| JournalError::Etcd { path: path.clone(), detail };
         let etcd = config.etcd().ok_or_else(|| refused("there is no section [etcd]".to_owned()))?;
         let api = Arc::new(Api::new(config, etcd).map_err(refused)?);
         let base = format!("{}{}/", etcd.prefix, config.name());
-        let term = Term::begin(&api, &format!("{base}active"), name, report);
-        let term = term.map_err(|error| refused(error.to_string()))?;
-        let found = loop {
-            match api.read(&base) {
-                Ok(found) => break found,
-                Err(CallError::Unanswered(_)) => thread::sleep(AGAIN),
-                Err(error) => return Err(refused(error.to_string())),
+        let (term, found) = loop {
+            let term = Term::begin(&api, &format!("{base}active"), name, &mut report);
+            let term = term.map_err(|error| refused(error.to_string()))?;
+            let error = match retry(&term, || api.read(&base)) {
+                Ok(found) => break (term, found),
+                Err(error) => error,
+            };
+            term.resign();
+            if !error.is_transient() || !report(News::Trouble(error.clone())) {
+                return Err(refused(error.to_string()));
             }
         };
         let (newest, pages) = sorted(&base, found).map_err(|error| row_error(&path, error))?;
@@ -125,7 +132,7 @@ impl EtcdRows {
         let batch_key = format!("{}batch", self.base);
         let mark = format!("{}.{}", self.term.number, self.batches + 1);
         let conditions = [
-            Condition::Created { key: &self.term.key, at: self.term.number },
+            Condition::Value { key: &self.term.key, value: &self.term.value },
             Condition::Modified { key: &batch_key, at: self.newest },
         ];
         let keys = pages.iter().map(|(id, page)| (page_key(&self.base, *id), encoded(page)));
@@ -133,43 +140,47 @@ impl EtcdRows {
         let puts = keys.iter().map(|(key, value)| Put { key, value, lease: None });
         let mark_put = Put { key: &batch_key, value: mark.as_bytes(), lease: None };
         let puts: Vec<Put<'_>> = puts.chain([mark_put]).collect();
-        let deposed = |reason: &str| JournalError::Deposed { reason: reason.to_owned() };
-        let mut is_told = false;
-        loop {
-            let path = || PathBuf::from(format!("etcd, {}", self.base));
-            match self.api.transact(&conditions, &puts) {
-                Ok(Transacted::Done { revision }) => return Ok(revision),
-                Ok(Transacted::Refused { found }) => {
-                    let of = |key: &str| found.iter().find(|it| it.key == key.as_bytes());
-                    if of(&self.term.key).is_none_or(|it| it.created != self.term.number) {
-                        return Err(deposed("another one has taken over"));
-                    }
-                    return match of(&batch_key) {
-                        // An earlier attempt did it, and its answer was lost.
-                        Some(batch) if batch.value == mark.as_bytes() => Ok(batch.modified),
-                        _ => {
-                            let detail = "another process has changed them".to_owned();
-                            Err(JournalError::Damaged { path: path(), detail })
-                        }
-                    };
-                }
-                Err(CallError::Full) => return Err(JournalError::Full { path: path() }),
-                Err(CallError::Refused(detail) | CallError::Unknown(detail)) => {
-                    return Err(JournalError::Io { path: path(), detail });
-                }
-                Err(CallError::Unanswered(_)) if self.term.has_ended() => {
-                    return Err(deposed(
-                        "etcd does not answer, and another one may have taken over",
-                    ));
-                }
-                Err(error @ CallError::Unanswered(_)) => {
-                    if !std::mem::replace(&mut is_told, true) {
-                        tracing::warn!("{error}; nothing changes until it does");
-                    }
-                    thread::sleep(AGAIN);
-                }
-            }
+        // The outcome may be unknown when the term is given up. That is safe: the batch can only be
+        // applied within this term, and the next term starts by reading the rows.
+        let deposed = |reason: String| {
+            self.term.abandon(&reason);
+            JournalError::Deposed { reason }
+        };
+        let found = match retry(&self.term, || self.api.transact(&conditions, &puts)) {
+            Ok(Transacted::Done { revision }) => return Ok(revision),
+            Ok(Transacted::Refused { found }) => found,
+            // The term is kept, because no other metaserver could begin one.
+            Err(CallError::Full) => return Err(JournalError::EtcdFull),
+            Err(error) => return Err(deposed(format!("it cannot write its state: {error}"))),
+        };
+        let holds = |key: &str, value: &str| {
+            found.iter().find(|it| it.key == key.as_bytes() && it.value == value.as_bytes())
+        };
+        if holds(&self.term.key, &self.term.value).is_none() {
+            return Err(deposed("another one has taken over".to_owned()));
         }
+        // An earlier attempt may have been applied, and its response lost.
+        holds(&batch_key, &mark).map(|batch| batch.modified).ok_or_else(|| {
+            deposed("its state in etcd was replaced, for example by a snapshot restore".to_owned())
+        })
+    }
+}
+
+/// Retries `call` with backoff until it succeeds, etcd is full, the term ends or `PATIENCE` passes.
+fn retry<T>(term: &Term, call: impl Fn() -> Result<T, CallError>) -> Result<T, CallError> {
+    let (started, mut backoff, mut is_logged) = (clock::now(), Backoff::new(), false);
+    loop {
+        let error = match call() {
+            Err(error) if error != CallError::Full => error,
+            outcome => return outcome,
+        };
+        if term.has_ended() || clock::now().since(started) > PATIENCE {
+            return Err(error);
+        }
+        if !std::mem::replace(&mut is_logged, true) {
+            tracing::warn!("{error}; retrying");
+        }
+        backoff.wait();
     }
 }
 

@@ -2,14 +2,17 @@
 //!
 //! The active metaserver has created the key `active` with a lease of etcd, and renews the lease.
 //! When the lease ends, etcd deletes the key, and another metaserver creates it. The revision at
-//! which the key was created is the number of the term. Every write of rows is conditioned on it,
-//! so a metaserver that was paused can write nothing once another one is active.
+//! which the key was created is the number of the term. Every write of rows is conditioned on the
+//! key's value, which names the lease, so a metaserver that was paused can write nothing once
+//! another one is active. The number alone would not do: a restored etcd reuses revisions.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::Duration;
 
-use super::api::{Api, CallError, Condition, Put, Transacted};
+use super::api::{Api, Condition, Put, Transacted};
+use super::backoff::Backoff;
+use super::error::CallError;
 use crate::clock;
 use crate::protocol::time::Span;
 
@@ -19,20 +22,27 @@ const LEASE_SECONDS: u64 = 2;
 /// Pause between two looks at the active metaserver.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// A metaserver that cannot reach etcd for this long gives up: another may be active, which servers
-/// must find. An etcd that elects a new leader answers again sooner.
-const PATIENCE: Span = Span::from_millis(10_000);
+/// A metaserver that cannot renew its lease, or read or write its rows, for this long gives up its
+/// term, so that servers look for another one. An etcd leader election takes less time.
+pub const PATIENCE: Span = Span::from_millis(10_000);
 
 /// The term of this process.
 #[derive(Debug)]
 pub struct Term {
-    api: Arc<Api>,
-    lease: String,
-    lasts: Duration,
+    lease: Arc<Lease>,
     /// The name of the key `active`.
     pub key: String,
+    /// Its value, which no other term has.
+    pub value: String,
     /// The revision at which it was created.
     pub number: i64,
+}
+
+/// An etcd lease, which a thread renews until the lease ends or is dropped.
+#[derive(Debug)]
+struct Lease {
+    api: Arc<Api>,
+    id: String,
     end: Mutex<End>,
 }
 
@@ -62,100 +72,128 @@ pub enum News {
 }
 
 impl Term {
-    /// Waits until no other metaserver is active, begins a term, and keeps it. `name` tells this
-    /// process from others. Calls `report` after each look; false ends the wait.
+    /// Waits until no other metaserver is active, begins a term, and keeps it. `name` identifies
+    /// this process. Calls `report` after each attempt; false ends the wait.
     ///
     /// # Errors
-    /// etcd refuses, or `report` ended the wait.
+    /// etcd refuses the first request, which indicates wrong settings, or `report` ended the wait.
     pub fn begin(
         api: &Arc<Api>,
         key: &str,
         name: &str,
         mut report: impl FnMut(News) -> bool,
     ) -> Result<Arc<Term>, CallError> {
+        let (mut backoff, mut has_stood_by) = (Backoff::new(), false);
         loop {
             let news = match try_begin(api, key, name) {
-                Ok(Ok(term)) => {
-                    let term = Arc::new(term);
-                    let (kept, renew) = (term.clone(), thread::Builder::new());
-                    let started = renew.name("lease".to_owned()).spawn(move || kept.keep());
-                    let refused = |error| CallError::Refused(format!("no thread: {error}"));
-                    return started.map(|_| term).map_err(refused);
-                }
+                Ok(Ok(term)) => return Ok(Arc::new(term)),
                 Ok(Err(active)) => News::Active(active),
-                Err(error @ CallError::Unanswered(_)) => News::Trouble(error),
+                Err(error) if has_stood_by || error.is_transient() => News::Trouble(error),
                 Err(error) => return Err(error),
             };
+            let failed = matches!(news, News::Trouble(_));
             if !report(news) {
                 return Err(CallError::Refused("another metaserver is active".to_owned()));
             }
-            thread::sleep(LOOK);
+            if failed {
+                backoff.wait();
+            } else {
+                (backoff, has_stood_by) = (Backoff::new(), true);
+                thread::sleep(LOOK);
+            }
         }
     }
 
     /// Whether this process knows that its term is over.
     pub fn has_ended(&self) -> bool {
-        matches!(*self.lock(), End::Ended(_))
+        self.lease.has_ended()
     }
 
     /// Calls `tell` with the reason once the term has ended.
     pub fn on_end(&self, tell: Box<dyn FnOnce(String) + Send>) {
-        let mut end = self.lock();
-        match &mut *end {
+        match &mut *self.lease.lock() {
             End::Open(wish) => *wish = Some(tell),
             End::Ended(reason) => tell(reason.clone()),
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, End> {
-        self.end.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Stops renewing the lease, so that another metaserver takes over when it expires.
+    pub fn abandon(&self, reason: &str) {
+        self.lease.end(reason.to_owned());
     }
 
-    /// Renews the lease until the term ends.
-    fn keep(&self) {
+    /// Ends the term, so that another metaserver takes over at once.
+    pub fn resign(&self) {
+        self.abandon("it has resigned");
+        if let Err(error) = self.lease.api.revoke(&self.lease.id) {
+            tracing::info!("another metaserver takes over once the lease has ended: {error}");
+        }
+    }
+}
+
+impl Lease {
+    /// Renewal starts at once, because the transaction that uses the lease may outlast its TTL.
+    fn grant(api: &Arc<Api>) -> Result<Arc<Lease>, CallError> {
+        let (id, ttl) = api.grant(LEASE_SECONDS)?;
+        let lease = Arc::new(Lease { api: api.clone(), id, end: Mutex::new(End::Open(None)) });
+        let (weak, renewer) = (Arc::downgrade(&lease), thread::Builder::new());
+        match renewer.name("lease".to_owned()).spawn(move || Lease::renew(&weak, ttl / 4)) {
+            Ok(_) => Ok(lease),
+            Err(error) => Err(CallError::Unavailable(format!("cannot start a thread: {error}"))),
+        }
+    }
+
+    fn renew(lease: &Weak<Lease>, interval: Duration) {
         let mut renewed = clock::now();
-        let reason = loop {
-            thread::sleep(self.lasts / 4);
-            let asked = clock::now();
-            match self.api.keep_alive(&self.lease) {
-                Ok(true) => renewed = asked,
-                Ok(false) => break "its lease in etcd has ended".to_owned(),
-                Err(error) if clock::now().since(renewed) > PATIENCE => break error.to_string(),
+        while let Some(lease) = lease.upgrade().filter(|it| !it.has_ended()) {
+            let sent = clock::now();
+            match lease.api.keep_alive(&lease.id) {
+                Ok(true) => renewed = sent,
+                Ok(false) => lease.end("its lease in etcd has ended".to_owned()),
+                Err(error) if clock::now().since(renewed) > PATIENCE => {
+                    lease.end(error.to_string())
+                }
                 Err(error) => tracing::warn!("the lease was not renewed: {error}"),
             }
-        };
+            drop(lease);
+            thread::sleep(interval.saturating_sub(clock::now().since(sent).into()));
+        }
+    }
+
+    fn has_ended(&self) -> bool {
+        matches!(*self.lock(), End::Ended(_))
+    }
+
+    fn end(&self, reason: String) {
         let before = std::mem::replace(&mut *self.lock(), End::Ended(reason.clone()));
         if let End::Open(Some(tell)) = before {
             tell(reason);
         }
     }
 
-    /// Ends the term, so that another metaserver takes over at once.
-    pub fn resign(&self) {
-        if let Err(error) = self.api.revoke(&self.lease) {
-            tracing::info!("another metaserver takes over once the lease has ended: {error}");
-        }
+    fn lock(&self) -> MutexGuard<'_, End> {
+        self.end.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Begins a term, or tells who is active.
+/// Begins a term, or returns the name of the active metaserver. After an unknown outcome the lease
+/// is dropped, so the key expires if it was created.
 fn try_begin(api: &Arc<Api>, key: &str, name: &str) -> Result<Result<Term, String>, CallError> {
     let active = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
     if let Some(found) = api.read(key)?.first() {
         return Ok(Err(active(&found.value)));
     }
-    let (lease, lasts) = api.grant(LEASE_SECONDS)?;
+    let lease = Lease::grant(api)?;
     // The lease makes the value unlike that of any other attempt.
-    let value = format!("{name}, lease {lease}");
-    let put = Put { key, value: value.as_bytes(), lease: Some(&lease) };
+    let value = format!("{name}, lease {}", lease.id);
+    let put = Put { key, value: value.as_bytes(), lease: Some(&lease.id) };
     let number = match api.transact(&[Condition::Created { key, at: 0 }], &[put])? {
         Transacted::Done { revision } => revision,
         Transacted::Refused { found } => match found.first() {
-            // An earlier member did it, and its answer was lost.
+            // An earlier attempt created the key, and its response was lost.
             Some(found) if found.value == value.as_bytes() => found.created,
             found => return Ok(Err(found.map(|it| active(&it.value)).unwrap_or_default())),
         },
     };
-    let (api, key) = (api.clone(), key.to_owned());
-    Ok(Ok(Term { api, lease, lasts, key, number, end: Mutex::new(End::Open(None)) }))
+    Ok(Ok(Term { lease, key: key.to_owned(), value, number }))
 }

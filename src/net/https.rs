@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime};
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -27,9 +28,7 @@ use super::tls;
 pub fn caller(ca: &Path, own: Option<(&Path, &Path)>, timeout: Duration) -> Result<Agent, String> {
     let own = match own {
         None => None,
-        Some((certificate, key)) => {
-            Some(ClientCert::new_with_certs(&certificates(certificate)?, private_key(key)?))
-        }
+        Some((certificate, key)) => Some(client_certificate(certificate, key)?),
     };
     let tls = TlsConfig::builder()
         .root_certs(RootCerts::new_with_certs(&certificates(ca)?))
@@ -44,6 +43,18 @@ pub fn caller(ca: &Path, own: Option<(&Path, &Path)>, timeout: Duration) -> Resu
         // The service is in the same network.
         .proxy(None);
     Ok(config.build().new_agent())
+}
+
+/// Checks that the key matches, which `ureq` would only do when it connects.
+fn client_certificate(certificate: &Path, key: &Path) -> Result<ClientCert, String> {
+    let (chain, private) = (certificates(certificate)?, private_key(key)?);
+    let chain_der = chain.iter().map(|it| CertificateDer::from(it.der().to_vec())).collect();
+    let unusable = |error: &dyn std::fmt::Display| {
+        format!("{} cannot be used with {}: {error}", certificate.display(), key.display())
+    };
+    let key_der = PrivateKeyDer::try_from(private.der().to_vec()).map_err(|it| unusable(&it))?;
+    CertifiedKey::from_der(chain_der, key_der, &tls::provider()).map_err(|it| unusable(&it))?;
+    Ok(ClientCert::new_with_certs(&chain, private))
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {

@@ -7,13 +7,14 @@
 
 use std::env;
 use std::io;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use nix::sys::signal::SigSet;
 use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit, WaitOptions, getrlimit, setrlimit, umask, wait};
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGXFSZ};
-use signal_hook::flag;
+use signal_hook::{SigId, flag, low_level};
 
 /// With a lower limit of file sizes, a server would fail during its work.
 const FILE_BYTES_MIN: u64 = 256 << 20;
@@ -27,6 +28,9 @@ static ENDS_AT_ONCE: AtomicBool = AtomicBool::new(true);
 
 /// Set by signals that only need to have a handler.
 static NOTED: AtomicBool = AtomicBool::new(false);
+
+/// The action by which SIGHUP ends the first process of a container.
+static EXIT_ON_HANGUP: OnceLock<SigId> = OnceLock::new();
 
 /// Lets signals through that the parent ignored or blocked, and lets this process use its own
 /// files.
@@ -45,7 +49,10 @@ pub fn set_right() -> io::Result<()> {
     if std::process::id() == 1 {
         // For the first process of a container, the kernel drops every signal that has no handler.
         for signal in [SIGTERM, SIGINT, SIGHUP, SIGQUIT] {
-            flag::register_conditional_shutdown(signal, 128 + signal, &ENDS_AT_ONCE)?;
+            let action = flag::register_conditional_shutdown(signal, 128 + signal, &ENDS_AT_ONCE)?;
+            if signal == SIGHUP {
+                EXIT_ON_HANGUP.get_or_init(|| action);
+            }
         }
     } else {
         flag::register_conditional_default(SIGTERM, &ENDS_AT_ONCE)?;
@@ -58,6 +65,18 @@ pub fn set_right() -> io::Result<()> {
 /// Leaves the signals that end a process to the role's own handlers.
 pub fn leave_signals_to_role() {
     ENDS_AT_ONCE.store(false, Ordering::SeqCst);
+}
+
+/// Keeps SIGHUP, which requests a reload, from ending a role that has no handlers of its own yet.
+///
+/// # Errors
+/// The system refused.
+pub fn survive_hangup() -> io::Result<()> {
+    flag::register(SIGHUP, &NOTED)?;
+    if let Some(&action) = EXIT_ON_HANGUP.get() {
+        low_level::unregister(action);
+    }
+    Ok(())
 }
 
 /// The last signal that `Interrupts` caught; 0 = none.

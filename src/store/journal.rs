@@ -69,6 +69,11 @@ pub enum JournalError {
     Unknown { path: PathBuf, detail: String },
     /// The disk is full: nothing is lost, and the same call may be repeated.
     Full { path: PathBuf },
+    /// etcd has reached its quota. The records may have been applied, and must be repeated
+    /// unchanged.
+    EtcdFull,
+    /// etcd cannot be used with the configured settings.
+    Etcd { path: PathBuf, detail: String },
     /// Another metaserver has taken over, and this one may write no more.
     Deposed { reason: String },
     /// The disk or the system refused.
@@ -107,6 +112,13 @@ impl fmt::Display for JournalError {
                 "the disk of the metaserver's state in {} is full: make room on it",
                 path.display()
             ),
+            JournalError::EtcdFull => f.write_str(
+                "etcd's database space is exceeded: compact and defragment etcd, then run \
+                 `etcdctl alarm disarm`",
+            ),
+            JournalError::Etcd { path, detail } => {
+                write!(f, "cannot use the metaserver's state in {}: {detail}", path.display())
+            }
             JournalError::Deposed { reason } => {
                 write!(f, "this metaserver is not the active one any more: {reason}")
             }

@@ -13,8 +13,8 @@ pub trait MetaStore: Send {
     /// row.
     ///
     /// # Errors
-    /// `Full`: nothing is lost, and the same records may be given again. After any other error the
-    /// store must not be used again.
+    /// `Full`, `EtcdFull`: nothing is lost, and the same records may be given again. After any
+    /// other error the store must not be used again.
     fn commit(&mut self, records: &[MetaRecord]) -> Result<(), JournalError>;
 
     /// Every row as of the last commit: cluster, servers, key sets, recoveries, disks, losses, each

@@ -75,7 +75,9 @@ fn commit(
             Err(JournalError::Full { .. }) if journal.release_reserve()? => {
                 tracing::error!("the disk is full: going on with the room that was kept for that");
             }
-            Err(error @ JournalError::Full { .. }) if !tell.is_closed() => {
+            Err(error @ (JournalError::Full { .. } | JournalError::EtcdFull))
+                if !tell.is_closed() =>
+            {
                 if !std::mem::replace(&mut full, true) {
                     tracing::error!("{error}; nothing changes until then");
                     // The control thread is gone only when the process ends.

@@ -42,7 +42,7 @@ use crate::config::{ClusterConfig, Engine};
 use crate::metrics;
 use crate::net::LiveCredentials;
 use crate::process::notify::Watchdog;
-use crate::process::{self, open_files};
+use crate::process::{self, inherited, open_files};
 use crate::protocol::meta::MetaSettings;
 use crate::protocol::meta::durable::MetaRecord;
 use crate::protocol::types::ClusterId;
@@ -64,6 +64,8 @@ pub(super) type SharedView = Arc<ArcSwap<View>>;
 /// # Errors
 /// The metaserver cannot start, or its durable state fails. The message says what to do.
 pub fn run(config: &ClusterConfig) -> Result<()> {
+    // A standby needs no reload: it follows its certificate files.
+    inherited::survive_hangup().context("cannot handle SIGHUP")?;
     open_files::raise();
     let credentials = credentials(config)?;
     process::remember_program();

@@ -3,6 +3,9 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 
@@ -13,6 +16,8 @@ use crate::protocol::meta::durable::MetaRecord;
 use crate::store::durable::log;
 use crate::store::journal::{Journal, JournalError, release_reserve};
 use crate::store::rows::MetaStore;
+
+const WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The rows of a cluster, open.
 pub struct Rows {
@@ -41,7 +46,7 @@ impl Rows {
             return Ok(Rows { state, store: Box::new(journal), records, term: None });
         }
         let state = StateDir::lock(path)?;
-        let rows = EtcdRows::open(config, &own_name(config), stand_by())?;
+        let rows = feeding_watchdog(|| EtcdRows::open(config, &own_name(config), stand_by()))??;
         let (term, records) = (rows.term(), rows.records());
         if records.is_empty() && Journal::is_in(path) {
             term.resign();
@@ -68,14 +73,23 @@ pub fn own_name(config: &ClusterConfig) -> String {
     format!("the metaserver at {}, process {}", config.meta().listen, std::process::id())
 }
 
-/// Reports to people and to the service manager while another metaserver is active.
-fn stand_by() -> impl FnMut(News) -> bool {
-    let (mut said, mut looks) = (News::Waiting, 0_u32);
-    move |news| {
-        if looks.is_multiple_of(10) {
+/// Feeds the service manager's watchdog during `wait`, whose calls to etcd all have timeouts but
+/// can together outlast the watchdog's interval.
+fn feeding_watchdog<T>(wait: impl FnOnce() -> T) -> Result<T> {
+    let (_waiting, done) = mpsc::channel::<()>();
+    thread::Builder::new().name("watchdog".to_owned()).spawn(move || {
+        notify::alive();
+        while done.recv_timeout(WATCHDOG_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             notify::alive();
         }
-        looks += 1;
+    })?;
+    Ok(wait())
+}
+
+/// Reports to people and to the service manager while another metaserver is active.
+fn stand_by() -> impl FnMut(News) -> bool {
+    let mut said = News::Waiting;
+    move |news| {
         if news != said {
             match &news {
                 News::Active(name) => {
@@ -83,7 +97,7 @@ fn stand_by() -> impl FnMut(News) -> bool {
                     notify::status("standing by");
                     notify::ready();
                 }
-                News::Trouble(error) => tracing::warn!("{error}; trying on"),
+                News::Trouble(error) => tracing::warn!("{error}; retrying"),
                 News::Waiting => {}
             }
             said = news;

@@ -1,11 +1,12 @@
 //! What the metaserver needs of etcd, in this process: keys with revisions, transactions, leases,
-//! and a user.
+//! a user, and injected faults.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -14,6 +15,7 @@ use tandem::clock;
 use tandem::protocol::time::{Span, Time};
 
 use super::{PASSWORD, ROOT, USER};
+use crate::cluster::wait;
 
 /// The shortest lease in seconds, so that tests wait for little.
 const LEASE_SECONDS: u64 = 1;
@@ -32,6 +34,14 @@ struct Key {
     lease: String,
 }
 
+/// An error of etcd, with its gRPC code.
+#[derive(Clone, Copy)]
+pub struct Failure {
+    pub code: u8,
+    pub message: &'static str,
+}
+
+#[derive(Default)]
 pub struct Double {
     /// The keys at each revision, from 0 on.
     revisions: Vec<Keys>,
@@ -39,24 +49,51 @@ pub struct Double {
     leases_last: u64,
     /// How many calls each token is still good for.
     tokens: Vec<usize>,
+    /// Requests with a token below this number hang, as they do after a snapshot restore.
+    tokens_restored: usize,
+    pub authentication: bool,
+    /// How long the response to a transaction is delayed.
+    pub transaction_delay: Duration,
+    /// The error of the next transactions, and their number.
+    pub rejections: Option<(Failure, usize)>,
+    /// The error that the next transaction returns although it is applied.
+    pub failure_after_applying: Option<Failure>,
+    /// Successful lease renewals.
+    pub renewals: usize,
 }
 
 impl Double {
-    /// Starts it, and returns its URL. It runs as long as this process.
-    pub fn start() -> String {
+    /// Starts it, and returns its URL and state. It runs as long as this process.
+    pub fn start() -> (String, Arc<Mutex<Double>>) {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let url = format!("http://{}", listener.local_addr().expect("an address"));
         let revisions = vec![Keys::new()];
-        let leases = BTreeMap::new();
-        let double = Double { revisions, leases, leases_last: 0, tokens: Vec::new() };
+        let double = Double { revisions, authentication: true, ..Double::default() };
         let double = Arc::new(Mutex::new(double));
+        let state = double.clone();
         thread::spawn(move || {
             for caller in listener.incoming().flatten() {
                 let double = double.clone();
                 thread::spawn(move || serve(&caller, &double));
             }
         });
-        url
+        (url, state)
+    }
+
+    pub fn revision(&self) -> usize {
+        self.revisions.len() - 1
+    }
+
+    /// Restores a snapshot that was taken at `revision`.
+    pub fn restore(&mut self, revision: usize) {
+        self.revisions.truncate(revision + 1);
+        self.tokens_restored = self.tokens.len();
+        // As after any restart of etcd, leases get more time.
+        self.leases.values_mut().for_each(|end| *end += Span::from_millis(2_000));
+    }
+
+    pub fn expire_tokens(&mut self) {
+        self.tokens.fill(0);
     }
 
     fn now(&self) -> &Keys {
@@ -77,8 +114,14 @@ impl Double {
     }
 
     /// Answers a call, or refuses its token.
-    fn answer(&mut self, token: &str, path: &str, asked: &Value) -> Result<Value, Value> {
+    fn answer(&mut self, token: &str, path: &str, asked: &Value) -> Result<Value, Failure> {
         if path == "/v3/auth/authenticate" {
+            if !self.authentication {
+                return Err(Failure {
+                    code: 9,
+                    message: "etcdserver: authentication is not enabled",
+                });
+            }
             let password = asked["password"].as_str();
             assert_eq!(password, Some(PASSWORD));
             self.tokens.push(match asked["name"].as_str() {
@@ -88,13 +131,25 @@ impl Double {
             });
             return Ok(json!({ "token": (self.tokens.len() - 1).to_string() }));
         }
-        let calls = token.parse().ok().and_then(|it: usize| self.tokens.get_mut(it));
-        let Some(calls) = calls.filter(|it| **it > 0) else {
-            let words = "etcdserver: invalid auth token";
-            return Err(json!({ "error": words, "code": 16, "message": words }));
-        };
-        *calls -= 1;
-        Ok(self.call(path, asked))
+        if self.authentication {
+            if token.is_empty() {
+                return Err(Failure { code: 3, message: "etcdserver: user name is empty" });
+            }
+            let calls = token.parse().ok().and_then(|it: usize| self.tokens.get_mut(it));
+            let Some(calls) = calls.filter(|it| **it > 0) else {
+                return Err(Failure { code: 16, message: "etcdserver: invalid auth token" });
+            };
+            *calls -= 1;
+        }
+        if path != "/v3/kv/txn" {
+            return Ok(self.call(path, asked));
+        }
+        if let Some((failure, left @ 1..)) = &mut self.rejections {
+            *left -= 1;
+            return Err(*failure);
+        }
+        let response = self.call(path, asked);
+        self.failure_after_applying.take().map_or(Ok(response), Err)
     }
 
     fn call(&mut self, path: &str, asked: &Value) -> Value {
@@ -117,6 +172,7 @@ impl Double {
             "/v3/lease/keepalive" => match self.leases.get_mut(&lease) {
                 Some(end) => {
                     *end = now + length;
+                    self.renewals += 1;
                     json!({ "result": { "ID": lease, "TTL": seconds } })
                 }
                 None => json!({ "result": { "ID": lease } }),
@@ -159,6 +215,7 @@ impl Double {
             let (there, wanted) = match it["target"].as_str() {
                 Some("CREATE") => (found.map_or(0, |it| it.created), &it["create_revision"]),
                 Some("MOD") => (found.map_or(0, |it| it.modified), &it["mod_revision"]),
+                Some("VALUE") => return found.is_some_and(|found| found.value == it["value"]),
                 other => panic!("a comparison of {other:?}"),
             };
             wanted.as_str() == Some(&there.to_string())
@@ -206,9 +263,24 @@ fn serve(caller: &TcpStream, double: &Mutex<Double>) {
         let mut body = vec![0; length];
         reader.read_exact(&mut body).expect("a body");
         let asked = serde_json::from_slice(&body).expect("JSON");
-        let answer = double.lock().expect("no test fails with it").answer(&token, &path, &asked);
-        let status = if answer.is_ok() { "200 OK" } else { "401 Unauthorized" };
-        let told = answer.unwrap_or_else(|refused| refused).to_string();
+        let mut state = double.lock().expect("no test fails with it");
+        if token.parse().is_ok_and(|it: usize| it < state.tokens_restored) {
+            continue;
+        }
+        let answer = state.answer(&token, &path, &asked);
+        let delay = if path == "/v3/kv/txn" { state.transaction_delay } else { Duration::ZERO };
+        drop(state);
+        let due = clock::now() + Span::from(delay);
+        wait::until("the injected delay", Duration::from_secs(60), || {
+            if clock::now() >= due { Ok(()) } else { Err("it lasts".to_owned()) }
+        });
+        let status = if answer.is_ok() { "200 OK" } else { "400 Bad Request" };
+        let told = answer.unwrap_or_else(|Failure { code, message }| {
+            let error = json!({ "code": code, "message": message });
+            // The gateway nests the errors of streaming methods.
+            if path == "/v3/lease/keepalive" { json!({ "error": error }) } else { error }
+        });
+        let told = told.to_string();
         let head = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n", told.len());
         let mut writer = caller;
         if writer.write_all((head + &told).as_bytes()).is_err() {

@@ -4,6 +4,7 @@
 //! of etcd is compared with the real one.
 
 mod double;
+mod faults;
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -46,7 +47,7 @@ impl Etcd {
         let data = TempDir::new_in(parent).expect("a folder");
         let is_real = std::env::var_os("TANDEM_TEST_ETCD").is_some();
         if !is_real {
-            let endpoints = vec![Double::start()];
+            let endpoints = vec![Double::start().0];
             return Etcd { endpoints, members: Vec::new(), _data: data, is_real };
         }
         let ports = ports::free(2 * MEMBERS).expect("free ports");
