@@ -3,10 +3,11 @@
 //! Goal: both ends log a request under one name, and a bundle has what is known of a cluster.
 //! Method: a command and servers that log everything, and metrics over TLS.
 
+use tandem::client::block_on;
 use tandem_local::{ADMIN, CLIENT, Plan, ports};
 
-use super::TestCluster;
-use super::loopback::{client, until_whole};
+use super::loopback::{WHOLE, client, until_whole};
+use super::{TestCluster, wait};
 
 /// What stands after `"request":"`, in lines with `operation`.
 fn requests(log: &str, operation: &str) -> Vec<String> {
@@ -57,4 +58,37 @@ fn a_request_and_its_cluster_can_be_looked_into() {
         let text = std::fs::read_to_string(part.expect("a file").path()).expect("text");
         assert!(!text.contains("secret"), "a key or a value is in {text}");
     }
+}
+
+#[test]
+fn denied_keys_are_in_neither_the_log_nor_the_bundle() {
+    let settings = vec![format!("\n[access]\n{CLIENT} = {{}}")];
+    let mut made =
+        TestCluster::start(&Plan { servers: 1, replicas: 1, settings, ..Plan::default() });
+    let client = client(&made);
+    until_whole(&client);
+    let path = made.cluster.config().servers()[0].state.join("server.log");
+    let denied = "refused: [access] does not allow it";
+    let log = wait::until("the denied request in the log", WHOLE, || {
+        let outcome = block_on(client.session().get("secret"));
+        let log = std::fs::read_to_string(&path).expect("the server has a log");
+        if log.contains(denied) { Ok(log) } else { Err(format!("{outcome:?}")) }
+    });
+    assert!(!log.contains("secret"), "{log}");
+
+    // The log of an earlier version, in both formats. The bundle's size limit cuts the first line.
+    made.cluster.kill_all().expect("the processes run");
+    let text = format!("WARN {denied} client=\"app\" operation=\"get\"");
+    let json = format!("{{\"message\":\"{denied}\",\"client\":\"app\",\"operation\":\"get\"");
+    let long = "secret".repeat(1 << 20);
+    let old =
+        format!("{text} key=\"{long}\"\n{text} key=\"secret\"\n{json},\"key\":\"secret\"}}\nend\n");
+    std::fs::write(&path, old).expect("the log is writable");
+    let bundle = made.cluster.directory().join("bundle");
+    let mut command = made.cluster.client(ADMIN);
+    command.args(["--timeout", "100ms", "admin", "debug-bundle"]).arg(&bundle);
+    let output = command.output().expect("it runs");
+    assert!(output.status.success(), "{output:?}");
+    let collected = std::fs::read_to_string(bundle.join("server-1.log")).expect("it is collected");
+    assert!(collected == format!("{text}\n{json}}}\nend\n"), "{collected:.500}");
 }

@@ -1,10 +1,11 @@
 //! `admin debug-bundle`: gathers what helps to find the cause of trouble.
 //!
-//! What cannot be had is named in `missing.txt`. Nothing of it has keys, values or private keys.
+//! Parts that cannot be collected are listed in `missing.txt`. No part contains keys, values or
+//! private keys.
 
 use std::fmt::Write as _;
 use std::fs::{self, File};
-use std::io::{Read, Seek, SeekFrom};
+use std::io::{BufRead, BufReader, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -27,6 +28,10 @@ const METRICS: Duration = Duration::from_secs(2);
 
 /// The end of a log that is taken.
 const LOG_BYTES_MAX: u64 = 4 << 20;
+
+/// Earlier versions logged the key of a denied request with this message, and their logs outlive an
+/// upgrade.
+const DENIED: &str = "refused: [access] does not allow it";
 
 /// What is gathered, and what could not be.
 struct Bundle<'a> {
@@ -93,7 +98,7 @@ pub(super) fn run(
         let log = log_in(&server.state);
         let name = format!("server-{}.log", server.id.0);
         let end = end_of(&log).map_err(|error| format!("{}: {error}", log.display()));
-        bundle.add(&name, end)?;
+        bundle.add(&name, end.map(|it| redact(&String::from_utf8_lossy(&it)).into_bytes()))?;
     }
     let Bundle { written, missing, .. } = bundle;
     let path = folder.join("missing.txt");
@@ -129,7 +134,11 @@ fn overview(config: &ClusterConfig, request: &ClientRequest) -> Result<(String, 
     };
     let overview = block_on(operate::ask_overview(&context, context.timeout));
     block_on(context.client.close());
-    let overview = overview.map_err(|failure| failure.words)?;
+    let mut overview = overview.map_err(|failure| failure.words)?;
+    for ending in &mut overview.endings {
+        // This is the last line of a server's log.
+        ending.words = redact(&ending.words);
+    }
     Ok((status::table(&overview, true), format!("{:#}\n", status::json(&overview))))
 }
 
@@ -155,12 +164,33 @@ fn fetch(config: &ClusterConfig, url: &str) -> Result<Vec<u8>, String> {
     caller.get(url).call().map_err(failed)?.body_mut().read_to_vec().map_err(failed)
 }
 
-/// The last bytes of a file.
+/// The last lines of a file. A line that the size limit cuts is dropped, because `redact` could not
+/// recognise it.
 fn end_of(path: &Path) -> std::io::Result<Vec<u8>> {
     let mut file = File::open(path)?;
-    let length = file.metadata()?.len();
-    file.seek(SeekFrom::Start(length.saturating_sub(LOG_BYTES_MAX)))?;
+    let start = file.metadata()?.len().saturating_sub(LOG_BYTES_MAX);
+    file.seek(SeekFrom::Start(start))?;
+    let mut reader = BufReader::new(file.take(LOG_BYTES_MAX));
+    if start > 0 {
+        reader.skip_until(b'\n')?;
+    }
     let mut end = Vec::new();
-    file.take(LOG_BYTES_MAX).read_to_end(&mut end)?;
+    reader.read_to_end(&mut end)?;
     Ok(end)
+}
+
+/// Removes the keys of denied requests from a log in text or JSON format. The key is the last field
+/// of its line.
+fn redact(log: &str) -> String {
+    let mut redacted = String::with_capacity(log.len());
+    for line in log.split_inclusive('\n') {
+        let (field, close) = if line.starts_with('{') { (",\"key\":", "}") } else { (" key=", "") };
+        match line.split_once(field).filter(|_| line.contains(DENIED)) {
+            Some((before, _)) => {
+                redacted.extend([before, close, if line.ends_with('\n') { "\n" } else { "" }]);
+            }
+            None => redacted.push_str(line),
+        }
+    }
+    redacted
 }

@@ -16,7 +16,6 @@ use crate::identity::{Identity, PartyRole};
 use crate::net::{CloseReason, Connection};
 use crate::protocol::message::{Access, Grant, Refusal, Request};
 use crate::protocol::time::{Span, Time};
-use crate::text;
 
 /// A client may use at once what it may use in this time.
 const AHEAD: Span = Span::from_millis(1_000);
@@ -129,9 +128,9 @@ impl Pass {
         if !grant.allows(request) {
             if !std::mem::replace(&mut self.is_told, true) {
                 let client = self.name.as_deref().unwrap_or_default();
-                let key = request.operation.key().map(|it| text::named(it).to_string());
                 let operation = request.operation.name();
-                tracing::warn!(client, operation, key, "refused: [access] does not allow it");
+                // Never log the key: it may be a secret, and logs go into debug bundles.
+                tracing::warn!(client, operation, "refused: [access] does not allow it");
             }
             return Err(Refusal::FORBIDDEN);
         }
