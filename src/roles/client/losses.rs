@@ -63,12 +63,17 @@ pub(super) fn words(losses: &[SetLoss]) -> String {
 
 /// Says what `status` says, where everything is served: acknowledged writes may be gone.
 pub(super) fn warn(context: &Context) {
-    if let Ok(ClusterAnswer::Losses(losses)) =
-        block_on(ask(context, ClusterRequest::Losses, context.timeout))
-        && !losses.is_empty()
-    {
-        say(format_args!("tandem: {}", words(&losses).trim()));
-    }
+    let reason = match block_on(context.client.request(ClusterRequest::Losses, context.timeout)) {
+        Ok(ClusterAnswer::Losses(losses)) if losses.is_empty() => return,
+        Ok(ClusterAnswer::Losses(losses)) => {
+            return say(format_args!("tandem: {}", words(&losses).trim()));
+        }
+        Ok(ClusterAnswer::Refused(ClusterRefusal::Older)) => return,
+        Ok(ClusterAnswer::Refused(refused)) => super::operate::refusal(refused).words,
+        Ok(_) => "the metaserver's answer does not fit the request".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    say(format_args!("tandem: could not check for lost writes: {reason}"));
 }
 
 /// For programs: what is lost of one key set.

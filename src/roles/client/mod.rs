@@ -9,6 +9,7 @@ mod certificates;
 mod changes;
 mod connected;
 mod data;
+mod gather;
 mod import;
 mod lease;
 mod lock;

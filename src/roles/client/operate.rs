@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::certificates::Certificates;
-use super::{Context, Failure, Format, ReviveSets, losses, report, shortages, status as words};
+use super::{
+    Context, Failure, Format, ReviveSets, gather, losses, report, shortages, status as words,
+};
 use crate::client::{AskError, block_on};
 use crate::clock;
-use crate::protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticReport, ElasticRequest,
-};
+use crate::protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest};
 use crate::protocol::meta::Status;
 use crate::protocol::time::Span;
 use crate::protocol::types::{KeySet, Member};
@@ -152,75 +151,26 @@ pub(super) async fn ask_status(context: &Context, within: Duration) -> Result<St
     }
 }
 
-/// For questions that an older metaserver does not know: it closes the link.
-const NEWER: Duration = Duration::from_secs(1);
+/// The timeout of the request that explains why `wait` has timed out.
+const EXPLANATION: Duration = Duration::from_secs(1);
 
-/// Status and space. A metaserver that knows nothing of space answers without.
+/// Everything that `status` shows. `within` is the timeout of each request.
 pub(super) async fn ask_overview(
     context: &Context,
     within: Duration,
 ) -> Result<words::Overview, Failure> {
     let status = ask_status(context, within).await?;
-    let spaces = match ask(context, ClusterRequest::Space, within).await {
-        Ok(ClusterAnswer::Space(spaces)) => spaces,
-        Ok(_) => return misfit(),
-        Err(_) => Vec::new(),
-    };
-    let own = match ask(context, ClusterRequest::OwnSpace, within.min(NEWER)).await {
-        Ok(ClusterAnswer::OwnSpace(own)) => Some(own),
-        Ok(_) | Err(_) => None,
-    };
-    let certificates = match ask(context, ClusterRequest::Credentials, within).await {
-        Ok(ClusterAnswer::Credentials(report)) => {
-            Some(Certificates { report, now: clock::wall_clock().unix_timestamp() })
-        }
-        Ok(_) | Err(_) => None,
-    };
-    let losses = match ask(context, ClusterRequest::Losses, within).await {
-        Ok(ClusterAnswer::Losses(losses)) => losses,
-        Ok(_) | Err(_) => Vec::new(),
-    };
-    let shortages = shortages::look(context, within).await;
-    let endings = match ask(context, ClusterRequest::Endings, within).await {
-        Ok(ClusterAnswer::Endings(endings)) => endings,
-        Ok(_) | Err(_) => Vec::new(),
-    };
-    let patience = match ask(context, ClusterRequest::Patience, within).await {
-        Ok(ClusterAnswer::Patience(patience)) => patience,
-        Ok(_) | Err(_) => Vec::new(),
-    };
-    let elastic = match ask(context, ClusterRequest::Elastic(ElasticRequest::Report), within).await
-    {
-        Ok(ClusterAnswer::Elastic(report)) => report,
-        Ok(_) | Err(_) => ElasticReport::default(),
-    };
-    let lost_writes =
-        match ask(context, ClusterRequest::Elastic(ElasticRequest::LostWrites), within).await {
-            Ok(ClusterAnswer::LostWrites(lost)) => lost,
-            Ok(_) | Err(_) => Vec::new(),
-        };
-    Ok(words::Overview {
-        status,
-        spaces,
-        own,
-        certificates,
-        losses,
-        shortages,
-        endings,
-        patience,
-        elastic,
-        lost_writes,
-    })
+    Ok(gather::overview(status, async |it| context.client.request(it, within).await).await)
 }
 
-/// With `judge` the exit code tells the health.
+/// With `judge` the exit code reports the health. An incomplete status is printed, and fails.
 pub(super) fn status(context: &Context, sets: bool, judge: bool) -> Result<Exit, Failure> {
     let overview = block_on(ask_overview(context, context.timeout))?;
     match context.format {
         Format::Json => report::print(&words::json(&overview))?,
         Format::People => report::text(&words::table(&overview, sets))?,
     }
-    Ok(if judge { words::health(&overview.status) } else { Exit::Done })
+    Ok(words::exit(&overview, judge))
 }
 
 /// With `judge` the exit code tells what is missing when the time is up.
@@ -258,8 +208,7 @@ pub(super) fn wait_ready(context: &Context, judge: bool) -> Result<Exit, Failure
         last.unwrap_or_else(|| "the metaserver does not answer".to_owned())
     );
     if answers {
-        let missing = block_on(shortages::look(context, NEWER));
-        words.push_str(shortages::words(&missing).trim_end());
+        words.push_str(&shortages::explain(context, EXPLANATION));
     }
     Err(Failure { exit, words })
 }

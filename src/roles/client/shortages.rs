@@ -5,18 +5,29 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::operate::{ask, misfit};
+use super::operate::{ask, misfit, refusal};
 use super::{Context, Failure, Format, report};
 use crate::client::block_on;
-use crate::protocol::message::{ClusterAnswer, ClusterRequest, Next, Shortage};
+use crate::protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, Next, Shortage};
 use crate::protocol::types::{KeySet, ServerId};
 use crate::roles::Exit;
 
-/// What is missing; nothing if the metaserver does not tell.
-pub(super) async fn look(context: &Context, within: Duration) -> Vec<Shortage> {
-    match ask(context, ClusterRequest::Shortages, within).await {
-        Ok(ClusterAnswer::Shortages(shortages)) => shortages,
-        Ok(_) | Err(_) => Vec::new(),
+/// The missing replicas; none if the metaserver is too old to report them.
+async fn look(context: &Context, within: Duration) -> Result<Vec<Shortage>, Failure> {
+    match context.client.request(ClusterRequest::Shortages, within).await {
+        Ok(ClusterAnswer::Shortages(shortages)) => Ok(shortages),
+        Ok(ClusterAnswer::Refused(ClusterRefusal::Older)) => Ok(Vec::new()),
+        Ok(ClusterAnswer::Refused(refused)) => Err(refusal(refused)),
+        Ok(_) => misfit(),
+        Err(error) => Err(Failure { exit: Exit::Unavailable, words: error.to_string() }),
+    }
+}
+
+/// Lines to append to a message that replicas are missing.
+pub(super) fn explain(context: &Context, within: Duration) -> String {
+    match block_on(look(context, within)) {
+        Ok(shortages) => words(&shortages).trim_end().to_owned(),
+        Err(failure) => format!("\nthe cause is unknown: {}", failure.words),
     }
 }
 

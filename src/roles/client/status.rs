@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::certificates::Certificates;
+use super::gather::UnknownPart;
 use super::{losses, report, shortages};
 use crate::protocol::message::{ElasticReport, Ending, LostWrites, OwnSpace, SetLoss, Shortage};
 use crate::protocol::meta::durable::{Recovery, Step};
@@ -37,6 +38,8 @@ pub(super) struct Overview {
     /// Loads, spares, and what the metaserver decided by itself.
     pub elastic: ElasticReport,
     pub lost_writes: Vec<LostWrites>,
+    /// The parts above that are empty only because their request failed.
+    pub unknown: Vec<UnknownPart>,
 }
 
 impl Overview {
@@ -66,6 +69,15 @@ pub(super) fn health(status: &Status) -> Exit {
         _ if is_ready(status) => Exit::Done,
         true if !status.sets.is_empty() => Exit::Incomplete,
         _ => Exit::Unserved,
+    }
+}
+
+/// The exit code of `status`. With `judge`, bad health takes precedence over an incomplete status.
+pub(super) fn exit(overview: &Overview, judge: bool) -> Exit {
+    match health(&overview.status) {
+        bad @ (Exit::Incomplete | Exit::Unserved) if judge => bad,
+        _ if overview.unknown.iter().any(|it| it.is_error) => Exit::Unavailable,
+        _ => Exit::Done,
     }
 }
 
@@ -118,6 +130,10 @@ pub(super) fn table(overview: &Overview, all_sets: bool) -> String {
         text.push_str(&certificates.table());
     }
     let _ = write!(text, "\n{}\n", summary(status));
+    for parts in overview.unknown.chunk_by(|a, b| a.reason == b.reason) {
+        let names: Vec<&str> = parts.iter().map(|it| it.name).collect();
+        let _ = writeln!(text, "UNKNOWN: {}: {}", names.join(", "), parts[0].reason);
+    }
     late_lines(&mut text, &overview.patience);
     elastic_lines(&mut text, &overview.elastic);
     let lost: u64 = overview.lost_writes.iter().map(|it| it.count).sum();
@@ -325,6 +341,10 @@ pub(super) fn json(overview: &Overview) -> Value {
         "cluster": status.cluster.to_string(),
         "view": status.version.0,
         "ready": is_ready(status),
+        "unknown": overview.unknown.iter().map(|it| json!({
+            "part": it.name,
+            "reason": it.reason,
+        })).collect::<Vec<_>>(),
         "servers": servers,
         "lost_early_writes": overview.lost_writes.iter().map(|it| json!({
             "key_set": it.set.0,
@@ -443,6 +463,18 @@ mod tests {
     }
 
     #[test]
+    fn an_incomplete_status_fails() {
+        let mut overview = Overview { status: healthy(), ..Overview::default() };
+        let codes = |it: &Overview| [false, true].map(|judge| exit(it, judge).code());
+        assert_eq!(codes(&overview), [0, 0]);
+        let reason = "timeout".to_owned();
+        overview.unknown.push(UnknownPart { name: "losses", reason, is_error: true });
+        assert_eq!(codes(&overview), [3, 3]);
+        overview.status.sets[0].open = false;
+        assert_eq!(codes(&overview), [3, 7]);
+    }
+
+    #[test]
     fn the_table_shows_servers_losses_and_the_time_of_each_step() {
         let mut status = healthy();
         status.sets[1].state = SetState::Lost;
@@ -495,7 +527,7 @@ mod tests {
             endings,
             patience,
             elastic: ElasticReport::default(),
-            lost_writes: Vec::new(),
+            ..Overview::default()
         };
         let table = table(&overview, true);
         for part in [
