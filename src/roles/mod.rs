@@ -7,6 +7,7 @@ mod logs;
 pub mod meta;
 mod own_address;
 pub mod place;
+mod safety;
 pub mod server;
 
 pub use logs::{finish_logs, log_panics, say, start_logs, start_wanted_logs};

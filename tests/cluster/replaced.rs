@@ -68,5 +68,30 @@ fn an_administrator_can_replace_a_dead_server_at_once() {
     });
     let replaced = run(&made, &["admin", "replace", &number]);
     assert!(replaced.status.success(), "{replaced:?}");
+    assert!(replaced.stdout.starts_with(b"other servers make the copies"), "{replaced:?}");
     until_replaced(&client, victim);
+}
+
+#[test]
+fn commands_explain_that_no_server_can_replace_a_dead_one() {
+    let mut made = TestCluster::start(&Plan { servers: 2, spawn: false, ..Plan::default() });
+    let client = client(&made);
+    until_whole(&client);
+    made.cluster.kill(Role::Server(ServerId(2))).expect("a running server");
+    wait::until("the failover", WHOLE, || {
+        let status = block_on(status::ask(&client)).map_err(|error| format!("{error:#}"))?;
+        let is_over = status.sets.iter().all(|it| it.open && !it.redundant);
+        if is_over { Ok(()) } else { Err(format!("{status:?}")) }
+    });
+    let replace = run(&made, &["admin", "replace", "2"]);
+    let said = String::from_utf8_lossy(&replace.stdout);
+    assert!(replace.status.success(), "{replace:?}");
+    assert!(said.contains("cannot be rebuilt yet") && said.contains("add a server"), "{said}");
+
+    let restart = run(&made, &["--timeout", "2s", "admin", "restart", "--rolling"]);
+    let said = String::from_utf8_lossy(&restart.stderr);
+    assert_eq!(restart.status.code(), Some(3), "{said}");
+    for part in ["skipping server 2", "waiting up to", "server 2: 16 key sets without its copy"] {
+        assert!(said.contains(part), "{part} in {said}");
+    }
 }

@@ -1,21 +1,22 @@
 //! `admin restart`: restarts servers and the metaserver one after the other. Each starts again as
 //! the program that is in its place now, so that this also ends an upgrade.
 
+use std::cell::RefCell;
 use std::thread;
 use std::time::Duration;
 
 use serde_json::json;
 
 use super::operate::{POLL, ask, ask_status, misfit};
-use super::status::is_ready;
-use super::{Context, Failure, Format, report};
+use super::status::server_state;
+use super::{Context, Failure, Format, report, shortages};
 use crate::client::block_on;
 use crate::clock;
 use crate::protocol::message::{ClusterAnswer, ClusterRequest};
 use crate::protocol::meta::{ServerState, ServerStatus, Status};
 use crate::protocol::time::{Span, Time};
 use crate::protocol::types::{Member, ServerId};
-use crate::roles::{Exit, say};
+use crate::roles::{Exit, safety, say};
 
 /// How long one question may go unanswered.
 const ANSWER: Duration = Duration::from_secs(2);
@@ -23,12 +24,19 @@ const ANSWER: Duration = Duration::from_secs(2);
 /// A server that was asked to start over begins to hand over within this time.
 const BEGIN_MAX: Duration = Duration::from_secs(5);
 
+/// A wait for replicas that lasts this long is explained; at once if a server is down.
+const QUIET_MAX: Duration = Duration::from_secs(2);
+
 /// Restarts `servers`; without any, all that are up, and the metaserver after them.
 pub(super) fn run(context: &Context, servers: &[ServerId], dry_run: bool) -> Result<Exit, Failure> {
     let until = clock::now() + Span::from(context.timeout);
     let status = block_on(ask_status(context, context.timeout.min(ANSWER)))?;
     let chosen = choose(&status, servers)?;
     let has_meta = servers.is_empty();
+    for it in status.servers.iter().filter(|it| has_meta && it.state != ServerState::Up) {
+        let state = server_state(it.state);
+        say(format_args!("skipping server {}: its state is \"{state}\"", it.id.0));
+    }
     if dry_run {
         return conclude(context, &chosen, has_meta, true);
     }
@@ -49,11 +57,7 @@ pub(super) fn run(context: &Context, servers: &[ServerId], dry_run: bool) -> Res
         tell(context, "the metaserver starts again");
         restart_metaserver(context, run, until)?;
     }
-    let late = || "all were restarted, but copies are missing; `status` says more".to_owned();
-    poll(until, late, || {
-        let status = block_on(ask_status(context, ANSWER))?;
-        Ok(is_ready(&status).then_some(()))
-    })?;
+    wait_for_replicas(context, until, "all were restarted, but copies are missing")?;
     conclude(context, &chosen, has_meta, false)
 }
 
@@ -70,16 +74,8 @@ fn choose(status: &Status, servers: &[ServerId]) -> Result<Vec<ServerId>, Failur
 
 /// Waits until other servers have a copy of all that `server` has. Answers its incarnation.
 fn until_whole(context: &Context, server: ServerId, until: Time) -> Result<Member, Failure> {
-    let late = || {
-        format!(
-            "server {} was not restarted, because copies are missing; `status` says which",
-            server.0
-        )
-    };
-    let status = poll(until, late, || {
-        let status = block_on(ask_status(context, ANSWER))?;
-        Ok(is_ready(&status).then_some(status))
-    })?;
+    let late = format!("server {} was not restarted, because copies are missing", server.0);
+    let status = wait_for_replicas(context, until, &late)?;
     let Some(member) = status.servers.iter().find(|it| it.id == server).map(member_of) else {
         let words = format!("the cluster has no server {} any more", server.0);
         return Err(Failure { exit: Exit::Refused, words });
@@ -95,6 +91,38 @@ fn until_whole(context: &Context, server: ServerId, until: Time) -> Result<Membe
         return Err(Failure { exit: Exit::Refused, words });
     }
     Ok(member)
+}
+
+/// Waits until all replicas are up, and says on standard error what a long wait is for. `late`
+/// begins the error message of a timeout.
+fn wait_for_replicas(context: &Context, until: Time, late: &str) -> Result<Status, Failure> {
+    let mut explain_at = Some(clock::now() + Span::from(QUIET_MAX));
+    let reason = RefCell::new(String::new());
+    let explain = || format!("{}{}", reason.borrow(), shortages::explain(context, ANSWER));
+    let look = || {
+        let missing = match block_on(ask_status(context, ANSWER)) {
+            Ok(status) => match safety::check_replicas(&status) {
+                Ok(()) => return Ok(Some(status)),
+                Err(missing) => {
+                    let down = [ServerState::Suspected, ServerState::Dead];
+                    if status.servers.iter().any(|it| down.contains(&it.state)) {
+                        explain_at = explain_at.map(|_| clock::now());
+                    }
+                    missing
+                }
+            },
+            Err(Failure { exit: Exit::Unavailable | Exit::Unknown, words }) => words,
+            Err(failure) => return Err(failure),
+        };
+        reason.replace(missing);
+        if explain_at.take_if(|at| clock::now() >= *at).is_some() {
+            let left = Duration::from_secs(until.since(clock::now()).as_millis().div_ceil(1_000));
+            let left = humantime::format_duration(left);
+            say(format_args!("waiting up to {left} for all replicas: {}", explain()));
+        }
+        Ok(None)
+    };
+    poll(until, || format!("{late}: {}", explain()), look)
 }
 
 fn member_of(server: &ServerStatus) -> Member {

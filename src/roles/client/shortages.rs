@@ -1,16 +1,22 @@
 //! Copies that are missing, in words and as JSON, and `admin replace`.
 
 use std::fmt::Write;
+use std::thread;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::operate::{ask, misfit, refusal};
+use super::operate::{POLL, ask, misfit, refusal};
 use super::{Context, Failure, Format, report};
 use crate::client::block_on;
+use crate::clock;
 use crate::protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, Next, Shortage};
+use crate::protocol::time::Span;
 use crate::protocol::types::{KeySet, ServerId};
 use crate::roles::Exit;
+
+/// How long the metaserver gets to reassign the replicas of a replaced server.
+const PLACEMENT: Duration = Duration::from_secs(2);
 
 /// The missing replicas; none if the metaserver is too old to report them.
 async fn look(context: &Context, within: Duration) -> Result<Vec<Shortage>, Failure> {
@@ -90,12 +96,36 @@ pub(super) fn replace(context: &Context, server: ServerId) -> Result<Exit, Failu
         ClusterAnswer::Replaced => {}
         _ => return misfit(),
     }
+    let unplaced = unplaced(context, server).map_err(|Failure { exit, words }| {
+        let words = format!("the request was accepted, but its result is unknown: {words}");
+        Failure { exit, words }
+    })?;
+    let server = server.0;
     match context.format {
-        Format::Json => report::print(&json!({ "replaced": server.0 }))?,
-        Format::People => report::line(format_args!(
-            "other servers make the copies of server {}; `wait` ends when all are there",
-            server.0
+        Format::Json => {
+            let unplaced: Vec<Value> = unplaced.iter().map(json).collect();
+            report::print(&json!({ "replaced": server, "unplaced": unplaced }))?;
+        }
+        Format::People if unplaced.is_empty() => report::line(format_args!(
+            "other servers make the copies of server {server}; `wait` ends when all are there"
+        ))?,
+        Format::People => report::text(&format!(
+            "server {server} is marked for replacement, but its replicas cannot be rebuilt yet:{}",
+            words(&unplaced)
         ))?,
     }
     Ok(Exit::Done)
+}
+
+/// The replicas of a replaced server that the metaserver cannot assign to another server.
+fn unplaced(context: &Context, server: ServerId) -> Result<Vec<Shortage>, Failure> {
+    let until = clock::now() + Span::from(PLACEMENT.min(context.timeout));
+    loop {
+        let mut left = block_on(look(context, context.timeout))?;
+        left.retain(|it| it.server == server && it.next != Next::Copied);
+        if left.is_empty() || clock::now() >= until {
+            return Ok(left);
+        }
+        thread::sleep(POLL);
+    }
 }

@@ -394,7 +394,7 @@ fn recovery(it: &Recovery) -> Value {
     })
 }
 
-fn server_state(state: ServerState) -> &'static str {
+pub(super) fn server_state(state: ServerState) -> &'static str {
     match state {
         ServerState::Expected => "expected",
         ServerState::Up => "up",
