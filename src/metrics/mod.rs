@@ -7,6 +7,7 @@
 //! | `/readyz` | 200 if the process does its work, otherwise 503 with the reason |
 //! | `/` | the metaserver's page for people; `/events` keeps it up to date |
 
+mod connections;
 mod events;
 mod sheet;
 
@@ -30,15 +31,12 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
-use tokio::task::spawn_local;
 
+use self::connections::{Activity, Connections};
 use crate::net;
 use crate::net::https::{Door, Shown};
 
 pub use sheet::{Labels, Sheet, Waits};
-
-/// Connections that are served at a time. Further ones wait.
-const CONNECTIONS_MAX: usize = 16;
 
 /// Pages that are kept up to date at a time; the other connections are left to scrapers.
 const VIEWERS_MAX: usize = 8;
@@ -100,9 +98,8 @@ pub fn start(address: SocketAddr, shown: Option<Shown>, source: impl Source + Se
 async fn serve(listener: TcpListener, door: Option<Door>, source: impl Source) {
     let (source, door) = (Rc::new(source), Rc::new(door));
     let viewers = Arc::new(Semaphore::new(VIEWERS_MAX));
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let mut connections = Connections::default();
     loop {
-        let Ok(permit) = room.clone().acquire_owned().await else { return };
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
@@ -112,10 +109,18 @@ async fn serve(listener: TcpListener, door: Option<Door>, source: impl Source) {
             }
         };
         let (source, viewers, door) = (source.clone(), viewers.clone(), door.clone());
-        spawn_local(async move {
+        let task = |activity: Rc<Activity>| async move {
             let answer = service_fn(move |request| {
                 let (source, viewers) = (source.clone(), viewers.clone());
-                async move { Ok::<_, Infallible>(answer(&request, &source, &viewers).await) }
+                let activity = activity.clone();
+                async move {
+                    activity.touch();
+                    let response = answer(&request, &source, &viewers).await;
+                    if matches!(response.body(), Either::Right(_)) {
+                        activity.pin();
+                    }
+                    Ok::<_, Infallible>(response)
+                }
             });
             let http = http1::Builder::new();
             let served = async {
@@ -129,8 +134,8 @@ async fn serve(listener: TcpListener, door: Option<Door>, source: impl Source) {
                 }
             };
             let _ = tokio::time::timeout(LASTS_MAX, served).await;
-            drop(permit);
-        });
+        };
+        connections.spawn(task).await;
     }
 }
 

@@ -6,6 +6,7 @@
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
+use std::time::Duration;
 
 use tandem::client::block_on;
 use tandem::protocol::types::ServerId;
@@ -126,4 +127,26 @@ fn other_paths_and_methods_are_refused() {
     until_ready(meta + 1);
     assert_eq!(ask(meta + 1, "GET", "/").expect("an answer").0, 404, "a server has no page");
     assert_eq!(ask(meta, "POST", "/metrics").expect("an answer").0, 405);
+}
+
+#[test]
+fn idle_connections_do_not_block_probes() {
+    let (_made, meta) = start(Plan { servers: 1, replicas: 1, ..Plan::default() });
+    until_ready(meta);
+    let connect = || {
+        let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, meta)).expect("it listens");
+        // Shorter than the minute after which any connection is closed.
+        stream.set_read_timeout(Some(Duration::from_secs(30))).expect("the stream is open");
+        stream
+    };
+    let mut silent = connect();
+    let keep_alive = |_| {
+        let (mut stream, mut status) = (connect(), [0; 12]);
+        stream.write_all(b"GET /livez HTTP/1.1\r\nHost: test\r\n\r\n").expect("it reads");
+        stream.read_exact(&mut status).expect("it answers");
+        assert_eq!(&status, b"HTTP/1.1 200");
+        stream
+    };
+    let _idle: Vec<TcpStream> = (0..80).map(keep_alive).collect();
+    assert_eq!(silent.read(&mut [0]).expect("an orderly close"), 0, "the oldest is evicted");
 }
