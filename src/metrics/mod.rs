@@ -23,7 +23,7 @@ use bytes::Bytes;
 use http_body_util::{Either, Full};
 use hyper::body::Incoming;
 use hyper::header::{
-    CACHE_CONTROL, CONNECTION, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue,
+    ACCEPT, CACHE_CONTROL, CONNECTION, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue,
 };
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -33,6 +33,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
 use self::connections::{Activity, Connections};
+use self::sheet::Exposition;
 use crate::net;
 use crate::net::https::{Door, Shown};
 
@@ -150,7 +151,11 @@ async fn answer<S: Source>(
         return text(StatusCode::METHOD_NOT_ALLOWED, "only GET is served\n");
     }
     match request.uri().path() {
-        "/metrics" => of_kind(sheet::CONTENT, source.sheet().await.text()),
+        "/metrics" => {
+            let accept = request.headers().get(ACCEPT).and_then(|it| it.to_str().ok());
+            let format = Exposition::negotiate(accept.unwrap_or_default());
+            of_kind(format.content_type(), source.sheet().await.text(format))
+        }
         "/livez" => text(StatusCode::OK, "ok\n"),
         "/readyz" => match source.readiness().await {
             Ok(()) => text(StatusCode::OK, "ok\n"),

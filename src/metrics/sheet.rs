@@ -3,8 +3,7 @@
 use std::fmt;
 use std::sync::atomic::AtomicU64;
 
-use prometheus_client::encoding::text::encode;
-use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
+use prometheus_client::encoding::{EncodeMetric, MetricEncoder, prometheus_text, text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -12,8 +11,40 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
-/// The media type of `Sheet::text`.
-pub const CONTENT: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+/// The text format of a scrape.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Exposition {
+    Prometheus,
+    OpenMetrics,
+}
+
+impl Exposition {
+    /// Chooses by an `Accept` header. OpenMetrics is served only on request, because parsers of the
+    /// Prometheus format lose the type and help of its counters.
+    pub fn negotiate(accept: &str) -> Exposition {
+        let quality = |wanted: &str| {
+            let of_range = |range: &str| {
+                let mut parts = range.split(';').map(str::trim);
+                parts.next().filter(|it| it.eq_ignore_ascii_case(wanted))?;
+                parts.find_map(|it| it.strip_prefix("q=")).unwrap_or("1").parse::<f32>().ok()
+            };
+            accept.split(',').filter_map(of_range).fold(0.0, f32::max)
+        };
+        let open = quality("application/openmetrics-text");
+        if open > 0.0 && open >= quality("text/plain") {
+            Exposition::OpenMetrics
+        } else {
+            Exposition::Prometheus
+        }
+    }
+
+    pub fn content_type(self) -> &'static str {
+        match self {
+            Exposition::Prometheus => prometheus_text::CONTENT_TYPE,
+            Exposition::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
+        }
+    }
+}
 
 /// What tells figures of one name apart.
 pub type Labels = Vec<(&'static str, String)>;
@@ -112,11 +143,14 @@ impl Sheet {
     }
 
     #[must_use]
-    pub fn text(&self) -> String {
-        let mut text = String::new();
+    pub fn text(&self, format: Exposition) -> String {
+        let mut encoded = String::new();
         // Writing to a string does not fail.
-        let _ = encode(&mut text, &self.0);
-        text
+        let _ = match format {
+            Exposition::Prometheus => prometheus_text::encode(&mut encoded, &self.0),
+            Exposition::OpenMetrics => text::encode(&mut encoded, &self.0),
+        };
+        encoded
     }
 }
 
@@ -135,7 +169,7 @@ mod tests {
         let waits = Waits::default();
         waits.note(0.001);
         sheet.waits("request_seconds", "Waits", "operation", [(&"get", &waits)]);
-        let text = sheet.text();
+        let text = sheet.text(Exposition::OpenMetrics);
         for line in [
             "# TYPE tandem_requests counter",
             "tandem_requests_total{operation=\"get\"} 7",
@@ -144,6 +178,21 @@ mod tests {
             "# EOF",
         ] {
             assert!(text.lines().any(|it| it == line), "{line} in\n{text}");
+        }
+        let plain = sheet.text(Exposition::Prometheus);
+        assert!(plain.contains("# TYPE tandem_requests_total counter\n"), "{plain}");
+        assert!(!plain.contains("# EOF"), "{plain}");
+    }
+
+    #[test]
+    fn openmetrics_is_served_only_on_request() {
+        let open = "application/openmetrics-text;version=1.0.0";
+        for accept in [open.to_owned(), format!("{open};q=0.5, text/plain;version=0.0.4;q=0.2")] {
+            assert_eq!(Exposition::negotiate(&accept), Exposition::OpenMetrics, "{accept}");
+        }
+        let (refused, second) = (format!("{open};q=0"), format!("{open};q=0.5,text/plain"));
+        for accept in ["", "*/*", "text/plain;version=0.0.4", &refused, &second] {
+            assert_eq!(Exposition::negotiate(accept), Exposition::Prometheus, "{accept}");
         }
     }
 }

@@ -35,7 +35,10 @@ impl Options {
 /// Reads the metrics once.
 fn scrape(port: u16) -> Result<()> {
     let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
-    stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: bench\r\nConnection: close\r\n\r\n")?;
+    stream.write_all(
+        b"GET /metrics HTTP/1.1\r\nHost: bench\r\nAccept: application/openmetrics-text\r\n\
+          Connection: close\r\n\r\n",
+    )?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
     ensure!(text.contains("# EOF"), "port {port} does not tell metrics: {text}");
