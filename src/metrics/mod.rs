@@ -5,6 +5,7 @@
 //! | `/metrics` | every figure, as Prometheus reads it |
 //! | `/livez` | 200 while the process answers |
 //! | `/readyz` | 200 if the process does its work, otherwise 503 with the reason |
+//! | `/safe-to-stop` | metaserver: 200 if any one server can be stopped, otherwise 503 |
 //! | `/` | the metaserver's page for people; `/events` keeps it up to date |
 
 mod connections;
@@ -58,6 +59,11 @@ pub trait Source: 'static {
 
     /// Whether it does its work; the error says what is missing.
     fn readiness(&self) -> impl Future<Output = Result<(), String>>;
+
+    /// Whether any one server can be stopped now. `None` if this process cannot know that.
+    fn stop_safety(&self) -> impl Future<Output = Option<Result<(), String>>> {
+        async { None }
+    }
 
     const HAS_PAGE: bool = false;
 
@@ -157,9 +163,10 @@ async fn answer<S: Source>(
             of_kind(format.content_type(), source.sheet().await.text(format))
         }
         "/livez" => text(StatusCode::OK, "ok\n"),
-        "/readyz" => match source.readiness().await {
-            Ok(()) => text(StatusCode::OK, "ok\n"),
-            Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
+        "/readyz" => probe(source.readiness().await),
+        "/safe-to-stop" => match source.stop_safety().await {
+            Some(outcome) => probe(outcome),
+            None => text(StatusCode::NOT_FOUND, "only the active metaserver has this probe\n"),
         },
         "/" if S::HAS_PAGE => {
             let mut response = of_kind("text/html; charset=utf-8", PAGE);
@@ -181,6 +188,13 @@ async fn answer<S: Source>(
             Err(_) => text(StatusCode::SERVICE_UNAVAILABLE, "too many pages are open\n"),
         },
         _ => text(StatusCode::NOT_FOUND, "there are /metrics, /livez and /readyz\n"),
+    }
+}
+
+fn probe(outcome: Result<(), String>) -> Response<Body> {
+    match outcome {
+        Ok(()) => text(StatusCode::OK, "ok\n"),
+        Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
     }
 }
 

@@ -150,3 +150,25 @@ fn idle_connections_do_not_block_probes() {
     let _idle: Vec<TcpStream> = (0..80).map(keep_alive).collect();
     assert_eq!(silent.read(&mut [0]).expect("an orderly close"), 0, "the oldest is evicted");
 }
+
+#[test]
+fn probes_hold_a_rolling_update_until_the_replicas_are_back() {
+    let (mut made, meta) = start(Plan { servers: 2, spawn: false, ..Plan::default() });
+    let until_probe = |expected: u16| {
+        wait::until("the probe's answer", WHOLE, || match ask(meta, "GET", "/safe-to-stop")? {
+            (status, _) if status == expected => Ok(()),
+            other => Err(format!("{other:?}")),
+        });
+    };
+    until_probe(200);
+    until_ready(meta + 1);
+    assert_eq!(ask(meta + 1, "GET", "/safe-to-stop").expect("an answer").0, 404);
+    made.cluster.terminate(Role::Server(ServerId(2)), WHOLE).expect("it stops in order");
+    until_probe(503);
+    until_ready(meta);
+    until_ready(meta + 1);
+    made.cluster.start_server(ServerId(2)).expect("the binary starts");
+    until_ready(meta + 2);
+    assert_eq!(figure(meta, "tandem_key_sets_missing_copies"), Ok(0.0));
+    until_probe(200);
+}

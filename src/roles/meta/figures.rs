@@ -13,10 +13,12 @@ use crate::metrics::{Sheet, Source};
 use crate::protocol::message::{ClusterAnswer, ClusterRequest};
 use crate::protocol::meta::{ServerState, SetStatus, Status};
 use crate::protocol::view::SetState;
-use crate::roles::client;
+use crate::roles::{client, safety};
 
 /// How long the control thread may take for an answer.
 const PATIENCE: Duration = Duration::from_secs(5);
+
+const NO_STATUS: &str = "the metaserver is busy or stops";
 
 /// Asks the control thread, as clients do.
 pub struct Cluster {
@@ -118,6 +120,11 @@ impl Source for Cluster {
         sheet
     }
 
+    async fn stop_safety(&self) -> Option<Result<(), String>> {
+        let status = self.status().await.ok_or_else(|| NO_STATUS.to_owned());
+        Some(status.and_then(|it| safety::check_stop(&it)))
+    }
+
     const HAS_PAGE: bool = true;
 
     async fn overview(&self) -> Option<String> {
@@ -133,7 +140,7 @@ impl Source for Cluster {
 
     async fn readiness(&self) -> Result<(), String> {
         let Some(status) = self.status().await else {
-            return Err("the metaserver is busy or stops".to_owned());
+            return Err(NO_STATUS.to_owned());
         };
         let unserved = status.sets.iter().filter(|it| !it.open).count();
         match (status.sets.is_empty(), unserved) {

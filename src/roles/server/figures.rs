@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use super::plan::Plan;
+use super::warmup::{self, Warmup};
 use super::worker::Driver;
 use crate::clock;
 use crate::metrics::{Sheet, Source, Waits};
@@ -54,6 +55,8 @@ pub struct Figures {
     learners: AtomicU64,
     is_registered: AtomicU64,
     has_metaserver: AtomicU64,
+    /// The server has received its replicas since it started. Only worker 0 sets this.
+    is_warm: AtomicBool,
     used: AtomicU64,
     capacity: AtomicU64,
 }
@@ -132,6 +135,7 @@ pub async fn watch(driver: Driver, plan: Arc<Plan>, worker: WorkerId) {
     let figures = plan.figures[usize::from(worker.0)].clone();
     // What each link to another server had sent at the last look.
     let mut sent: BTreeMap<LinkId, u64> = BTreeMap::new();
+    let mut warmup = Warmup::default();
     loop {
         driver.with(|machine, shell| {
             let replicas = machine.replicas();
@@ -149,6 +153,15 @@ pub async fn watch(driver: Driver, plan: Arc<Plan>, worker: WorkerId) {
             }
             figures.is_registered.store(machine.member().is_some().into(), Relaxed);
             figures.has_metaserver.store(shell.meta.is_some().into(), Relaxed);
+            if let Some(member) = machine.member()
+                && worker == WorkerId(0)
+                && !warmup.is_over()
+            {
+                let awaited = warmup::awaited(machine.view(), member, plan.replicas);
+                let is_learning = plan.figures.iter().any(|it| it.learners.load(Relaxed) > 0);
+                warmup.sample(clock::now(), awaited, is_learning || shell.meta.is_none());
+                figures.is_warm.store(warmup.is_over(), Relaxed);
+            }
         });
         tokio::time::sleep(EVERY).await;
     }
@@ -219,6 +232,9 @@ impl Source for Server {
     async fn readiness(&self) -> Result<(), String> {
         if self.0.figures.iter().any(|it| it.is_registered.load(Relaxed) == 0) {
             return Err("not registered with the metaserver yet".to_owned());
+        }
+        if !self.0.figures[0].is_warm.load(Relaxed) {
+            return Err("still receiving its replicas".to_owned());
         }
         let (primaries, open) = (self.sum(|it| &it.primaries), self.sum(|it| &it.open));
         if open < primaries {

@@ -21,6 +21,7 @@ mod shell;
 mod space;
 mod storage;
 mod turn;
+mod warmup;
 mod worker;
 
 pub use export::run as export;

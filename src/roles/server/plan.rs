@@ -31,6 +31,8 @@ pub struct Plan {
     pub server: ServerConfig,
     pub cluster_name: String,
     pub key_sets: u16,
+    /// Replicas of each key set, according to `cluster.toml` at startup.
+    pub replicas: usize,
     pub engine: Engine,
     /// Size of a file of a durable engine's log.
     pub log_file_bytes: u64,
@@ -118,6 +120,7 @@ impl Plan {
             accepts: Mutex::new(config.machine_limits().sizes()),
             access: Arc::default(),
             watchdog: Watchdog::new(server.workers.len()),
+            replicas: config.replicas(),
             metrics: config.metrics(),
             figures: {
                 let waits = Arc::default();
