@@ -18,8 +18,8 @@ pub type Body = Channel<Bytes, Infallible>;
 /// Between two looks. A step of a recovery can be over sooner: its time is shown afterwards.
 const EVERY: Duration = Duration::from_millis(200);
 
-/// After so many looks without news something is sent all the same: that tells whether the page is
-/// still there.
+/// After this many looks without a change, a heartbeat event is sent. The page treats a lack of
+/// events as a dead metaserver, so no heartbeat is sent while the source has no overview.
 const QUIET_MAX: u32 = 5;
 
 /// After so long a stream ends in order, before its connection is cut; the page then asks again.
@@ -39,7 +39,9 @@ pub fn start(source: Rc<impl Source>, viewer: OwnedSemaphorePermit) -> Body {
                         // JSON of one line; the page asks again soon after an end.
                         format!("retry: 500\ndata: {last}\n\n")
                     }
-                    _ if quiet >= QUIET_MAX => ":\n\n".to_owned(),
+                    Some(_) if quiet >= QUIET_MAX => "event: heartbeat\ndata:\n\n".to_owned(),
+                    // A comment, which detects a page that was closed.
+                    None if quiet >= QUIET_MAX => ":\n\n".to_owned(),
                     _ => String::new(),
                 };
                 quiet += 1;

@@ -110,7 +110,8 @@ fn the_page_is_kept_up_to_date_for_a_few() {
     let (status, page) = ask(meta, "GET", "/").expect("an answer");
     assert_eq!(status, 200, "{page}");
     assert!(page.contains("<title>Tandem</title>"), "{page}");
-    let viewers: Vec<_> = (0..8).map(|_| events(meta, "\"name\":\"local\"").0).collect();
+    let mut viewers = vec![events(meta, "event: heartbeat\n").0];
+    viewers.extend((1..8).map(|_| events(meta, "\"name\":\"local\"").0));
     let (_, refusal) = events(meta, "too many pages are open");
     assert!(refusal.starts_with("HTTP/1.1 503"), "{refusal}");
     drop(viewers);

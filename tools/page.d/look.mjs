@@ -1,12 +1,12 @@
-// Opens the page, kills server 1 and starts it again, and checks what the page shows meanwhile.
+// Opens the page, restarts server 1, pauses and kills the metaserver, and checks what the page shows.
 //
-//   node look.mjs URL TANDEM CHROMIUM [FOLDER]     screenshots go to FOLDER
+//   node look.mjs URL TANDEM CHROMIUM METASERVER_PID [FOLDER]     screenshots go to FOLDER
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import puppeteer from "puppeteer-core";
 
-const [url, tandem, chromium, folder] = process.argv.slice(2);
+const [url, tandem, chromium, metaserver, folder] = process.argv.slice(2);
 const start = () => spawn(tandem, ["--role", "server", "--id", "1"], { stdio: "ignore" });
 // Before the browser, which may start so slowly that the cluster is made without this server.
 let server = start();
@@ -72,6 +72,14 @@ try {
   assert.deepEqual(await steps(), ["done", "done", "done", "done"]);
   assert.deepEqual(complaints, [], "the console is empty");
   console.log("the page followed the four steps, and its console stayed empty");
+
+  // A paused metaserver keeps its connections open, as one behind a partition does.
+  process.kill(Number(metaserver), "SIGSTOP");
+  await shows("The metaserver does not answer");
+  process.kill(Number(metaserver), "SIGCONT");
+  await shows("All 64 key sets served, with all copies");
+  process.kill(Number(metaserver), "SIGKILL");
+  await shows("The metaserver does not answer");
 } finally {
   server.kill("SIGKILL");
   await browser.close();

@@ -283,8 +283,8 @@ fn recovery_line(text: &mut String, it: &Recovery) {
 
 /// Servers, key sets and recoveries, in the fields of `json`.
 #[must_use]
-pub fn overview(status: Status, spaces: Vec<(ServerId, Space)>) -> Value {
-    json(&Overview { status, spaces, ..Overview::default() })
+pub fn overview(status: Status, spaces: Vec<(ServerId, Space)>, losses: Vec<SetLoss>) -> Value {
+    json(&Overview { status, spaces, losses, ..Overview::default() })
 }
 
 /// The status for programs: everything.

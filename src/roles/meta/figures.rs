@@ -129,11 +129,14 @@ impl Source for Cluster {
 
     async fn overview(&self) -> Option<String> {
         let status = self.status().await?;
-        let spaces = match self.ask(ClusterRequest::Space).await {
-            Some(ClusterAnswer::Space(spaces)) => spaces,
-            _ => Vec::new(),
+        // A partial overview could look healthy. Without one, the page says that it is out of date.
+        let ClusterAnswer::Space(spaces) = self.ask(ClusterRequest::Space).await? else {
+            return None;
         };
-        let mut shown = client::overview(status, spaces);
+        let ClusterAnswer::Losses(losses) = self.ask(ClusterRequest::Losses).await? else {
+            return None;
+        };
+        let mut shown = client::overview(status, spaces, losses);
         shown["name"] = self.name.as_str().into();
         Some(shown.to_string())
     }
