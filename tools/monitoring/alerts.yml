@@ -13,8 +13,24 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "No copy is left of {{ $value }} key sets"
+      - alert: TandemWritesLost
+        expr: tandem_key_sets_with_lost_writes > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} key sets have lost acknowledged writes"
+      # Only an active metaserver exports tandem_key_sets. A cluster, identified by `job` and
+      # `cluster`, should have one if a target exported the metric before, or if no server is
+      # connected to a metaserver.
       - alert: TandemMetaserverDown
-        expr: absent(tandem_key_sets)
+        expr: |
+          (
+            group by (job, cluster) (
+              (up and on (job, instance) last_over_time(tandem_key_sets{state="available"}[1d]))
+              or max by (job, cluster) (tandem_metaserver_connected) == 0
+            )
+            unless on (job, cluster) tandem_key_sets
+          )
+          or on () absent(tandem_key_sets)
         for: 30s
         labels: { severity: critical }
         annotations:

@@ -1,0 +1,50 @@
+# Unit tests for situations that tools/alerts does not create on its real cluster.
+# Run with: promtool test rules alerts.test.yml
+rule_files: [alerts.yml]
+tests:
+  - name: only clusters without an active metaserver alert
+    interval: 1m
+    input_series:
+      # Healthy, with the servers in a job of their own.
+      - { series: 'tandem_key_sets{job="mail", instance="a", state="available"}', values: 64x20 }
+      - { series: 'tandem_metaserver_connected{job="mail-servers", instance="b"}', values: 1x20 }
+      # The metaserver dies.
+      - { series: 'tandem_key_sets{job="shop", instance="c", state="available"}', values: 64 stale }
+      - { series: 'up{job="shop", instance="c"}', values: 1 0x19 }
+      # A standby takes over.
+      - { series: 'tandem_key_sets{job="ha", instance="d", state="available"}', values: 64 stale }
+      - { series: 'up{job="ha", instance="d"}', values: 1 0x19 }
+      - { series: 'tandem_key_sets{job="ha", instance="e", state="available"}', values: _ 64x19 }
+      # Two clusters share a job, and one metaserver has vanished from service discovery.
+      - { series: 'tandem_key_sets{job="pods", cluster="x", state="available"}', values: 64x20 }
+      - { series: 'tandem_metaserver_connected{job="pods", cluster="y"}', values: 0x20 }
+      # This cluster was removed from the scrape configuration.
+      - { series: 'tandem_key_sets{job="old", instance="f", state="available"}', values: 64 stale }
+    alert_rule_test:
+      - alertname: TandemMetaserverDown
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { job: shop, severity: critical }
+            exp_annotations: &down
+              summary: "The metaserver does not answer: failures are not repaired"
+          - exp_labels: { job: pods, cluster: "y", severity: critical }
+            exp_annotations: *down
+  - name: no metaserver was ever scraped
+    interval: 1m
+    alert_rule_test:
+      - alertname: TandemMetaserverDown
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations: *down
+  - name: lost writes alert until the loss is accepted
+    interval: 1m
+    input_series:
+      - { series: tandem_key_sets_with_lost_writes, values: 0 2 0 }
+    alert_rule_test:
+      - alertname: TandemWritesLost
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations: { summary: 2 key sets have lost acknowledged writes }
+      - { alertname: TandemWritesLost, eval_time: 2m, exp_alerts: [] }
