@@ -34,7 +34,10 @@ const PAGE_BYTES_MAX: u32 = 256 << 10;
 /// With precise times: a page that took longer than this may have been delayed on its way, so the
 /// watcher probes for the age of its first change, at most `PROBES_MAX` times.
 const ROUND_TRIP_MAX: Span = Span::from_millis(50);
-const PROBES_MAX: u32 = 2;
+const PROBES_MAX: u32 = 8;
+
+/// How far two probes may differ to confirm each other, and the assumed latency of a request.
+const ONE_WAY_MAX: Span = Span::from_millis(25);
 
 /// Where a watch starts.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -98,6 +101,8 @@ enum Ask {
         from: Position,
         page: Page,
         probes: u32,
+        /// The primary read the page no earlier than this, as earlier probes have shown.
+        earliest: Option<Time>,
     },
 }
 
@@ -105,7 +110,7 @@ enum Ask {
 struct Page {
     changes: Vec<ToldChange>,
     end: Position,
-    /// The primary read the page no later than this.
+    /// When the primary read the page: an upper bound, until probes correct it.
     served_at: Time,
 }
 
@@ -340,15 +345,16 @@ impl Watcher {
             }
             (Ask::ChangesAfter(_), None) => self.restart(RestartReason::HistoryLost),
             (Ask::ChangesAfter(from), Some(page)) if needs_probe && !page.changes.is_empty() => {
-                self.unsent.push_back((set, Ask::Probe { from, page, probes: 1 }));
+                self.unsent.push_back((set, Ask::Probe { from, page, probes: 1, earliest: None }));
             }
             (Ask::ChangesAfter(_), Some(page)) => self.on_page(set, page),
-            (Ask::Probe { from, mut page, probes }, probe) => {
-                probe.inspect(|probe| page.calibrate(probe));
-                if needs_probe && probes < PROBES_MAX {
-                    self.unsent.push_back((set, Ask::Probe { from, page, probes: probes + 1 }));
-                } else {
-                    self.on_page(set, page);
+            (Ask::Probe { from, mut page, probes, earliest }, probe) => {
+                match probe.and_then(|probe| page.calibrate(&probe, sent_at, earliest)) {
+                    earliest @ Some(_) if probes < PROBES_MAX => {
+                        let probes = probes + 1;
+                        self.unsent.push_back((set, Ask::Probe { from, page, probes, earliest }));
+                    }
+                    _ => self.on_page(set, page),
                 }
             }
         }
@@ -424,12 +430,26 @@ impl Watcher {
 
 impl Page {
     /// Tightens `served_at` with a later page that starts with the same change. The change has aged
-    /// by exactly the time between the two reads.
-    fn calibrate(&mut self, later: &Page) {
-        let Some((own, other)) = self.changes.first().zip(later.changes.first()) else { return };
-        if own.revision == other.revision {
-            let between = Span::from_millis(other.age_ms.saturating_sub(own.age_ms).into());
-            self.served_at = self.served_at.min(later.served_at - between);
+    /// by exactly the time between the two reads, so the probe's request and its answer bound
+    /// `served_at` from both sides. Returns the lower bound if another probe is needed.
+    fn calibrate(&mut self, later: &Page, sent_at: Time, earliest: Option<Time>) -> Option<Time> {
+        let (own, other) = self.changes.first().zip(later.changes.first())?;
+        if own.revision != other.revision {
+            return None;
         }
+        let between = Span::from_millis(other.age_ms.saturating_sub(own.age_ms).into());
+        self.served_at = self.served_at.min(later.served_at - between);
+        let bound = sent_at - between;
+        let lower = earliest.map_or(bound, |it| it.max(bound));
+        if self.served_at <= lower + ROUND_TRIP_MAX {
+            return None;
+        }
+        // Requests are small, and answers queue behind large values. If two requests agree, it is
+        // the answers that were delayed.
+        if earliest.is_some_and(|it| lower <= it.min(bound) + ONE_WAY_MAX) {
+            self.served_at = lower + ONE_WAY_MAX;
+            return None;
+        }
+        Some(lower)
     }
 }

@@ -200,16 +200,16 @@ fn a_malformed_page_is_an_error_and_is_asked_for_again() {
     assert_eq!(watcher.next_query(Time(0)).map(|it| it.operation), Some(query.operation));
 }
 
-#[test]
-fn a_probe_corrects_the_time_of_a_delayed_page() {
+/// The time of a change that is committed at 1 s, after queries with these times of sending and
+/// receiving, and these ages in their answers. All in milliseconds.
+fn precise_time(queries: &[(u64, u64, u32)]) -> u64 {
     let at = |ms| Time(0) + Span::from_millis(ms);
     let mut cluster = Cluster::default();
     let mut watcher = Watcher::new(Scope::Key("a".into()), Start::Now);
     watcher.use_precise_times();
     assert_eq!(cluster.next(&mut watcher), None);
     cluster.commit(&["a".into()]);
-    // The change is committed and sent at 1 s, and received at 6 s.
-    for (sent, received, age_ms) in [(0, 6_000, 0), (6_000, 6_001, 5_000)] {
+    for &(sent, received, age_ms) in queries {
         assert_eq!(watcher.next_event(), None);
         cluster.log[0].1.age_ms = age_ms;
         let Query { id, operation } = watcher.next_query(at(sent)).expect("a query");
@@ -219,7 +219,21 @@ fn a_probe_corrects_the_time_of_a_delayed_page() {
     let Some(Event::Changed { change, served_at }) = watcher.next_event() else {
         panic!("a change")
     };
-    assert_eq!((served_at, change.age_ms), (at(1_001), 0));
+    served_at.since(Time(0)).as_millis() - u64::from(change.age_ms)
+}
+
+#[test]
+fn a_probe_corrects_the_time_of_a_delayed_page() {
+    assert_eq!(precise_time(&[(0, 6_000, 0), (6_000, 6_001, 5_000)]), 1_001);
+}
+
+#[test]
+fn delayed_answers_to_probes_do_not_make_a_change_late() {
+    let late_answers = [(0, 1_300, 0), (1_300, 1_600, 301), (1_600, 1_900, 601)];
+    assert_eq!(precise_time(&late_answers), 1_024);
+    // Nor do delayed requests make it early.
+    let late_requests = [(0, 1_300, 0), (1_300, 2_300, 1_100), (2_300, 2_900, 1_700)];
+    assert_eq!(precise_time(&[&late_requests[..], &[(2_900, 2_902, 1_901)]].concat()), 1_001);
 }
 
 #[test]
