@@ -2,8 +2,9 @@
 //!
 //! A watch request may wait for a long time, so a missing answer does not show that its primary is
 //! gone. The client therefore keeps a long poll (`ClusterRequest::AwaitFailover`) at a few servers,
-//! which answer with their view as soon as a key set has lost its primary. It polls as many servers
-//! as a key set has replicas, so one of them survives every failure that the cluster tolerates.
+//! which answer with their view as soon as a key set has lost its primary. It polls one server more
+//! than a key set has replicas: the view that reports a failover may still name the failed server,
+//! and one of the others survives every further failure that the cluster tolerates.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ use super::pool::{Pool, Wish};
 use super::transport::{Endpoint, Transport};
 use crate::protocol::message::ClusterRequest;
 use crate::protocol::time::{Span, Time};
-use crate::protocol::types::{LinkId, ServerId};
+use crate::protocol::types::{LinkId, Member, ServerId};
 use crate::protocol::view::View;
 
 /// The request id of the long polls. No other request has it.
@@ -39,7 +40,8 @@ pub(super) struct FailoverPolls {
     offset: usize,
     /// The number of open sessions that belong to watches.
     watches: usize,
-    polls: BTreeMap<ServerId, Poll>,
+    /// By incarnation, because a link to a killed process looks alive for seconds.
+    polls: BTreeMap<Member, Poll>,
     due: Option<Time>,
 }
 
@@ -106,8 +108,10 @@ impl FailoverPolls {
         if self.due.take_if(|due| *due <= now).is_none() || self.watches == 0 {
             return;
         }
-        for server in self.choose(view) {
-            match self.polls.get(&server) {
+        self.polls.retain(|it, _| view.server(it.server).is_some_and(|now| now.member() == *it));
+        for entry in self.choose(view).into_iter().filter_map(|it| view.server(it)) {
+            let member = entry.member();
+            match self.polls.get(&member) {
                 Some(Poll::Sent(_) | Poll::Unsupported(_)) => continue,
                 Some(&Poll::RetryAt(at)) if at > now => {
                     self.schedule(at);
@@ -115,10 +119,9 @@ impl FailoverPolls {
                 }
                 Some(Poll::Dialling(_) | Poll::RetryAt(_)) | None => {}
             }
-            let Some(&address) = view.server(server).and_then(|it| it.workers.first()) else {
-                continue;
-            };
-            let poll = match pool.want_any(transport, &Endpoint::server(cluster, server, address)) {
+            let Some(&address) = entry.workers.first() else { continue };
+            let endpoint = Endpoint::server(cluster, member.server, address);
+            let poll = match pool.want_since(transport, &endpoint, member) {
                 Wish::Dialling(link) => Poll::Dialling(link),
                 Wish::Up(link) => {
                     let request = ClusterRequest::AwaitFailover { after: view.version };
@@ -126,7 +129,7 @@ impl FailoverPolls {
                     Poll::Sent(link)
                 }
             };
-            self.polls.insert(server, poll);
+            self.polls.insert(member, poll);
         }
     }
 
@@ -140,7 +143,7 @@ impl FailoverPolls {
         servers.dedup();
         let first = self.offset % servers.len().max(1);
         servers.rotate_left(first);
-        servers.truncate(replicas.max(2));
+        servers.truncate(replicas.max(2) + 1);
         servers
     }
 }

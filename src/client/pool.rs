@@ -113,6 +113,17 @@ impl Pool {
         self.find(transport, endpoint, None, LinkNumber::FIRST)
     }
 
+    /// A link to `peer` or a later incarnation, dialled if there is none.
+    pub(super) fn want_since(
+        &mut self,
+        transport: &mut impl Transport,
+        endpoint: &Endpoint,
+        peer: Member,
+    ) -> Wish {
+        let peer = Some(peer).filter(|it| !self.is_superseded(*it));
+        self.find(transport, endpoint, peer, LinkNumber::FIRST)
+    }
+
     fn find(
         &mut self,
         transport: &mut impl Transport,
