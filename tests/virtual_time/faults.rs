@@ -168,3 +168,29 @@ fn a_quiet_watch_finds_out_that_its_server_is_dead() {
         assert!(matches!(told, Ok(Ok(WatchEvent::Changed { .. }))), "{told:?}");
     });
 }
+
+#[test]
+fn a_quiet_watch_follows_failovers_in_quick_succession() {
+    run(Settings::new(20), async |world| {
+        let (watcher, writer) = (world.client(0), world.client(1));
+        until_whole(&writer).await;
+        let mut watch = watcher.session().watch("", WatchFrom::Now);
+        timeout(LONG.into(), watch.next()).await.expect_err("nothing has changed");
+        for victim in [1, 2, 3, 1, 2, 3].map(tandem::protocol::types::ServerId) {
+            let key = wait::until("a key set that the victim leads", super::WHOLE, async || {
+                let status = until_whole(&writer).await;
+                let server = status.servers.iter().find(|it| it.id == victim).expect("it is known");
+                let keys = tandem_local::keys_led_by(server, &status, "key", 1).expect("keys");
+                keys.into_iter().next().ok_or_else(|| "it leads none".to_owned())
+            })
+            .await;
+            // The watch sends its next request only while it is polled.
+            timeout(Span::from_millis(200).into(), watch.next()).await.expect_err("no change");
+            world.kill_server(victim);
+            writer.session().put(key, "value").await.expect("the next primary takes it");
+            let event = timeout(Span::from_millis(100).into(), watch.next()).await;
+            assert!(matches!(event, Ok(Ok(WatchEvent::Changed { .. }))), "{victim}: {event:?}");
+            world.start_server(victim);
+        }
+    });
+}
