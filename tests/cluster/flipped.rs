@@ -243,8 +243,13 @@ fn a_flipped_bit_is_never_served() {
     };
     let newest_log = move |folder: &Path| log(folder).into_iter().rfind(written);
     let older_log = move |folder: &Path| log(folder).into_iter().nth_back(2);
-    let newest = round.turn("newest log file", newest_log, Place::Begin);
-    assert_eq!(newest, Ending::CopiedAnew, "the log is read at the start");
+    // Depending on when the last checkpoint ran, the bit is in a file that the checkpoint covers,
+    // or in the last frame, which counts as a torn write. A few more writes move it elsewhere.
+    let is_found = (0..8).any(|_| {
+        round.write(5);
+        round.turn("newest log file", newest_log, Place::Begin) == Ending::CopiedAnew
+    });
+    assert!(is_found, "the log is read at the start");
     // Log files older than the last checkpoint are kept for a while, and not read.
     round.turn("older log file", older_log, Place::Middle);
     let tables = [Place::Begin, Place::Middle, Place::End]
