@@ -103,7 +103,7 @@ impl Transport for QuicTransport {
             let (identity, door) = (&endpoint.identity, endpoint.address);
             let dial = async |patience| {
                 let dial_address = async |to| {
-                    // The hello names no incarnation. The answer tells which one was reached.
+                    // The hello names no incarnation. The answer names the one that was reached.
                     let hello = wire::client_hello(None);
                     sockets.towards(to)?.dial_with(to, identity, hello, patience).await
                 };

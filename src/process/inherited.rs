@@ -101,7 +101,7 @@ impl Interrupts {
         static REGISTERED: AtomicBool = AtomicBool::new(false);
         CAUGHT.store(0, Ordering::SeqCst);
         if !REGISTERED.swap(true, Ordering::SeqCst) {
-            // A handler stays for ever, so it has to end the process once this value is dropped.
+            // A handler is permanent, so it has to end the process once this value is dropped.
             flag::register_conditional_default(SIGINT, &ENDS_AT_ONCE)?;
             for signal in [SIGINT, SIGTERM] {
                 flag::register_usize(signal, &CAUGHT, signal as usize)?;

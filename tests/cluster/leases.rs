@@ -251,12 +251,12 @@ fn a_renewal_with_an_unknown_outcome_does_not_detach_a_key() {
 #[test]
 fn a_lease_of_an_earlier_version_stays_usable_for_both_versions() {
     let (_made, session) = start(1);
-    let record = format!("3600000\na\nlonger\nfor good\n{}", "k".repeat(1_100));
+    let record = format!("3600000\na\nlonger\nno ttl\n{}", "k".repeat(1_100));
     block_on(async {
         session.put_for("lease/web", record.clone(), HOUR / 6).await?;
         session.put_for("a", "1", HOUR / 6).await?;
         session.put_for("longer", "1", 3 * HOUR).await?;
-        session.put("for good", "1").await
+        session.put("no ttl", "1").await
     })
     .expect("it serves");
     let mut lease = find(&session, "web");
@@ -269,7 +269,7 @@ fn a_lease_of_an_earlier_version_stays_usable_for_both_versions() {
     let stored = block_on(session.get("lease/web")).expect("it serves").item.expect("it is alive");
     assert_eq!(stored.value, format!("{record}\nb"));
     block_on(lease.revoke()).expect("it serves");
-    let exists = ["lease/web", "a", "b", "for good"].map(|key| revision(&session, key).is_some());
+    let exists = ["lease/web", "a", "b", "no ttl"].map(|key| revision(&session, key).is_some());
     assert_eq!(exists, [false, false, false, true]);
 }
 
@@ -325,7 +325,7 @@ fn keys_end_with_their_lease() {
     assert_eq!(run(&["lease", "grant", "web", "--ttl", "1h"]).0, Some(0));
     assert_eq!(run(&["put", "a", "1", "--lease", "web"]).0, Some(0));
     assert_eq!(run(&["put", "b", "1", "--lease", "web"]).0, Some(0));
-    assert_eq!(run(&["put", "b", "for good"]).0, Some(0));
+    assert_eq!(run(&["put", "b", "no ttl"]).0, Some(0));
     assert_eq!(run(&["lease", "revoke", "web"]).0, Some(0));
-    assert_eq!(run(&["get", "a", "b"]), (Some(1), "b\tfor good\n".to_owned()));
+    assert_eq!(run(&["get", "a", "b"]), (Some(1), "b\tno ttl\n".to_owned()));
 }

@@ -105,7 +105,7 @@ pub(super) fn run(config: &ClusterConfig, given: &Given) -> Exit {
     exit
 }
 
-/// Does one command, and tells how long it took.
+/// Runs one command, and reports its duration.
 fn obey(connected: &Connected<'_>, given: &Given, words: Vec<OsString>) {
     let program = [OsString::from("tandem"), "--config".into(), given.config.clone().into()];
     let invocation = match understand(program.into_iter().chain(words)) {

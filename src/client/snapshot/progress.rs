@@ -162,7 +162,7 @@ impl Progress {
             (Phase::Scan, _, Answer::Page { records, more, .. }) => {
                 self.cursor.get_or_insert(Cursor::Trail(position.revision()));
                 self.phase = Phase::CatchUp { to: position.op };
-                // An empty page that announces more would be requested again for ever.
+                // An empty page that announces more would be requested again indefinitely.
                 self.scanned = !more || records.is_empty();
                 if let Some(last) = records.last() {
                     self.after = Some(last.key.clone());

@@ -29,7 +29,7 @@ pub struct Warmup {
 }
 
 impl Warmup {
-    /// Takes a sample. `is_pending` says that a copy is under way, or that none can start because
+    /// Takes a sample. `is_pending` says that a copy is running, or that none can start because
     /// the metaserver is unreachable.
     pub fn sample(&mut self, now: Time, awaited: usize, is_pending: bool) {
         let unchanged = self.last.filter(|&(before, _)| before == awaited && !is_pending);

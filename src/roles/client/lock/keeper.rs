@@ -82,7 +82,7 @@ pub(super) async fn run(
     Ok(if is_cut_short { Exit::Unknown } else { Exit::Command(exit_code(status)) })
 }
 
-/// The lock's value, which tells people who holds it.
+/// The lock's value, which identifies its holder to operators.
 fn holder() -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let supervisor = std::os::unix::process::parent_id();
