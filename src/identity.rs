@@ -9,6 +9,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use crate::protocol::message::Revocations;
 use crate::protocol::types::ServerId;
 
 /// The DNS name in every certificate of a cluster, which every dialler asks for.
@@ -107,6 +108,12 @@ impl Identity {
             PartyRole::Server => server_number(&self.id),
             PartyRole::Meta | PartyRole::Client | PartyRole::Admin => None,
         }
+    }
+
+    /// The role and the name as `Revocations` spells them, such as `client/app`.
+    #[must_use]
+    pub fn holder(&self) -> String {
+        Revocations::holder(self.role.name(), &self.id)
     }
 
     /// The name of this party's certificate and key files, without their endings: `meta`,

@@ -17,7 +17,7 @@ use super::certificate::Moment;
 use super::files::{CredentialsError, PemFiles, fault};
 use super::tls::Credentials;
 use crate::clock;
-use crate::protocol::message::CredentialFacts;
+use crate::protocol::message::{CredentialFacts, Revocations};
 use crate::protocol::time::{Span, Time};
 
 /// Interval between checks of the files, and between the two checks that must find the same.
@@ -31,7 +31,12 @@ const WARN_EVERY: Span = Span::from_millis(86_400_000);
 #[derive(Clone, Debug)]
 pub struct LiveCredentials(Arc<Current>);
 
-type Current = watch::Sender<Arc<Credentials>>;
+/// The state that all clones of a `LiveCredentials` share.
+#[derive(Debug)]
+struct Current {
+    credentials: watch::Sender<Arc<Credentials>>,
+    revocations: watch::Sender<Arc<Revocations>>,
+}
 
 impl LiveCredentials {
     /// Reads the files as `Credentials::load` does, and again whenever they change.
@@ -63,20 +68,33 @@ impl LiveCredentials {
     /// The credentials for a handshake that begins at this moment.
     #[must_use]
     pub fn now(&self) -> Arc<Credentials> {
-        self.0.borrow().clone()
+        self.0.credentials.borrow().clone()
     }
 
     /// Reports every later renewal.
     #[must_use]
     pub fn renewals(&self) -> watch::Receiver<Arc<Credentials>> {
-        self.0.subscribe()
+        self.0.credentials.subscribe()
+    }
+
+    /// Replaces the revocations that every endpoint with these credentials enforces. It can be
+    /// called from any thread, and does nothing if the list is unchanged.
+    pub fn set_revocations(&self, revocations: &Revocations) {
+        self.0.revocations.send_if_modified(|current| {
+            let changed = **current != *revocations;
+            if changed {
+                *current = Arc::new(revocations.clone());
+            }
+            changed
+        });
     }
 }
 
 /// Credentials that never change.
 impl From<Arc<Credentials>> for LiveCredentials {
     fn from(credentials: Arc<Credentials>) -> LiveCredentials {
-        LiveCredentials(Arc::new(watch::Sender::new(credentials)))
+        let credentials = watch::Sender::new(credentials);
+        LiveCredentials(Arc::new(Current { credentials, revocations: watch::Sender::default() }))
     }
 }
 
@@ -188,7 +206,7 @@ impl Followed {
     pub(super) fn look(&mut self, at_once: bool) -> Seen {
         let Some(current) = self.current.upgrade() else { return Seen::Unused };
         let now = clock::wall_clock().unix_timestamp();
-        self.warn(&current.borrow(), now);
+        self.warn(&current.credentials.borrow(), now);
         let read = self.files.read();
         let print = read.as_ref().map_or_else(|error| Err(error.clone()), |it| Ok(it.print()));
         if print == Ok(self.used) {
@@ -200,7 +218,7 @@ impl Followed {
         if !seen_before && !at_once {
             return Seen::Changing;
         }
-        let before = current.borrow().clone();
+        let before = current.credentials.borrow().clone();
         let renewed = read
             .and_then(|contents| Credentials::judge(&self.files, &contents))
             .and_then(|renewed| self.fits(&before, &renewed, now).map(|()| renewed));
@@ -208,7 +226,7 @@ impl Followed {
             (Ok(renewed), Ok(print)) => {
                 tracing::info!("certificates are renewed: {}", renewed.certificate());
                 (self.used, self.found, self.told) = (print, None, None);
-                current.send_replace(Arc::new(renewed));
+                current.credentials.send_replace(Arc::new(renewed));
             }
             (Err(error), _) | (Ok(_), Err(error)) => {
                 if self.told.as_ref() != Some(&error) {

@@ -20,6 +20,7 @@ mod keys;
 mod meta;
 mod peer;
 mod released;
+mod revocation;
 mod state_report;
 mod update;
 mod watch;
@@ -50,6 +51,7 @@ pub use meta::{
 };
 pub use peer::{DedupRecord, DedupSnapshot, LeaseAsk, PeerMessage};
 pub use released::{MetaAnswer, MetaRefusal, MetaRequest};
+pub use revocation::{CertificateId, CertificateIdError, Revocations, RevokedCertificate};
 pub use state_report::{ReplicaStateReport, StateReport, StoredSet};
 pub use update::{
     Action, KeyUpdate, Lifetime, Only, Present, TRANSACTION, TRANSACTION_KEYS_MAX, UPDATE, Update,
