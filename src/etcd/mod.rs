@@ -4,7 +4,10 @@
 //!   PREFIX/CLUSTER/active         who is active: see `term`
 //!   PREFIX/CLUSTER/batch          the newest batch: "TERM.NUMBER"
 //!   PREFIX/CLUSTER/rows/KIND.PAGE rows of a kind whose number is PAGE modulo `PAGES`
+//!   PREFIX/CLUSTER+/rows/KIND.0   extension rows of a kind (`store::rows::is_extension`)
 //! ```
+//!
+//! d42ed80 refuses unknown keys under `PREFIX/CLUSTER/`, so extension rows have their own prefix.
 //!
 //! A batch of records is one transaction of etcd, which takes 128 keys unless it is told otherwise.
 //! So rows lie together in pages. A transaction holds only in the term of its metaserver, and only
@@ -26,7 +29,7 @@ use crate::clock;
 use crate::config::ClusterConfig;
 use crate::protocol::meta::durable::MetaRecord;
 use crate::store::journal::JournalError;
-use crate::store::rows::{MetaStore, RowError, decode, encode, row};
+use crate::store::rows::{MetaStore, RowError, decode, encode, is_extension, row};
 use api::{Api, Condition, Put, Stored, Transacted};
 use backoff::Backoff;
 use error::CallError;
@@ -57,6 +60,8 @@ pub struct EtcdRows {
     /// Batches of this term.
     batches: u64,
     pages: BTreeMap<PageId, Page>,
+    /// Extension pages of a cluster whose other rows were deleted. The next batch empties them.
+    orphans: Vec<PageId>,
 }
 
 impl EtcdRows {
@@ -78,7 +83,9 @@ impl EtcdRows {
         let (term, found) = loop {
             let term = Term::begin(&api, &format!("{base}active"), name, &mut report);
             let term = term.map_err(|error| refused(error.to_string()))?;
-            let error = match retry(&term, || api.read(&base)) {
+            // Two reads are consistent, because no batch of an earlier term can be applied now.
+            let read = || Ok([api.read(&base)?, api.read(&extension_prefix(&base))?].concat());
+            let error = match retry(&term, read) {
                 Ok(found) => break (term, found),
                 Err(error) => error,
             };
@@ -87,8 +94,13 @@ impl EtcdRows {
                 return Err(refused(error.to_string()));
             }
         };
-        let (newest, pages) = sorted(&base, found).map_err(|error| row_error(&path, error))?;
-        let rows = EtcdRows { api, term, base, newest, batches: 0, pages };
+        let (newest, mut pages) = sorted(&base, found).map_err(|error| row_error(&path, error))?;
+        let mut orphans = Vec::new();
+        if pages.iter().all(|(id, page)| is_extension(id.0) || page.is_empty()) {
+            orphans.extend(pages.keys().filter(|id| is_extension(id.0)));
+            pages.retain(|id, _| !is_extension(id.0));
+        }
+        let rows = EtcdRows { api, term, base, newest, batches: 0, pages, orphans };
         rows.decoded().map_err(|error| row_error(&path, error))?;
         Ok(rows)
     }
@@ -111,7 +123,11 @@ impl EtcdRows {
 
     /// Makes pages durable.
     fn take(&mut self, mut pages: BTreeMap<PageId, Page>) -> Result<(), JournalError> {
+        for &id in &self.orphans {
+            pages.entry(id).or_default();
+        }
         self.newest = self.write(&pages)?;
+        self.orphans.clear();
         self.batches += 1;
         self.pages.append(&mut pages);
         Ok(())
@@ -189,7 +205,8 @@ impl MetaStore for EtcdRows {
         let mut changed: BTreeMap<PageId, Page> = BTreeMap::new();
         for record in records {
             let (kind, number) = row(record);
-            let id = (kind, u8::try_from(number % PAGES).expect("there are few pages"));
+            let pages = if is_extension(kind) { 1 } else { PAGES };
+            let id = (kind, u8::try_from(number % pages).expect("there are few pages"));
             let known = || self.pages.get(&id).cloned().unwrap_or_default();
             let page = changed.entry(id).or_insert_with(known);
             if let MetaRecord::RecoveryForgotten(_) = record {
@@ -219,21 +236,31 @@ pub fn place(config: &ClusterConfig) -> PathBuf {
 }
 
 fn page_key(base: &str, (kind, page): PageId) -> String {
+    if is_extension(kind) {
+        return format!("{}{kind}.{page}", extension_prefix(base));
+    }
     format!("{base}rows/{kind}.{page}")
+}
+
+/// The prefix of the extension rows' keys. No cluster name contains `+`.
+fn extension_prefix(base: &str) -> String {
+    format!("{}+/rows/", base.trim_end_matches('/'))
 }
 
 /// Sorts what etcd has into the revision of the newest batch, and pages.
 fn sorted(base: &str, found: Vec<Stored>) -> Result<(i64, BTreeMap<PageId, Page>), RowError> {
     let (mut newest, mut pages) = (0, BTreeMap::new());
     for Stored { key, value, modified, .. } in found {
-        let name = std::str::from_utf8(&key).ok().and_then(|it| it.strip_prefix(base));
-        match name {
+        let key = String::from_utf8_lossy(&key);
+        match key.strip_prefix(base) {
             Some("active") => {}
             Some("batch") => newest = modified,
             name => {
-                let name = name.unwrap_or("?");
-                let numbers = name.strip_prefix("rows/").and_then(|it| it.split_once('.'));
+                let numbers = name.and_then(|it| it.strip_prefix("rows/"));
+                let numbers = numbers.or_else(|| key.strip_prefix(&extension_prefix(base)));
+                let numbers = numbers.and_then(|it| it.split_once('.'));
                 let id = numbers.and_then(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
+                let name = name.unwrap_or(&key);
                 let id: PageId = id.ok_or_else(|| RowError::Unknown(format!("a key {name}")))?;
                 pages.insert(id, page(name, &value)?);
             }

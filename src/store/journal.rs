@@ -18,8 +18,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use redb::{
-    Builder, Database, Durability, ReadableDatabase, ReadableTable, TableDefinition, TableError,
-    TableHandle as _,
+    Builder, Database, Durability, MultimapTableDefinition, ReadableDatabase,
+    ReadableMultimapTable, ReadableTable, TableDefinition, TableError, TableHandle as _,
 };
 
 use self::room::Roomy;
@@ -27,7 +27,7 @@ pub use self::room::release_reserve;
 use crate::persist;
 use crate::protocol::meta::durable::MetaRecord;
 use crate::store::durable::log::is_full;
-use crate::store::rows::{FORMAT, MetaStore, RowError, decode, encode, row};
+use crate::store::rows::{FORMAT, MetaStore, RowError, decode, encode, is_extension, row};
 
 /// The file in the metaserver's state directory.
 const FILE: &str = "meta.redb";
@@ -43,6 +43,11 @@ const ROWS: TableDefinition<'static, (u8, u64), &[u8]> = TableDefinition::new("r
 /// Rows about the disks of servers and about lost writes have a table of their own. Versions that
 /// do not know it can open the journal, and leave these rows alone.
 const DISKS: TableDefinition<'static, (u8, u64), &[u8]> = TableDefinition::new("disks");
+
+/// Extension rows, with one value for each key. The table is a multimap because d42ed80 refuses a
+/// journal with an unknown ordinary table, which would rule out a rollback.
+const EXTENSIONS: MultimapTableDefinition<'static, (u8, u64), &[u8]> =
+    MultimapTableDefinition::new("extensions");
 
 /// The metaserver's durable state, open.
 #[derive(Debug)]
@@ -300,9 +305,15 @@ fn write(database: &Database, records: &[MetaRecord]) -> Result<(), redb::Error>
 fn fill(transaction: &redb::WriteTransaction, records: &[MetaRecord]) -> Result<(), redb::Error> {
     let mut rows = transaction.open_table(ROWS)?;
     let mut disks = transaction.open_table(DISKS)?;
+    let mut extensions = transaction.open_multimap_table(EXTENSIONS)?;
     for record in records {
         if let MetaRecord::RecoveryForgotten(_) = record {
             rows.remove(row(record))?;
+            continue;
+        }
+        if is_extension(row(record).0) {
+            extensions.remove_all(row(record))?;
+            extensions.insert(row(record), encode(record).as_slice())?;
             continue;
         }
         let table = match record {
@@ -334,6 +345,18 @@ fn read(database: &Database, path: &Path) -> Result<Vec<MetaRecord>, JournalErro
         };
         for found in rows.iter().map_err(|error| outside(path, error))? {
             let (key, value) = found.map_err(|error| outside(path, error))?;
+            let record = decode(key.value(), value.value());
+            records.push(record.map_err(|error| row_error(path, error))?);
+        }
+    }
+    let extensions = match transaction.open_multimap_table(EXTENSIONS) {
+        Err(TableError::TableDoesNotExist(_)) => return Ok(records),
+        opened => opened.map_err(|error| outside(path, error))?,
+    };
+    for found in extensions.iter().map_err(|error| outside(path, error))? {
+        let (key, values) = found.map_err(|error| outside(path, error))?;
+        for value in values {
+            let value = value.map_err(|error| outside(path, error))?;
             let record = decode(key.value(), value.value());
             records.push(record.map_err(|error| row_error(path, error))?);
         }

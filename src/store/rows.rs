@@ -7,6 +7,17 @@ use crate::store::journal::JournalError;
 /// Version of the rows' encoding; rows of other versions are refused.
 pub const FORMAT: u8 = 2;
 
+/// Rows of this kind and above are *extension rows*. Each store keeps them where d42ed80 does not
+/// look, so that version can still open the state during a rolling upgrade or after a rollback. It
+/// then changes the other rows without updating these, which their readers must tolerate.
+const FIRST_EXTENSION_KIND: u8 = 16;
+
+/// Whether rows of `kind` are extension rows.
+#[must_use]
+pub fn is_extension(kind: u8) -> bool {
+    kind >= FIRST_EXTENSION_KIND
+}
+
 /// Where the metaserver's durable rows are.
 pub trait MetaStore: Send {
     /// Makes `records` durable, all or none. A later record replaces an earlier one of the same
