@@ -177,6 +177,7 @@ impl Ask {
             ClusterRequest::View | ClusterRequest::Status | ClusterRequest::Space => false,
             // Repeating these has no further effect.
             ClusterRequest::StopCluster { .. }
+            | ClusterRequest::Overview
             | ClusterRequest::OwnSpace
             | ClusterRequest::Credentials
             | ClusterRequest::Losses

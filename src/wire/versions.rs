@@ -7,11 +7,11 @@ use crate::protocol::message::{
     Action, ClusterAnswer, ClusterRequest, ElasticRequest, FEATURE_ACCESS, FEATURE_CLOCK,
     FEATURE_CLOCK_RELAY, FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN, FEATURE_EARLY,
     FEATURE_ELASTIC, FEATURE_FAILOVER_POLL, FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEYS,
-    FEATURE_LIFETIMES, FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_PATIENCE, FEATURE_POINTS,
-    FEATURE_RAISE, FEATURE_RESTART, FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS,
-    FEATURE_STRICT_UPDATES, FEATURE_TRANSACTIONS, FEATURE_WATCHES, MetaRefusal, MoveCommand, Only,
-    Operation, PeerMessage, Request, ToMeta, ToServer, Update, transaction_of,
-    transaction_operation,
+    FEATURE_LIFETIMES, FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_OVERVIEW, FEATURE_PATIENCE,
+    FEATURE_POINTS, FEATURE_RAISE, FEATURE_RESTART, FEATURE_SHORTAGES, FEATURE_SIZES,
+    FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES, FEATURE_TRANSACTIONS, FEATURE_WATCHES,
+    MetaRefusal, MoveCommand, Only, Operation, PeerMessage, Request, ToMeta, ToServer, Update,
+    transaction_of, transaction_operation,
 };
 
 /// The features that this build has beyond the oldest version.
@@ -23,6 +23,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_CLOCK
     | FEATURE_STORED_SETS
     | FEATURE_SIZES
+    | FEATURE_OVERVIEW
     | FEATURE_PATIENCE
     | FEATURE_LIFETIMES
     | FEATURE_DRAIN
@@ -132,6 +133,7 @@ pub fn request_for(features: u64, request: &ClusterRequest) -> Option<Cow<'_, Cl
     match request {
         ClusterRequest::Credentials if features & FEATURE_CREDENTIALS == 0 => None,
         ClusterRequest::RaiseRevisions { .. } if features & FEATURE_RAISE == 0 => None,
+        ClusterRequest::Overview if features & FEATURE_OVERVIEW == 0 => None,
         ClusterRequest::Patience if features & FEATURE_PATIENCE == 0 => None,
         ClusterRequest::Drain { .. } | ClusterRequest::SetCopies { .. }
             if features & FEATURE_DRAIN == 0 =>

@@ -101,6 +101,9 @@ pub const FEATURE_FAILOVER_POLL: u64 = 1 << 23;
 /// A server that knows `Only::AbsentSince`, `Action::Increment` and `Action::Get`.
 pub const FEATURE_STRICT_UPDATES: u64 = 1 << 24;
 
+/// A metaserver that accepts `ClusterRequest::Overview`.
+pub const FEATURE_OVERVIEW: u64 = 1 << 26;
+
 /// The first frame on every connection, from the side that dialled. The other side answers with
 /// `HelloAck`; before that the link does not count as up.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ElasticReport, ElasticRequest, LostWrites, Move, OldCopy};
+use super::{ElasticReport, ElasticRequest, LostWrites, Move, OldCopy, Overview};
 use crate::protocol::meta::durable::Gone;
 use crate::protocol::space::Space;
 use crate::protocol::time::Span;
@@ -17,7 +17,7 @@ use crate::protocol::view::View;
 pub enum ClusterRequest {
     /// The newest view.
     View,
-    /// Everything that `status` shows. Metaserver only.
+    /// Servers, key sets and recoveries. Metaserver only.
     Status,
     /// Reopens lost sets under a new loss epoch, empty. Administrators only.
     Revive { sets: Vec<KeySet> },
@@ -78,6 +78,8 @@ pub enum ClusterRequest {
     /// A long poll: answered with the view once a key set has lost its primary in a version later
     /// than `after`. Servers only.
     AwaitFailover { after: ViewVersion },
+    /// Everything that `status` shows, in one reply. Metaserver only.
+    Overview,
 }
 
 /// The answer to a `ClusterRequest`.
@@ -119,6 +121,7 @@ pub enum ClusterAnswer {
     Elastic(ElasticReport),
     Plan(Vec<Move>),
     LostWrites(Vec<LostWrites>),
+    Overview(Box<Overview>),
 }
 
 /// What became of a write that only its primary had when it was answered.

@@ -18,6 +18,7 @@ mod elastic;
 mod hello;
 mod keys;
 mod meta;
+mod overview;
 mod peer;
 mod released;
 mod revocation;
@@ -40,15 +41,16 @@ pub use hello::{
     FEATURE_ACCESS, FEATURE_CLOCK, FEATURE_CLOCK_RELAY, FEATURE_CREDENTIALS, FEATURE_DISKS,
     FEATURE_DRAIN, FEATURE_EARLY, FEATURE_ELASTIC, FEATURE_FAILOVER_POLL, FEATURE_HISTORIES,
     FEATURE_IDLE, FEATURE_KEYS, FEATURE_LIFETIMES, FEATURE_LOSSES, FEATURE_MEMBERSHIP,
-    FEATURE_PATIENCE, FEATURE_POINTS, FEATURE_RAISE, FEATURE_RESTART, FEATURE_SHORTAGES,
-    FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES, FEATURE_TRANSACTIONS,
-    FEATURE_WATCHES, Hello, HelloAck, Purpose,
+    FEATURE_OVERVIEW, FEATURE_PATIENCE, FEATURE_POINTS, FEATURE_RAISE, FEATURE_RESTART,
+    FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES,
+    FEATURE_TRANSACTIONS, FEATURE_WATCHES, Hello, HelloAck, Purpose,
 };
 pub use keys::{EARLY_BY_RULE, KeyRules, LostWrites, OnPending};
 pub use meta::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, CredentialFacts, CredentialsReport, Ending,
     Fate, Lifetimes, Next, OwnSpace, SetLoss, Shortage, StopPhase, StopReport, StopState,
 };
+pub use overview::{Overview, UnknownPart};
 pub use peer::{DedupRecord, DedupSnapshot, LeaseAsk, PeerMessage};
 pub use released::{MetaAnswer, MetaRefusal, MetaRequest};
 pub use revocation::{CertificateId, CertificateIdError, Revocations, RevokedCertificate};

@@ -34,6 +34,9 @@ impl MetaServer {
             ClusterRequest::Status => {
                 ClusterAnswer::Status(Box::new(self.as_durable(|it| it.status(now))))
             }
+            ClusterRequest::Overview => {
+                ClusterAnswer::Overview(Box::new(self.as_durable(|it| it.overview(now))))
+            }
             ClusterRequest::Space => ClusterAnswer::Space(self.spaces()),
             ClusterRequest::Patience => ClusterAnswer::Patience(self.all_patience(now)),
             ClusterRequest::Losses => ClusterAnswer::Losses(self.as_durable(|it| it.losses())),

@@ -42,6 +42,9 @@ impl MetaServer {
         let (answer, acts) = match request {
             ClusterRequest::View => (ClusterAnswer::View(self.ledger.view()), false),
             ClusterRequest::Status => (ClusterAnswer::Status(Box::new(self.status(now))), false),
+            ClusterRequest::Overview => {
+                (ClusterAnswer::Overview(Box::new(self.overview(now))), false)
+            }
             ClusterRequest::Space => (ClusterAnswer::Space(self.spaces()), false),
             ClusterRequest::Losses => (ClusterAnswer::Losses(self.losses()), false),
             ClusterRequest::Shortages => (ClusterAnswer::Shortages(self.shortages(now)), false),

@@ -7,14 +7,14 @@
 use serde::{Deserialize, Serialize};
 
 use super::{MetaServer, durable};
-use crate::protocol::message::Activity;
+use crate::protocol::message::{Activity, Overview};
 use crate::protocol::time::Time;
 use crate::protocol::types::{
     ClusterId, Configuration, Incarnation, KeySet, Member, ServerId, ViewVersion,
 };
 use crate::protocol::view::SetState;
 
-/// Everything that `status` shows.
+/// Servers, key sets and recoveries.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Status {
     pub cluster: ClusterId,
@@ -78,6 +78,20 @@ impl MetaServer {
         self.is_suspected(member)
             || watch.round.removals.contains_key(&member)
             || (replaced && is_primary)
+    }
+
+    /// The sections that the state machine knows. The process around it adds the others.
+    pub(super) fn overview(&self, now: Time) -> Overview {
+        Overview {
+            status: self.status(now),
+            losses: self.losses(),
+            lost_writes: self.lost_writes.counts(),
+            shortages: self.shortages(now),
+            spaces: self.spaces(),
+            patience: self.all_patience(now),
+            elastic: self.elastic_report(now),
+            ..Overview::default()
+        }
     }
 
     pub(super) fn status(&self, now: Time) -> Status {

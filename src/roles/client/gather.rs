@@ -1,27 +1,32 @@
-//! Collects the parts of `status`, each of which is a request of its own.
+//! Gets the overview for `status`: in one request, or part by part from an older metaserver.
 //!
 //! A part whose request fails is listed in `Overview::unknown`, so that it is never mistaken for
 //! "nothing to report". A metaserver that is too old to track a part has nothing to report.
 
-use super::certificates::Certificates;
-use super::operate::refusal;
-use super::status::Overview;
+use super::Failure;
+use super::operate::{accepted, misfit, refusal};
 use crate::client::AskError;
-use crate::clock;
-use crate::protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest};
+use crate::protocol::message::{
+    ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, Overview, UnknownPart,
+};
 use crate::protocol::meta::Status;
 
-/// A part of the status that the metaserver did not provide.
-#[derive(Clone, Debug)]
-pub(super) struct UnknownPart {
-    pub name: &'static str,
-    pub reason: String,
-    /// False for the parts that a metaserver with a full disk always refuses: `status` has to work
-    /// in that state, and reports it.
-    pub is_error: bool,
+pub(super) async fn overview(
+    mut ask: impl AsyncFnMut(ClusterRequest) -> Result<ClusterAnswer, AskError>,
+) -> Result<Overview, Failure> {
+    let answer = match ask(ClusterRequest::Overview).await {
+        Ok(ClusterAnswer::Refused(ClusterRefusal::Older)) => ask(ClusterRequest::Status).await,
+        answer => answer,
+    };
+    match accepted(answer)? {
+        ClusterAnswer::Overview(overview) => Ok(*overview),
+        ClusterAnswer::Status(status) => Ok(part_by_part(*status, ask).await),
+        _ => misfit(),
+    }
 }
 
-/// Data loss comes first, in case the metaserver stops answering.
+/// The requests that predate `ClusterRequest::Overview`; new sections get none. Data loss comes
+/// first, in case the metaserver stops answering.
 const PARTS: [(&str, ClusterRequest); 9] = [
     ("losses", ClusterRequest::Losses),
     ("lost_early_writes", ClusterRequest::Elastic(ElasticRequest::LostWrites)),
@@ -36,7 +41,7 @@ const PARTS: [(&str, ClusterRequest); 9] = [
 
 /// Adds the other parts to `status`. After a request goes unanswered no more are sent, so a dead
 /// metaserver costs one timeout.
-pub(super) async fn overview(
+async fn part_by_part(
     status: Status,
     mut ask: impl AsyncFnMut(ClusterRequest) -> Result<ClusterAnswer, AskError>,
 ) -> Overview {
@@ -75,10 +80,7 @@ fn store(overview: &mut Overview, request: &ClusterRequest, answer: ClusterAnswe
         (Request::Elastic(ElasticRequest::LostWrites), Answer::LostWrites(it)) => {
             overview.lost_writes = it;
         }
-        (Request::Credentials, Answer::Credentials(report)) => {
-            let now = clock::wall_clock().unix_timestamp();
-            overview.certificates = Some(Certificates { report, now });
-        }
+        (Request::Credentials, Answer::Credentials(it)) => overview.certificates = Some(it),
         _ => return None,
     }
     Some(())
@@ -96,9 +98,31 @@ mod tests {
     /// The mock fails `failing` with `failure`, and is too old for all other requests.
     fn gather(failing: &ClusterRequest, failure: &Result<ClusterAnswer, AskError>) -> Overview {
         let older = Ok(ClusterAnswer::Refused(ClusterRefusal::Older));
-        block_on(overview(Status::default(), async |request| {
-            if request == *failing { failure.clone() } else { older.clone() }
-        }))
+        let overview = block_on(overview(async |request| match request {
+            ClusterRequest::Status => Ok(ClusterAnswer::Status(Box::default())),
+            _ if request == *failing => failure.clone(),
+            _ => older.clone(),
+        }));
+        overview.unwrap_or_else(|failure| panic!("{}", failure.words))
+    }
+
+    #[test]
+    fn a_current_metaserver_gets_one_request_whatever_it_answers() {
+        let answers = [
+            (Ok(ClusterAnswer::Overview(Box::default())), true),
+            (Ok(ClusterAnswer::Refused(ClusterRefusal::Outdated)), false),
+            (Ok(ClusterAnswer::Noted), false),
+            (Err(AskError::Unanswered { reason: "timeout".to_owned() }), false),
+        ];
+        for (answer, succeeds) in answers {
+            let mut requests = Vec::new();
+            let overview = block_on(overview(async |request| {
+                requests.push(request);
+                answer.clone()
+            }));
+            assert_eq!(overview.is_ok(), succeeds, "{answer:?}");
+            assert_eq!(requests, [ClusterRequest::Overview]);
+        }
     }
 
     #[test]

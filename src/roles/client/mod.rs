@@ -44,7 +44,7 @@ pub use lease::Leasing;
 pub use lock::{Purpose, Taking, needs_supervisor, supervise};
 pub use report::record as print_record;
 pub use resp::{Resp, serve_resp};
-pub use status::overview;
+pub use status::page_json;
 pub use transaction::Step;
 
 use crate::client::{

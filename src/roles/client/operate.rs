@@ -10,7 +10,7 @@ use super::{
 };
 use crate::client::{AskError, block_on};
 use crate::clock;
-use crate::protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest};
+use crate::protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, Overview};
 use crate::protocol::meta::Status;
 use crate::protocol::time::Span;
 use crate::protocol::types::{KeySet, Member};
@@ -25,7 +25,12 @@ pub(super) async fn ask(
     request: ClusterRequest,
     within: Duration,
 ) -> Result<ClusterAnswer, Failure> {
-    let answer = context.client.request(request, within).await.map_err(|error| {
+    accepted(context.client.request(request, within).await)
+}
+
+/// Turns a refusal or a missing answer into the command's failure.
+pub(super) fn accepted(answer: Result<ClusterAnswer, AskError>) -> Result<ClusterAnswer, Failure> {
+    let answer = answer.map_err(|error| {
         let exit = match error {
             AskError::Unanswered { .. } => Exit::Unavailable,
             AskError::Unknown { .. } => Exit::Unknown,
@@ -155,12 +160,8 @@ pub(super) async fn ask_status(context: &Context, within: Duration) -> Result<St
 const EXPLANATION: Duration = Duration::from_secs(1);
 
 /// Everything that `status` shows. `within` is the timeout of each request.
-pub(super) async fn ask_overview(
-    context: &Context,
-    within: Duration,
-) -> Result<words::Overview, Failure> {
-    let status = ask_status(context, within).await?;
-    Ok(gather::overview(status, async |it| context.client.request(it, within).await).await)
+pub(super) async fn ask_overview(context: &Context, within: Duration) -> Result<Overview, Failure> {
+    gather::overview(async |it| context.client.request(it, within).await).await
 }
 
 /// With `judge` the exit code reports the health. An incomplete status is printed, and fails.

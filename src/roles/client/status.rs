@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::certificates::Certificates;
-use super::gather::UnknownPart;
 use super::{losses, report, shortages};
-use crate::protocol::message::{ElasticReport, Ending, LostWrites, OwnSpace, SetLoss, Shortage};
+use crate::clock;
+use crate::protocol::message::{ElasticReport, Ending, Overview, OwnSpace};
 use crate::protocol::meta::durable::{Recovery, Step};
 use crate::protocol::meta::{ServerState, SetStatus, Status};
 use crate::protocol::space::{Level, Resource, Space};
@@ -17,43 +17,14 @@ use crate::protocol::types::ServerId;
 use crate::protocol::view::SetState;
 use crate::roles::Exit;
 
-/// What is shown.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Overview {
-    pub status: Status,
-    /// Of the servers that measure it.
-    pub spaces: Vec<(ServerId, Space)>,
-    /// Of the metaserver, if it tells.
-    pub own: Option<OwnSpace>,
-    /// Of all processes, if the metaserver tells.
-    pub certificates: Option<Certificates>,
-    /// Key sets of which something is lost.
-    pub losses: Vec<SetLoss>,
-    /// Copies that are missing, and what happens next.
-    pub shortages: Vec<Shortage>,
-    /// Of servers that the metaserver started and that have not come back.
-    pub endings: Vec<Ending>,
-    /// How long each server may be silent before it is suspected.
-    pub patience: Vec<(ServerId, Span)>,
-    /// Loads, spares, and what the metaserver decided by itself.
-    pub elastic: ElasticReport,
-    pub lost_writes: Vec<LostWrites>,
-    /// The parts above that are empty only because their request failed.
-    pub unknown: Vec<UnknownPart>,
+/// The entry of `server` in a section that lists servers.
+fn of_server<T: Copy>(section: &[(ServerId, T)], server: ServerId) -> Option<T> {
+    section.iter().find(|(id, _)| *id == server).map(|(_, it)| *it)
 }
 
-impl Overview {
-    fn load(&self, server: ServerId) -> u64 {
-        self.elastic.loads.iter().find(|(id, _)| *id == server).map_or(0, |(_, load)| *load)
-    }
-
-    fn space(&self, server: ServerId) -> Option<&Space> {
-        self.spaces.iter().find(|(id, _)| *id == server).map(|(_, space)| space)
-    }
-
-    fn patience(&self, server: ServerId) -> Option<Span> {
-        self.patience.iter().find(|(id, _)| *id == server).map(|(_, patience)| *patience)
-    }
+fn certificates(overview: &Overview) -> Option<Certificates> {
+    let report = overview.certificates.clone()?;
+    Some(Certificates { report, now: clock::wall_clock().unix_timestamp() })
 }
 
 /// Every key set answers and has all its copies.
@@ -120,13 +91,13 @@ pub(super) fn table(overview: &Overview, all_sets: bool) -> String {
             it.secondary_of,
             it.learner_of,
             it.process,
-            overview.space(it.id).map_or("-".to_owned(), space)
+            of_server(&overview.spaces, it.id).as_ref().map_or("-".to_owned(), space)
         );
     }
     if let Some(own) = &overview.own {
         text.push_str(&own_line(own));
     }
-    if let Some(certificates) = &overview.certificates {
+    if let Some(certificates) = certificates(overview) {
         text.push_str(&certificates.table());
     }
     let _ = write!(text, "\n{}\n", summary(status));
@@ -281,16 +252,19 @@ fn recovery_line(text: &mut String, it: &Recovery) {
     );
 }
 
-/// Servers, key sets and recoveries, in the fields of `json`.
+/// The sections that the web page shows, in the fields of `json`. The others would make the page
+/// redraw for every change of a load or a countdown.
 #[must_use]
-pub fn overview(status: Status, spaces: Vec<(ServerId, Space)>, losses: Vec<SetLoss>) -> Value {
+pub fn page_json(overview: Overview) -> Value {
+    let Overview { status, spaces, losses, .. } = overview;
     json(&Overview { status, spaces, losses, ..Overview::default() })
 }
 
 /// The status for programs: everything.
 pub(super) fn json(overview: &Overview) -> Value {
     let status = &overview.status;
-    let certificates = overview.certificates.as_ref();
+    let certificates = certificates(overview);
+    let certificates = certificates.as_ref();
     let ended = |server| {
         let ending = overview.endings.iter().find(|it| it.server == server);
         ending.map(|it| {
@@ -314,9 +288,9 @@ pub(super) fn json(overview: &Overview) -> Value {
                 "secondary_of": it.secondary_of,
                 "learner_of": it.learner_of,
                 "process": it.process,
-                "space": overview.space(it.id).map(space_json),
-                "suspected_after_ms": overview.patience(it.id).map(Span::as_millis),
-                "load": overview.load(it.id),
+                "space": of_server(&overview.spaces, it.id).as_ref().map(space_json),
+                "suspected_after_ms": of_server(&overview.patience, it.id).map(Span::as_millis),
+                "load": of_server(&overview.elastic.loads, it.id).unwrap_or(0),
                 "spare": overview.elastic.spares.contains(&it.id),
                 "ended": ended(it.id),
                 "certificate": certificates.and_then(|all| all.server(it.id)),
@@ -428,7 +402,7 @@ mod tests {
     //! Goal: the status says what a person needs, and "ready" means all of it.
     //! Method: a small status, whole and with one thing wrong at a time.
 
-    use crate::protocol::message::Next;
+    use crate::protocol::message::{Next, SetLoss, Shortage, UnknownPart};
     use crate::protocol::meta::ServerStatus;
     use crate::protocol::meta::durable::Gone;
     use crate::protocol::time::Span;

@@ -16,6 +16,7 @@ use super::operate::ask_overview;
 use super::{Context, Failure, Format, status as words};
 use crate::clock;
 use crate::process::inherited;
+use crate::protocol::message::Overview;
 use crate::roles::Exit;
 
 /// How long a picture may wait for the metaserver's answer before it says that there is none.
@@ -83,7 +84,7 @@ pub(super) fn stamp(at: OffsetDateTime) -> String {
 
 impl Screen {
     /// What is written for one answer of the metaserver, or for the words why there is none.
-    fn picture(&self, found: &Result<words::Overview, String>, at: &str) -> String {
+    fn picture(&self, found: &Result<Overview, String>, at: &str) -> String {
         match self.format {
             Format::Json => {
                 let mut object = match found {
@@ -118,7 +119,7 @@ mod tests {
 
     use super::*;
 
-    fn picture(format: Format, terminal: bool, found: &Result<words::Overview, String>) -> String {
+    fn picture(format: Format, terminal: bool, found: &Result<Overview, String>) -> String {
         let every = Duration::from_millis(500);
         Screen { format, sets: false, every, terminal }.picture(found, "12:00:00")
     }
@@ -131,7 +132,7 @@ mod tests {
     #[test]
     fn programs_get_one_object_a_line() {
         let away = Err("it is\naway".to_owned());
-        for (found, ready) in [(Ok(words::Overview::default()), false), (away, false)] {
+        for (found, ready) in [(Ok(Overview::default()), false), (away, false)] {
             let text = picture(Format::Json, true, &found);
             assert_eq!(text.matches('\n').count(), 1, "{text}");
             let object: Value = serde_json::from_str(&text).expect("JSON");

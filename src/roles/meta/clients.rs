@@ -24,7 +24,7 @@ use crate::net::{
 };
 use crate::process::notify::Watchdog;
 use crate::protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, Hello, HelloAck, OwnSpace, Purpose,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, Hello, HelloAck, Overview, OwnSpace, Purpose,
 };
 use crate::protocol::space::{Level, Resource, Space, Thresholds};
 use crate::protocol::view::View;
@@ -51,14 +51,29 @@ pub struct Asked {
 pub struct Clients {
     pub address: SocketAddr,
     pub credentials: LiveCredentials,
-    pub certified: Certified,
-    pub endings: Endings,
+    pub facts: ProcessFacts,
     pub backups: Backups,
     pub reset_seed: [u8; 32],
     pub view: SharedView,
     pub requests: mpsc::Sender<Asked>,
     pub watchdog: Watchdog,
+}
+
+/// What the process knows and the state machine does not. Clones share their content.
+#[derive(Clone)]
+pub struct ProcessFacts {
     pub own_space: Gauge,
+    pub certified: Certified,
+    pub endings: Endings,
+}
+
+impl ProcessFacts {
+    /// Completes the state machine's overview.
+    fn add_to(&self, overview: &mut Overview) {
+        overview.own = Some(self.own_space.measure());
+        overview.certificates = Some(self.certified.report());
+        overview.endings = self.endings.report();
+    }
 }
 
 /// Measures how full the disk of the metaserver's state is.
@@ -133,9 +148,7 @@ impl Acceptor for Clients {
             connection: connection.clone(),
             view: self.view.clone(),
             requests: self.requests.clone(),
-            own_space: self.own_space.clone(),
-            certified: self.certified.clone(),
-            endings: self.endings.clone(),
+            facts: self.facts.clone(),
             backups: self.backups.clone(),
         };
         spawn_local(connection.run(reader));
@@ -147,9 +160,7 @@ struct ClientReader {
     admin: bool,
     view: SharedView,
     requests: mpsc::Sender<Asked>,
-    own_space: Gauge,
-    certified: Certified,
-    endings: Endings,
+    facts: ProcessFacts,
     backups: Backups,
 }
 
@@ -173,12 +184,12 @@ impl FrameHandler for ClientReader {
             return Ok(());
         }
         if request == ClusterRequest::OwnSpace {
-            let measured = self.own_space.measure();
+            let measured = self.facts.own_space.measure();
             answer(&self.connection, id, ClusterAnswer::OwnSpace(measured));
             return Ok(());
         }
         if request == ClusterRequest::Credentials {
-            let report = self.certified.report();
+            let report = self.facts.certified.report();
             answer(&self.connection, id, ClusterAnswer::Credentials(report));
             return Ok(());
         }
@@ -190,7 +201,7 @@ impl FrameHandler for ClientReader {
             return Ok(());
         }
         if request == ClusterRequest::Endings {
-            answer(&self.connection, id, ClusterAnswer::Endings(self.endings.report()));
+            answer(&self.connection, id, ClusterAnswer::Endings(self.facts.endings.report()));
             return Ok(());
         }
         let (reply, answered) = oneshot::channel();
@@ -200,10 +211,13 @@ impl FrameHandler for ClientReader {
             answer(&self.connection, id, ClusterAnswer::Refused(ClusterRefusal::Busy));
             return Ok(());
         }
-        let connection = self.connection.clone();
+        let (connection, facts) = (self.connection.clone(), self.facts.clone());
         spawn_local(async move {
             // No answer means that the metaserver stops; the client sees its link end.
-            if let Ok(said) = answered.await {
+            if let Ok(mut said) = answered.await {
+                if let ClusterAnswer::Overview(overview) = &mut said {
+                    facts.add_to(overview);
+                }
                 answer(&connection, id, said);
             }
         });

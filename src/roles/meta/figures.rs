@@ -10,7 +10,7 @@ use super::backups::Backups;
 use super::certified::Certified;
 use super::clients::Asked;
 use crate::metrics::{Sheet, Source};
-use crate::protocol::message::{ClusterAnswer, ClusterRequest};
+use crate::protocol::message::{ClusterAnswer, ClusterRequest, Overview};
 use crate::protocol::meta::{ServerState, SetStatus, Status};
 use crate::protocol::view::SetState;
 use crate::roles::{client, safety};
@@ -35,6 +35,14 @@ impl Cluster {
         let (reply, answer) = oneshot::channel();
         self.requests.try_send(Asked { request, admin: false, reply }).ok()?;
         tokio::time::timeout(PATIENCE, answer).await.ok()?.ok()
+    }
+
+    /// The state machine's sections of the overview.
+    async fn ask_overview(&self) -> Option<Overview> {
+        match self.ask(ClusterRequest::Overview).await {
+            Some(ClusterAnswer::Overview(overview)) => Some(*overview),
+            _ => None,
+        }
     }
 
     async fn status(&self) -> Option<Status> {
@@ -63,7 +71,8 @@ impl Source for Cluster {
             let help = "When the cluster was last backed up, in seconds since 1970";
             sheet.gauge("last_backup_seconds", help, at as f64);
         }
-        let Some(status) = self.status().await else { return sheet };
+        let Some(overview) = self.ask_overview().await else { return sheet };
+        let status = &overview.status;
 
         let up =
             |state| f64::from(u8::from(matches!(state, ServerState::Up | ServerState::Leaving)));
@@ -106,17 +115,14 @@ impl Source for Cluster {
         let help = "When each step of the last recovery was done, from its start";
         sheet.gauges("last_recovery_seconds", help, took);
 
-        if let Some(ClusterAnswer::Space(spaces)) = self.ask(ClusterRequest::Space).await {
-            let used = spaces
-                .iter()
-                .map(|(id, space)| (label("server", id.0), space.per_mille() as f64 / 1e3));
-            sheet.gauges("server_space_used_ratio", "How full a server is", used);
-        }
-        if let Some(ClusterAnswer::Losses(losses)) = self.ask(ClusterRequest::Losses).await {
-            let gone = losses.iter().filter(|it| it.gone.is_some()).count() as f64;
-            let help = "Key sets of which acknowledged writes are gone";
-            sheet.gauge("key_sets_with_lost_writes", help, gone);
-        }
+        let used = overview
+            .spaces
+            .iter()
+            .map(|(id, space)| (label("server", id.0), space.per_mille() as f64 / 1e3));
+        sheet.gauges("server_space_used_ratio", "How full a server is", used);
+        let gone = overview.losses.iter().filter(|it| it.gone.is_some()).count() as f64;
+        let help = "Key sets of which acknowledged writes are gone";
+        sheet.gauge("key_sets_with_lost_writes", help, gone);
         sheet
     }
 
@@ -128,15 +134,8 @@ impl Source for Cluster {
     const HAS_PAGE: bool = true;
 
     async fn overview(&self) -> Option<String> {
-        let status = self.status().await?;
-        // A partial overview could look healthy. Without one, the page says that it is out of date.
-        let ClusterAnswer::Space(spaces) = self.ask(ClusterRequest::Space).await? else {
-            return None;
-        };
-        let ClusterAnswer::Losses(losses) = self.ask(ClusterRequest::Losses).await? else {
-            return None;
-        };
-        let mut shown = client::overview(status, spaces, losses);
+        // Without an overview, the page says that it is out of date.
+        let mut shown = client::page_json(self.ask_overview().await?);
         shown["name"] = self.name.as_str().into();
         Some(shown.to_string())
     }

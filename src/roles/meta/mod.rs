@@ -75,7 +75,7 @@ pub fn run(config: &ClusterConfig) -> Result<()> {
     let (clients, control) =
         parts(config, credentials, state.reset_seed()?, settings, records, journal::start(store)?);
     if let Some(address) = config.metrics() {
-        let (requests, certified) = (clients.requests.clone(), clients.certified.clone());
+        let (requests, certified) = (clients.requests.clone(), clients.facts.certified.clone());
         let backups = clients.backups.clone();
         metrics::start(
             address,
@@ -166,17 +166,19 @@ fn parts(
     let clients = clients::Clients {
         address: config.meta().client_listen,
         credentials: credentials.clone(),
-        certified: certified.clone(),
-        endings: endings.clone(),
         backups: backups::Backups::find(&config.meta().state),
         reset_seed,
         view: view.clone(),
         requests,
         watchdog: watchdog.clone(),
-        own_space: clients::Gauge {
-            directory: config.meta().state.clone(),
-            thresholds: config.thresholds(),
-            waits: waits.clone(),
+        facts: clients::ProcessFacts {
+            own_space: clients::Gauge {
+                directory: config.meta().state.clone(),
+                thresholds: config.thresholds(),
+                waits: waits.clone(),
+            },
+            certified: certified.clone(),
+            endings: endings.clone(),
         },
     };
     let config = config.clone();

@@ -199,6 +199,7 @@ fn a_client_of_the_first_version_gets_only_answers_that_it_knows() {
     let fence = ClusterRequest::FenceAlive { member };
     assert_eq!(request_for(0, &fence).as_deref(), Some(&ClusterRequest::Fence { member }));
     assert_eq!(request_for(0, &ClusterRequest::Credentials), None);
+    assert_eq!(request_for(0, &ClusterRequest::Overview), None);
 }
 
 #[test]

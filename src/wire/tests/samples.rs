@@ -16,6 +16,7 @@ mod data;
 mod disks;
 mod losses;
 mod meta;
+mod overview;
 mod revisions;
 mod shortages;
 
@@ -191,6 +192,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     samples.extend(shortages::all());
     samples.extend(clock::all());
     samples.extend(revisions::all());
+    samples.extend(overview::all());
     samples
 }
 

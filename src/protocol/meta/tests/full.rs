@@ -38,6 +38,14 @@ fn on_a_full_disk_nothing_is_decided_and_what_is_durable_is_told() {
         set.configuration.as_ref().is_some_and(|it| it.primary.server != ServerId(1))
     });
     assert!(others.clone().count() > 0 && others.clone().all(|set| set.open), "{status:?}");
+    let ClusterAnswer::Overview(overview) = cluster.ask(ClusterRequest::Overview) else {
+        panic!("the overview is refused");
+    };
+    assert_eq!(overview.status, status);
+    assert_eq!(
+        cluster.ask(ClusterRequest::Shortages),
+        ClusterAnswer::Shortages(overview.shortages)
+    );
     let member = cluster.member(2);
     let fenced = cluster.ask(ClusterRequest::Fence { member });
     assert_eq!(fenced, ClusterAnswer::Refused(ClusterRefusal::DiskFull));

@@ -252,6 +252,7 @@ impl ClientReader {
                 }
             }
             ClusterRequest::Status
+            | ClusterRequest::Overview
             | ClusterRequest::Space
             | ClusterRequest::Revive { .. }
             | ClusterRequest::StopCluster { .. }

@@ -1,0 +1,176 @@
+//! The reply to `ClusterRequest::Overview`: everything that `status` shows, from one state of the
+//! metaserver.
+//!
+//! On the wire it is a list of sections, each a tag and a length-prefixed postcard value. A reader
+//! skips unknown tags, and a section that an older metaserver does not send keeps its default.
+//! A section that does not decode is listed in `Overview::unknown`.
+//!
+//! To add a section (it needs no feature bit):
+//!
+//! 1. Add a line with an unused tag to `sections!` below. The type implements `Default`; use an
+//!    `Option` if "not reported" must differ from "empty".
+//! 2. Fill it in `MetaServer::overview` (`meta/status.rs`), or in `ProcessFacts::add_to`
+//!    (`roles/meta/clients.rs`) if the state machine does not know it.
+//! 3. Show it in `table` and `json` (`roles/client/status.rs`).
+//! 4. Add a sample with only that section (`wire/tests/samples/overview.rs`), and list the tag in
+//!    `docs/formats.md`.
+//!
+//! A released section never changes its tag or its type: more data goes into a new section.
+
+use std::fmt;
+
+use bytes::Bytes;
+use serde::de::{SeqAccess, Visitor};
+use serde::ser::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::{CredentialsReport, ElasticReport, Ending, LostWrites, OwnSpace, SetLoss, Shortage};
+use crate::protocol::meta::Status;
+use crate::protocol::space::Space;
+use crate::protocol::time::Span;
+use crate::protocol::types::ServerId;
+
+/// Defines `Overview` and its codec from lines of `tag "name in UNKNOWN" field: Type`.
+macro_rules! sections {
+    ($($(#[$doc:meta])* $tag:literal $name:literal $field:ident: $type:ty,)*) => {
+        /// Everything that `status` shows.
+        #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
+        #[non_exhaustive]
+        pub struct Overview {
+            $($(#[$doc])* pub $field: $type,)*
+            /// The sections that are empty only because the reader could not get them.
+            pub unknown: Vec<UnknownPart>,
+        }
+
+        impl Overview {
+            /// Omits sections that have their default, so a new section changes no golden bytes.
+            fn encode(&self) -> postcard::Result<Vec<(u16, Bytes)>> {
+                let mut sections = Vec::new();
+                $(if self.$field != <$type>::default() {
+                    sections.push(($tag, postcard::to_stdvec(&self.$field)?.into()));
+                })*
+                // An empty body never decodes, so an unknown section stays unknown for the reader.
+                for part in &self.unknown {
+                    $(sections.extend((part.name == $name).then_some(($tag, Bytes::new())));)*
+                }
+                Ok(sections)
+            }
+
+            #[deny(unreachable_patterns, reason = "two sections have the same tag")]
+            fn decode(&mut self, tag: u16, body: &[u8]) {
+                match tag {
+                    $($tag => match postcard::take_from_bytes(body) {
+                        Ok((value, [])) => self.$field = value,
+                        _ => self.note_malformed($name),
+                    },)*
+                    _ => {}
+                }
+            }
+        }
+    };
+}
+
+sections! {
+    1 "status" status: Status,
+    /// Key sets that have lost data.
+    2 "losses" losses: Vec<SetLoss>,
+    3 "lost_early_writes" lost_writes: Vec<LostWrites>,
+    /// Missing replicas, and what happens next.
+    4 "shortages" shortages: Vec<Shortage>,
+    /// The usage of the servers that measure it.
+    5 "space" spaces: Vec<(ServerId, Space)>,
+    /// The metaserver's own disk.
+    6 "metaserver" own: Option<OwnSpace>,
+    7 "certificates" certificates: Option<CredentialsReport>,
+    /// Servers that the metaserver started and that have not come back.
+    8 "ended_processes" endings: Vec<Ending>,
+    /// How long each server may be silent before it is suspected.
+    9 "failure_timeouts" patience: Vec<(ServerId, Span)>,
+    /// Loads, spares, and the metaserver's automatic decisions.
+    10 "load" elastic: ElasticReport,
+}
+
+/// A section that the reader could not get.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct UnknownPart {
+    pub name: &'static str,
+    pub reason: String,
+    /// False for the parts that an older metaserver with a full disk always refuses: `status` has
+    /// to work in that state, and reports it.
+    pub is_error: bool,
+}
+
+impl Overview {
+    fn note_malformed(&mut self, name: &'static str) {
+        // Repeated sections must not grow the list.
+        if self.unknown.iter().all(|it| it.name != name) {
+            let reason = "this section of the metaserver's reply is malformed".to_owned();
+            self.unknown.push(UnknownPart { name, reason, is_error: true });
+        }
+    }
+}
+
+impl Serialize for Overview {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.encode().map_err(S::Error::custom)?.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Overview {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Overview, D::Error> {
+        deserializer.deserialize_seq(SectionReader)
+    }
+}
+
+/// Decodes one section at a time, so that skipped sections take no memory.
+struct SectionReader;
+
+impl<'de> Visitor<'de> for SectionReader {
+    type Value = Overview;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list of tagged sections")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut sections: A) -> Result<Overview, A::Error> {
+        let mut overview = Overview::default();
+        while let Some((tag, body)) = sections.next_element::<(u16, &[u8])>()? {
+            overview.decode(tag, body);
+        }
+        Ok(overview)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a reader skips unknown sections, and never takes a malformed one for an empty one.
+    //! Method: lists of sections as a newer or a faulty metaserver would send them.
+
+    use super::*;
+
+    fn sample() -> Overview {
+        Overview { patience: vec![(ServerId(1), Span::from_millis(250))], ..Overview::default() }
+    }
+
+    fn read_with(extra: &[(u16, &'static [u8])]) -> Overview {
+        let mut sections: Vec<_> = extra.iter().map(|&(tag, it)| (tag, Bytes::from(it))).collect();
+        sections.extend(sample().encode().expect("it encodes"));
+        postcard::from_bytes(&postcard::to_stdvec(&sections).expect("it encodes")).expect("a list")
+    }
+
+    #[test]
+    fn unknown_sections_are_skipped() {
+        assert_eq!(read_with(&[(60_000, b"from a later version"), (60_001, b"")]), sample());
+    }
+
+    #[test]
+    fn a_malformed_section_is_reported_once_and_the_others_are_read() {
+        for body in [&b""[..], b"\x05", b"\x00trailing"] {
+            let overview = read_with(&[(2, body), (2, body)]);
+            let unknown: Vec<_> =
+                overview.unknown.iter().map(|it| (it.name, it.is_error)).collect();
+            assert_eq!(unknown, [("losses", true)]);
+            assert_eq!(overview.patience, sample().patience);
+        }
+    }
+}
