@@ -45,7 +45,7 @@ pub fn run() -> ExitCode {
     let invocation = understand(std::env::args_os()).unwrap_or_else(|error| error.exit());
     let exit = match invocation {
         Invocation::Meta { config, id, own } => {
-            serve(&config, |config| meta::run(&place::of_meta(config, id, &own)?))
+            serve(&config, |config| meta::run(&place::of_meta(config, id, &own)?, id))
         }
         Invocation::Rebuild { config, own, wait, without, format } => {
             rebuild(&config, &own, wait, &without, format)

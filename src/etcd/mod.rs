@@ -18,6 +18,7 @@ mod backoff;
 mod client;
 mod error;
 mod http;
+mod registry;
 mod resolver;
 mod term;
 
@@ -33,6 +34,7 @@ use crate::store::rows::{MetaStore, RowError, decode, encode, is_extension, row}
 use api::{Api, Condition, Put, Stored, Transacted};
 use backoff::Backoff;
 use error::CallError;
+pub use registry::{Registration, Registry};
 use term::PATIENCE;
 pub use term::{News, Term};
 

@@ -31,7 +31,7 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 
 use self::connections::{Activity, Connections};
 use self::sheet::Exposition;
@@ -76,29 +76,50 @@ pub trait Source: 'static {
 /// Serves on a thread of its own, over TLS if there is a certificate to show. A process that cannot
 /// listen goes on without.
 pub fn start(address: SocketAddr, shown: Option<Shown>, source: impl Source + Send) {
-    let listen = || -> io::Result<()> {
-        // A wrong file is reported here. The other thread has a door of its own.
-        shown.clone().map(Door::new).transpose().map_err(io::Error::other)?;
-        let listener = StdListener::bind(address)?;
-        listener.set_nonblocking(true)?;
-        std::thread::Builder::new().name("metrics".to_owned()).spawn(move || {
-            let served = net::run_on_thread(async move {
-                let door = shown.map(Door::new).transpose().map_err(io::Error::other);
-                match door.and_then(|door| Ok((TcpListener::from_std(listener)?, door))) {
-                    Ok((listener, door)) => serve(listener, door, source).await,
-                    Err(error) => tracing::error!("no metrics: {error}"),
-                }
-            });
-            if let Err(error) = served {
-                tracing::error!("no metrics: {error}");
-            }
-        })?;
-        Ok(())
-    };
-    match listen() {
-        Ok(()) => tracing::info!(%address, "serves metrics"),
+    match listen(address, shown, source) {
+        // It serves until the process ends.
+        Ok(listener) => std::mem::forget(listener),
         Err(error) => tracing::error!("no metrics: cannot listen on {address}: {error}"),
     }
+}
+
+/// Closes its port and all connections when it is dropped.
+pub struct Listener {
+    _open: oneshot::Sender<()>,
+}
+
+/// Like `start`, but serves only until the result is dropped.
+///
+/// # Errors
+/// The address is in use, or the certificate cannot be used.
+pub fn listen(
+    address: SocketAddr,
+    shown: Option<Shown>,
+    source: impl Source + Send,
+) -> io::Result<Listener> {
+    // A wrong file is reported here. The other thread has a door of its own.
+    shown.clone().map(Door::new).transpose().map_err(io::Error::other)?;
+    let listener = StdListener::bind(address)?;
+    listener.set_nonblocking(true)?;
+    let (open, closed) = oneshot::channel();
+    std::thread::Builder::new().name("metrics".to_owned()).spawn(move || {
+        let served = net::run_on_thread(async move {
+            let door = shown.map(Door::new).transpose().map_err(io::Error::other);
+            match door.and_then(|door| Ok((TcpListener::from_std(listener)?, door))) {
+                Ok((listener, door)) => tokio::select! {
+                    biased;
+                    _ = closed => {}
+                    () = serve(listener, door, source) => {}
+                },
+                Err(error) => tracing::error!("no metrics: {error}"),
+            }
+        });
+        if let Err(error) = served {
+            tracing::error!("no metrics: {error}");
+        }
+    })?;
+    tracing::info!(%address, "serves metrics");
+    Ok(Listener { _open: open })
 }
 
 /// Serves for ever, on a thread of `net::run_on_thread`.

@@ -18,6 +18,7 @@ enum RowKey {
     Loss(KeySet),
     Drain(ServerId),
     Membership(ServerId),
+    LastBackup,
 }
 
 /// The metaserver's disk.
@@ -75,6 +76,7 @@ impl MetaDisk {
             MetaRecord::Disk(row) => RowKey::Disk(row.server),
             MetaRecord::Loss(row) => RowKey::Loss(row.set),
             MetaRecord::Membership(server, _) => RowKey::Membership(*server),
+            MetaRecord::LastBackup(_) => RowKey::LastBackup,
             MetaRecord::Drain(row) => RowKey::Drain(row.server),
             MetaRecord::RecoveryForgotten(id) => {
                 self.rows.remove(&RowKey::Recovery(*id));

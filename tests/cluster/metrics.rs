@@ -23,7 +23,7 @@ pub fn start(plan: Plan) -> (TestCluster, u16) {
 }
 
 /// The status and the body.
-fn ask(port: u16, method: &str, path: &str) -> Result<(u16, String), String> {
+pub fn ask(port: u16, method: &str, path: &str) -> Result<(u16, String), String> {
     let answer = || {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
         let head = format!("{method} {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");

@@ -53,6 +53,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The metaserver does not hear server {{ $labels.server }}"
+      - alert: TandemStandbyMissing
+        expr: tandem_metaserver_up == 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Metaserver {{ $labels.metaserver }} is not standing by, so it cannot take over"
       - alert: TandemCopiesMissing
         expr: tandem_key_sets_missing_copies > 0
         for: 10m

@@ -18,6 +18,7 @@ mod elastic;
 mod hello;
 mod keys;
 mod meta;
+mod metaservers;
 mod overview;
 mod peer;
 mod released;
@@ -50,6 +51,7 @@ pub use meta::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, CredentialFacts, CredentialsReport, Ending,
     Fate, Lifetimes, Next, OwnSpace, SetLoss, Shortage, StopPhase, StopReport, StopState,
 };
+pub use metaservers::{MetaserverState, MetaserverStatus};
 pub use overview::{Overview, UnknownPart};
 pub use peer::{DedupRecord, DedupSnapshot, LeaseAsk, PeerMessage};
 pub use released::{MetaAnswer, MetaRefusal, MetaRequest};

@@ -24,7 +24,10 @@ use serde::de::{SeqAccess, Visitor};
 use serde::ser::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{CredentialsReport, ElasticReport, Ending, LostWrites, OwnSpace, SetLoss, Shortage};
+use super::{
+    CredentialsReport, ElasticReport, Ending, LostWrites, MetaserverStatus, OwnSpace, SetLoss,
+    Shortage,
+};
 use crate::protocol::meta::Status;
 use crate::protocol::space::Space;
 use crate::protocol::time::Span;
@@ -88,6 +91,8 @@ sections! {
     9 "failure_timeouts" patience: Vec<(ServerId, Span)>,
     /// Loads, spares, and the metaserver's automatic decisions.
     10 "load" elastic: ElasticReport,
+    /// The active metaserver and the standbys; empty unless the state is in etcd.
+    14 "metaservers" metaservers: Vec<MetaserverStatus>,
 }
 
 /// A section that the reader could not get.

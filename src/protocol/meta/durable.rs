@@ -25,6 +25,8 @@ pub enum MetaRecord {
     Loss(LossRow),
     Drain(DrainRow),
     Membership(ServerId, Membership),
+    /// The time of the newest backup, in seconds since 1970.
+    LastBackup(u64),
 }
 
 /// Whether an administrator wants a server to hold nothing.

@@ -28,6 +28,7 @@ enum RowKey {
     Loss(KeySet),
     Drain(ServerId),
     Membership(ServerId),
+    LastBackup,
 }
 
 #[derive(Clone, Debug, Default, Hash)]
@@ -38,6 +39,7 @@ pub(super) struct Ledger {
     losses: BTreeMap<KeySet, LossRow>,
     drained: BTreeSet<ServerId>,
     memberships: BTreeMap<ServerId, Membership>,
+    last_backup: Option<u64>,
     /// Empty until the key sets are created, then one for each, in order: every pass looks at all
     /// of them.
     sets: Vec<SetRow>,
@@ -85,6 +87,7 @@ impl Ledger {
                 MetaRecord::Membership(server, membership) => {
                     ledger.memberships.insert(server, membership);
                 }
+                MetaRecord::LastBackup(at) => ledger.last_backup = Some(at),
                 MetaRecord::Drain(row) if row.drained => {
                     ledger.drained.insert(row.server);
                 }
@@ -122,6 +125,7 @@ impl Ledger {
             RowKey::Disk(id) => self.disks.get(&id).cloned().map(MetaRecord::Disk),
             RowKey::Loss(set) => self.losses.get(&set).cloned().map(MetaRecord::Loss),
             RowKey::Membership(id) => Some(MetaRecord::Membership(id, self.membership(id))),
+            RowKey::LastBackup => self.last_backup.map(MetaRecord::LastBackup),
             RowKey::Drain(server) => {
                 let drained = self.drained.contains(&server);
                 Some(MetaRecord::Drain(DrainRow { server, drained }))
@@ -187,6 +191,7 @@ impl Ledger {
             .chain(memberships)
             .chain(disks)
             .chain(losses)
+            .chain(self.last_backup.map(MetaRecord::LastBackup))
             .chain(drained.map(MetaRecord::Drain))
             .collect()
     }
@@ -202,6 +207,14 @@ impl Ledger {
         self.dirty.extend(self.memberships.keys().copied().map(RowKey::Membership));
         self.dirty.extend(self.sets.iter().map(|row| RowKey::Set(row.set)));
         self.dirty.extend(recoveries.into_iter().map(RowKey::Recovery));
+    }
+
+    /// Records the time of a backup, unless a newer one is known.
+    pub(super) fn note_backup(&mut self, at: u64) {
+        if self.last_backup < Some(at) {
+            self.last_backup = Some(at);
+            self.dirty.insert(RowKey::LastBackup);
+        }
     }
 
     /// Whether an administrator wants `server` to hold nothing.

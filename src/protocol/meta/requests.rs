@@ -57,7 +57,6 @@ impl MetaServer {
             ClusterRequest::OwnSpace
             | ClusterRequest::Credentials
             | ClusterRequest::Endings
-            | ClusterRequest::BackedUp { .. }
             | ClusterRequest::Restart { .. }
             | ClusterRequest::RestartSelf { .. }
             | ClusterRequest::Lifetimes { .. }
@@ -80,7 +79,11 @@ impl MetaServer {
             {
                 (ClusterAnswer::Refused(ClusterRefusal::NotAdministrator), false)
             }
-            ClusterRequest::StopCluster { .. } => {
+            ClusterRequest::BackedUp { at } if admin => {
+                self.ledger.note_backup(at);
+                (ClusterAnswer::Noted, false)
+            }
+            ClusterRequest::StopCluster { .. } | ClusterRequest::BackedUp { .. } => {
                 (ClusterAnswer::Refused(ClusterRefusal::NotAdministrator), false)
             }
             ClusterRequest::Revive { .. }

@@ -14,6 +14,7 @@ mod import;
 mod lease;
 mod lock;
 mod losses;
+mod metaservers;
 mod migrate;
 mod moves;
 mod operate;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::certificates::Certificates;
-use super::{losses, report, shortages};
+use super::{losses, metaservers, report, shortages};
 use crate::clock;
 use crate::protocol::message::{ElasticReport, Ending, Overview, OwnSpace};
 use crate::protocol::meta::durable::{Recovery, Step};
@@ -94,6 +94,7 @@ pub(super) fn table(overview: &Overview, all_sets: bool) -> String {
             of_server(&overview.spaces, it.id).as_ref().map_or("-".to_owned(), space)
         );
     }
+    text.push_str(&metaservers::table(&overview.metaservers));
     if let Some(own) = &overview.own {
         text.push_str(&own_line(own));
     }
@@ -336,6 +337,7 @@ pub(super) fn json(overview: &Overview) -> Value {
             "waits_for_room": own.waits,
             "certificate": certificates.map(Certificates::metaserver),
         })),
+        "metaservers": overview.metaservers.iter().map(metaservers::json).collect::<Vec<Value>>(),
         "sets": sets,
         "shortages": overview.shortages.iter().map(shortages::json).collect::<Vec<Value>>(),
         "recoveries": status.recoveries.iter().map(recovery).collect::<Vec<Value>>(),

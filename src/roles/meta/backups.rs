@@ -1,7 +1,8 @@
 //! When the cluster was last backed up, for the metrics.
 //!
-//! The commands that back up tell it. It is in the state directory of the metaserver that was
-//! active, because no decision depends on it.
+//! Backup commands report the time, and the state machine stores it in a row, so that it survives a
+//! takeover. A copy in the state directory is what earlier versions read and write. It also
+//! outlasts a restore of etcd, and a report that the state machine had to refuse.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -9,7 +10,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use tokio::sync::{mpsc, oneshot};
+
+use super::clients::Asked;
 use crate::persist::{self, Access, Lasting};
+use crate::protocol::message::ClusterRequest;
+use crate::protocol::meta::durable::MetaRecord;
 
 const NAME: &str = "backup";
 
@@ -27,6 +33,21 @@ impl Backups {
         let path = state.join(NAME);
         let newest = read(&path).unwrap_or(0);
         Backups { path, newest: Arc::new(newest.into()) }
+    }
+
+    /// Adopts the time in `records`, or submits the file's time if that is newer.
+    pub fn merge(&self, records: &[MetaRecord], requests: &mpsc::Sender<Asked>) {
+        let stored = records.iter().find_map(|record| match record {
+            MetaRecord::LastBackup(at) => Some(*at),
+            _ => None,
+        });
+        let stored = stored.unwrap_or(0);
+        let at = self.newest.fetch_max(stored, Relaxed);
+        if at > stored {
+            let (request, reply) = (ClusterRequest::BackedUp { at }, oneshot::channel().0);
+            // The queue is new, so it has room.
+            let _ = requests.try_send(Asked { request, admin: true, reply });
+        }
     }
 
     /// There is a backup of this time.
@@ -73,6 +94,19 @@ mod tests {
         [5, 9, 7].into_iter().for_each(|at| backups.note(at));
         assert_eq!((backups.newest(), Backups::find(&folder).newest()), (Some(9), Some(9)));
         std::fs::remove_dir_all(&folder).expect("it is there");
+    }
+
+    #[test]
+    fn the_newer_of_the_row_and_the_file_counts() {
+        for (row, newest, submitted) in [(9, 9, None), (7, 7, None), (5, 7, Some(7))] {
+            let state = tempfile::tempdir().expect("a temporary directory");
+            Backups::find(state.path()).note(7);
+            let (backups, (requests, mut inbox)) = (Backups::find(state.path()), mpsc::channel(1));
+            backups.merge(&[MetaRecord::LastBackup(row)], &requests);
+            assert_eq!(backups.newest(), Some(newest));
+            let request = inbox.try_recv().ok().map(|it| it.request);
+            assert_eq!(request, submitted.map(|at| ClusterRequest::BackedUp { at }));
+        }
     }
 
     #[test]

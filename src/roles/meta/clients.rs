@@ -17,6 +17,7 @@ use super::SharedView;
 use super::backups::Backups;
 use super::certified::Certified;
 use super::endings::Endings;
+use super::standbys::Standbys;
 use crate::identity::{Identity, PartyRole};
 use crate::net::{
     self, Acceptor, CloseReason, Connection, Endpoint, EndpointOptions, FrameHandler, Lane,
@@ -65,6 +66,7 @@ pub struct ProcessFacts {
     pub own_space: Gauge,
     pub certified: Certified,
     pub endings: Endings,
+    pub standbys: Standbys,
 }
 
 impl ProcessFacts {
@@ -73,6 +75,7 @@ impl ProcessFacts {
         overview.own = Some(self.own_space.measure());
         overview.certificates = Some(self.certified.report());
         overview.endings = self.endings.report();
+        overview.metaservers = self.standbys.report();
     }
 }
 
@@ -196,9 +199,8 @@ impl FrameHandler for ClientReader {
         if let ClusterRequest::BackedUp { at } = request
             && self.admin
         {
+            // The state machine answers, once the time is durable.
             self.backups.note(at);
-            answer(&self.connection, id, ClusterAnswer::Noted);
-            return Ok(());
         }
         if request == ClusterRequest::Endings {
             answer(&self.connection, id, ClusterAnswer::Endings(self.facts.endings.report()));

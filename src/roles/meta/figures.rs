@@ -9,8 +9,9 @@ use tokio::sync::{mpsc, oneshot};
 use super::backups::Backups;
 use super::certified::Certified;
 use super::clients::Asked;
+use super::standbys::Standbys;
 use crate::metrics::{Sheet, Source};
-use crate::protocol::message::{ClusterAnswer, ClusterRequest, Overview};
+use crate::protocol::message::{ClusterAnswer, ClusterRequest, MetaserverState, Overview};
 use crate::protocol::meta::{ServerState, SetStatus, Status};
 use crate::protocol::view::SetState;
 use crate::roles::{client, safety};
@@ -28,6 +29,7 @@ pub struct Cluster {
     pub backups: Backups,
     /// How often a server fell silent.
     pub silences: Arc<AtomicU64>,
+    pub standbys: Standbys,
 }
 
 impl Cluster {
@@ -71,6 +73,12 @@ impl Source for Cluster {
             let help = "When the cluster was last backed up, in seconds since 1970";
             sheet.gauge("last_backup_seconds", help, at as f64);
         }
+        let metaservers = self.standbys.report().into_iter().map(|it| {
+            let is_up = matches!(it.state, MetaserverState::Active | MetaserverState::Standby);
+            (label("metaserver", it.id), f64::from(u8::from(is_up)))
+        });
+        let help = "1 if the metaserver is active, or is registered in etcd as a standby";
+        sheet.gauges("metaserver_up", help, metaservers);
         let Some(overview) = self.ask_overview().await else { return sheet };
         let status = &overview.status;
 

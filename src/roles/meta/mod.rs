@@ -23,6 +23,7 @@ mod hooks;
 mod journal;
 mod knock;
 mod listing;
+mod probes;
 mod quotas;
 mod rebuild;
 mod restart;
@@ -30,6 +31,7 @@ mod rows;
 mod shell;
 mod sizes;
 mod spawn;
+mod standbys;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -39,7 +41,6 @@ use arc_swap::ArcSwap;
 
 use crate::clock;
 use crate::config::{ClusterConfig, Engine};
-use crate::metrics;
 use crate::net::LiveCredentials;
 use crate::process::notify::Watchdog;
 use crate::process::{self, inherited, open_files};
@@ -47,7 +48,7 @@ use crate::protocol::meta::MetaSettings;
 use crate::protocol::meta::durable::MetaRecord;
 use crate::protocol::types::ClusterId;
 use crate::protocol::view::View;
-use crate::roles::{finish_logs, place};
+use crate::roles::finish_logs;
 use crate::store::journal::JournalError;
 use rows::Rows;
 
@@ -63,32 +64,31 @@ pub(super) type SharedView = Arc<ArcSwap<View>>;
 ///
 /// # Errors
 /// The metaserver cannot start, or its durable state fails. The message says what to do.
-pub fn run(config: &ClusterConfig) -> Result<()> {
+pub fn run(config: &ClusterConfig, id: Option<u16>) -> Result<()> {
     // A standby needs no reload: it follows its certificate files.
     inherited::survive_hangup().context("cannot handle SIGHUP")?;
     open_files::raise();
     let credentials = credentials(config)?;
     process::remember_program();
+    let probes = probes::Probes::start(config).context("cannot serve probes")?;
+    let (standbys, standing_by) =
+        standbys::Standbys::start(config, id).context("cannot register as a standby")?;
     let Rows { state, store, records, term } = Rows::open(config)?;
+    drop(standing_by);
     report_differences(config, &records)?;
     let settings = settings(config, new_cluster(config)?);
-    let (clients, control) =
+    let (mut clients, control) =
         parts(config, credentials, state.reset_seed()?, settings, records, journal::start(store)?);
-    if let Some(address) = config.metrics() {
-        let (requests, certified) = (clients.requests.clone(), clients.facts.certified.clone());
-        let backups = clients.backups.clone();
-        metrics::start(
-            address,
-            place::shown(config),
-            figures::Cluster {
-                name: config.name().to_owned(),
-                requests,
-                certified,
-                backups,
-                silences: control.silences.clone(),
-            },
-        );
-    }
+    clients.facts.standbys = standbys.clone();
+    let cluster = figures::Cluster {
+        name: config.name().to_owned(),
+        requests: clients.requests.clone(),
+        certified: clients.facts.certified.clone(),
+        backups: clients.backups.clone(),
+        silences: control.silences.clone(),
+        standbys,
+    };
+    probes.activate(config, cluster);
     clients.start().context("cannot serve clients")?;
     tracing::info!(process = std::process::id(), control = %config.meta().listen,
         clients = %config.meta().client_listen, "metaserver starts");
@@ -163,10 +163,12 @@ fn parts(
     let (requests, inbox) = tokio::sync::mpsc::channel(clients::REQUESTS_WAITING_MAX);
     let certified = certified::Certified::new(credentials.clone());
     let endings = endings::Endings::default();
+    let backups = backups::Backups::find(&config.meta().state);
+    backups.merge(&records, &requests);
     let clients = clients::Clients {
         address: config.meta().client_listen,
         credentials: credentials.clone(),
-        backups: backups::Backups::find(&config.meta().state),
+        backups,
         reset_seed,
         view: view.clone(),
         requests,
@@ -179,6 +181,7 @@ fn parts(
             },
             certified: certified.clone(),
             endings: endings.clone(),
+            standbys: standbys::Standbys::default(),
         },
     };
     let config = config.clone();

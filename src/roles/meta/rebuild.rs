@@ -122,6 +122,7 @@ fn is_empty(records: &[MetaRecord]) -> bool {
         // A metaserver that was started without its state, and refused every server, leaves this
         // row.
         MetaRecord::Cluster(row) => !row.born,
+        MetaRecord::LastBackup(_) => true,
         MetaRecord::Server(_)
         | MetaRecord::Set(_)
         | MetaRecord::Recovery(_)

@@ -25,8 +25,8 @@ const OVERLOADED: Failure = Failure { code: 8, message: "etcdserver: too many re
 const FULL: Failure = Failure { code: 8, message: "etcdserver: mvcc: database space exceeded" };
 
 /// A cluster of which no process runs, and its etcd.
-struct Setup {
-    made: TestCluster,
+pub(super) struct Setup {
+    pub made: TestCluster,
     double: Arc<Mutex<Double>>,
 }
 
@@ -41,7 +41,7 @@ fn cluster(endpoints: Vec<String>) -> TestCluster {
 }
 
 impl Setup {
-    fn new() -> Setup {
+    pub fn new() -> Setup {
         let (url, double) = Double::start();
         Setup { made: cluster(vec![url]), double }
     }
@@ -50,7 +50,7 @@ impl Setup {
         self.double.lock().expect("the double has not panicked")
     }
 
-    fn open(&self) -> EtcdRows {
+    pub fn open(&self) -> EtcdRows {
         self.open_with(|_| {})
     }
 

@@ -5,6 +5,7 @@
 
 mod double;
 mod faults;
+mod standbys;
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

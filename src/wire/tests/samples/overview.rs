@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::protocol::message::{
-    CredentialFacts, CredentialsReport, ElasticReport, Ending, LostWrites, Next, Overview,
-    OwnSpace, SetLoss, Shortage,
+    CredentialFacts, CredentialsReport, ElasticReport, Ending, LostWrites, MetaserverState,
+    MetaserverStatus, Next, Overview, OwnSpace, SetLoss, Shortage,
 };
 use crate::protocol::space::{Level, Resource, Space};
 
@@ -25,6 +25,8 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     let [status, words, log] = ["exit status: 3", "why", "log"].map(str::to_owned);
     let ending = Ending { server, process: 77, status, words, log };
     let elastic = ElasticReport { spares: vec![server], ..ElasticReport::default() };
+    let (address, state) = (Some("meta-2:4700".to_owned()), MetaserverState::Standby);
+    let standby = MetaserverStatus { id: 2, address, state, process: Some(77) };
     vec![
         ("meta_request.overview", Message::ClusterRequest(ClusterRequest::Overview)),
         ("overview.status", with(|it| it.status.version = ViewVersion(5))),
@@ -37,5 +39,6 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ("overview.endings", with(|it| it.endings = vec![ending])),
         ("overview.patience", with(|it| it.patience = vec![(server, Span::from_millis(250))])),
         ("overview.elastic", with(|it| it.elastic = elastic)),
+        ("overview.metaservers", with(|it| it.metaservers = vec![standby])),
     ]
 }

@@ -1,0 +1,82 @@
+//! The registry of running standbys, which is for monitoring only: no decision depends on it.
+//!
+//! A standby keeps the key `PREFIX/CLUSTER+/standbys/ID` under a lease. So a registered standby is
+//! a process that runs and reaches etcd. The key is outside `PREFIX/CLUSTER/`, because version
+//! 0.1.0 refuses to start if it finds an unknown key there.
+
+use serde_json::{Value, json};
+
+use super::api::{Api, Put};
+use super::error::CallError;
+use crate::config::{ClusterConfig, Etcd};
+
+/// The TTL of a registration, which survives an etcd leader election.
+const TTL_SECONDS: u64 = 5;
+
+/// What a standby publishes about itself.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Registration {
+    pub id: u16,
+    /// The process ID on the standby's machine.
+    pub process: u32,
+}
+
+/// A connection to the registry.
+#[derive(Debug)]
+pub struct Registry {
+    api: Api,
+    prefix: String,
+    /// The lease of this process's registration.
+    lease: Option<String>,
+}
+
+impl Registry {
+    /// # Errors
+    /// A certificate or key file cannot be used.
+    pub fn new(config: &ClusterConfig, etcd: &Etcd) -> Result<Registry, String> {
+        let prefix = format!("{}{}+/standbys/", etcd.prefix, config.name());
+        Ok(Registry { api: Api::new(config, etcd)?, prefix, lease: None })
+    }
+
+    /// Renews the registration, or creates it if it is missing. Call this every second.
+    ///
+    /// # Errors
+    /// A call to etcd failed.
+    pub fn renew(&mut self, own: &Registration) -> Result<(), CallError> {
+        let key = format!("{}{}", self.prefix, own.id);
+        let lease = match &self.lease {
+            Some(lease) if self.api.keep_alive(lease)? => {
+                // A lease can outlive its key, for example in a snapshot restore.
+                if self.api.read(&key)?.iter().any(|it| it.key == key.as_bytes()) {
+                    return Ok(());
+                }
+                lease
+            }
+            _ => self.lease.insert(self.api.grant(TTL_SECONDS)?.0),
+        };
+        let value = json!({ "process": own.process }).to_string();
+        let put = Put { key: &key, value: value.as_bytes(), lease: Some(lease) };
+        self.api.transact(&[], &[put]).map(drop)
+    }
+
+    /// Removes this process's registration. If that fails, the registration expires.
+    pub fn withdraw(&mut self) {
+        if let Some(Err(error)) = self.lease.take().map(|lease| self.api.revoke(&lease)) {
+            tracing::debug!("the standby's registration is left to expire: {error}");
+        }
+    }
+
+    /// All registered standbys. Keys that are not registrations are ignored.
+    ///
+    /// # Errors
+    /// The call to etcd failed.
+    pub fn list(&self) -> Result<Vec<Registration>, CallError> {
+        let found = self.api.read(&self.prefix)?;
+        let parsed = found.iter().filter_map(|it| {
+            let id = std::str::from_utf8(&it.key).ok()?.strip_prefix(&self.prefix)?.parse().ok()?;
+            let value: Value = serde_json::from_slice(&it.value).ok()?;
+            Some(Registration { id, process: value["process"].as_u64()?.try_into().ok()? })
+        });
+        Ok(parsed.collect())
+    }
+}
