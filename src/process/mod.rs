@@ -40,6 +40,9 @@ pub use state_dir::{KnownCluster, OwnIdentity, StateDir, StateError};
 #[cfg(test)]
 mod tests;
 
+/// The environment variable that `start_over` sets.
+const RESTARTED: &str = "TANDEM_RESTARTED";
+
 /// The longest answer to `--version` that is read.
 const VERSION_BYTES_MAX: u64 = 256;
 
@@ -79,9 +82,17 @@ pub fn next_version() -> io::Result<String> {
 #[must_use]
 pub fn start_over() -> io::Error {
     match spawner::own_program() {
-        Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).exec(),
+        Ok(program) => {
+            Command::new(program).args(std::env::args_os().skip(1)).env(RESTARTED, "1").exec()
+        }
         Err(error) => error,
     }
+}
+
+/// Whether `start_over` started this process, so that it has run before.
+#[must_use]
+pub fn has_started_over() -> bool {
+    std::env::var_os(RESTARTED).is_some()
 }
 
 /// Identifies a process among all past and future ones of this machine.

@@ -11,13 +11,16 @@ use anyhow::{Result, bail, ensure};
 
 use crate::config::ClusterConfig;
 use crate::etcd::{self, EtcdRows, News, Term};
-use crate::process::{StateDir, StateError, notify};
+use crate::process::{self, StateDir, StateError, notify};
 use crate::protocol::meta::durable::MetaRecord;
 use crate::store::durable::log;
 use crate::store::journal::{Journal, JournalError, release_reserve};
 use crate::store::rows::MetaStore;
 
 const WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The pause after etcd has refused a metaserver that must keep running.
+const REFUSED_RETRY: Duration = Duration::from_secs(1);
 
 /// The rows of a cluster, open.
 pub struct Rows {
@@ -46,7 +49,7 @@ impl Rows {
             return Ok(Rows { state, store: Box::new(journal), records, term: None });
         }
         let state = StateDir::lock(path)?;
-        let rows = feeding_watchdog(|| EtcdRows::open(config, &own_name(config), stand_by()))??;
+        let rows = feeding_watchdog(|| open_in_etcd(config))??;
         let (term, records) = (rows.term(), rows.records());
         if records.is_empty() && Journal::is_in(path) {
             term.resign();
@@ -71,6 +74,29 @@ impl Rows {
 /// What others read while this metaserver is active.
 pub fn own_name(config: &ClusterConfig) -> String {
     format!("the metaserver at {}, process {}", config.meta().listen, std::process::id())
+}
+
+/// Waits for a term. A refusal ends only a new process, where it indicates wrong settings. Later
+/// it is likely temporary, as during the rotation of a password or a certificate.
+fn open_in_etcd(config: &ClusterConfig) -> Result<EtcdRows, JournalError> {
+    let (mut has_run, mut logged) = (process::has_started_over(), String::new());
+    loop {
+        let mut log = stand_by();
+        let report = |news| {
+            has_run |= matches!(news, News::Active(_));
+            log(news)
+        };
+        match EtcdRows::open(config, &own_name(config), report) {
+            Err(JournalError::Etcd { detail, .. }) if has_run => {
+                if detail != logged {
+                    tracing::error!("cannot use etcd yet: {detail}; retrying");
+                    logged = detail;
+                }
+                thread::sleep(REFUSED_RETRY);
+            }
+            outcome => return outcome,
+        }
+    }
 }
 
 /// Feeds the service manager's watchdog during `wait`, whose calls to etcd all have timeouts but

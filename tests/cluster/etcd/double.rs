@@ -96,6 +96,11 @@ impl Double {
         self.tokens.fill(0);
     }
 
+    pub fn end_leases(&mut self) {
+        let now = clock::now();
+        self.leases.values_mut().for_each(|end| *end = now);
+    }
+
     fn now(&self) -> &Keys {
         self.revisions.last().expect("the first is there from the start")
     }

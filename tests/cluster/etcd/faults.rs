@@ -208,3 +208,24 @@ fn a_standby_feeds_the_watchdog_while_etcd_is_silent() {
     let log = std::fs::read_to_string(made.cluster.directory().join("logs/meta-2.log"));
     assert!(!log.expect("a log").contains("retrying"), "it was fed only between calls");
 }
+
+#[test]
+fn a_metaserver_that_steps_down_retries_while_its_password_is_unusable() {
+    let mut setup = Setup::new();
+    let log = setup.made.cluster.directory().join("logs/meta.log");
+    let until_logged = |words: &str, times: usize| {
+        wait::until(words, WHOLE, || {
+            let text = std::fs::read_to_string(&log).map_err(|error| error.to_string())?;
+            if text.matches(words).count() >= times { Ok(()) } else { Err(text) }
+        });
+    };
+    setup.made.cluster.start_metaserver(1, None).expect("it starts");
+    until_logged("metaserver starts", 1);
+    // The running process has a token, but the restarted one has to authenticate.
+    let password = setup.made.folder.join("password");
+    std::fs::remove_file(&password).expect("a password file");
+    setup.etcd().end_leases();
+    until_logged("cannot use etcd yet", 1);
+    std::fs::write(&password, PASSWORD).expect("a password file");
+    until_logged("metaserver starts", 2);
+}
