@@ -153,6 +153,14 @@ impl Asks {
         }
     }
 
+    /// Ends the questions that have no link, because this client is revoked.
+    pub(super) fn on_revoked(&mut self, reason: &str) {
+        let has_no_link = |ask: &Ask| matches!(ask.state, State::Idle { .. } | State::Dialling(_));
+        for (_, ask) in self.asks.extract_if(.., |_, ask| has_no_link(ask)) {
+            ask.fail(reason.to_owned());
+        }
+    }
+
     pub(super) fn on_answer(
         &mut self,
         id: u64,

@@ -41,7 +41,8 @@ impl Error {
         }
     }
 
-    /// Whether the rules of the cluster (`[access]`) do not allow this client to do that.
+    /// Whether the rules of the cluster (`[access]`) do not allow this client to do that, or the
+    /// client is revoked (`Client::revocation`).
     #[must_use]
     pub fn is_forbidden(&self) -> bool {
         self.refusal() == Some(&Refusal::FORBIDDEN)
@@ -160,7 +161,7 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &Refusal) -> fmt::Result {
     match refusal {
         refusal if refusal.is_forbidden() => f.write_str(
             "this client may not do that with such a key; an administrator can allow it under \
-             [access] in cluster.toml",
+             [access] in cluster.toml, unless this client is revoked",
         ),
         refusal if *refusal == Refusal::OVER_QUOTA => f.write_str(
             "this client has stored all that it may; delete keys, or have an administrator raise \

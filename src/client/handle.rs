@@ -23,8 +23,8 @@ use super::snapshot::Snapshot;
 use crate::clock;
 use crate::protocol::limits::KEY_SETS_MAX;
 use crate::protocol::message::{
-    Answer, ClusterAnswer, ClusterRefusal, ClusterRequest, Expect, Fate, MetaAnswer, MetaRequest,
-    Operation,
+    Answer, CertificateId, ClusterAnswer, ClusterRefusal, ClusterRequest, Expect, Fate, MetaAnswer,
+    MetaRequest, Operation, Refusal,
 };
 use crate::protocol::placement::Spread;
 use crate::protocol::session::{NotDone, Outcome, SessionSettings};
@@ -143,6 +143,20 @@ impl Client {
     #[must_use]
     pub fn last_failure(&self) -> Option<String> {
         self.shared.mailbox.failure()
+    }
+
+    /// The cluster's explanation, if it refuses this client because its certificate is revoked or
+    /// its identity was removed. Operations then fail without waiting for their timeout, and
+    /// `Error::is_forbidden` is true. The next successful connection clears it.
+    #[must_use]
+    pub fn revocation(&self) -> Option<String> {
+        self.shared.mailbox.revocation()
+    }
+
+    /// The ID of the certificate that the metaserver showed in the latest connection to it.
+    #[must_use]
+    pub fn metaserver_certificate(&self) -> Option<CertificateId> {
+        self.shared.mailbox.metaserver_certificate()
     }
 
     /// Waits until the client has stopped, and returns why. A client stops by itself only if its
@@ -518,6 +532,9 @@ impl Session {
             let what = what.to_owned();
             if client.shared.mailbox.is_closed() {
                 return super::Error::Closed { what, sent: false };
+            }
+            if client.revocation().is_some() {
+                return super::Error::NotDone { what, why: NotDone::Refused(Refusal::FORBIDDEN) };
             }
             let waiting = crate::protocol::session::Waiting::Primary;
             super::Error::NotDone { what, why: NotDone::Deadline { waiting, refusal: None } }

@@ -8,7 +8,7 @@ use super::asks::AskReply;
 use super::handle::ReadFrom;
 use super::pipeline::Batch;
 use super::pool::SessionSlot;
-use crate::protocol::message::{ClusterRequest, Operation};
+use crate::protocol::message::{CertificateId, ClusterRequest, Operation};
 use crate::protocol::session::{CallId, Outcome, SessionInput, SessionSettings};
 use crate::protocol::time::Time;
 use crate::protocol::types::KeySet;
@@ -127,6 +127,9 @@ pub(super) struct Mailbox {
     on_close: Notify,
     /// Why the last dial failed.
     failure: Mutex<Option<String>>,
+    /// Why the cluster refuses this client, if a dial was refused and none has succeeded since.
+    revocation: Mutex<Option<String>>,
+    metaserver_certificate: Mutex<Option<CertificateId>>,
 }
 
 impl Default for Mailbox {
@@ -136,6 +139,8 @@ impl Default for Mailbox {
             notify: Notify::new(),
             on_close: Notify::new(),
             failure: Mutex::default(),
+            revocation: Mutex::default(),
+            metaserver_certificate: Mutex::default(),
         }
     }
 }
@@ -186,6 +191,22 @@ impl Mailbox {
 
     pub(super) fn set_failure(&self, failure: Option<String>) {
         *self.failure.lock().unwrap_or_else(PoisonError::into_inner) = failure;
+    }
+
+    pub(super) fn revocation(&self) -> Option<String> {
+        self.revocation.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(super) fn set_revocation(&self, reason: Option<String>) {
+        *self.revocation.lock().unwrap_or_else(PoisonError::into_inner) = reason;
+    }
+
+    pub(super) fn metaserver_certificate(&self) -> Option<CertificateId> {
+        *self.metaserver_certificate.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn set_metaserver_certificate(&self, id: CertificateId) {
+        *self.metaserver_certificate.lock().unwrap_or_else(PoisonError::into_inner) = Some(id);
     }
 
     /// Takes all commands, oldest first, into an empty `into`.

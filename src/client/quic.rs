@@ -17,6 +17,7 @@ use super::probe::{PROBE, Traffic};
 use super::sockets::Sockets;
 use super::transport::{Endpoint, Event, Events, Transport};
 use crate::clock;
+use crate::identity::PartyRole;
 use crate::net::{
     self, CloseReason, Connection, EndpointOptions, FrameHandler, Lane, LiveCredentials, SendError,
 };
@@ -116,6 +117,7 @@ impl Transport for QuicTransport {
                 let names = names.join(" and ");
                 format!("{identity} at {names}: {error}")
             };
+            let shown = sockets.certificate();
             let dialled =
                 dials.dial(door, peer.is_none(), dial, |error| events.delay(say(error))).await;
             let reason = match dialled {
@@ -133,6 +135,9 @@ impl Transport for QuicTransport {
                     ))
                 }
                 Ok(connection) => {
+                    if identity.role == PartyRole::Meta {
+                        events.metaserver_certificate.set(connection.certificate().map(|it| it.id));
+                    }
                     let ack = connection.ack();
                     let (from, bases) = (ack.from, ack.bases.clone());
                     let traffic = Rc::new(Traffic::default());
@@ -164,7 +169,15 @@ impl Transport for QuicTransport {
                     connection.close(CloseReason::Done);
                     reason.to_string()
                 }
-                Err(error) => say(&error),
+                Err(error) => {
+                    // If the certificate was renewed during the dial, the next dial may succeed.
+                    if let Some(reason) = error.revocation()
+                        && shown == sockets.certificate()
+                    {
+                        events.on_revoked(reason);
+                    }
+                    say(&error)
+                }
             };
             questions.borrow_mut().remove(&link);
             links.borrow_mut().retain(|(known, _)| *known != link);

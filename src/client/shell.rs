@@ -151,6 +151,9 @@ impl<T: Transport> Shell<T> {
                 // Servers of older versions do not notify a watch of a failover.
                 self.finder.begin(turn);
             }
+            if let Some(id) = events.metaserver_certificate.take() {
+                mailbox.set_metaserver_certificate(id);
+            }
             // Before the events, because one of them may be the end of the answer's link.
             for (link, id, answer) in events.take_answers() {
                 self.on_answer(turn, link, id, answer);
@@ -158,6 +161,10 @@ impl<T: Transport> Shell<T> {
             for event in reported.drain(..) {
                 self.note_failure(mailbox, &event);
                 self.on_event(turn, event);
+            }
+            if let Some(reason) = events.take_revocation() {
+                mailbox.set_revocation(Some(reason.clone()));
+                self.on_revoked(turn, &reason);
             }
             if let Some(reason) = self.replaced.take() {
                 mailbox.set_failure(Some(reason));
@@ -198,9 +205,24 @@ impl<T: Transport> Shell<T> {
         }
     }
 
+    /// Fails everything that waits for a link. The client keeps running, so that it recovers with a
+    /// new certificate, or when its identity is restored.
+    fn on_revoked(&mut self, now: Time, reason: &str) {
+        for slot in self.slots() {
+            self.feed(now, slot, SessionInput::Revoked);
+        }
+        self.asks.on_revoked(reason);
+        for (_, reply) in self.views.drain(..) {
+            let _ = reply.send(Err(reason.to_owned()));
+        }
+    }
+
     /// Keeps the reason why a dial failed, to show it to people. A refused certificate is reported
     /// nowhere else.
     fn note_failure(&self, mailbox: &Mailbox, event: &Event) {
+        if let Event::Up { .. } = event {
+            mailbox.set_revocation(None);
+        }
         if let Event::Down { link, reason } = event
             && !self.pool.is_up(*link)
         {

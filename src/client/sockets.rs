@@ -6,6 +6,7 @@ use std::cell::OnceCell;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use crate::net::{Endpoint, EndpointOptions, HandshakeError, LiveCredentials};
+use crate::protocol::message::CertificateId;
 
 pub(super) struct Sockets {
     credentials: LiveCredentials,
@@ -34,6 +35,11 @@ impl Sockets {
         let bound = Endpoint::bind(any, self.credentials.clone(), self.options.clone())
             .map_err(|error| HandshakeError::NotStarted(error.to_string()))?;
         Ok(socket.get_or_init(|| bound))
+    }
+
+    /// The ID of the certificate that a dial would show now.
+    pub(super) fn certificate(&self) -> CertificateId {
+        self.credentials.now().certificate().id
     }
 
     /// The sockets that have been bound.

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use super::restraint::Restraint;
 use crate::identity::{Identity, PartyRole};
 use crate::protocol::message::{
-    Answer, ClusterAnswer, ClusterRequest, MetaAnswer, MetaRequest, Request,
+    Answer, CertificateId, ClusterAnswer, ClusterRequest, MetaAnswer, MetaRequest, Request,
 };
 use crate::protocol::types::{ClusterId, KeySet, LinkId, Member, Revision, ServerId};
 
@@ -92,6 +92,9 @@ pub struct Events {
     delay: Rc<RefCell<Option<String>>>,
     answers: Rc<RefCell<Vec<(LinkId, u64, ClusterAnswer)>>>,
     silence: Rc<Cell<bool>>,
+    revocation: Rc<RefCell<Option<String>>>,
+    /// The certificate of the metaserver in a new connection, until the client's loop takes it.
+    pub(super) metaserver_certificate: Rc<Cell<Option<CertificateId>>>,
     /// The cluster of the client's first view.
     pub(super) cluster: Rc<Cell<Option<ClusterId>>>,
     pub(super) restraint: Restraint,
@@ -126,6 +129,15 @@ impl Events {
 
     pub(super) fn take_delay(&self) -> Option<String> {
         self.delay.borrow_mut().take()
+    }
+
+    /// Reports that a dial was refused because this client is revoked. Its `Event::Down` follows.
+    pub(super) fn on_revoked(&self, reason: String) {
+        *self.revocation.borrow_mut() = Some(reason);
+    }
+
+    pub(super) fn take_revocation(&self) -> Option<String> {
+        self.revocation.borrow_mut().take()
     }
 
     /// Reports that a link has owed an answer for long, and is silent.

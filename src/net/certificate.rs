@@ -4,11 +4,15 @@
 
 use std::fmt;
 
+use aws_lc_rs::digest::{SHA256, digest};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use time::OffsetDateTime;
 use time::macros::format_description;
 use x509_parser::extensions::GeneralName;
 
 use crate::identity::Identity;
+use crate::protocol::message::CertificateId;
 
 /// Longest subject or URI that is kept, in characters.
 const TEXT_CHARS_MAX: usize = 200;
@@ -19,6 +23,7 @@ const URIS_MAX: usize = 4;
 /// What a certificate says about its holder.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct PeerCertificate {
+    pub id: CertificateId,
     pub subject: String,
     /// The URIs among its subject alternative names.
     pub uris: Vec<String>,
@@ -41,12 +46,20 @@ impl PeerCertificate {
                 _ => None,
             }
         });
+        let hash = digest(&SHA256, certificate.tbs_certificate.as_ref());
         Some(PeerCertificate {
+            id: CertificateId(hash.as_ref().try_into().ok()?),
             subject: cut(&certificate.subject().to_string()),
             uris: uris.take(URIS_MAX).collect(),
             valid_from: certificate.validity().not_before.timestamp(),
             valid_until: certificate.validity().not_after.timestamp(),
         })
+    }
+
+    /// Reads the first certificate of a PEM file; none if there is no valid one.
+    #[must_use]
+    pub fn from_pem(pem: &[u8]) -> Option<PeerCertificate> {
+        PeerCertificate::parse(&CertificateDer::from_pem_slice(pem).ok()?)
     }
 
     /// The party that the certificate names: its only URI, if that is an identity.
@@ -115,6 +128,10 @@ pub enum Fault {
     WrongParty,
     /// Anything else, in the words of the TLS library.
     Other(String),
+    /// The holder's section was deleted from the cluster settings.
+    Removed,
+    /// The CA was removed from the trusted file while the connection was open.
+    RetiredAuthority,
 }
 
 impl fmt::Display for Fault {
@@ -132,8 +149,38 @@ impl fmt::Display for Fault {
                  it with `tools/certs`"
             }
             Fault::WrongParty => "it belongs to another party; check the address",
+            Fault::Removed => "its holder was removed from the cluster settings",
+            Fault::RetiredAuthority => "its CA is no longer trusted",
             Fault::Other(words) => return write!(f, "{words}; issue it with `tools/certs`"),
         })
+    }
+}
+
+impl CertificateRefusal {
+    /// The explanation for the holder of a certificate that has lost trust.
+    pub(super) fn for_holder(&self) -> Option<String> {
+        let certificate = self.certificate.as_ref()?;
+        let (id, party) = (certificate.id, certificate.identity()?);
+        let (holder, role) = (party.holder(), party.role);
+        match self.fault {
+            Fault::Revoked => {
+                Some(format!("certificate {id} of {holder} is revoked; install a new certificate"))
+            }
+            Fault::Removed => Some(format!(
+                "{holder} was removed from the cluster settings; an administrator can add its \
+                 [[{role}]] section again"
+            )),
+            Fault::RetiredAuthority => Some(format!(
+                "this connection was opened with a certificate of {holder} whose CA is no longer \
+                 trusted"
+            )),
+            Fault::Expired
+            | Fault::NotYetValid
+            | Fault::ForeignAuthority
+            | Fault::NoParty
+            | Fault::WrongParty
+            | Fault::Other(_) => None,
+        }
     }
 }
 

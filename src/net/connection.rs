@@ -24,6 +24,9 @@ use super::certificate::PeerCertificate;
 use super::handshake::certificate_of;
 use super::outgoing::Outgoing;
 use super::reason::CloseReason;
+use super::tls::Side;
+use super::trust::Trust;
+use super::verify::Witness;
 use crate::identity::Identity;
 use crate::protocol::message::{Hello, HelloAck};
 use crate::protocol::time::Span;
@@ -102,6 +105,7 @@ impl std::error::Error for SendError {}
 pub(super) struct Agreed {
     pub(super) quinn: quinn::Connection,
     pub(super) party: Identity,
+    pub(super) trust: Trust,
     pub(super) hello: Hello,
     pub(super) ack: HelloAck,
     pub(super) dialled: bool,
@@ -129,6 +133,7 @@ pub(super) struct Shared {
     pub(super) limits: Limits,
     pub(super) dialled: bool,
     party: Identity,
+    trust: Trust,
     hello: Hello,
     ack: HelloAck,
     queue_bytes_max: usize,
@@ -177,6 +182,7 @@ impl Connection {
             limits: agreed.limits,
             dialled: agreed.dialled,
             party: agreed.party,
+            trust: agreed.trust,
             hello: agreed.hello,
             ack: agreed.ack,
             queue_bytes_max: agreed.queue_bytes_max,
@@ -429,10 +435,21 @@ impl State {
 
 impl Shared {
     pub(super) fn close(&self, reason: CloseReason) -> CloseReason {
-        self.quinn.close(reason.code(), reason.to_string().as_bytes());
+        self.quinn.close(reason.code(), reason.text().as_bytes());
         let mut state = self.state.borrow_mut();
         state.close(reason.clone());
         state.closed.clone().unwrap_or(reason)
+    }
+
+    /// Waits until the peer is no longer trusted, and closes the connection.
+    pub(super) async fn close_when_untrusted(&self) -> CloseReason {
+        let side = if self.dialled { Side::Accepter } else { Side::Dialler };
+        let fault = self.trust.until_lost(&self.quinn, side).await;
+        let remote = self.quinn.remote_address();
+        tracing::debug!(%remote, "closing a connection of {}: {fault}", self.party);
+        let refusal =
+            Witness::new(self.party.to_string()).refuse(certificate_of(&self.quinn), fault);
+        self.close(CloseReason::Party(Box::new(refusal)))
     }
 
     /// Why the connection ended: this side's own reason if it closed the connection, otherwise

@@ -241,7 +241,8 @@ impl Endpoint {
             .quinn
             .connect_with(config, address, NODE_NAME)
             .map_err(|error| not_started(error.to_string()))?;
-        let handshake = Handshake { credentials: &credentials, options: &self.options, witness };
+        let (live, options) = (&self.credentials, &*self.options);
+        let handshake = Handshake { live, credentials: &credentials, options, witness };
         // The wait in the other side's line must not use up the time of the handshake itself.
         let in_line =
             if patience == Patience::Brief { Duration::ZERO } else { patience.answer_max() };
@@ -335,9 +336,10 @@ impl Endpoint {
             Ok(connecting) => connecting,
             Err(words) => return log.on_failed(remote, &HandshakeError::NotStarted(words)),
         };
-        let options = self.options.clone();
+        let (live, options) = (self.credentials.clone(), self.options.clone());
         tokio::task::spawn_local(async move {
-            let handshake = Handshake { credentials: &credentials, options: &options, witness };
+            let handshake =
+                Handshake { live: &live, credentials: &credentials, options: &options, witness };
             let judge = |party: &Identity, hello: &Hello| acceptor.judge(party, hello);
             let accepted =
                 timeout(options.handshake_time_max, handshake.accept(connecting, judge)).await;

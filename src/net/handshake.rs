@@ -5,6 +5,7 @@
 //! arrived.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -18,7 +19,9 @@ use super::endpoint::EndpointOptions;
 use super::lanes::{FirstError, read_first};
 use super::patience::Patience;
 use super::reason::{CloseReason, HandshakeError};
+use super::renewal::LiveCredentials;
 use super::tls::Credentials;
+use super::trust::Trust;
 use super::verify::{self, Witness};
 use crate::clock;
 use crate::identity::Identity;
@@ -41,9 +44,17 @@ const CERTIFICATE_ALERTS: [u8; 9] = [42, 43, 44, 45, 46, 48, 49, 51, 116];
 /// A thread that wakes up this much too late may have received the answer without reading it.
 const LATE: Span = Span::from_millis(20);
 
+/// The other side, after its certificate was accepted.
+struct Peer {
+    party: Identity,
+    trust: Trust,
+}
+
 /// One handshake, for either side.
 pub(super) struct Handshake<'a> {
-    pub(super) credentials: &'a Credentials,
+    pub(super) live: &'a LiveCredentials,
+    /// The value of `live` when the handshake began.
+    pub(super) credentials: &'a Arc<Credentials>,
     pub(super) options: &'a EndpointOptions,
     pub(super) witness: Witness,
 }
@@ -75,12 +86,7 @@ impl Handshake<'_> {
         hello: Hello,
     ) -> Result<Connection, HandshakeError> {
         let quinn = connecting.await.map_err(|error| self.failure(error))?;
-        let certificate = certificate_of(&quinn);
-        match certificate.as_ref().and_then(PeerCertificate::identity) {
-            Some(party) if party == *expected => {}
-            Some(_) => return Err(self.refuse(&quinn, certificate, Fault::WrongParty)),
-            None => return Err(self.refuse(&quinn, certificate, Fault::NoParty)),
-        }
+        let peer = self.identify(&quinn, |party| party == expected, Fault::WrongParty)?;
         if quinn.rtt() > WAITED_IN_LINE {
             sleep(HELLO_PAUSE).await;
         }
@@ -103,7 +109,7 @@ impl Handshake<'_> {
         }
         let ack = wire::decode_hello_ack(&answer).map_err(|error| wrong(&quinn, error))?;
         let control = LaneStream { send, recv, received };
-        Ok(self.agreed(quinn, expected.clone(), hello, ack, true, control))
+        Ok(self.agreed(quinn, peer, hello, ack, true, control))
     }
 
     /// Accepts: waits for the `Hello`, lets `judge` decide, and answers.
@@ -113,12 +119,8 @@ impl Handshake<'_> {
         judge: impl FnOnce(&Identity, &Hello) -> Result<HelloAck, HelloRefusal>,
     ) -> Result<Connection, HandshakeError> {
         let quinn = connecting.await.map_err(|error| self.failure(error))?;
-        let certificate = certificate_of(&quinn);
         let cluster = &self.credentials.identity().cluster;
-        let party = match certificate.as_ref().and_then(PeerCertificate::identity) {
-            Some(party) if party.cluster == *cluster => party,
-            Some(_) | None => return Err(self.refuse(&quinn, certificate, Fault::NoParty)),
-        };
+        let peer = self.identify(&quinn, |party| party.cluster == *cluster, Fault::NoParty)?;
         let (mut send, mut recv) = quinn.accept_bi().await.map_err(|error| self.failure(error))?;
         let mut received = BytesMut::new();
         let decoder = Decoder::new(self.options.limits);
@@ -126,7 +128,7 @@ impl Handshake<'_> {
             .await
             .map_err(|error| self.first_failure(&quinn, error))?;
         let hello = wire::decode_hello(&frame).map_err(|error| wrong(&quinn, error))?;
-        let judged = check_party(&party, &hello).and_then(|()| judge(&party, &hello));
+        let judged = check_party(&peer.party, &hello).and_then(|()| judge(&peer.party, &hello));
         let mut answer = BytesMut::new();
         let encoded = match &judged {
             Ok(ack) => wire::encode_hello_ack(&mut answer, &self.options.limits, ack),
@@ -139,7 +141,7 @@ impl Handshake<'_> {
                 written.map_err(|error| ended(CloseReason::Transport(error.to_string())))?;
                 quinn.set_max_concurrent_bi_streams(self.options.streams_of(hello.purpose));
                 let control = LaneStream { send, recv, received };
-                Ok(self.agreed(quinn, party, hello, ack, false, control))
+                Ok(self.agreed(quinn, peer, hello, ack, false, control))
             }
             Err(refusal) => {
                 // An immediate close could drop the answer. The other side closes the connection
@@ -151,17 +153,38 @@ impl Handshake<'_> {
         }
     }
 
+    /// Checks the holder of the certificate that TLS has verified. A holder that is not `wanted` is
+    /// refused with the fault `unwanted`.
+    fn identify(
+        &self,
+        quinn: &quinn::Connection,
+        wanted: impl FnOnce(&Identity) -> bool,
+        unwanted: Fault,
+    ) -> Result<Peer, HandshakeError> {
+        let certificate = certificate_of(quinn);
+        let peer = match certificate.as_ref().and_then(|it| Some((it.id, it.identity()?))) {
+            Some((id, party)) if wanted(&party) => {
+                Trust::grant(self.live, self.credentials, id, &party)
+                    .map(|trust| Peer { party, trust })
+            }
+            Some(_) => Err(unwanted),
+            None => Err(Fault::NoParty),
+        };
+        peer.map_err(|fault| self.refuse(quinn, certificate, fault))
+    }
+
     fn agreed(
         &self,
         quinn: quinn::Connection,
-        party: Identity,
+        Peer { party, trust }: Peer,
         hello: Hello,
         ack: HelloAck,
         dialled: bool,
         control: LaneStream,
     ) -> Connection {
         let (limits, queue_bytes_max) = (self.options.limits, self.options.queue_bytes_max);
-        let agreed = Agreed { quinn, party, hello, ack, dialled, limits, queue_bytes_max, control };
+        let agreed =
+            Agreed { quinn, party, trust, hello, ack, dialled, limits, queue_bytes_max, control };
         Connection::new(agreed)
     }
 
@@ -174,7 +197,7 @@ impl Handshake<'_> {
     ) -> HandshakeError {
         let refusal = Box::new(self.witness.refuse(certificate, fault));
         let reason = CloseReason::Party(refusal.clone());
-        quinn.close(reason.code(), reason.to_string().as_bytes());
+        quinn.close(reason.code(), reason.text().as_bytes());
         HandshakeError::Certificate(refusal)
     }
 
@@ -260,6 +283,10 @@ fn ended(reason: CloseReason) -> HandshakeError {
 
 /// The certificate that the other side showed.
 pub(super) fn certificate_of(quinn: &quinn::Connection) -> Option<PeerCertificate> {
-    let chain = quinn.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
-    PeerCertificate::parse(chain.first()?)
+    PeerCertificate::parse(chain_of(quinn)?.first()?)
+}
+
+/// The chain that the other side showed, its own certificate first.
+pub(super) fn chain_of(quinn: &quinn::Connection) -> Option<Vec<CertificateDer<'static>>> {
+    quinn.peer_identity()?.downcast().ok().map(|chain| *chain)
 }

@@ -1,5 +1,5 @@
 //! The tasks of a connection: a reader and a writer for its control lane, the two for the lanes of
-//! key sets (`sets`), and the loop over them.
+//! key sets (`sets`), one that waits for a revocation (`trust`), and the loop over them.
 //!
 //! The connection ends when any of them ends. All reads and writes on streams are in tasks of their
 //! own and are never cancelled half-way, because a lost piece would shift all later frames.
@@ -46,6 +46,8 @@ pub(super) async fn run<H: FrameHandler + 'static>(
 ) -> CloseReason {
     let handler = Rc::new(RefCell::new(handler));
     let mut tasks = JoinSet::new();
+    let watched = shared.clone();
+    tasks.spawn_local(async move { Ended::Failed(watched.close_when_untrusted().await) });
     start(&mut tasks, &shared, &handler, control);
     let mut sets: Option<Sets> = None;
     let reason = loop {

@@ -35,6 +35,7 @@ mod tests;
 mod thread;
 mod tls;
 mod transport;
+mod trust;
 mod verify;
 
 pub use certificate::{CertificateRefusal, Fault, PeerCertificate};

@@ -34,7 +34,8 @@ pub async fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
 /// connection.
 ///
 /// # Errors
-/// No name yields a connection. The error is that of the name that failed last.
+/// No name yields a connection. The error is that of the name that failed last. A revocation of
+/// this side's certificate ends all attempts, so that a silent standby does not hide it.
 pub(crate) async fn dial_names(
     names: &[String],
     dial: impl AsyncFn(SocketAddr) -> Result<Connection, HandshakeError>,
@@ -44,10 +45,13 @@ pub(crate) async fn dial_names(
         Box::pin(async move {
             let found = look_up(name).await;
             let unresolved = |error| HandshakeError::NotStarted(format!("{name}: {error}"));
-            race(&found.map_err(unresolved)?, dial).await
+            match race(&found.map_err(unresolved)?, dial).await {
+                Err(error) if error.revocation().is_none() => Err(error),
+                decisive => Ok(decisive),
+            }
         })
     });
-    select_ok(attempts).await.map(|(connection, _)| connection)
+    select_ok(attempts).await.and_then(|(decisive, _)| decisive)
 }
 
 /// Tries every address, in order. If all fail, returns the most informative error.
@@ -64,6 +68,7 @@ async fn race<T>(
             biased;
             outcome = running.next() => match outcome {
                 Some(Ok(connection)) => return Ok(connection),
+                Some(Err(error)) if error.revocation().is_some() => return Err(error),
                 Some(Err(error)) if relevance(&error) >= relevance(&failure) => failure = error,
                 Some(Err(_)) => {}
                 None => return Err(failure),

@@ -4,11 +4,15 @@ use std::fmt;
 
 use quinn::{ConnectionError, VarInt};
 
-use super::certificate::{CertificateRefusal, Moment, PeerCertificate};
+use super::certificate::{CertificateRefusal, Fault, Moment, PeerCertificate};
 use crate::wire::{HelloRefusal, WireError};
 
 /// Longest text that is kept of the other side's reason for closing, in characters.
 const TEXT_CHARS_MAX: usize = 300;
+
+/// The close code for a revoked certificate or a removed identity. Older versions show the text
+/// that comes with it, as for any other code.
+const CODE_REVOKED: u32 = 9;
 
 /// Why a connection ended.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -49,6 +53,9 @@ impl CloseReason {
             CloseReason::Wire(_) => 3,
             CloseReason::SlowPeer { .. } => 4,
             CloseReason::Refused(_) => 5,
+            CloseReason::Party(it) if matches!(it.fault, Fault::Revoked | Fault::Removed) => {
+                CODE_REVOKED
+            }
             CloseReason::Party(_) => 6,
             CloseReason::StreamEnded => 7,
             // These come from the other side or from QUIC. This side does not close connections
@@ -58,6 +65,16 @@ impl CloseReason {
             | CloseReason::Restarted
             | CloseReason::Transport(_) => 8,
         })
+    }
+
+    /// The text that is sent with the code.
+    pub(super) fn text(&self) -> String {
+        if let CloseReason::Party(refusal) = self
+            && let Some(text) = refusal.for_holder()
+        {
+            return text;
+        }
+        self.to_string()
     }
 }
 
@@ -123,6 +140,16 @@ pub enum HandshakeError {
     Ended(CloseReason),
     /// The handshake could not begin: the address or the configuration is unusable.
     NotStarted(String),
+}
+
+impl HandshakeError {
+    /// The other side's explanation, if it refused this side's certificate as revoked or this
+    /// side's identity as removed. A retry with the same certificate is pointless.
+    #[must_use]
+    pub fn revocation(&self) -> Option<String> {
+        let HandshakeError::Ended(CloseReason::ByPeer { code, text }) = self else { return None };
+        (*code == u64::from(CODE_REVOKED)).then(|| text.escape_debug().to_string())
+    }
 }
 
 impl fmt::Display for HandshakeError {

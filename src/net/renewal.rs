@@ -5,7 +5,7 @@
 //! row found the same, and only if it is complete: the key fits the certificate, and the
 //! certificate is valid and names the same party as before. Its authority must be in the file if
 //! the previous one's was. Until then the previous credentials stay in use. Each handshake uses the
-//! credentials of its time, and existing connections are not judged again.
+//! credentials of its time, and `trust` closes the connections whose CA has left the file.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{self, Thread};
@@ -83,10 +83,25 @@ impl LiveCredentials {
         self.0.revocations.send_if_modified(|current| {
             let changed = **current != *revocations;
             if changed {
+                self.warn_if_revoked(current, revocations);
                 *current = Arc::new(revocations.clone());
             }
             changed
         });
+    }
+
+    fn warn_if_revoked(&self, before: &Revocations, after: &Revocations) {
+        let id = self.now().certificate().id;
+        if after.certificates.contains_key(&id) && !before.certificates.contains_key(&id) {
+            tracing::error!(
+                "this process's certificate {id} is revoked; install a new certificate"
+            );
+        }
+    }
+
+    /// The current revocations, and every later change.
+    pub(super) fn revocations(&self) -> watch::Receiver<Arc<Revocations>> {
+        self.0.revocations.subscribe()
     }
 }
 

@@ -9,9 +9,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
@@ -21,11 +22,18 @@ use super::certificate::PeerCertificate;
 use super::chains::Chains;
 use super::files::{Contents, CredentialsError, PemFiles, fault};
 use super::verify::{AccepterVerifier, DiallerVerifier, Witness};
-use crate::identity::Identity;
+use crate::identity::{Identity, NODE_NAME};
 use crate::protocol::message::CredentialFacts;
 
 /// The name of the protocol with its major version, as the handshake has it.
 pub const ALPN: &[u8] = b"tandem/1";
+
+/// The part that a peer had in a handshake. Its certificate needs the matching key usage.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Side {
+    Dialler,
+    Accepter,
+}
 
 /// A party's certificate and key, and the authorities that it trusts.
 #[derive(Debug)]
@@ -33,6 +41,7 @@ pub struct Credentials {
     identity: Identity,
     certificate: PeerCertificate,
     facts: CredentialFacts,
+    roots: Vec<CertificateDer<'static>>,
     provider: Arc<CryptoProvider>,
     shown: Arc<SingleCertAndKey>,
     diallers: Arc<dyn ClientCertVerifier>,
@@ -100,6 +109,7 @@ impl Credentials {
             identity,
             certificate: own,
             facts,
+            roots,
             provider,
             shown,
             diallers,
@@ -125,6 +135,27 @@ impl Credentials {
     #[must_use]
     pub fn facts(&self) -> CredentialFacts {
         self.facts
+    }
+
+    /// Whether these credentials trust every CA that `other` trusts.
+    pub(super) fn trusts_all_of(&self, other: &Credentials) -> bool {
+        other.roots.iter().all(|root| self.roots.contains(root))
+    }
+
+    /// Whether a handshake at `time` would accept `chain` from a peer on `side`.
+    pub(super) fn accepts(&self, chain: &[CertificateDer<'_>], side: Side, time: UnixTime) -> bool {
+        let Some((leaf, between)) = chain.split_first() else { return false };
+        let second = super::verify::clock(time);
+        let verdict = match side {
+            Side::Dialler => self.dialler_chains.judge(leaf, between, second, || {
+                self.diallers.verify_client_cert(leaf, between, time)
+            }),
+            Side::Accepter => self.accepter_chains.judge(leaf, between, second, || {
+                let name = ServerName::try_from(NODE_NAME).expect("a valid DNS name");
+                self.accepters.verify_server_cert(leaf, between, &name, &[], time)
+            }),
+        };
+        verdict.is_ok()
     }
 
     /// The configuration for one accepted handshake. `witness` records why it is refused.

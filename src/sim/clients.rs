@@ -240,6 +240,7 @@ impl Machine for Pinned {
             SessionInput::Answer { attempt, answer, .. } => {
                 self.on_answer(attempt, answer, effects);
             }
+            SessionInput::Revoked => self.give_up(|call| call.sent.is_none(), effects),
             SessionInput::ViewLearned(_) => {}
         }
         self.give_up(|call| call.deadline <= now, effects);

@@ -242,7 +242,8 @@ impl Machine for Repeater {
 
     fn handle(&mut self, now: Time, input: SessionInput, effects: &mut Vec<SessionEffect>) {
         match input {
-            SessionInput::Tick | SessionInput::ViewLearned(_) => {}
+            // This client retries until its deadline, whatever the reason for a failed dial.
+            SessionInput::Tick | SessionInput::ViewLearned(_) | SessionInput::Revoked => {}
             SessionInput::Submit { call, operation, deadline }
             | SessionInput::SubmitNear { call, operation, deadline, .. }
             | SessionInput::SubmitConfirmed { call, operation, deadline }

@@ -1,6 +1,7 @@
 //! The CA and all certificates of a cluster are replaced under load, without a restart.
 //!
-//! Goal: no request fails, open connections stay open, and old certificates are refused afterwards.
+//! Goal: no request fails and no server is replaced, although retiring the old CA closes all
+//! connections that were opened with its certificates. Old certificates are refused afterwards.
 //! Method: the three steps that `tools/certs add-ca --help` describes. Each begins once all
 //! processes report the files of the step before. Clients write and read all the time, under a
 //! ledger; one client keeps the old files.
@@ -11,7 +12,7 @@ use std::time::Duration;
 
 use tandem::client::{Client, ClientOptions, Error, block_on};
 use tandem::protocol::message::{ClusterAnswer, ClusterRequest, CredentialFacts};
-use tandem::protocol::types::ServerId;
+use tandem::protocol::types::{Configuration, ServerId};
 use tandem_local::{CLIENT, Load, Plan, Role};
 
 use super::loopback::{WHOLE, client, until_progress, until_whole};
@@ -40,6 +41,18 @@ fn until_all(
     })
 }
 
+/// The members and the epoch of every key set.
+fn configurations(client: &Client) -> Vec<Option<Configuration>> {
+    wait::until("the metaserver's view", WHOLE, || {
+        match block_on(client.request(ClusterRequest::View, WHOLE)) {
+            Ok(ClusterAnswer::View(view)) => {
+                Ok(view.sets.iter().map(|it| it.configuration.clone()).collect())
+            }
+            other => Err(format!("{other:?}")),
+        }
+    })
+}
+
 /// The options of a client that keeps copies of its current files.
 fn with_files_of_now(made: &TestCluster, folder: &Path) -> ClientOptions {
     let mut options = ClientOptions::from_config(made.cluster.config(), CLIENT)
@@ -62,6 +75,7 @@ fn a_new_authority_and_new_certificates_fail_no_request() {
     let count = usize::from(plan.servers) + 1;
     let first = until_all(&client, count, |it| it.authorities == 1);
     let processes = made.cluster.processes().expect("a list");
+    let configured = configurations(&client);
     let mut load = Load::new();
     load.join(&client, "a", 4);
     until_progress(&load, 100);
@@ -84,7 +98,13 @@ fn a_new_authority_and_new_certificates_fail_no_request() {
     made.cluster.retire_ca().expect("no certificate needs it");
     until_all(&client, count, |it| it.authorities == 1);
     until_progress(&load, 100);
-    block_on(session.put("old", "after")).expect("open connections continue");
+    wait::until("the end of the old CA's connections", WHOLE, || {
+        match block_on(session.with_timeout(Duration::from_millis(500)).get("old")) {
+            Err(_) if connected.last_failure().is_some_and(|it| it.contains("authority")) => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    });
+    assert_eq!(configurations(&client), configured, "a key set failed over");
     let late = Client::connect(old).expect("its files fit each other");
     let refused = block_on(late.session().with_timeout(Duration::from_secs(2)).get("old"));
     assert!(matches!(refused, Err(Error::NotDone { .. })), "{refused:?}");

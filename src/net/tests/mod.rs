@@ -8,5 +8,6 @@ mod fixture;
 mod ip_versions;
 mod lines;
 mod renewal;
+mod revocation;
 mod sets;
 mod traffic;

@@ -1,5 +1,5 @@
 //! Goal: a handshake uses new certificates once they are complete, and the old ones until then;
-//! existing connections stay up.
+//! existing connections stay up unless their CA is retired.
 //! Method: the test changes a party's files as people and programs do, and runs the checks itself,
 //! so that it waits for no thread; then endpoints whose parties change their files.
 
@@ -187,7 +187,7 @@ fn files_behind_a_replaced_symlink_are_read_again() {
 }
 
 #[test]
-fn removing_an_old_authority_ends_no_connection() {
+fn retiring_a_ca_closes_only_its_connections() {
     on_one_thread(async {
         let (old, new) = (Authority::new("demo"), Authority::new("demo"));
         let mut party = Party::new(&old.pem, &old.leaf(SERVER_1, 2_100));
@@ -197,6 +197,7 @@ fn removing_an_old_authority_ends_no_connection() {
         let expected = identity(SERVER_1);
         let dialled = with_old.dial(server.address, &expected, hello()).await.expect("let in");
         let accepted = server.connections.recv().await.expect("a connection");
+        let (mut at_server, mut at_dialler) = (tap(accepted), tap(dialled.clone()));
         // Both authorities, in any order, with comments between them.
         party.write("ca.pem", &format!("# the next\n{}\n\n# the first\n{}", new.pem, old.pem));
         assert!(party.settles());
@@ -204,11 +205,17 @@ fn removing_an_old_authority_ends_no_connection() {
             let both = format!("{}{}", old.pem, new.pem);
             Party::new(&both, leaf).live
         };
+        let mut open = Vec::new();
         for leaf in [old.leaf(SERVER_2, 2_100), new.leaf(SERVER_2, 2_100)] {
             let dialler = dialler(trusting(&leaf), options());
-            dialler.dial(server.address, &expected, hello()).await.expect("both are let in");
+            let dialled = dialler.dial(server.address, &expected, hello()).await;
+            let accepted = server.connections.recv().await.expect("a connection");
+            open.push((dialled.expect("both are let in"), tap(accepted)));
         }
         party.show(&new.leaf(SERVER_1, 2_100));
+        assert!(party.settles());
+        send_numbered(&dialled, KEY_SET, 7).expect("a renewal closes nothing");
+        assert_eq!(next_frame(&mut at_server).await.0, Lane::Set(KEY_SET));
         party.write("ca.pem", &new.pem);
         assert!(party.settles());
         let dialler = dialler(trusting(&old.leaf(SERVER_2, 2_100)), options());
@@ -217,11 +224,36 @@ fn removing_an_old_authority_ends_no_connection() {
             matches!(refused, Some(HandshakeError::OwnCertificate { alert: 48 | 51, .. })),
             "{refused:?}"
         );
-        // Existing connections continue.
-        let mut events = tap(accepted);
+        assert!(end(&mut at_dialler).await.to_string().contains("CA is no longer trusted"));
+        let (dialled, mut events) = open.pop().expect("the connection under the new CA");
         let _alive = tap(dialled.clone());
         send_numbered(&dialled, KEY_SET, 7).expect("open");
         assert_eq!(next_frame(&mut events).await.0, Lane::Set(KEY_SET));
+    });
+}
+
+#[test]
+fn a_dialler_that_retires_a_ca_closes_its_connections_to_servers_of_that_ca() {
+    on_one_thread(async {
+        let (old, new) = (Authority::new("demo"), Authority::new("demo"));
+        let both = format!("{}{}", old.pem, new.pem);
+        let mut party = Party::new(&both, &new.leaf(SERVER_2, 2_100));
+        let endpoint = dialler(party.live.clone(), EndpointOptions::default());
+        let mut open = Vec::new();
+        for authority in [&old, &new] {
+            let live = Party::new(&both, &authority.leaf(SERVER_1, 2_100)).live;
+            let mut server = listen(live, EndpointOptions::default());
+            let dialled = endpoint.dial(server.address, &identity(SERVER_1), hello()).await;
+            let dialled = dialled.expect("accepted");
+            let accepted = server.connections.recv().await.expect("a connection");
+            open.push((dialled.clone(), tap(dialled), tap(accepted)));
+        }
+        party.write("ca.pem", &new.pem);
+        assert!(party.settles());
+        let reason = end(&mut open[0].1).await;
+        assert!(matches!(&reason, CloseReason::Party(it) if it.fault == Fault::RetiredAuthority));
+        send_numbered(&open[1].0, KEY_SET, 7).expect("open");
+        assert_eq!(next_frame(&mut open[1].2).await.0, Lane::Set(KEY_SET));
     });
 }
 

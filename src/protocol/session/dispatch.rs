@@ -207,6 +207,13 @@ impl SessionMachine {
         self.want_view();
     }
 
+    /// A call that was sent waits for its answer, or for the end of its link.
+    pub(super) fn on_revoked(&mut self, host: &mut impl SessionHost) {
+        for id in self.calls_where(|phase| !matches!(phase, Phase::Sent { .. })) {
+            self.refuse(id, Refusal::FORBIDDEN, host);
+        }
+    }
+
     pub(super) fn on_link_down(&mut self, now: Time, link: LinkId, host: &mut impl SessionHost) {
         if let Some((peer, worker)) = self.routes.dialled_by(link) {
             let until = now + self.backoff(0);

@@ -118,6 +118,8 @@ pub enum SessionInput {
     LinkUp { peer: Member, worker: WorkerId, link: LinkId, bases: Vec<(KeySet, Revision)> },
     /// The dial that `Connect` asked for failed.
     ConnectFailed { peer: Member, worker: WorkerId },
+    /// A dial was refused because this client is revoked. Calls that have no link end as forbidden.
+    Revoked,
     /// That link is gone; no answer comes from it any more.
     LinkDown { link: LinkId },
     /// The answer to the attempt `Send` named.
@@ -287,6 +289,7 @@ impl SessionMachine {
             SessionInput::ConnectFailed { peer, worker } => {
                 self.on_connect_failed(now, peer, worker);
             }
+            SessionInput::Revoked => self.on_revoked(host),
             SessionInput::LinkDown { link } => self.on_link_down(now, link, host),
             SessionInput::Answer { link, attempt, answer } => {
                 self.on_answer(now, link, attempt, answer, host);

@@ -395,6 +395,14 @@ fn run_with(
             let reason = block_on(context.client.stopped());
             Failure { words: format!("{reason}; {}", failure.words), ..failure }.tell()
         }
+        Err(failure) if let Some(reason) = context.client.revocation() => {
+            let words = format!("access denied: {reason}");
+            if failure.exit == Exit::Unknown {
+                Failure { words: format!("{words}; {}", failure.words), ..failure }.tell()
+            } else {
+                Failure { exit: Exit::Refused, words }.tell()
+            }
+        }
         Err(failure) => {
             let exit = failure.tell();
             let lost = matches!(exit, Exit::Unavailable | Exit::Unknown);

@@ -196,6 +196,7 @@ pub(super) fn wait_ready(context: &Context, judge: bool) -> Result<Exit, Failure
                 (last, answers) = (Some(words::summary(&status)), true);
                 exit = if judge { words::health(&status) } else { exit };
             }
+            Err(failure) if context.client.revocation().is_some() => return Err(failure),
             Err(Failure { exit: Exit::Unavailable | Exit::Refused, words }) => {
                 (last, answers) = (Some(words), false);
                 exit = Exit::Unavailable;

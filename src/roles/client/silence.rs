@@ -24,10 +24,13 @@ impl Watch {
         let servers = addresses.servers.values().filter_map(|it| it.advertise.first());
         let asked = servers.chain([&addresses.meta.client_advertise]);
         let asked: Vec<String> = asked.map(ToString::to_string).collect();
-        let is_over = over.clone();
+        let (is_over, client) = (over.clone(), client.clone());
         // Without this thread the command merely waits in silence.
         let _ = thread::Builder::new().name("silence".to_owned()).spawn(move || {
-            if block_on(session.key_sets()).is_err() && !is_over.load(Ordering::Relaxed) {
+            if block_on(session.key_sets()).is_err()
+                && !is_over.load(Ordering::Relaxed)
+                && client.revocation().is_none()
+            {
                 let asked = asked.join(", ");
                 say(format_args!(
                     "tandem: no process answers yet at {asked}: is the cluster running, and does \

@@ -48,6 +48,18 @@ fn a_failed_dial_is_tried_again_later_and_the_view_is_asked_for() {
 }
 
 #[test]
+fn a_revocation_ends_calls_without_a_link_and_keeps_unanswered_writes_unknown() {
+    let mut bench = Bench::connected();
+    bench.send(put());
+    assert!(outcomes(&bench.input(SessionInput::Revoked)).is_empty(), "it may still be answered");
+    bench.input(SessionInput::LinkDown { link: LinkId(1) });
+    bench.submit(put());
+    let unknown = Outcome::Unknown(Unknown::Refused(Refusal::FORBIDDEN));
+    let not_done = Outcome::NotDone(NotDone::Refused(Refusal::FORBIDDEN));
+    assert_eq!(outcomes(&bench.input(SessionInput::Revoked)), vec![unknown, not_done]);
+}
+
+#[test]
 fn a_refusal_with_a_newer_configuration_leads_to_its_primary_at_once() {
     let mut bench = Bench::connected();
     let (_, sent) = bench.send(put());

@@ -30,6 +30,9 @@ use crate::wire::{self, FEATURES, Frame, VERSION_MAX, VERSION_MIN};
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
 const PAUSE_LONGEST: Duration = Duration::from_millis(200);
 
+/// Pause after the metaserver refused this server's certificate as revoked.
+const PAUSE_REVOKED: Duration = Duration::from_secs(1);
+
 /// If one of several metaservers says nothing for this long, all are dialled again. It answers each
 /// heartbeat.
 const SILENCE: Span = Span::from_millis(1_000);
@@ -97,6 +100,7 @@ pub async fn keep_control_link(
 ) {
     let mut backoff = Backoff::new();
     let mut reported = false;
+    let mut reported_revocation = None;
     loop {
         let (member, cluster) = driver.with(|_, shell| (shell.member, shell.view.cluster));
         let unregistered = Member { server: plan.server.id, incarnation: Incarnation(0) };
@@ -110,7 +114,7 @@ pub async fn keep_control_link(
         let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         match endpoint.dial_any(&addresses, &plan.meta_identity, hello, Patience::Brief).await {
             Ok(connection) => {
-                reported = false;
+                (reported, reported_revocation) = (false, None);
                 backoff = Backoff::new();
                 tell_sizes(&connection, &plan);
                 driver.with(|_, shell| shell.meta = Some(connection.clone()));
@@ -131,6 +135,13 @@ pub async fn keep_control_link(
                 driver.with(|_, shell| shell.meta = None);
                 driver.submit(WorkerInput::MetaDown);
                 tracing::warn!("link to the metaserver ended: {reason}");
+            }
+            Err(error) if let Some(reason) = error.revocation() => {
+                if reported_revocation.as_ref() != Some(&reason) {
+                    tracing::error!("the metaserver refuses this server: {reason}");
+                    reported_revocation = Some(reason);
+                }
+                pause(PAUSE_REVOKED).await;
             }
             Err(error) => {
                 if !reported {

@@ -4,6 +4,7 @@ use anyhow::{Context, Result, anyhow};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde::{Serialize, Serializer};
+use tandem::net::PeerCertificate;
 use time::format_description::well_known::Rfc3339;
 use time::macros::format_description;
 use time::{OffsetDateTime, UtcOffset};
@@ -22,6 +23,8 @@ pub struct Facts {
     pub dns_names: Vec<String>,
     /// In hexadecimal.
     pub serial: String,
+    /// The ID that `tandem admin revoke --id` takes.
+    pub id: String,
     #[serde(serialize_with = "as_rfc3339")]
     pub not_before: OffsetDateTime,
     #[serde(serialize_with = "as_rfc3339")]
@@ -52,7 +55,9 @@ impl Facts {
             .context("the certificate's usage cannot be read")?
             .map(|extension| extension.value);
         let cluster = certificate.subject().iter_organization().next();
+        let id = PeerCertificate::parse(&der).context("the certificate cannot be read")?.id;
         Ok(Facts {
+            id: id.to_string(),
             subject: certificate.subject().to_string(),
             cluster: cluster.and_then(|name| name.as_str().ok()).unwrap_or_default().to_owned(),
             uris,

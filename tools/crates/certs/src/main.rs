@@ -2,6 +2,7 @@
 //!
 //! Exit codes: 0 success, 1 a problem (reported with its remedy), 2 wrong usage.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -178,11 +179,15 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Init { cluster, issuing, ca_validity } => {
             let config = ClusterConfig::load(&cluster.config)?;
             let Issuing { validity, force } = issuing;
+            let before = ids(&config, &config.identities());
             let made = init(&config, Issue { validity, ca_validity, force })?;
             let mut out = std::io::stdout().lock();
             for file in &made {
                 let verb = if file.new { "made" } else { "kept" };
                 writeln!(out, "{verb}  {}", file.certificate.display())?;
+                if file.new {
+                    print_ids(&mut out, &file.certificate, &before)?;
+                }
             }
             writeln!(out, "Cluster {:?} has its certificates.", config.name())?;
             Ok(ExitCode::SUCCESS)
@@ -192,9 +197,11 @@ fn run(command: Command) -> Result<ExitCode> {
             let id = id.as_deref().unwrap_or(META_ID);
             let identity = Identity::new(config.name(), role.into(), id)?;
             let Issuing { validity, force } = issuing;
+            let before = ids(&config, std::slice::from_ref(&identity));
             let made = issue(&config, &identity, Issue { validity, force, ..Issue::default() })?;
             let mut out = std::io::stdout().lock();
             writeln!(out, "made  {} for {identity}", made.certificate.display())?;
+            print_ids(&mut out, &made.certificate, &before)?;
             if !config.identities().contains(&identity) {
                 writeln!(out, "{} does not list this party yet", config.path().display())?;
             }
@@ -223,6 +230,29 @@ fn run(command: Command) -> Result<ExitCode> {
             show(&files, output.output)
         }
     }
+}
+
+/// The ID of the certificate in `file`; none if the file is missing or damaged.
+fn id_of(file: &Path) -> Option<String> {
+    Some(Facts::read(&std::fs::read_to_string(file).ok()?).ok()?.id)
+}
+
+/// The IDs of the existing certificates of `identities`, by file.
+fn ids(config: &ClusterConfig, identities: &[Identity]) -> BTreeMap<PathBuf, String> {
+    let files = identities.iter().map(|identity| config.credential_files(identity).certificate);
+    files.filter_map(|file| id_of(&file).map(|id| (file, id))).collect()
+}
+
+/// Prints the ID of a new certificate, and of the certificate that it overwrote. The old
+/// certificate stays valid, and without its file it can be revoked only by its ID.
+fn print_ids(out: &mut impl Write, file: &Path, before: &BTreeMap<PathBuf, String>) -> Result<()> {
+    if let Some(id) = id_of(file) {
+        writeln!(out, "      ID {id}")?;
+    }
+    if let Some(id) = before.get(file) {
+        writeln!(out, "      replaces ID {id}")?;
+    }
+    Ok(())
 }
 
 /// Prints the findings.
@@ -286,8 +316,17 @@ fn show(files: &[PathBuf], format: Format) -> Result<ExitCode> {
         Format::Json => writeln!(out, "{}", serde_json::to_string_pretty(&shown)?)?,
         Format::Table => {
             let mut rows = vec![
-                ["FILE", "SUBJECT", "IDENTITY", "SERIAL", "FROM (UTC)", "UNTIL (UTC)", "DAYS"]
-                    .map(str::to_owned),
+                [
+                    "FILE",
+                    "SUBJECT",
+                    "IDENTITY",
+                    "SERIAL",
+                    "FROM (UTC)",
+                    "UNTIL (UTC)",
+                    "DAYS",
+                    "ID",
+                ]
+                .map(str::to_owned),
             ];
             for Shown { file, days_left, facts } in &shown {
                 let identity = if facts.ca { "(the CA)".to_owned() } else { facts.uris.join(" ") };
@@ -300,6 +339,7 @@ fn show(files: &[PathBuf], format: Format) -> Result<ExitCode> {
                     facts.not_before.format(minute)?,
                     facts.not_after.format(minute)?,
                     days_left.to_string(),
+                    facts.id.clone(),
                 ]);
             }
             print_table(&mut out, &rows)?;

@@ -350,6 +350,21 @@ fn an_expired_leaf_is_found_and_renewed() {
 }
 
 #[test]
+fn a_renewal_prints_the_ids_of_the_old_and_the_new_certificate() {
+    let place = Place::filled("ids");
+    let id = || {
+        let json = place.done(&["show", "certs/server-1.pem", "-o", "json"]);
+        let shown: serde_json::Value = serde_json::from_str(&json).expect("JSON");
+        shown[0]["id"].as_str().expect("an ID").to_owned()
+    };
+    for command in [&["issue", "server", "1", "--force"][..], &["init", "--force"]] {
+        let (old, printed, new) = (id(), place.done(command), id());
+        assert!(printed.contains(&format!("  ID {new}\n      replaces ID {old}\n")), "{printed}");
+        assert!(place.done(&["show", "--all"]).contains(&new));
+    }
+}
+
+#[test]
 fn show_prints_the_content_of_certificates() {
     let place = Place::filled("show");
     let table = place.done(&["show", "--all"]);
