@@ -848,9 +848,33 @@ pub(super) enum Admin {
         #[arg(value_name = "DIR")]
         folder: PathBuf,
     },
+    /// Show, compare or change the cluster settings: servers, zones, clients, access rules, key rules
+    /// and scaling.
+    #[command(subcommand)]
+    Config(Config),
     /// Work on the metaserver's own state.
     #[command(subcommand)]
     Meta(Metaserver),
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Config {
+    /// Print the settings that are in effect, and their version.
+    Show,
+    /// Print what `apply` would change. Exits with 1 if the file differs from the settings.
+    Diff {
+        /// The cluster.toml to compare [default: the file of --config]
+        file: Option<PathBuf>,
+    },
+    /// Replace the settings with those of a file. Clients that it no longer lists are locked out,
+    /// and servers that it no longer lists are drained.
+    Apply {
+        /// The cluster.toml to apply [default: the file of --config]
+        file: Option<PathBuf>,
+        /// Fail unless the settings are still at this version, as printed by `diff`.
+        #[arg(long, value_name = "VERSION")]
+        if_version: Option<u64>,
+    },
 }
 
 #[derive(Debug, Subcommand)]

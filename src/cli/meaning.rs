@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::arguments::{
-    AckCopies, Admin, Arguments, CONFIG, Cas, Command, Expected, Lease, Metaserver, OneServer,
-    OutputFormat, ReadCopy, Reads, Role, RowStore, Servers, Source, Term,
+    AckCopies, Admin, Arguments, CONFIG, Cas, Command, Config, Expected, Lease, Metaserver,
+    OneServer, OutputFormat, ReadCopy, Reads, Role, RowStore, Servers, Source, Term,
 };
 use crate::client::{ReadFrom, WatchFrom, WriteTo};
 use crate::config::loopback_example;
@@ -18,8 +18,8 @@ use crate::protocol::message::{Expect, Membership, MoveCommand};
 use crate::protocol::types::{KeySet, ServerId};
 use crate::redis::Listen;
 use crate::roles::client::{
-    Action, ClientRequest, Format, Import, Input, Keeping, Layout, Leasing, Purpose, Resp, Restore,
-    Step, Taking,
+    Action, ClientRequest, ConfigCommand, Format, Import, Input, Keeping, Layout, Leasing, Purpose,
+    Resp, Restore, Step, Taking,
 };
 use crate::roles::meta::REBUILD_WAIT;
 use crate::roles::place::Own;
@@ -384,6 +384,11 @@ fn administer(admin: Admin) -> Result<Action, String> {
             let prefixes = prefixes.collect::<Result<_, _>>()?;
             let (directory, over) = (folder, over || over_ttl);
             Action::Restore(Restore { directory, prefixes, over, over_ttl, dry_run, at, rate })
+        }
+        Admin::Config(Config::Show) => Action::Config(ConfigCommand::Show),
+        Admin::Config(Config::Diff { file }) => Action::Config(ConfigCommand::Diff { file }),
+        Admin::Config(Config::Apply { file, if_version }) => {
+            Action::Config(ConfigCommand::Apply { file, if_version })
         }
         Admin::VerifyBackup { folder } => Action::VerifyBackup { folder },
         Admin::DebugBundle { folder } => Action::DebugBundle { folder },

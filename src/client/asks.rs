@@ -201,6 +201,7 @@ impl Ask {
             | ClusterRequest::BackedUp { .. }
             | ClusterRequest::Restart { .. }
             | ClusterRequest::Elastic(_)
+            | ClusterRequest::Settings(_)
             | ClusterRequest::RestartSelf { .. }
             | ClusterRequest::Lifetimes { .. }
             | ClusterRequest::AwaitFailover { .. }

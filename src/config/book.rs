@@ -3,9 +3,8 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::SystemTime;
 
-use super::{Address, ClusterConfig};
+use super::{Address, ClusterConfig, Stamp};
 use crate::protocol::types::ServerId;
 
 /// A process to dial.
@@ -28,8 +27,8 @@ pub struct AddressBook {
 
 #[derive(Debug)]
 struct Known {
-    /// The `stamp` of the file when it was last read.
-    stamp: Option<(SystemTime, u64)>,
+    /// The stamp of the file when it was last read.
+    stamp: Option<Stamp>,
     config: ClusterConfig,
 }
 
@@ -37,7 +36,7 @@ impl AddressBook {
     #[must_use]
     pub fn new(config: &ClusterConfig) -> AddressBook {
         let path = config.path().to_path_buf();
-        let known = Known { stamp: stamp(&path), config: config.clone() };
+        let known = Known { stamp: Stamp::of(&path), config: config.clone() };
         AddressBook { path, known: Mutex::new(known) }
     }
 
@@ -85,7 +84,7 @@ impl AddressBook {
     /// The configuration, reloaded if the file has changed.
     fn current(&self) -> MutexGuard<'_, Known> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let stamp = stamp(&self.path);
+        let stamp = Stamp::of(&self.path);
         if stamp.is_some() && stamp != known.stamp {
             known.stamp = stamp;
             if let Ok(config) = ClusterConfig::load(&self.path)
@@ -96,12 +95,6 @@ impl AddressBook {
         }
         known
     }
-}
-
-/// When a file was written, and its length: both together show that it has changed.
-pub(crate) fn stamp(path: &std::path::Path) -> Option<(SystemTime, u64)> {
-    let metadata = std::fs::metadata(path).ok()?;
-    Some((metadata.modified().ok()?, metadata.len()))
 }
 
 #[cfg(test)]

@@ -3,12 +3,11 @@
 use super::error::ConfigError;
 use super::section::Section;
 use crate::protocol::message::{KeyRules, OnPending};
+use crate::protocol::settings::KEY_RULES_MAX;
 use crate::protocol::types::Key;
 
 pub(super) const KEYS: &[&str] = &["prefix", "ack", "on_pending"];
 
-/// Servers compare the key of each write with all prefixes.
-const RULES_MAX: usize = 64;
 const PREFIX_BYTES_MAX: usize = 1 << 10;
 
 pub(super) fn key_rules(root: &Section<'_>) -> Result<KeyRules, ConfigError> {
@@ -20,8 +19,9 @@ pub(super) fn key_rules(root: &Section<'_>) -> Result<KeyRules, ConfigError> {
         };
         let prefix = section.required("prefix", section.text("prefix")?)?;
         let prefix = Key::copy_from_slice(prefix.get_ref().as_bytes());
-        if rules.len() == RULES_MAX || prefix.len() > PREFIX_BYTES_MAX {
-            let remedy = format!("write up to {RULES_MAX} prefixes of {PREFIX_BYTES_MAX} bytes");
+        if rules.len() == KEY_RULES_MAX || prefix.len() > PREFIX_BYTES_MAX {
+            let remedy =
+                format!("write up to {KEY_RULES_MAX} prefixes of {PREFIX_BYTES_MAX} bytes");
             return wrong("prefix", "too many prefixes, or too long a one", &remedy);
         }
         if rules.iter().any(|it| it.0 == prefix) {

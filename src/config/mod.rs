@@ -16,6 +16,7 @@ mod example;
 mod keys;
 mod parse;
 mod section;
+mod stamp;
 #[cfg(test)]
 mod tests;
 
@@ -26,18 +27,19 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 pub use address::Address;
-pub(crate) use book::stamp;
 pub use book::{AddressBook, Party};
 pub use error::ConfigError;
 pub use etcd::{Etcd, Standby};
 pub use example::loopback_example;
 pub(crate) use section::bytes_of;
+pub(crate) use stamp::Stamp;
 
 use crate::identity::{Identity, META_ID, PartyRole};
 use crate::protocol::limits;
 pub use crate::protocol::limits::KEY_SETS_MAX;
-use crate::protocol::message::{Access, KeyRules};
+use crate::protocol::message::{Access, KeyRules, Revocations};
 use crate::protocol::meta::Elastic;
+use crate::protocol::settings::ClusterSettings;
 use crate::protocol::space::Thresholds;
 use crate::protocol::time::Span;
 use crate::protocol::timing::Timing;
@@ -444,6 +446,22 @@ impl ClusterConfig {
     #[must_use]
     pub fn access(&self) -> &Access {
         &self.access
+    }
+
+    /// The settings that the metaserver stores for the whole cluster.
+    #[must_use]
+    pub(crate) fn cluster_settings(&self) -> ClusterSettings {
+        let clients = self.clients.iter().map(|name| Revocations::holder("client", name));
+        let admins = self.admins.iter().map(|name| Revocations::holder("admin", name));
+        let zone = |it: &ServerConfig| (it.id, self.zones.get(&it.id).cloned());
+        let settings = ClusterSettings {
+            servers: self.servers.iter().map(zone).collect(),
+            identities: clients.chain(admins).collect(),
+            access: self.access.clone(),
+            keys: self.key_rules.0.iter().cloned().collect(),
+            elastic: self.elastic,
+        };
+        settings.normalized()
     }
 
     /// Settings that are accepted but should be changed, each with its place and remedy.

@@ -5,6 +5,7 @@
 //!   PREFIX/CLUSTER/batch          the newest batch: "TERM.NUMBER"
 //!   PREFIX/CLUSTER/rows/KIND.PAGE rows of a kind whose number is PAGE modulo `PAGES`
 //!   PREFIX/CLUSTER+/rows/KIND.0   extension rows of a kind (`store::rows::is_extension`)
+//!   PREFIX/CLUSTER+/rows/KIND.0/* parts of a large page: see `parts`
 //! ```
 //!
 //! d42ed80 refuses unknown keys under `PREFIX/CLUSTER/`, so extension rows have their own prefix.
@@ -18,6 +19,7 @@ mod backoff;
 mod client;
 mod error;
 mod http;
+mod parts;
 mod registry;
 mod resolver;
 mod term;
@@ -34,6 +36,7 @@ use crate::store::rows::{MetaStore, RowError, decode, encode, is_extension, row}
 use api::{Api, Condition, Put, Stored, Transacted};
 use backoff::Backoff;
 use error::CallError;
+use parts::{PART_BYTES, Reference};
 pub use registry::{Registration, Registry};
 use term::PATIENCE;
 pub use term::{News, Term};
@@ -50,6 +53,8 @@ type PageId = (u8, u8);
 /// Encoded rows by their number.
 type Page = BTreeMap<u64, Vec<u8>>;
 
+type References = BTreeMap<PageId, Reference>;
+
 /// The rows, in the term of this process.
 #[derive(Debug)]
 pub struct EtcdRows {
@@ -64,6 +69,8 @@ pub struct EtcdRows {
     pages: BTreeMap<PageId, Page>,
     /// Extension pages of a cluster whose other rows were deleted. The next batch empties them.
     orphans: Vec<PageId>,
+    /// The committed pages that are stored in parts.
+    references: References,
 }
 
 impl EtcdRows {
@@ -96,13 +103,14 @@ impl EtcdRows {
                 return Err(refused(error.to_string()));
             }
         };
-        let (newest, mut pages) = sorted(&base, found).map_err(|error| row_error(&path, error))?;
+        let (newest, mut pages, references) =
+            sorted(&base, found).map_err(|error| row_error(&path, error))?;
         let mut orphans = Vec::new();
         if pages.iter().all(|(id, page)| is_extension(id.0) || page.is_empty()) {
             orphans.extend(pages.keys().filter(|id| is_extension(id.0)));
             pages.retain(|id, _| !is_extension(id.0));
         }
-        let rows = EtcdRows { api, term, base, newest, batches: 0, pages, orphans };
+        let rows = EtcdRows { api, term, base, newest, batches: 0, pages, orphans, references };
         rows.decoded().map_err(|error| row_error(&path, error))?;
         Ok(rows)
     }
@@ -128,7 +136,22 @@ impl EtcdRows {
         for &id in &self.orphans {
             pages.entry(id).or_default();
         }
-        self.newest = self.write(&pages)?;
+        let (mut values, mut references) = (Vec::new(), self.references.clone());
+        for (&id, page) in &pages {
+            let (key, mut value) = (page_key(&self.base, id), encoded(page));
+            let committed = references.remove(&id);
+            if is_extension(id.0) && value.len() > PART_BYTES {
+                let reference = Reference::next(committed, value.len());
+                for (key, part) in reference.keys(&key).zip(value.chunks(PART_BYTES)) {
+                    self.write(&[(key, part.to_vec())], false)?;
+                }
+                references.insert(id, reference);
+                value = reference.encode();
+            }
+            values.push((key, value));
+        }
+        self.newest = self.write(&values, true)?;
+        self.references = references;
         self.orphans.clear();
         self.batches += 1;
         self.pages.append(&mut pages);
@@ -145,19 +168,17 @@ impl EtcdRows {
         Ok(rows.into_values().collect())
     }
 
-    /// Writes pages as the next batch; returns the revision.
-    fn write(&self, pages: &BTreeMap<PageId, Page>) -> Result<i64, JournalError> {
+    /// Writes keys as the next batch, or in preparation for it; returns the revision.
+    fn write(&self, keys: &[(String, Vec<u8>)], is_batch: bool) -> Result<i64, JournalError> {
         let batch_key = format!("{}batch", self.base);
         let mark = format!("{}.{}", self.term.number, self.batches + 1);
         let conditions = [
             Condition::Value { key: &self.term.key, value: &self.term.value },
             Condition::Modified { key: &batch_key, at: self.newest },
         ];
-        let keys = pages.iter().map(|(id, page)| (page_key(&self.base, *id), encoded(page)));
-        let keys: Vec<(String, Vec<u8>)> = keys.collect();
         let puts = keys.iter().map(|(key, value)| Put { key, value, lease: None });
         let mark_put = Put { key: &batch_key, value: mark.as_bytes(), lease: None };
-        let puts: Vec<Put<'_>> = puts.chain([mark_put]).collect();
+        let puts: Vec<Put<'_>> = puts.chain(is_batch.then_some(mark_put)).collect();
         // The outcome may be unknown when the term is given up. That is safe: the batch can only be
         // applied within this term, and the next term starts by reading the rows.
         let deposed = |reason: String| {
@@ -250,25 +271,36 @@ fn extension_prefix(base: &str) -> String {
 }
 
 /// Sorts what etcd has into the revision of the newest batch, and pages.
-fn sorted(base: &str, found: Vec<Stored>) -> Result<(i64, BTreeMap<PageId, Page>), RowError> {
-    let (mut newest, mut pages) = (0, BTreeMap::new());
+fn sorted(
+    base: &str,
+    found: Vec<Stored>,
+) -> Result<(i64, BTreeMap<PageId, Page>, References), RowError> {
+    let extensions = extension_prefix(base);
+    let (mut newest, mut stored, mut parts) = (0, Vec::new(), BTreeMap::new());
     for Stored { key, value, modified, .. } in found {
-        let key = String::from_utf8_lossy(&key);
-        match key.strip_prefix(base) {
-            Some("active") => {}
-            Some("batch") => newest = modified,
-            name => {
-                let numbers = name.and_then(|it| it.strip_prefix("rows/"));
-                let numbers = numbers.or_else(|| key.strip_prefix(&extension_prefix(base)));
+        let key = String::from_utf8_lossy(&key).into_owned();
+        match (key.strip_prefix(base), key.strip_prefix(&extensions)) {
+            (Some("active"), _) => {}
+            (Some("batch"), _) => newest = modified,
+            (_, Some(name)) if name.contains('/') => drop(parts.insert(key, value)),
+            (name, extension) => {
+                let numbers = extension.or_else(|| name?.strip_prefix("rows/"));
                 let numbers = numbers.and_then(|it| it.split_once('.'));
                 let id = numbers.and_then(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
-                let name = name.unwrap_or(&key);
-                let id: PageId = id.ok_or_else(|| RowError::Unknown(format!("a key {name}")))?;
-                pages.insert(id, page(name, &value)?);
+                let unknown = || RowError::Unknown(format!("a key {}", name.unwrap_or(&key)));
+                stored.push((id.ok_or_else(unknown)?, key, value));
             }
         }
     }
-    Ok((newest, pages))
+    let (mut pages, mut references) = (BTreeMap::new(), References::new());
+    for (id, key, mut value) in stored {
+        if let Some(reference) = Reference::decode(&value) {
+            value = reference.join(&key, &parts)?;
+            references.insert(id, reference);
+        }
+        pages.insert(id, page(key.strip_prefix(base).unwrap_or(&key), &value)?);
+    }
+    Ok((newest, pages, references))
 }
 
 fn encoded(page: &Page) -> Vec<u8> {

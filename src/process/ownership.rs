@@ -8,7 +8,7 @@ use std::fs;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use super::state_dir::{IDENTITY, LOCK, LOG_BEFORE, PROCESS, RESET_SEED, SPAWNED};
+use super::state_dir::{IDENTITY, LOCK, LOG_BEFORE, PROCESS, RESET_SEED, SETTINGS, SPAWNED};
 use crate::persist;
 
 /// Files that prove that Tandem has used the directory, with the text that each begins with.
@@ -21,7 +21,7 @@ const PROOFS: [(&str, &str); 5] = [
 ];
 
 /// Files that are overwritten even if their content is not recognised.
-const OVERWRITTEN: [&str; 5] = [LOCK, PROCESS, SPAWNED, RESET_SEED, LOG_BEFORE];
+const OVERWRITTEN: [&str; 6] = [LOCK, PROCESS, SPAWNED, RESET_SEED, SETTINGS, LOG_BEFORE];
 
 /// What a worker's directory contains. `lost+found` is in the root of a mounted disk.
 const WORKER_ENTRIES: [&str; 4] = ["log", "store", "damaged", "lost+found"];

@@ -9,6 +9,7 @@
 //!   age        grows while the directory is written to, so that an older copy shows a lower one;
 //!              with the time at which it was set
 //!   workers    the number of workers among which the data here is divided
+//!   settings   a server's copy of the cluster settings
 //!   spawned    the process that the metaserver started here last
 //!   reset-seed the secret by which others notice a restart at once; only its owner can read it
 //!   server.log what a started server prints; server.log.1 is an older part
@@ -29,6 +30,8 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use rustix::rand::{GetRandomFlags, getrandom};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -47,6 +50,7 @@ const AGE: &str = "age";
 const CLUSTER: &str = "cluster";
 pub(super) const IDENTITY: &str = "identity";
 pub(super) const RESET_SEED: &str = "reset-seed";
+pub(super) const SETTINGS: &str = "settings";
 const WORKERS: &str = "workers";
 pub(super) const PROCESS: &str = "process";
 pub(super) const SPAWNED: &str = "spawned";
@@ -175,7 +179,8 @@ impl StateDir {
 
     /// Makes the files durable: what an earlier process wrote may be in memory only.
     fn renew(&self) -> Result<(), StateError> {
-        let files = [AGE, CLUSTER, IDENTITY, WORKERS, RESET_SEED].map(|name| self.path.join(name));
+        let files = [AGE, CLUSTER, IDENTITY, WORKERS, RESET_SEED, SETTINGS]
+            .map(|name| self.path.join(name));
         persist::renew(&files).map_err(|error| failed(&self.path, error))?;
         persist::sync_folder(&self.path).map_err(|error| failed(&self.path, error))
     }
@@ -270,6 +275,21 @@ impl StateDir {
     /// Stores the number of workers durably.
     pub fn store_workers(&self, count: usize) -> Result<(), StateError> {
         self.write(WORKERS, &format!("workers {count}\n"))
+    }
+
+    /// The encoded cluster settings that were stored last, if any.
+    pub fn settings(&self) -> Result<Option<Vec<u8>>, StateError> {
+        self.read(SETTINGS, |text| {
+            let [data, checksum] = fields(text, ["settings-1", "checksum"])?;
+            let data = STANDARD.decode(data).ok()?;
+            (checksum.parse() == Ok(xxh3_128(&data))).then_some(data)
+        })
+    }
+
+    /// Stores the encoded cluster settings durably.
+    pub fn store_settings(&self, data: &[u8]) -> Result<(), StateError> {
+        let (text, checksum) = (STANDARD.encode(data), xxh3_128(data));
+        self.write(SETTINGS, &format!("settings-1 {text}\nchecksum {checksum}\n"))
     }
 
     /// The secret of this directory's processes, drawn once: see `net::EndpointOptions`. A damaged

@@ -4,16 +4,15 @@
 //! an engine that works in memory may complete at once, before the next effect is performed.
 //! A driver takes a new clock reading for every input that it hands in.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use super::message::{
     Answer, ClusterAnswer, ClusterRequest, Decision, DedupSnapshot, Delay, LogEnd, PeerMessage,
     RegistrationRefusal, Request, StopPhase, ToMeta, ToServer,
 };
-use super::meta::Elastic;
 use super::meta::durable::MetaRecord;
 use super::recovered_replica::PersistentState;
+use super::settings::{Difference, SettingsFile, VersionedSettings};
 use super::space::Space;
 use super::time::Span;
 use super::ttl_clock::TtlClock;
@@ -429,13 +428,9 @@ pub enum MetaInput {
     },
     /// The disk has room again.
     DiskRoomy,
-    /// `cluster.toml` lists these servers now, whether the metaserver starts them, and their zones.
-    Listed {
-        servers: Vec<(ServerId, bool)>,
-        zones: BTreeMap<ServerId, u16>,
-    },
-    /// `[elastic]` of `cluster.toml` has changed.
-    Elastic(Elastic),
+    /// The content of `cluster.toml`, or why it is unusable: before the first `Tick`, and after
+    /// every change.
+    SettingsFile(Result<Box<SettingsFile>, String>),
     /// The host of `member` reports that no process listens at the member's address. That is a
     /// reason to suspect the member, and no proof.
     Refused {
@@ -493,6 +488,10 @@ pub enum MetaEffect {
     Note {
         note: MetaNote,
     },
+    /// These cluster settings are durable.
+    SettingsChanged {
+        settings: Box<VersionedSettings>,
+    },
 }
 
 /// What the metaserver reports for the log; the driver words it.
@@ -511,34 +510,141 @@ pub enum MetaEffect {
 /// - `Replaced`: in how many key sets other servers take the places of `server`.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum MetaNote {
-    LostWrite { set: KeySet, epoch: super::types::Epoch, op: Op },
-    Decided { decision: Decision },
-    Registered { member: Member },
-    Suspected { member: Member },
-    Heard { member: Member },
-    Dead { member: Member },
-    Promoted { set: KeySet, epoch: super::types::Epoch, primary: Member },
-    Removed { set: KeySet, epoch: super::types::Epoch, member: Member },
-    LetGo { set: KeySet, epoch: super::types::Epoch, member: Member },
-    Added { set: KeySet, epoch: super::types::Epoch, member: Member },
-    HandedOver { set: KeySet, epoch: super::types::Epoch, to: Member },
-    Moving { set: KeySet, from: ServerId, to: ServerId },
-    Replaced { server: ServerId, sets: u16 },
-    Lost { set: KeySet },
-    Raised { set: KeySet, loss_epoch: super::types::LossEpoch },
-    TakenBack { set: KeySet, from: Member, copy: LogEnd, committed: Op },
-    Gone { set: KeySet, primary: Member, gone: super::meta::durable::Gone },
-    Born { sets: u16 },
-    RecoveryStarted { recovery: super::types::RecoveryId, failed: Member },
-    RecoveryStep { recovery: super::types::RecoveryId, step: super::meta::durable::Step },
-    RecoveryDone { recovery: super::types::RecoveryId },
-    Misbehaved { link: LinkId, reason: &'static str },
-    Unfit { server: ServerId, reason: RegistrationRefusal },
-    NeverIssued { member: Member },
-    StopEntered { phase: StopPhase },
-    Delayed { server: ServerId, delay: Delay },
-    WentBack { member: Member },
-    Outdated { member: Member, set: KeySet, epoch: super::types::Epoch },
-    StaysOutdated { gaps: Vec<super::meta::rebuild::Gap> },
-    CaughtUp { servers: Vec<Member> },
+    LostWrite {
+        set: KeySet,
+        epoch: super::types::Epoch,
+        op: Op,
+    },
+    Decided {
+        decision: Decision,
+    },
+    Registered {
+        member: Member,
+    },
+    Suspected {
+        member: Member,
+    },
+    Heard {
+        member: Member,
+    },
+    Dead {
+        member: Member,
+    },
+    Promoted {
+        set: KeySet,
+        epoch: super::types::Epoch,
+        primary: Member,
+    },
+    Removed {
+        set: KeySet,
+        epoch: super::types::Epoch,
+        member: Member,
+    },
+    LetGo {
+        set: KeySet,
+        epoch: super::types::Epoch,
+        member: Member,
+    },
+    Added {
+        set: KeySet,
+        epoch: super::types::Epoch,
+        member: Member,
+    },
+    HandedOver {
+        set: KeySet,
+        epoch: super::types::Epoch,
+        to: Member,
+    },
+    Moving {
+        set: KeySet,
+        from: ServerId,
+        to: ServerId,
+    },
+    Replaced {
+        server: ServerId,
+        sets: u16,
+    },
+    Lost {
+        set: KeySet,
+    },
+    Raised {
+        set: KeySet,
+        loss_epoch: super::types::LossEpoch,
+    },
+    TakenBack {
+        set: KeySet,
+        from: Member,
+        copy: LogEnd,
+        committed: Op,
+    },
+    Gone {
+        set: KeySet,
+        primary: Member,
+        gone: super::meta::durable::Gone,
+    },
+    Born {
+        sets: u16,
+    },
+    RecoveryStarted {
+        recovery: super::types::RecoveryId,
+        failed: Member,
+    },
+    RecoveryStep {
+        recovery: super::types::RecoveryId,
+        step: super::meta::durable::Step,
+    },
+    RecoveryDone {
+        recovery: super::types::RecoveryId,
+    },
+    Misbehaved {
+        link: LinkId,
+        reason: &'static str,
+    },
+    Unfit {
+        server: ServerId,
+        reason: RegistrationRefusal,
+    },
+    NeverIssued {
+        member: Member,
+    },
+    StopEntered {
+        phase: StopPhase,
+    },
+    Delayed {
+        server: ServerId,
+        delay: Delay,
+    },
+    WentBack {
+        member: Member,
+    },
+    Outdated {
+        member: Member,
+        set: KeySet,
+        epoch: super::types::Epoch,
+    },
+    StaysOutdated {
+        gaps: Vec<super::meta::rebuild::Gap>,
+    },
+    CaughtUp {
+        servers: Vec<Member>,
+    },
+    SettingsChanged {
+        version: u64,
+        cause: SettingsCause,
+        changes: Difference,
+    },
+    /// An edit of `cluster.toml` cannot be applied.
+    SettingsRejected {
+        error: String,
+    },
+}
+
+/// The source of a change of the cluster settings.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
+pub enum SettingsCause {
+    File,
+    Apply,
+    Revoke,
+    /// This server had stored settings that the metaserver's state lacked.
+    Server(ServerId),
 }

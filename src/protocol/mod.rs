@@ -25,6 +25,7 @@ pub mod placement;
 pub mod recovered_replica;
 pub mod replica;
 pub mod session;
+pub mod settings;
 pub mod space;
 pub mod time;
 pub mod timing;

@@ -177,6 +177,10 @@ mutants! {
         "a replica reports a seal that a restart would lose";
     TokenWraps "token-wraps"
         "a fencing token drops the upper bits of its loss epoch";
+    StaleFileApplies "stale-file-applies"
+        "a metaserver that takes over replaces the cluster settings by those of its file";
+    SettingsNotRecovered "settings-not-recovered"
+        "a metaserver with an old state ignores the newer settings that servers have stored";
     ScalesAtOnce "scales-at-once"
         "a load that does not last changes the number of servers";
 }

@@ -40,10 +40,12 @@ pub enum Count {
     Revives,
     /// Key sets that continued with all their data in a higher loss epoch.
     Raises,
+    /// Versions of the cluster settings that became durable.
+    SettingsVersions,
 }
 
 impl Count {
-    pub const ALL: [Count; 23] = [
+    pub const ALL: [Count; 24] = [
         Count::WatchEvents,
         Count::WatchListedKeys,
         Count::WatchRestarts,
@@ -67,6 +69,7 @@ impl Count {
         Count::Recovers,
         Count::Revives,
         Count::Raises,
+        Count::SettingsVersions,
     ];
 
     /// The name in summaries.
@@ -96,6 +99,7 @@ impl Count {
             Count::Recovers => "recovers",
             Count::Revives => "revives",
             Count::Raises => "raises",
+            Count::SettingsVersions => "settings_versions",
         }
     }
 }

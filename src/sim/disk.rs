@@ -19,6 +19,7 @@ enum RowKey {
     Drain(ServerId),
     Membership(ServerId),
     LastBackup,
+    Settings,
 }
 
 /// The metaserver's disk.
@@ -77,6 +78,7 @@ impl MetaDisk {
             MetaRecord::Loss(row) => RowKey::Loss(row.set),
             MetaRecord::Membership(server, _) => RowKey::Membership(*server),
             MetaRecord::LastBackup(_) => RowKey::LastBackup,
+            MetaRecord::Settings(_) => RowKey::Settings,
             MetaRecord::Drain(row) => RowKey::Drain(row.server),
             MetaRecord::RecoveryForgotten(id) => {
                 self.rows.remove(&RowKey::Recovery(*id));

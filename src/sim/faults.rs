@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::coverage::{Cell, Coverage, Role};
 use super::node::Input;
+use super::settings::SettingsEdit;
 use super::world::{Event, World};
 use super::{Node, Process};
 use crate::protocol::effect::{MetaInput, Ticket, WorkerInput};
 use crate::protocol::message::ClusterRequest;
 use crate::protocol::meta::durable::Step;
-use crate::protocol::meta::{Elastic, Scaling};
 use crate::protocol::space::{Level, Space};
 use crate::protocol::time::{Span, Time};
 use crate::protocol::types::{KeySet, LinkId, LossEpoch, Member, ServerId};
@@ -75,6 +75,8 @@ pub enum Fault {
     Revive(KeySet),
     /// An operator asks to raise all key sets to this loss epoch.
     Raise(LossEpoch),
+    /// An operator changes the cluster settings, or a file.
+    Settings(SettingsEdit),
 }
 
 /// The kinds of faults, for choosing and for counting.
@@ -143,7 +145,7 @@ impl Fault {
             Fault::Start(_) | Fault::Mend(..) | Fault::MendAll | Fault::Space(..) => None,
             Fault::Drain(..) | Fault::Copies(_) | Fault::Scale(_) | Fault::TakeOver(_) => None,
             Fault::LoseState { .. } | Fault::Destroy(_) | Fault::Fence(_) => None,
-            Fault::Recover(..) | Fault::Revive(_) | Fault::Raise(_) => None,
+            Fault::Recover(..) | Fault::Revive(_) | Fault::Raise(_) | Fault::Settings(_) => None,
         }
     }
 
@@ -167,7 +169,9 @@ impl Fault {
                 [None, None]
             }
             Fault::LoseState { .. } | Fault::Destroy(_) | Fault::Fence(_) => [None, None],
-            Fault::Recover(..) | Fault::Revive(_) | Fault::Raise(_) => [None, None],
+            Fault::Recover(..) | Fault::Revive(_) | Fault::Raise(_) | Fault::Settings(_) => {
+                [None, None]
+            }
         }
     }
 }
@@ -285,7 +289,8 @@ impl World {
             Fault::Drain(server, drained) => {
                 self.ask_metaserver(ClusterRequest::Drain { server, drained });
             }
-            Fault::Scale(servers) => self.scale_to(servers),
+            Fault::Scale(servers) => drop(self.scale_to(servers)),
+            Fault::Settings(edit) => self.edit_settings(edit),
             Fault::Copies(copies) => {
                 self.ask_metaserver(ClusterRequest::SetCopies { copies });
             }
@@ -308,12 +313,6 @@ impl World {
             self.kill(Node::Server(member.server));
         }
         self.ask_metaserver(ClusterRequest::FenceAlive { member });
-    }
-
-    /// Changes `[elastic]` until the metaserver's next start.
-    pub fn scale_to(&mut self, servers: Option<u16>) {
-        let scaling = servers.map(|it| Scaling { min: it, max: it, low: 0, high: u64::MAX });
-        self.hand_to_meta(MetaInput::Elastic(Elastic { scaling, ..Elastic::default() }));
     }
 
     /// An administrator's request. The answer comes into `meta.answers` under the returned number,

@@ -42,10 +42,12 @@ pub enum Feature {
     Revive,
     /// An operator raises all revisions, as before a restore.
     Raises,
+    /// An operator edits the files of all metaservers, applies settings and revokes certificates.
+    Settings,
 }
 
 impl Feature {
-    pub const ALL: [Feature; 15] = [
+    pub const ALL: [Feature; 16] = [
         Feature::Watches,
         Feature::Updates,
         Feature::Transactions,
@@ -61,6 +63,7 @@ impl Feature {
         Feature::Recover,
         Feature::Revive,
         Feature::Raises,
+        Feature::Settings,
     ];
 
     /// The name on the command line and in trace files.
@@ -82,6 +85,7 @@ impl Feature {
             Feature::Recover => "recover",
             Feature::Revive => "revive",
             Feature::Raises => "raises",
+            Feature::Settings => "settings",
         }
     }
 }

@@ -39,6 +39,7 @@ pub mod repeater;
 pub mod rng;
 pub mod semantics;
 pub mod server_disk;
+mod settings;
 mod standby;
 pub mod trace;
 pub mod truth;

@@ -59,6 +59,7 @@ fn of_a_word_to_meta(from: Node, message: &ToMeta) -> Option<Moment> {
         | ToMeta::LostWrite { .. }
         | ToMeta::Clock { .. }
         | ToMeta::Sealed { .. }
+        | ToMeta::Settings(_)
         | ToMeta::Idle { .. }
         | ToMeta::Takes { .. } => None,
     }
@@ -89,6 +90,7 @@ fn of_an_order(to: Node, message: &ToServer) -> Option<Moment> {
         | ToServer::Access(_)
         | ToServer::OverQuota(_)
         | ToServer::Keys(_)
+        | ToServer::Settings(_)
         | ToServer::Clock { .. }
         | ToServer::Seal { .. }
         | ToServer::StartOver

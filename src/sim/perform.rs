@@ -164,7 +164,7 @@ impl World {
         }
     }
 
-    fn meta_link(&self, server: ServerId) -> Option<LinkId> {
+    pub(super) fn meta_link(&self, server: ServerId) -> Option<LinkId> {
         self.running(server)?.wanted.get(&Target::Meta).copied().flatten()
     }
 
@@ -360,6 +360,8 @@ impl World {
                     running.view = view;
                 }
             }
+            // The servers get the settings by message.
+            MetaEffect::SettingsChanged { .. } => {}
             // No simulated administrator stops the whole cluster.
             MetaEffect::MayExit { .. } => {}
             // What it decides now is never written, and so never happens.
@@ -375,6 +377,8 @@ impl World {
             MetaNote::Suspected { member } => Moment::at("suspected", &[server(member.server)]),
             MetaNote::Heard { .. }
             | MetaNote::Decided { .. }
+            | MetaNote::SettingsChanged { .. }
+            | MetaNote::SettingsRejected { .. }
             | MetaNote::LostWrite { .. }
             | MetaNote::Born { .. }
             | MetaNote::Unfit { .. }

@@ -168,6 +168,7 @@ impl World {
             persisted_last: Time(0),
             fate: Fate::default(),
         });
+        self.read_settings_file();
         if self.settings.spawn {
             self.adopt(&known);
         }
@@ -243,6 +244,7 @@ impl World {
         if let Some(it) = self.servers.get_mut(&server) {
             it.server_disk = None;
         }
+        self.wipe_settings(server);
     }
 
     /// Ends the process of a server, and puts its disk back to the last image.
@@ -282,6 +284,9 @@ impl World {
 
     fn written(&mut self, records: &[MetaRecord]) {
         for record in records {
+            if let MetaRecord::Settings(row) = record {
+                self.settings_written(&row.current);
+            }
             if let MetaRecord::Set(row) = record
                 && let Some(configuration) = &row.configuration
                 && !self.is_outdated(row.set, configuration.epoch)

@@ -52,6 +52,7 @@ impl World {
         self.kill(Node::Deposed);
         self.kill(Node::Meta);
         self.meta.disk = MetaDisk::default();
+        self.switch_settings_file();
         let copies = self.settings.copies;
         self.lost_state = Some(LostState { without: Vec::new(), copies, running: None });
     }
@@ -143,6 +144,7 @@ impl World {
             self.counts.add(Count::RebuildsWithLoss, 1);
             self.moments.push(Moment::at("lost", &[]));
         }
+        self.settings_rebuilt(&rebuilt);
         self.overwrite(rebuilt.records);
         self.forget_unused_loss_epochs();
     }
@@ -174,6 +176,10 @@ impl RebuildProcess {
         match message {
             ToMeta::StateReport(report) => {
                 self.reports.on_state_report(member, WorkerId(0), *report)
+            }
+            ToMeta::Settings(Some(held)) => {
+                self.reports.on_settings(*held);
+                Ok(())
             }
             ToMeta::Sealed { seal, .. } => {
                 self.reports.on_sealed(seal);

@@ -51,6 +51,7 @@ impl World {
         self.freeze(Node::Deposed, span);
         let unaware = self.rng.span(Span::ZERO, UNAWARE_MAX);
         self.agenda.enter(self.now() + span + unaware, Event::TermOver);
+        self.switch_settings_file();
         self.start(Node::Meta);
     }
 

@@ -20,6 +20,7 @@ use super::node::{ClientNode, Fate, Host, Input, MetaNode, ServerNode, Target, W
 use super::rebuild::LostState;
 use super::repeater::Repeater;
 use super::rng::Rng;
+use super::settings::SettingsWorld;
 use super::trace::Trace;
 use super::truth::{Fact, Truth};
 use super::watchers::WatchClient;
@@ -27,6 +28,7 @@ use super::workload::Workload;
 use super::{ClientId, Node, Process, Settings};
 use crate::protocol::Machine;
 use crate::protocol::effect::{MetaInput, WorkerInput};
+use crate::protocol::message::ToServer;
 use crate::protocol::session::{SessionInput, SessionMachine, SessionSettings};
 use crate::protocol::time::{Span, Time};
 use crate::protocol::types::{
@@ -161,6 +163,8 @@ pub struct World {
     /// The loss epochs in which each key set was open.
     pub(super) loss_epochs: BTreeSet<(KeySet, LossEpoch)>,
     pub counts: Counts,
+    /// The files and copies of the cluster settings; none in a world without them.
+    pub(super) cluster_settings: Option<SettingsWorld>,
     /// The latest epoch that opened, by key set.
     pub(super) opened: BTreeMap<KeySet, Epoch>,
     /// Set if a random driver causes the faults, which are then counted and limited by a budget.
@@ -214,6 +218,7 @@ impl World {
             lost_state: None,
             loss_epochs: BTreeSet::new(),
             counts: Counts::default(),
+            cluster_settings: None,
             opened: BTreeMap::new(),
             siege: None,
             steps_max: u64::MAX,
@@ -435,6 +440,16 @@ impl World {
                 self.handle_rebuild(input);
             }
             (Node::Meta | Node::Deposed, Input::Meta(input)) => self.handle_meta(node, input),
+            (
+                Node::Server(server),
+                Input::Worker(WorkerInput::FromMeta(ToServer::Settings(it))),
+            ) => {
+                self.offer_settings(server, &it);
+            }
+            (Node::Server(server), Input::Worker(WorkerInput::MetaUp)) => {
+                self.report_settings(server);
+                self.handle_worker(server, WorkerInput::MetaUp);
+            }
             (Node::Server(server), Input::Worker(input)) => self.handle_worker(server, input),
             (Node::Client(client), Input::Client(input)) => self.handle_client(client, input),
             (node, input) => unreachable!("{node} has no use for {input:?}"),

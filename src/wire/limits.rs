@@ -117,8 +117,7 @@ impl Limits {
             Kind::HelloAck => 2 * MIB,
             Kind::Lane => 16,
             Kind::Peer => key + value + BATCH_SLACK_BYTES,
-            Kind::ToMeta => 4 * MIB,
-            Kind::ToServer | Kind::ClusterAnswer => 16 * MIB,
+            Kind::ToMeta | Kind::ToServer | Kind::ClusterAnswer => 16 * MIB,
             // A `cas` has two values.
             Kind::Request => key + 2 * value + HEADER_SLACK_BYTES,
             Kind::Answer => key + value + BATCH_SLACK_BYTES,

@@ -8,10 +8,10 @@ use crate::protocol::message::{
     FEATURE_CLOCK_RELAY, FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN, FEATURE_EARLY,
     FEATURE_ELASTIC, FEATURE_FAILOVER_POLL, FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEYS,
     FEATURE_LIFETIMES, FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_OVERVIEW, FEATURE_PATIENCE,
-    FEATURE_POINTS, FEATURE_RAISE, FEATURE_RESTART, FEATURE_SHORTAGES, FEATURE_SIZES,
-    FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES, FEATURE_TRANSACTIONS, FEATURE_WATCHES,
-    MetaRefusal, MoveCommand, Only, Operation, PeerMessage, Request, ToMeta, ToServer, Update,
-    transaction_of, transaction_operation,
+    FEATURE_POINTS, FEATURE_RAISE, FEATURE_RESTART, FEATURE_SETTINGS, FEATURE_SHORTAGES,
+    FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES, FEATURE_TRANSACTIONS,
+    FEATURE_WATCHES, MetaRefusal, MoveCommand, Only, Operation, PeerMessage, Request, ToMeta,
+    ToServer, Update, transaction_of, transaction_operation,
 };
 
 /// The features that this build has beyond the oldest version.
@@ -40,6 +40,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_MEMBERSHIP
     | FEATURE_CLOCK_RELAY
     | FEATURE_RAISE
+    | FEATURE_SETTINGS
     | FEATURE_STRICT_UPDATES;
 
 /// The form of a client's request for a server with these features. The request keeps its origin,
@@ -81,6 +82,7 @@ pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>
         ToMeta::Stored(_) if features & FEATURE_ACCESS == 0 => None,
         ToMeta::Clock { .. } if features & FEATURE_CLOCK_RELAY == 0 => None,
         ToMeta::Sealed { .. } if features & FEATURE_RAISE == 0 => None,
+        ToMeta::Settings(_) if features & FEATURE_SETTINGS == 0 => None,
         ToMeta::Idle { .. } if features & FEATURE_IDLE == 0 => None,
         ToMeta::LostWrite { .. } if features & FEATURE_KEYS == 0 => None,
         ToMeta::Load(_) if features & FEATURE_ELASTIC == 0 => None,
@@ -122,6 +124,7 @@ pub fn is_for_peer(features: u64, message: &PeerMessage) -> bool {
 pub fn is_for_server(features: u64, message: &ToServer) -> bool {
     match message {
         ToServer::Clock { .. } => features & FEATURE_CLOCK_RELAY != 0,
+        ToServer::Settings(_) => features & FEATURE_SETTINGS != 0,
         ToServer::Seal { .. } => features & FEATURE_RAISE != 0,
         _ => true,
     }
@@ -134,6 +137,7 @@ pub fn request_for(features: u64, request: &ClusterRequest) -> Option<Cow<'_, Cl
         ClusterRequest::Credentials if features & FEATURE_CREDENTIALS == 0 => None,
         ClusterRequest::RaiseRevisions { .. } if features & FEATURE_RAISE == 0 => None,
         ClusterRequest::Overview if features & FEATURE_OVERVIEW == 0 => None,
+        ClusterRequest::Settings(_) if features & FEATURE_SETTINGS == 0 => None,
         ClusterRequest::Patience if features & FEATURE_PATIENCE == 0 => None,
         ClusterRequest::Drain { .. } | ClusterRequest::SetCopies { .. }
             if features & FEATURE_DRAIN == 0 =>

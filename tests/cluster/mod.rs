@@ -53,6 +53,7 @@ mod rolling;
 mod scratch;
 mod scripts;
 mod services;
+mod settings;
 mod shell;
 mod silence;
 mod space;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{Access, CredentialFacts, KeyRules, Load, StateReport, StoredSet};
+use crate::protocol::settings::VersionedSettings;
 use crate::protocol::space::Space;
 use crate::protocol::time::Span;
 use crate::protocol::types::{
@@ -216,6 +217,9 @@ pub enum ToMeta {
         seal: Seal,
         committed: Op,
     },
+    /// The cluster settings that this server has stored (rule 34): from worker 0, on every new link
+    /// and before the registration. Requires `FEATURE_SETTINGS`.
+    Settings(Option<Box<VersionedSettings>>),
 }
 
 /// A member serves nothing more in `epoch`, and keeps its data in `loss_epoch` (rule 31).
@@ -426,4 +430,6 @@ pub enum ToServer {
         seal: Seal,
         committed: Option<Op>,
     },
+    /// The answer to `ToMeta::Settings`, and every later version. It replaces `Access` and `Keys`.
+    Settings(Box<VersionedSettings>),
 }

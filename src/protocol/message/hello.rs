@@ -101,6 +101,10 @@ pub const FEATURE_FAILOVER_POLL: u64 = 1 << 23;
 /// A server that knows `Only::AbsentSince`, `Action::Increment` and `Action::Get`.
 pub const FEATURE_STRICT_UPDATES: u64 = 1 << 24;
 
+/// A metaserver that accepts `ToMeta::Settings` and `ClusterRequest::Settings`; a server that
+/// accepts `ToServer::Settings` and enforces revocations.
+pub const FEATURE_SETTINGS: u64 = 1 << 25;
+
 /// A metaserver that accepts `ClusterRequest::Overview`.
 pub const FEATURE_OVERVIEW: u64 = 1 << 26;
 

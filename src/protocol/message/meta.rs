@@ -3,7 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::{ElasticReport, ElasticRequest, LostWrites, Move, OldCopy, Overview};
+use super::{SettingsReport, SettingsRequest};
 use crate::protocol::meta::durable::Gone;
+use crate::protocol::settings::SettingsError;
 use crate::protocol::space::Space;
 use crate::protocol::time::Span;
 use crate::protocol::types::{
@@ -80,6 +82,8 @@ pub enum ClusterRequest {
     AwaitFailover { after: ViewVersion },
     /// Everything that `status` shows, in one reply. Metaserver only.
     Overview,
+    /// Administrators only.
+    Settings(SettingsRequest),
 }
 
 /// The answer to a `ClusterRequest`.
@@ -122,6 +126,7 @@ pub enum ClusterAnswer {
     Plan(Vec<Move>),
     LostWrites(Vec<LostWrites>),
     Overview(Box<Overview>),
+    Settings(Box<SettingsReport>),
 }
 
 /// What became of a write that only its primary had when it was answered.
@@ -212,6 +217,7 @@ pub enum ClusterRefusal {
     OlderServer(ServerId),
     /// Revisions of this loss epoch would have no fencing tokens.
     LossEpochTooHigh(LossEpoch),
+    Settings(SettingsError),
 }
 
 /// Copies that a server should have and that are missing.

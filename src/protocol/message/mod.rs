@@ -23,6 +23,7 @@ mod overview;
 mod peer;
 mod released;
 mod revocation;
+mod settings;
 mod state_report;
 mod update;
 mod watch;
@@ -43,8 +44,8 @@ pub use hello::{
     FEATURE_DRAIN, FEATURE_EARLY, FEATURE_ELASTIC, FEATURE_FAILOVER_POLL, FEATURE_HISTORIES,
     FEATURE_IDLE, FEATURE_KEYS, FEATURE_LIFETIMES, FEATURE_LOSSES, FEATURE_MEMBERSHIP,
     FEATURE_OVERVIEW, FEATURE_PATIENCE, FEATURE_POINTS, FEATURE_RAISE, FEATURE_RESTART,
-    FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES,
-    FEATURE_TRANSACTIONS, FEATURE_WATCHES, Hello, HelloAck, Purpose,
+    FEATURE_SETTINGS, FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS,
+    FEATURE_STRICT_UPDATES, FEATURE_TRANSACTIONS, FEATURE_WATCHES, Hello, HelloAck, Purpose,
 };
 pub use keys::{EARLY_BY_RULE, KeyRules, LostWrites, OnPending};
 pub use meta::{
@@ -56,6 +57,7 @@ pub use overview::{Overview, UnknownPart};
 pub use peer::{DedupRecord, DedupSnapshot, LeaseAsk, PeerMessage};
 pub use released::{MetaAnswer, MetaRefusal, MetaRequest};
 pub use revocation::{CertificateId, CertificateIdError, Revocations, RevokedCertificate};
+pub use settings::{SettingsReport, SettingsRequest, SettingsStatus};
 pub use state_report::{ReplicaStateReport, StateReport, StoredSet};
 pub use update::{
     Action, KeyUpdate, Lifetime, Only, Present, TRANSACTION, TRANSACTION_KEYS_MAX, UPDATE, Update,

@@ -24,6 +24,7 @@ use serde::de::{SeqAccess, Visitor};
 use serde::ser::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::SettingsStatus;
 use super::{
     CredentialsReport, ElasticReport, Ending, LostWrites, MetaserverStatus, OwnSpace, SetLoss,
     Shortage,
@@ -91,6 +92,7 @@ sections! {
     9 "failure_timeouts" patience: Vec<(ServerId, Span)>,
     /// Loads, spares, and the metaserver's automatic decisions.
     10 "load" elastic: ElasticReport,
+    20 "settings" settings: Option<SettingsStatus>,
     /// The active metaserver and the standbys; empty unless the state is in etcd.
     14 "metaservers" metaservers: Vec<MetaserverStatus>,
 }

@@ -152,6 +152,7 @@ impl MetaServer {
         renewed.ledger.write_all(forgotten);
         renewed.outbox = std::mem::take(&mut self.outbox);
         renewed.spawning = std::mem::take(&mut self.spawning);
+        renewed.settings_state = std::mem::take(&mut self.settings_state);
         renewed.nonce = self.nonce;
         renewed.clock = self.clock;
         renewed.enrolling = std::mem::take(&mut self.enrolling);

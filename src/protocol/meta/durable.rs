@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::message::Membership;
+use crate::protocol::settings::{ClusterSettings, FileOrigin, VersionedSettings};
 use crate::protocol::types::{
     Age, ClusterId, Configuration, Incarnation, KeySet, LossEpoch, Member, Op, Place, RecoveryId,
     ServerId, ViewVersion,
@@ -27,6 +28,42 @@ pub enum MetaRecord {
     Membership(ServerId, Membership),
     /// The time of the newest backup, in seconds since 1970.
     LastBackup(u64),
+    Settings(Box<SettingsRow>),
+}
+
+/// The cluster settings (rule 34).
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct SettingsRow {
+    pub current: VersionedSettings,
+    /// None after a rebuild.
+    pub baseline: Option<Baseline>,
+}
+
+/// The file of the active metaserver, up to the last edit that was applied.
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct Baseline {
+    pub origin: FileOrigin,
+    /// None in the usual case that the file has the current settings.
+    pub settings: Option<ClusterSettings>,
+}
+
+impl SettingsRow {
+    #[must_use]
+    pub fn new(
+        current: VersionedSettings,
+        baseline: Option<(FileOrigin, &ClusterSettings)>,
+    ) -> SettingsRow {
+        let baseline = baseline.map(|(origin, file)| Baseline {
+            origin,
+            settings: (*file != current.settings).then(|| file.clone()),
+        });
+        SettingsRow { current, baseline }
+    }
+
+    #[must_use]
+    pub fn baseline_settings(&self) -> Option<&ClusterSettings> {
+        Some(self.baseline.as_ref()?.settings.as_ref().unwrap_or(&self.current.settings))
+    }
 }
 
 /// Whether an administrator wants a server to hold nothing.

@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use serde::{Deserialize, Serialize};
+
 use super::MetaServer;
 use crate::protocol::effect::MetaNote;
 use crate::protocol::message::{Choice, Decision, ElasticReport, Load};
@@ -18,7 +20,7 @@ const LOAD_LASTS: Span = Span::from_millis(2_500);
 const DECISIONS_MAX: usize = 16;
 
 /// The section `[elastic]`.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Elastic {
     /// Shares and load are evened out without a command.
     pub is_automatic: bool,
@@ -31,7 +33,7 @@ pub struct Elastic {
 }
 
 /// How many servers hold key sets, and the mean loads beyond which that number changes.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Scaling {
     pub min: u16,
     pub max: u16,

@@ -62,6 +62,7 @@ impl MetaServer {
             | ClusterRequest::BackedUp { .. }
             | ClusterRequest::Restart { .. }
             | ClusterRequest::Elastic(_)
+            | ClusterRequest::Settings(_)
             | ClusterRequest::RestartSelf { .. }
             | ClusterRequest::Endings => ClusterAnswer::Refused(ClusterRefusal::DiskFull),
         };
@@ -69,7 +70,7 @@ impl MetaServer {
     }
 
     /// What `look` makes of this metaserver if it had decided nothing that is not durable.
-    fn as_durable<R>(&mut self, look: impl FnOnce(&MetaServer) -> R) -> R {
+    pub(super) fn as_durable<R>(&mut self, look: impl FnOnce(&MetaServer) -> R) -> R {
         let Some(mut durable) = self.full.take() else { return look(self) };
         std::mem::swap(&mut self.ledger, &mut durable);
         let seen = look(self);

@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::MetaSettings;
 use super::by_server::ByServer;
 use super::durable::{
-    ClusterRow, DiskRow, DrainRow, LossRow, MetaRecord, Recovery, ServerRow, SetRow, Step,
+    ClusterRow, DiskRow, DrainRow, LossRow, MetaRecord, Recovery, ServerRow, SetRow, SettingsRow,
+    Step,
 };
 use crate::protocol::message::Membership;
 use crate::protocol::types::{Configuration, KeySet, Member, Place, RecoveryId, ServerId};
@@ -29,6 +30,7 @@ enum RowKey {
     Drain(ServerId),
     Membership(ServerId),
     LastBackup,
+    Settings,
 }
 
 #[derive(Clone, Debug, Default, Hash)]
@@ -40,6 +42,7 @@ pub(super) struct Ledger {
     drained: BTreeSet<ServerId>,
     memberships: BTreeMap<ServerId, Membership>,
     last_backup: Option<u64>,
+    settings: Option<Box<SettingsRow>>,
     /// Empty until the key sets are created, then one for each, in order: every pass looks at all
     /// of them.
     sets: Vec<SetRow>,
@@ -88,6 +91,7 @@ impl Ledger {
                     ledger.memberships.insert(server, membership);
                 }
                 MetaRecord::LastBackup(at) => ledger.last_backup = Some(at),
+                MetaRecord::Settings(row) => ledger.settings = Some(row),
                 MetaRecord::Drain(row) if row.drained => {
                     ledger.drained.insert(row.server);
                 }
@@ -96,6 +100,8 @@ impl Ledger {
                 }
             }
         }
+        // A rebuild, or an older version, leaves the row of an abandoned cluster in place.
+        ledger.settings.take_if(|row| row.current.cluster != ledger.cluster.cluster);
         ledger
     }
 
@@ -126,6 +132,7 @@ impl Ledger {
             RowKey::Loss(set) => self.losses.get(&set).cloned().map(MetaRecord::Loss),
             RowKey::Membership(id) => Some(MetaRecord::Membership(id, self.membership(id))),
             RowKey::LastBackup => self.last_backup.map(MetaRecord::LastBackup),
+            RowKey::Settings => self.settings.clone().map(MetaRecord::Settings),
             RowKey::Drain(server) => {
                 let drained = self.drained.contains(&server);
                 Some(MetaRecord::Drain(DrainRow { server, drained }))
@@ -188,6 +195,7 @@ impl Ledger {
         let drained = self.drained.iter().map(|&server| DrainRow { server, drained: true });
         let memberships = self.memberships().map(|(id, it)| MetaRecord::Membership(id, it));
         servers
+            .chain(self.settings.clone().map(MetaRecord::Settings))
             .chain(memberships)
             .chain(disks)
             .chain(losses)
@@ -199,7 +207,7 @@ impl Ledger {
     /// Marks every row as dirty. Of `recoveries`, those that are not here any more are dropped from
     /// the disk.
     pub(super) fn write_all(&mut self, recoveries: Vec<RecoveryId>) {
-        self.dirty.insert(RowKey::Cluster);
+        self.dirty.extend([RowKey::Cluster, RowKey::Settings]);
         self.dirty.extend(self.servers.keys().copied().map(RowKey::Server));
         self.dirty.extend(self.disks.keys().copied().map(RowKey::Disk));
         self.dirty.extend(self.losses.keys().copied().map(RowKey::Loss));
@@ -242,6 +250,17 @@ impl Ledger {
         if self.membership(server) != membership {
             self.memberships.insert(server, membership);
             self.dirty.insert(RowKey::Membership(server));
+        }
+    }
+
+    pub(super) fn settings(&self) -> Option<&SettingsRow> {
+        self.settings.as_deref()
+    }
+
+    pub(super) fn put_settings(&mut self, row: SettingsRow) {
+        if self.settings() != Some(&row) {
+            self.settings = Some(Box::new(row));
+            self.dirty.insert(RowKey::Settings);
         }
     }
 

@@ -21,6 +21,7 @@
 //! | about | files |
 //! |---|---|
 //! | the durable state | `durable`, `ledger`, `outbox`, `full` |
+//! | cluster settings and revocations | `settings` |
 //! | who is there | `membership`, `registration`, `disks`, `recovered`, `liveness`, `spawning` |
 //! | where key sets belong | `creation`, `targets`, `shares`, `moves`, `zones` |
 //! | what follows the load | `elastic`, `balance`, `scaling`, `plans` |
@@ -65,6 +66,7 @@ mod removal;
 mod requests;
 mod rest;
 mod scaling;
+mod settings;
 mod shares;
 mod shortages;
 mod spawning;
@@ -110,6 +112,7 @@ use liveness::ServerHealth;
 use outbox::Outbox;
 use registration::ControlLink;
 use rest::Rest;
+use settings::SettingsState;
 use spawning::Spawning;
 use stop::Stop;
 use watch::Watch;
@@ -122,7 +125,8 @@ const SET_PAUSE_MICROS: u64 = 5;
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct MetaSettings {
     pub timing: Timing,
-    /// The servers of `cluster.toml`, and whether the metaserver starts them itself.
+    /// The servers of `cluster.toml`, and whether the metaserver starts them itself. Stored cluster
+    /// settings override the list, the zones and `elastic`.
     pub servers: Vec<(ServerId, bool)>,
     /// The zone of each server that has one.
     pub zones: BTreeMap<ServerId, u16>,
@@ -159,7 +163,9 @@ pub struct MetaSettings {
 pub struct MetaServer {
     /// Its servers are all that belong to the cluster: see `membership`.
     settings: MetaSettings,
+    /// The servers that the cluster settings list.
     in_file: Vec<(ServerId, bool)>,
+    settings_state: SettingsState,
     ledger: Ledger,
     outbox: Outbox,
     /// What this handler changed in the view, for all servers.
@@ -240,6 +246,7 @@ impl MetaServer {
             .collect();
         let mut meta = MetaServer {
             in_file: settings.servers.clone(),
+            settings_state: SettingsState::default(),
             incarnation_at_start: ledger.cluster().incarnation_last,
             clock: None,
             settings,
@@ -273,7 +280,11 @@ impl MetaServer {
             led_by_choice: BTreeSet::new(),
             nonce: 0,
         };
-        meta.list_servers();
+        if meta.cluster_settings().is_some() {
+            meta.use_settings();
+        } else {
+            meta.list_servers();
+        }
         meta
     }
 
@@ -328,15 +339,8 @@ impl MetaServer {
                 self.on_disk_roomy();
                 true
             }
-            MetaInput::Listed { servers, zones } => {
-                self.settings.zones = zones;
-                self.in_file = servers;
-                self.list_servers();
-                true
-            }
-            MetaInput::Elastic(elastic) => {
-                self.settings.elastic = elastic;
-                self.find_spares();
+            MetaInput::SettingsFile(file) => {
+                self.on_settings_file(file);
                 true
             }
             MetaInput::Refused { member } => self.on_refused(now, member),
@@ -365,6 +369,10 @@ impl MetaServer {
                 self.on_clock(now, link, time, origin);
                 return !self.enrolling.is_empty();
             }
+            ToMeta::Settings(held) => {
+                self.on_settings_report(link, held.map(|it| *it));
+                return true;
+            }
             message => message,
         };
         let Some(member) = self.speaker(link) else {
@@ -380,6 +388,7 @@ impl MetaServer {
             | ToMeta::Enroll { .. }
             | ToMeta::EnrollWith { .. }
             | ToMeta::Clock { .. }
+            | ToMeta::Settings(_)
             | ToMeta::StateReport(_) => false,
             ToMeta::Sealed { seal, committed } => self.on_sealed(now, member, seal, committed),
             ToMeta::Aged { age } => self.on_aged(link, member, age),
@@ -425,6 +434,7 @@ impl MetaServer {
         if self.outbox.is_full() || self.full.is_some() {
             return;
         }
+        self.tend_settings(now);
         self.judge_liveness(now);
         self.admit_waiting(now);
         self.create_key_sets(now);

@@ -118,6 +118,7 @@ impl MetaServer {
 
     pub(super) fn on_server_down(&mut self, link: LinkId) -> bool {
         self.enrolling.remove(&link);
+        self.settings_state.on_link_down(link);
         let Some(gone) = self.links.remove(&link) else { return false };
         self.forget_state_report(&gone);
         if let Some(health) = self.server_health.change(&gone.member.server)

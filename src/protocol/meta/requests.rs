@@ -5,7 +5,9 @@
 
 use super::MetaServer;
 use crate::protocol::effect::{MetaEffect, Ticket};
-use crate::protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest};
+use crate::protocol::message::{
+    ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, SettingsRequest,
+};
 use crate::protocol::time::Time;
 use crate::protocol::types::{Incarnation, Member};
 
@@ -26,6 +28,11 @@ impl MetaServer {
             return true;
         }
         if self.full.is_some() {
+            if admin && request == ClusterRequest::Settings(SettingsRequest::Show) {
+                let answer = self.as_durable(MetaServer::settings_report);
+                self.outbox.push_urgent(MetaEffect::Reply { ticket, answer });
+                return false;
+            }
             self.answer_while_full(now, ticket, &request);
             return false;
         }
@@ -74,6 +81,7 @@ impl MetaServer {
             | ClusterRequest::SetCopies { .. }
             | ClusterRequest::RaiseRevisions { .. }
             | ClusterRequest::Elastic(_)
+            | ClusterRequest::Settings(_)
             | ClusterRequest::ChoosePrimary { .. }
                 if !admin =>
             {
@@ -96,12 +104,14 @@ impl MetaServer {
             | ClusterRequest::SetCopies { .. }
             | ClusterRequest::RaiseRevisions { .. }
             | ClusterRequest::Elastic(_)
+            | ClusterRequest::Settings(_)
             | ClusterRequest::ChoosePrimary { .. }
                 if self.stop.is_some() =>
             {
                 (ClusterAnswer::Refused(ClusterRefusal::Stopping), false)
             }
             ClusterRequest::Elastic(request) => (self.on_elastic(now, request), true),
+            ClusterRequest::Settings(request) => (self.on_settings_request(now, request), true),
             ClusterRequest::Revive { sets } => (self.revive(sets), true),
             ClusterRequest::TakeBack { set, from } => (self.take_set_back(set, from), true),
             ClusterRequest::AcceptLoss { sets } => (self.accept_loss(&sets), false),

@@ -44,8 +44,7 @@ pub(super) fn is_routine(input: &MetaInput) -> bool {
         | MetaInput::ServerDown { .. }
         | MetaInput::DiskFull { .. }
         | MetaInput::DiskRoomy
-        | MetaInput::Elastic(_)
-        | MetaInput::Listed { .. }
+        | MetaInput::SettingsFile(_)
         | MetaInput::Refused { .. }
         | MetaInput::ProcessExited { .. }
         | MetaInput::ProcessStarted { .. } => false,

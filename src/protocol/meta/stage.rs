@@ -18,6 +18,7 @@ use crate::protocol::message::{
 };
 use crate::protocol::meta::durable::{MetaRecord, Recovery, Step};
 use crate::protocol::meta::{Elastic, MetaServer, MetaSettings, Status};
+use crate::protocol::settings::{ClusterSettings, FileOrigin, SettingsFile};
 use crate::protocol::space::Thresholds;
 use crate::protocol::time::{Span, Time};
 use crate::protocol::timing::Timing;
@@ -169,7 +170,9 @@ impl Cluster {
                 }
                 self.sent.push((link, message));
             }
-            MetaEffect::SendDatagram { .. } | MetaEffect::ViewChanged { .. } => {}
+            MetaEffect::SendDatagram { .. }
+            | MetaEffect::ViewChanged { .. }
+            | MetaEffect::SettingsChanged { .. } => {}
             MetaEffect::CloseLink { link, reason } => {
                 self.notes.push(MetaNote::Misbehaved { link, reason });
             }
@@ -178,6 +181,21 @@ impl Cluster {
             MetaEffect::MayExit { left } => self.ended = Some(left),
             MetaEffect::Note { note } => self.notes.push(note),
         }
+    }
+
+    /// The file of metaserver 0 that lists `servers`, and has the other settings of this cluster.
+    #[must_use]
+    pub fn file(&self, servers: &[u16]) -> SettingsFile {
+        let settings = ClusterSettings {
+            servers: servers.iter().map(|&id| (ServerId(id), None)).collect(),
+            elastic: self.settings.elastic,
+            ..ClusterSettings::default()
+        };
+        SettingsFile { origin: FileOrigin::default(), settings, spawn: Default::default() }
+    }
+
+    pub fn read_file(&mut self, file: SettingsFile) {
+        self.input(MetaInput::SettingsFile(Ok(Box::new(file))));
     }
 
     /// The time that the metaserver has taken since this was last called.

@@ -90,6 +90,7 @@ impl MetaServer {
             spaces: self.spaces(),
             patience: self.all_patience(now),
             elastic: self.elastic_report(now),
+            settings: self.cluster_settings().map(|_| self.settings_status()),
             ..Overview::default()
         }
     }

@@ -97,7 +97,7 @@ impl MetaServer {
             MetaInput::Persisted { number } => self.outbox.on_persisted(number),
             MetaInput::DiskFull { durable } => self.on_disk_full(durable),
             MetaInput::DiskRoomy => self.on_disk_roomy(),
-            MetaInput::Refused { .. } | MetaInput::Elastic(_) | MetaInput::Listed { .. } => {}
+            MetaInput::Refused { .. } | MetaInput::SettingsFile(_) => {}
             MetaInput::ProcessExited { server, process } => {
                 self.note_exit(now, server, process);
             }

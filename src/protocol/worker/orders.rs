@@ -52,7 +52,10 @@ impl Worker {
             }
             ToServer::Accept(limits) => self.accepts = limits.smaller(self.limits.sizes()),
             // The server's links keep clients to the rules, and the process starts over.
-            ToServer::Access(_) | ToServer::OverQuota(_) | ToServer::StartOver => {}
+            ToServer::Access(_)
+            | ToServer::Settings(_)
+            | ToServer::OverQuota(_)
+            | ToServer::StartOver => {}
             ToServer::Keys(rules) => self.key_rules = rules,
             ToServer::Clock { now: time, origin, source } => {
                 self.on_clock(now, Reading { time, origin, source }, effects);

@@ -126,6 +126,8 @@ pub(super) fn run(
 /// The status in words and as JSON.
 fn overview(config: &ClusterConfig, request: &ClientRequest) -> Result<(String, String), String> {
     let context = Context {
+        config: config.clone(),
+        name: super::name_for(config, request),
         client: connect(config, request).map_err(|error| error.to_string())?,
         limits: config.machine_limits(),
         timeout: request.timeout.unwrap_or(PATIENCE),

@@ -21,6 +21,7 @@ mod operate;
 mod report;
 mod resp;
 mod restart;
+mod settings;
 mod several;
 mod shortages;
 mod signals;
@@ -45,6 +46,7 @@ pub use lease::Leasing;
 pub use lock::{Purpose, Taking, needs_supervisor, supervise};
 pub use report::record as print_record;
 pub use resp::{Resp, serve_resp};
+pub use settings::ConfigCommand;
 pub use status::page_json;
 pub use transaction::Step;
 
@@ -238,6 +240,7 @@ pub enum Action {
         keeping: Keeping,
     },
     Restore(Restore),
+    Config(ConfigCommand),
     /// Needs no cluster.
     VerifyBackup {
         folder: PathBuf,
@@ -268,6 +271,9 @@ pub struct ClientRequest {
 /// What a command runs with.
 struct Context {
     client: Client,
+    config: ClusterConfig,
+    /// The client or administrator that runs the command.
+    name: String,
     limits: Limits,
     timeout: Duration,
     format: Format,
@@ -385,7 +391,8 @@ fn run_with(
     let waits = matches!(request.action, Action::WaitReady { .. } | Action::Status { .. });
     let silence = (!waits).then(|| silence::Watch::start(config, &client));
     let (format, writes) = (request.format, request.writes);
-    let context = Context { client, limits, timeout, format, writes };
+    let (config, name) = (config.clone(), name_for(config, &request));
+    let context = Context { client, config, name, limits, timeout, format, writes };
     let performed = perform(&context, request.action);
     drop(silence);
     let exit = match performed {
@@ -447,6 +454,7 @@ fn name_for(config: &ClusterConfig, request: &ClientRequest) -> String {
         | Action::StopCluster { .. }
         | Action::Backup { .. }
         | Action::Archive { .. }
+        | Action::Config(_)
         | Action::Restore(_) => ("admin", config.admins()),
         _ => ("client", config.clients()),
     };
@@ -508,6 +516,7 @@ fn is_brief(action: &Action) -> bool {
         | Action::SetCopies { .. }
         | Action::Restart { .. }
         | Action::StopCluster { .. }
+        | Action::Config(_)
         | Action::VerifyBackup { .. }
         | Action::DebugBundle { .. }
         | Action::MigrateMeta { .. } => true,
@@ -564,6 +573,7 @@ fn perform(context: &Context, action: Action) -> Result<Exit, Failure> {
         Action::Backup { folder } => backup::take(context, &folder),
         Action::Archive { folder, keeping } => backup::archive(context, &folder, keeping),
         Action::Restore(restore) => backup::restore(context, &restore),
+        Action::Config(command) => settings::run(context, command),
         Action::VerifyBackup { folder } => backup::verify(&folder, context.format),
         Action::DebugBundle { .. } | Action::MigrateMeta { .. } => {
             Err(Failure::usage("this needs no cluster".to_owned()))

@@ -133,6 +133,7 @@ fn refused(refusal: ClusterRefusal) -> String {
         ClusterRefusal::LossEpochTooHigh(loss_epoch) => {
             format!("loss epoch {} is too high for 64-bit fencing tokens", loss_epoch.0)
         }
+        ClusterRefusal::Settings(error) => error.to_string(),
         ClusterRefusal::NoProgram => {
             "the program file in its place does not run; it goes on as it is, and its log says more"
                 .to_owned()

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::certificates::Certificates;
-use super::{losses, metaservers, report, shortages};
+use super::{losses, metaservers, report, settings, shortages};
 use crate::clock;
 use crate::protocol::message::{ElasticReport, Ending, Overview, OwnSpace};
 use crate::protocol::meta::durable::{Recovery, Step};
@@ -106,6 +106,7 @@ pub(super) fn table(overview: &Overview, all_sets: bool) -> String {
         let names: Vec<&str> = parts.iter().map(|it| it.name).collect();
         let _ = writeln!(text, "UNKNOWN: {}: {}", names.join(", "), parts[0].reason);
     }
+    text.extend(overview.settings.as_ref().map(settings::status_lines));
     late_lines(&mut text, &overview.patience);
     elastic_lines(&mut text, &overview.elastic);
     let lost: u64 = overview.lost_writes.iter().map(|it| it.count).sum();
@@ -313,6 +314,7 @@ pub(super) fn json(overview: &Overview) -> Value {
         })
         .collect();
     json!({
+        "settings": overview.settings.as_ref().map(settings::status_json),
         "cluster": status.cluster.to_string(),
         "view": status.version.0,
         "ready": is_ready(status),

@@ -17,8 +17,8 @@ use super::certified::Certified;
 use super::clients::Asked;
 use super::endings::Endings;
 use super::journal::{Disk, Told};
-use super::listing::Listing;
 use super::restart::Restarts;
+use super::settings_file::FileWatcher;
 use super::shell::MetaShell;
 use super::{SharedView, knock, spawn};
 use crate::clock;
@@ -112,7 +112,7 @@ pub async fn serve(control: Control, stop: impl Future<Output = ()>) -> Result<E
     let (watchdog, child_ended) = (control.watchdog, control.child_ended);
     let Disk { batches, mut told } = disk;
     let options = EndpointOptions { reset_seed: Some(reset_seed), ..EndpointOptions::default() };
-    let endpoint = Rc::new(Endpoint::bind(config.meta().listen, credentials, options)?);
+    let endpoint = Rc::new(Endpoint::bind(config.meta().listen, credentials.clone(), options)?);
     let (spawns, asked) = mpsc::unbounded_channel();
     let (ends, mut ended) = mpsc::unbounded_channel();
     let (lists, listed) = mpsc::unbounded_channel();
@@ -123,10 +123,10 @@ pub async fn serve(control: Control, stop: impl Future<Output = ()>) -> Result<E
         // The whole state is durable, so clients need not wait for the first change.
         view.store(Arc::new(machine.view()));
     }
-    let (silences, access) = (control.silences, config.access().clone());
-    let mut shell = MetaShell::new(view, batches, spawns, ends, silences, access);
-    shell.change_key_rules(config.key_rules());
+    let shell = MetaShell::new(view, batches, spawns, ends, control.silences, credentials);
     let driver: Driver = Handle::new(machine, shell);
+    let file = FileWatcher::start(driver.clone(), &config, &reset_seed, lists);
+    driver.with(|machine, shell| machine.cluster_settings().map(|it| shell.enforce(it)));
     let mut servers = spawn::Servers::new(driver.clone(), &config, control.endings.clone())?;
     servers.find();
     if child_ended.is_some() {
@@ -134,13 +134,12 @@ pub async fn serve(control: Control, stop: impl Future<Output = ()>) -> Result<E
         spawn_local(knock::watch(driver.clone(), interval));
     }
     spawn_local(servers.run(asked, listed, child_ended));
-    let listing = Listing::new(driver.clone(), &config, lists);
-    spawn_local(listing.clone().watch());
+    spawn_local(file.clone().watch());
     spawn_local(watchdog.clone().follow(0));
     spawn_local(watchdog.feed());
     spawn_local(driver.clone().run_timer());
     let (certified, endings) = (control.certified, control.endings);
-    let acceptor = Rc::new(Servers { driver: driver.clone(), listing, certified, endings });
+    let acceptor = Rc::new(Servers { driver: driver.clone(), file, certified, endings });
     let listener = endpoint.clone();
     spawn_local(async move { listener.serve(acceptor).await });
     notify::ready();
@@ -226,7 +225,7 @@ fn take_request(driver: &Driver, asked: Asked) {
 /// Accepts the servers' links.
 struct Servers {
     driver: Driver,
-    listing: Listing,
+    file: FileWatcher,
     certified: Certified,
     endings: Endings,
 }
@@ -250,14 +249,13 @@ impl Acceptor for Servers {
         let Some(member) = connection.hello().from else { return };
         let worker = connection.hello().from_worker;
         self.endings.on_link(member.server);
-        self.listing.on_link(member.server);
+        self.file.on_link(member.server);
         let (driver, certified) = (self.driver.clone(), self.certified.clone());
         spawn_local(async move {
             let link = driver.with(|_, shell| {
                 let link = shell.next_link();
                 shell.servers.insert(link, connection.clone());
-                shell.tell_access(link);
-                shell.tell_key_rules(link);
+                shell.send_rules(link);
                 link
             });
             driver.submit(MetaInput::ServerUp { link, member, worker });

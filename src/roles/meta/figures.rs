@@ -80,6 +80,14 @@ impl Source for Cluster {
         let help = "1 if the metaserver is active, or is registered in etcd as a standby";
         sheet.gauges("metaserver_up", help, metaservers);
         let Some(overview) = self.ask_overview().await else { return sheet };
+        if let Some(settings) = &overview.settings {
+            let help = "Version of the cluster settings";
+            sheet.gauge("settings_version", help, settings.version as f64);
+            let differs = settings.file_error.is_some() || settings.file_differences > 0;
+            let help =
+                "1 if this metaserver's cluster.toml is rejected or differs from the settings";
+            sheet.gauge("settings_file_mismatch", help, f64::from(differs));
+        }
         let status = &overview.status;
 
         let up =

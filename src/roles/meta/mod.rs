@@ -22,12 +22,12 @@ mod hearing;
 mod hooks;
 mod journal;
 mod knock;
-mod listing;
 mod probes;
 mod quotas;
 mod rebuild;
 mod restart;
 mod rows;
+mod settings_file;
 mod shell;
 mod sizes;
 mod spawn;
@@ -157,6 +157,12 @@ fn parts(
     records: Vec<MetaRecord>,
     disk: Disk,
 ) -> (clients::Clients, control::Control) {
+    // Clients can connect before the state machine runs.
+    for record in &records {
+        if let MetaRecord::Settings(row) = record {
+            credentials.set_revocations(&row.current.revocations);
+        }
+    }
     let view: SharedView = Arc::new(ArcSwap::from_pointee(View::default()));
     let waits = Arc::new(AtomicBool::new(false));
     let watchdog = Watchdog::new(2);
@@ -219,7 +225,7 @@ fn settings(config: &ClusterConfig, new_cluster: ClusterId) -> MetaSettings {
     let small = |number: usize| u16::try_from(number).unwrap_or(u16::MAX);
     MetaSettings {
         timing: config.timing(),
-        servers: listing::listed(config),
+        servers: config.servers().iter().map(|it| (it.id, it.spawn)).collect(),
         zones: config.zones(),
         everywhere: config.is_everywhere(),
         elastic: config.elastic(),
@@ -265,21 +271,6 @@ fn report_differences(config: &ClusterConfig, records: &[MetaRecord]) -> Result<
                     config.replicas(),
                     row.copies
                 );
-            }
-        }
-        if let MetaRecord::Server(row) = record {
-            match config.server(row.entry.id) {
-                None => tracing::warn!(
-                    "{path} does not list server {}, which the cluster knows: others get its \
-                     copies, and it is not needed any more",
-                    row.entry.id.0
-                ),
-                Some(server) if server.advertise != row.entry.workers => tracing::warn!(
-                    "{path} gives server {} other addresses than it registered with; they count \
-                     from its next registration",
-                    row.entry.id.0
-                ),
-                Some(_) => {}
             }
         }
     }

@@ -23,9 +23,8 @@ pub struct Quotas {
 }
 
 impl Quotas {
-    pub fn new(now: Time, access: &Access) -> Quotas {
-        let over = access.quotas().next().is_none().then(BTreeSet::new);
-        Quotas { over, settled_at: now + SETTLES, ..Quotas::default() }
+    pub fn new(now: Time) -> Quotas {
+        Quotas { settled_at: now + SETTLES, ..Quotas::default() }
     }
 
     pub fn over(&self) -> Option<&BTreeSet<String>> {
@@ -95,7 +94,7 @@ mod tests {
             quotas.judge(at(second), &access);
             quotas.over().map(BTreeSet::len)
         };
-        let mut quotas = Quotas::new(at(0), &access);
+        let mut quotas = Quotas::new(at(0));
         quotas.report(LinkId(1), half());
         assert_eq!(over(&mut quotas, 1), None);
         quotas.report(LinkId(2), half());

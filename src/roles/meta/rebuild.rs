@@ -123,6 +123,7 @@ fn is_empty(records: &[MetaRecord]) -> bool {
         // row.
         MetaRecord::Cluster(row) => !row.born,
         MetaRecord::LastBackup(_) => true,
+        MetaRecord::Settings(_) => true,
         MetaRecord::Server(_)
         | MetaRecord::Set(_)
         | MetaRecord::Recovery(_)

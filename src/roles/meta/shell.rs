@@ -13,12 +13,14 @@ use super::quotas::Quotas;
 use super::sizes::Sizes;
 use crate::clock;
 use crate::driver::Shell;
-use crate::net::{CloseReason, Connection, Lane};
+use crate::net::{CloseReason, Connection, Lane, LiveCredentials};
 use crate::protocol::effect::{MetaEffect, MetaInput, MetaNote, Ticket};
 use crate::protocol::message::{
-    Access, Delay, FEATURE_ACCESS, FEATURE_KEYS, KeyRules, RegistrationRefusal, StopPhase, ToServer,
+    Access, Delay, FEATURE_ACCESS, FEATURE_KEYS, FEATURE_SETTINGS, KeyRules, RegistrationRefusal,
+    StopPhase, ToServer,
 };
 use crate::protocol::meta::MetaServer;
+use crate::protocol::settings::VersionedSettings;
 use crate::protocol::types::{LinkId, ServerId, WorkerId};
 use crate::wire;
 
@@ -32,9 +34,11 @@ pub struct MetaShell {
     /// Servers' control links.
     pub servers: BTreeMap<LinkId, Connection>,
     pub sizes: Sizes,
-    /// What clients may do, as servers are told.
+    credentials: LiveCredentials,
+    /// `[access]` of the cluster settings, for quotas and for older servers.
     access: Access,
     pub quotas: Quotas,
+    /// `[[keys]]` of the cluster settings, for older servers.
     key_rules: KeyRules,
     /// Where the answers to clients go, by ticket.
     pub waiting: BTreeMap<Ticket, Reply>,
@@ -50,7 +54,7 @@ impl MetaShell {
         spawns: queue::UnboundedSender<ServerId>,
         ends: queue::UnboundedSender<Vec<ServerId>>,
         silences: Arc<AtomicU64>,
-        access: Access,
+        credentials: LiveCredentials,
     ) -> MetaShell {
         MetaShell {
             view,
@@ -59,8 +63,9 @@ impl MetaShell {
             ends,
             servers: BTreeMap::new(),
             sizes: Sizes::default(),
-            quotas: Quotas::new(clock::now(), &access),
-            access,
+            quotas: Quotas::new(clock::now()),
+            credentials,
+            access: Access::default(),
             key_rules: KeyRules::default(),
             waiting: BTreeMap::new(),
             silences,
@@ -68,18 +73,34 @@ impl MetaShell {
         }
     }
 
-    /// Tells a server what clients may do.
-    pub fn tell_access(&self, link: LinkId) {
+    /// Puts the cluster settings into effect in this process, and on servers of older versions.
+    pub fn enforce(&mut self, current: &VersionedSettings) {
+        self.credentials.set_revocations(&current.revocations);
+        self.access = current.settings.access.clone();
+        self.key_rules = current.settings.key_rules();
+        self.quotas.judge(clock::now(), &self.access);
+        self.servers.keys().for_each(|link| self.send_rules(*link));
+    }
+
+    /// Sends the quota state, and the parts of the settings that an older server knows. The state
+    /// machine sends the settings to current servers.
+    pub fn send_rules(&self, link: LinkId) {
         let Some(hello) = self.servers.get(&link).map(Connection::hello) else { return };
-        if hello.from_worker != WorkerId(0) {
-            return;
+        let has = |feature: u64| hello.features & feature != 0;
+        let is_first_worker = hello.from_worker == WorkerId(0);
+        if !has(FEATURE_SETTINGS) {
+            if has(FEATURE_KEYS) {
+                self.send(link, &ToServer::Keys(self.key_rules.clone()), false);
+            }
+            if is_first_worker && has(FEATURE_ACCESS) {
+                self.send(link, &ToServer::Access(self.access.clone()), false);
+            } else if let Some(server) = hello.from.filter(|_| is_first_worker)
+                && self.access.grants.is_some()
+            {
+                tracing::warn!(%server, "runs an older version that does not enforce [access]");
+            }
         }
-        if hello.features & FEATURE_ACCESS != 0 {
-            self.send(link, &ToServer::Access(self.access.clone()), false);
-            self.tell_quotas(link);
-        } else if let (Some(_), Some(server)) = (&self.access.grants, hello.from) {
-            tracing::warn!(%server, "is of an older version, which does not know [access]");
-        }
+        self.tell_quotas(link);
     }
 
     /// Tells a server which clients may store nothing more.
@@ -88,27 +109,6 @@ impl MetaShell {
         let listens = hello.from_worker == WorkerId(0) && hello.features & FEATURE_ACCESS != 0;
         if let Some(over) = self.quotas.over().filter(|_| listens) {
             self.send(link, &ToServer::OverQuota(over.clone()), false);
-        }
-    }
-
-    /// Tells all servers the new rules for clients.
-    pub fn change_access(&mut self, access: Access) {
-        self.access = access;
-        self.quotas.judge(clock::now(), &self.access);
-        self.servers.keys().for_each(|link| self.tell_access(*link));
-    }
-
-    /// Tells a worker which writes are answered early.
-    pub fn tell_key_rules(&self, link: LinkId) {
-        if self.servers.get(&link).is_some_and(|it| it.hello().features & FEATURE_KEYS != 0) {
-            self.send(link, &ToServer::Keys(self.key_rules.clone()), false);
-        }
-    }
-
-    pub fn change_key_rules(&mut self, rules: &KeyRules) {
-        if self.key_rules != *rules {
-            self.key_rules = rules.clone();
-            self.servers.keys().for_each(|link| self.tell_key_rules(*link));
         }
     }
 
@@ -174,6 +174,7 @@ impl Shell<MetaServer> for MetaShell {
             // The control thread waits for exactly this.
             MetaEffect::MayExit { left } => drop(self.ends.send(left)),
             MetaEffect::ViewChanged { view } => self.view.store(Arc::new(view)),
+            MetaEffect::SettingsChanged { settings } => self.enforce(&settings),
             MetaEffect::Note { note } => {
                 #[cfg(feature = "hooks")]
                 super::hooks::exit_at(&note);
@@ -232,6 +233,12 @@ fn log_note(note: MetaNote) {
             tracing::warn!(%set, %epoch, op = op.0, "an early write was lost in a failover");
         }
         MetaNote::Decided { decision } => tracing::info!("{decision}"),
+        MetaNote::SettingsChanged { version, cause, changes } => {
+            super::settings_file::log_change(version, cause, &changes);
+        }
+        MetaNote::SettingsRejected { error } => {
+            tracing::warn!("the edit of cluster.toml is not applied: {error}");
+        }
         MetaNote::Born { sets } => tracing::info!(sets, "key sets created"),
         MetaNote::RecoveryStarted { recovery, failed } => {
             tracing::warn!(%recovery, %failed, "recovery starts");

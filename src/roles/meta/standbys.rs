@@ -11,7 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::clock;
-use crate::config::{ClusterConfig, stamp};
+use crate::config::{ClusterConfig, Stamp};
 use crate::etcd::{Registration, Registry};
 use crate::protocol::message::{MetaserverState, MetaserverStatus};
 use crate::protocol::time::{Span, Time};
@@ -119,7 +119,7 @@ fn stay_registered(registry: &mut Registry, own: &Registration, takeover: &mpsc:
 fn follow(registry: &Registry, config: &ClusterConfig, known: &Mutex<Known>) {
     let (mut loaded, mut is_failing) = (None, false);
     loop {
-        let current = stamp(config.path());
+        let current = Stamp::of(config.path());
         // An invalid file changes nothing, and `listing` reports it.
         if std::mem::replace(&mut loaded, current) != current
             && let Ok(file) = ClusterConfig::load(config.path())

@@ -14,7 +14,7 @@ use super::worker::Driver;
 use crate::clock;
 use crate::identity::{Identity, PartyRole};
 use crate::net::{CloseReason, Connection};
-use crate::protocol::message::{Access, Grant, Refusal, Request};
+use crate::protocol::message::{Access, Grant, KeyRules, Refusal, Request};
 use crate::protocol::time::{Span, Time};
 
 /// A client may use at once what it may use in this time.
@@ -28,6 +28,8 @@ pub struct Gate(watch::Sender<Arc<Rules>>);
 #[derive(Default)]
 pub struct Rules {
     pub access: Access,
+    /// `[[keys]]`; none while an older metaserver sends them to each worker itself.
+    pub keys: Option<KeyRules>,
     /// The entries that have stored all that they may.
     over_quota: BTreeSet<String>,
     used: Arc<Mutex<BTreeMap<String, Arc<Used>>>>,
@@ -59,14 +61,15 @@ impl Meter {
 }
 
 impl Gate {
-    /// Takes the rules that the metaserver tells. The same ones again change nothing.
-    pub fn set(&self, access: Access) {
+    /// Replaces the rules. Rate limits start over only if `access` has changed.
+    pub fn set(&self, access: Access, keys: Option<KeyRules>) {
         self.0.send_if_modified(|rules| {
-            if rules.access == access {
+            if rules.access == access && rules.keys == keys {
                 return false;
             }
+            let used = if rules.access == access { rules.used.clone() } else { Arc::default() };
             let over_quota = rules.over_quota.clone();
-            *rules = Arc::new(Rules { access, over_quota, used: Arc::default() });
+            *rules = Arc::new(Rules { access, keys, over_quota, used });
             true
         });
     }
@@ -78,7 +81,7 @@ impl Gate {
                 return false;
             }
             let (access, used) = (rules.access.clone(), rules.used.clone());
-            *rules = Arc::new(Rules { access, over_quota, used });
+            *rules = Arc::new(Rules { access, keys: rules.keys.clone(), over_quota, used });
             true
         });
     }

@@ -17,6 +17,7 @@ mod links;
 mod load;
 mod plan;
 mod quotas;
+mod settings;
 mod shell;
 mod space;
 mod storage;
@@ -44,6 +45,7 @@ use crate::process::{
     self, KnownCluster, OwnIdentity, StateDir, StateError, inherited, notify, open_files,
 };
 use crate::protocol::message::{RegistrationRefusal, StoredSet};
+use crate::protocol::settings::VersionedSettings;
 use crate::protocol::ttl_clock::TtlClock;
 use crate::protocol::types::{
     Age, ClusterId, Epoch, Incarnation, KeySet, Member, ServerId, WorkerId,
@@ -92,6 +94,8 @@ pub(super) enum Report {
     Deposed {
         reason: RegistrationRefusal,
     },
+    /// Worker 0 has accepted these cluster settings.
+    Settings(Box<VersionedSettings>),
     /// A signal asks to stop.
     StopAsked,
     /// The metaserver asks the process to start over. The program in its place has this version, or
@@ -274,6 +278,7 @@ impl Main {
                 "still serving: these key sets have no other copy to take over; a second signal \
                  stops at once and may lose them"
             ),
+            Report::Settings(current) => settings::store(&self.state, &current),
             Report::Deposed { reason } => bail!(deposed(reason)),
             // It hands over already, and no new process is to follow.
             Report::StopAsked if self.starts_over => {

@@ -8,7 +8,7 @@ use anyhow::{Result, bail};
 use super::access::Gate;
 use super::figures::Figures;
 use super::storage::opening;
-use super::{files, space};
+use super::{files, settings, space};
 use crate::config::{AddressBook, ClusterConfig, Engine, ServerConfig};
 use crate::identity::Identity;
 use crate::net::LiveCredentials;
@@ -16,6 +16,7 @@ use crate::process::notify::Watchdog;
 use crate::process::{OwnIdentity, StateDir, StateError, open_files};
 use crate::protocol::limits::Limits;
 use crate::protocol::message::{Disk, Registration, SizeLimits};
+use crate::protocol::settings::SettingsCache;
 use crate::protocol::time::Span;
 use crate::protocol::timing::Timing;
 use crate::protocol::types::Epoch;
@@ -60,6 +61,7 @@ pub struct Plan {
     pub accepts: Mutex<SizeLimits>,
     /// What clients may do.
     pub access: Arc<Gate>,
+    pub settings: Mutex<SettingsCache>,
     /// Watches the workers' loops.
     pub watchdog: Watchdog,
     /// Where metrics are served, if they are, and what each worker counts for them.
@@ -98,7 +100,7 @@ impl Plan {
         let gauge = space::Gauge::new(config, server);
         let file_bytes = u64::from(config.checkpoint_log()) / CHECKPOINT_FILES;
         let store_files = files::tables(server.id, server.workers.len(), open_files::allowed())?;
-        Ok(Plan {
+        let plan = Plan {
             server: server.clone(),
             cluster_name: config.name().to_owned(),
             key_sets: config.key_sets(),
@@ -119,6 +121,7 @@ impl Plan {
             reset_seed: state.reset_seed()?,
             accepts: Mutex::new(config.machine_limits().sizes()),
             access: Arc::default(),
+            settings: Mutex::default(),
             watchdog: Watchdog::new(server.workers.len()),
             replicas: config.replicas(),
             metrics: config.metrics(),
@@ -126,7 +129,9 @@ impl Plan {
                 let waits = Arc::default();
                 server.workers.iter().map(|_| Arc::new(Figures::new(&waits))).collect()
             },
-        })
+        };
+        settings::load(&plan, state);
+        Ok(plan)
     }
 }
 

@@ -184,7 +184,7 @@ impl ServerShell {
         });
     }
 
-    fn report(&self, report: Report) {
+    pub fn report(&self, report: Report) {
         // The main thread is gone only when the process ends.
         let _ = self.reports.send(report);
     }

@@ -22,6 +22,7 @@ pub mod one_primary;
 pub mod read_exclusion;
 pub mod refusals_hold;
 pub mod revisions_unique;
+pub mod settings_kept;
 pub mod states_agree;
 pub mod true_alarms;
 pub mod watches;

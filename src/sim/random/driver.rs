@@ -14,6 +14,7 @@ use super::moves::Moving;
 use super::options::{Options, Swarm};
 use super::power::Power;
 use super::raises::Raises;
+use super::settings::Editor;
 use super::space::Filling;
 use super::standbys::Standbys;
 use crate::protocol::time::{Span, Time};
@@ -53,6 +54,7 @@ pub(super) struct Driver<'a> {
     pub(super) disasters: Option<Disasters>,
     pub(super) idle: Option<IdlePeriods>,
     pub(super) raises: Option<Raises>,
+    pub(super) editor: Option<Editor>,
     /// Faults by time instead of drawn ones: those of an earlier run, or some of them.
     pub script: Option<std::vec::IntoIter<(Time, Fault)>>,
     pub(super) struck_last: Time,
@@ -150,6 +152,7 @@ impl Driver<'_> {
                     self.fill_in_time();
                     self.move_in_time();
                     self.raise_in_time();
+                    self.edit_settings_in_time();
                     self.take_over_in_time();
                     self.restore_in_time();
                     self.cause_disaster_in_time();

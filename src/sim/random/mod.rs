@@ -21,6 +21,7 @@ mod options;
 mod people;
 mod power;
 mod raises;
+mod settings;
 mod space;
 mod standbys;
 
@@ -46,6 +47,7 @@ pub use options::Options;
 use options::{Swarm, draw_settings};
 use power::Power;
 use raises::Raises;
+use settings::Editor;
 use space::Filling;
 use standbys::Standbys;
 
@@ -135,6 +137,9 @@ pub fn simulate_with(
     settings.durable |= options.power_cuts > 0;
     let mut world = World::new(settings, rng.next_u64(), Trace::new(options.hash, options.text));
     world.siege = Some(Siege::default());
+    if has(Feature::Settings) || has(Feature::Moves) {
+        world.use_cluster_settings();
+    }
     world.steps_max = options.steps_max;
     let swarm = Swarm::draw(&mut rng);
     let mut driver = Driver {
@@ -151,6 +156,7 @@ pub fn simulate_with(
         disasters: Disasters::new(seed, features),
         idle: has(Feature::Idle).then(|| IdlePeriods::new(seed)),
         raises: has(Feature::Raises).then(|| Raises::new(seed)),
+        editor: has(Feature::Settings).then(|| Editor::new(seed)),
         script: script.map(Vec::into_iter),
         struck_last: Time(0),
         observe,
@@ -209,6 +215,7 @@ impl Driver<'_> {
         self.take_moves_back();
         self.settle();
         self.stay_calm();
+        self.await_settings();
         self.ask_everywhere();
         self.await_watches();
         self.world.digest_copies();

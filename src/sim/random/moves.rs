@@ -64,7 +64,13 @@ impl Driver<'_> {
         if self.moving.is_none() && !is_raised {
             return;
         }
-        self.world.scale_to(None);
+        for _ in 0..ASKED_MAX {
+            let Some(number) = self.world.scale_to(None) else { break };
+            self.wait_for(ANSWER);
+            if matches!(self.world.meta.answers.get(&number), Some(ClusterAnswer::Settings(_))) {
+                break;
+            }
+        }
         let servers = self.world.servers.keys().copied();
         let undrain = servers.map(|server| ClusterRequest::Drain { server, drained: false });
         for request in undrain.chain([ClusterRequest::SetCopies { copies }]).collect::<Vec<_>>() {

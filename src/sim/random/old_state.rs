@@ -37,6 +37,7 @@ impl Driver<'_> {
         self.world.start(Node::Meta);
         let obstacle = |world: &World| absent(world).or_else(|| healed::obstacle(world));
         self.wait(WHOLE, obstacle);
+        self.await_settings();
         self.ask_everywhere();
         self.await_watches();
         self.world.digest_copies();

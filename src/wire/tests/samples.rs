@@ -18,6 +18,7 @@ mod losses;
 mod meta;
 mod overview;
 mod revisions;
+mod settings;
 mod shortages;
 
 const CREDENTIALS: CredentialFacts =
@@ -193,6 +194,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     samples.extend(clock::all());
     samples.extend(revisions::all());
     samples.extend(overview::all());
+    samples.extend(settings::all());
     samples
 }
 

@@ -70,6 +70,7 @@ use std::collections::BTreeMap;
 use super::durable::MetaRecord;
 use crate::protocol::message::{ReplicaStateReport, Seal, StateReport};
 use crate::protocol::placement;
+use crate::protocol::settings::VersionedSettings;
 use crate::protocol::types::{
     ClusterId, Configuration, Epoch, Incarnation, KeySet, LossEpoch, Member, ServerId, WorkerId,
 };
@@ -114,6 +115,8 @@ pub struct Rebuild {
     newcomers: BTreeMap<ServerId, Newcomer>,
     /// The highest loss epoch for which a running replica of each key set is sealed.
     seals: BTreeMap<KeySet, LossEpoch>,
+    /// The newest cluster settings that servers have stored, with all their revocations.
+    stored_settings: BTreeMap<ClusterId, VersionedSettings>,
 }
 
 /// A registered server that has answered, with the reports of its workers in this round.
@@ -169,7 +172,8 @@ impl Rebuild {
     #[must_use]
     pub fn new(settings: RebuildSettings) -> Rebuild {
         let (witnesses, newcomers) = (BTreeMap::new(), BTreeMap::new());
-        Rebuild { settings, round: 1, witnesses, newcomers, seals: BTreeMap::new() }
+        let (seals, stored_settings) = (BTreeMap::new(), BTreeMap::new());
+        Rebuild { settings, round: 1, witnesses, newcomers, seals, stored_settings }
     }
 
     /// The number that answers of this round carry.
@@ -184,6 +188,17 @@ impl Rebuild {
         let mut next = Rebuild { round: self.round + 1, ..self.clone() };
         next.witnesses.values_mut().for_each(|it| it.words.clear());
         next
+    }
+
+    /// A server has stored these cluster settings (rule 34).
+    pub fn on_settings(&mut self, held: VersionedSettings) {
+        if held.validate().is_err() {
+            return;
+        }
+        let newest = self.stored_settings.entry(held.cluster).or_default();
+        let older =
+            if held.version > newest.version { std::mem::replace(newest, held) } else { held };
+        newest.revocations.merge(&older.revocations);
     }
 
     /// A running replica is sealed (rule 31).

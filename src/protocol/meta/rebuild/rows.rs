@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::{JUMP, LOSS_EPOCH_JUMP, Newcomer, Rebuild, Rebuilt};
-use crate::protocol::meta::durable::{ClusterRow, DiskRow, LossRow, MetaRecord, ServerRow, SetRow};
+use crate::protocol::meta::durable::{
+    ClusterRow, DiskRow, LossRow, MetaRecord, ServerRow, SetRow, SettingsRow,
+};
 use crate::protocol::types::{
     ClusterId, Configuration, Epoch, Incarnation, KeySet, LossEpoch, Member, RecoveryId, ServerId,
     ViewVersion, WorkerId,
@@ -56,6 +58,9 @@ impl Rebuild {
         records.extend(self.disk_rows(&given_up).map(MetaRecord::Disk));
         records.extend(sets.iter().filter_map(|row| self.offered(row)).map(MetaRecord::Loss));
         records.extend(sets.into_iter().map(MetaRecord::Set));
+        if let Some(settings) = self.stored_settings.get(&self.cluster()) {
+            records.push(MetaRecord::Settings(Box::new(SettingsRow::new(settings.clone(), None))));
+        }
         let mut servers: Vec<Member> = self.witnesses.values().map(|it| it.member).collect();
         servers.extend(self.recovered(&given_up).map(|(member, _)| member));
         servers.sort_unstable();

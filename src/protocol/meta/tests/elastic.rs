@@ -4,7 +4,6 @@
 
 use super::cluster::{Cluster, settings};
 use super::targets::{assert_even, is_whole, kill, share};
-use crate::protocol::effect::MetaInput;
 use crate::protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticReport, ElasticRequest, Load,
     MoveCommand, ToMeta,
@@ -117,8 +116,7 @@ fn hot_key_sets_spread_over_the_servers_and_stay_there() {
 #[test]
 fn with_manual_balance_key_sets_move_by_command_and_as_planned() {
     let mut cluster = born(3, Elastic { is_automatic: false, ..Elastic::default() });
-    let (servers, zones) = (settings(4, SETS, 2).servers, Default::default());
-    cluster.input(MetaInput::Listed { servers, zones });
+    cluster.read_file(cluster.file(&[1, 2, 3, 4]));
     cluster.start(ServerId(4));
     cluster.run(Span::from_millis(5_000));
     let written = cluster.disk.len();

@@ -3,7 +3,6 @@
 
 use super::cluster::{Cluster, settings};
 use super::targets::{is_whole, share};
-use crate::protocol::effect::MetaInput;
 use crate::protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, Membership};
 use crate::protocol::time::Span;
 use crate::protocol::types::ServerId;
@@ -54,8 +53,8 @@ fn a_forbidden_server_gives_its_copies_away_until_it_is_allowed() {
 #[test]
 fn a_server_that_the_file_has_listed_and_dropped_stays_out() {
     let mut cluster = joined();
-    let servers = [1, 2, 3, 7].map(|id| (ServerId(id), false)).to_vec();
-    cluster.input(MetaInput::Listed { servers, zones: Default::default() });
+    cluster.read_file(cluster.file(&[1, 2, 3, 7]));
+    cluster.read_file(cluster.file(&[1, 2, 3]));
     assert_eq!(settled(&mut cluster), (3, 0));
     cluster.start(NEW);
     assert_eq!(cluster.status().servers.len(), 3);

@@ -18,6 +18,7 @@ mod membership;
 mod moves;
 mod raise;
 mod registering;
+mod settings;
 mod space;
 mod stopping;
 mod targets;

@@ -253,6 +253,7 @@ impl ClientReader {
             }
             ClusterRequest::Status
             | ClusterRequest::Overview
+            | ClusterRequest::Settings(_)
             | ClusterRequest::Space
             | ClusterRequest::Revive { .. }
             | ClusterRequest::StopCluster { .. }

@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::super::plan::Plan;
+use super::super::settings;
 use super::super::shell::ServerShell;
 use super::super::worker::Driver;
 use super::accept::PeerReader;
@@ -118,6 +119,7 @@ pub async fn keep_control_link(
                 backoff = Backoff::new();
                 tell_sizes(&connection, &plan);
                 driver.with(|_, shell| shell.meta = Some(connection.clone()));
+                settings::report(&driver);
                 driver.submit(WorkerInput::MetaUp);
                 let heard = Rc::new(Cell::new(clock::now()));
                 let (driver_here, heard_here) = (driver.clone(), heard.clone());
@@ -295,7 +297,11 @@ impl FrameHandler for ControlReader {
         self.heard.set(clock::now());
         let message = wire::decode_to_server(frame).map_err(CloseReason::Wire)?;
         if let ToServer::Access(access) = message {
-            self.plan.access.set(access);
+            self.plan.access.set(access, None);
+            return Ok(());
+        }
+        if let ToServer::Settings(offered) = message {
+            settings::receive(&self.driver, offered);
             return Ok(());
         }
         if let ToServer::OverQuota(entries) = message {

@@ -38,6 +38,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ("overview.certificates", with(|it| it.certificates = Some(credentials))),
         ("overview.endings", with(|it| it.endings = vec![ending])),
         ("overview.patience", with(|it| it.patience = vec![(server, Span::from_millis(250))])),
+        ("overview.settings", with(|it| it.settings = Some(Default::default()))),
         ("overview.elastic", with(|it| it.elastic = elastic)),
         ("overview.metaservers", with(|it| it.metaservers = vec![standby])),
     ]

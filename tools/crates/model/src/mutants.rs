@@ -80,6 +80,7 @@ pub fn reach(mutant: Mutant) -> Reach {
         Mutant::RaisesUnsealed | Mutant::SealNotDurable | Mutant::TokenWraps => {
             Out("the loss epoch never changes here")
         }
+        Mutant::StaleFileApplies | Mutant::SettingsNotRecovered => Out("no settings change here"),
         Mutant::ForbiddenJoins | Mutant::ScalesAtOnce => Out("the servers are fixed here"),
         Mutant::AckBeforeSynced => Out("what a member writes here is on its disk at once"),
         Mutant::OldDiskCounts

@@ -10,6 +10,7 @@ mod metaserver;
 mod moves;
 mod near;
 mod revisions;
+mod settings;
 
 use tandem::mutants::Mutant;
 
@@ -190,6 +191,18 @@ pub const ALL: &[Case] = &[
         against: Mutant::ForbiddenJoins,
         check: "configuration",
         run: moves::forbidden_server,
+    },
+    Case {
+        name: "stale-standby",
+        against: Mutant::StaleFileApplies,
+        check: "settings-kept",
+        run: settings::stale_standby,
+    },
+    Case {
+        name: "restored-state",
+        against: Mutant::SettingsNotRecovered,
+        check: "settings-kept",
+        run: settings::restored_state,
     },
     Case {
         name: "server-restarts",

@@ -1,0 +1,40 @@
+//! Administrators' requests about the cluster settings (rule 34).
+
+use serde::{Deserialize, Serialize};
+
+use super::{CertificateId, RevokedCertificate};
+use crate::protocol::settings::{ClusterSettings, VersionedSettings};
+
+/// Each request is idempotent, and is answered with `ClusterAnswer::Settings` once its change is
+/// durable. A change is refused as `Busy` while a new metaserver collects the servers' versions.
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub enum SettingsRequest {
+    Show,
+    /// Replaces the settings, if they are still at version `expected`.
+    Apply {
+        expected: u64,
+        settings: Box<ClusterSettings>,
+    },
+    /// Revokes a certificate (rule 35).
+    Revoke {
+        id: CertificateId,
+        details: RevokedCertificate,
+    },
+}
+
+/// The current settings.
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct SettingsReport {
+    pub current: VersionedSettings,
+    pub status: SettingsStatus,
+}
+
+/// What `status` shows about the settings. Every client can read it.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct SettingsStatus {
+    pub version: u64,
+    /// The number of entries in which the active metaserver's file differs from the settings.
+    pub file_differences: u64,
+    /// Why that file is not being applied.
+    pub file_error: Option<String>,
+}

@@ -1,0 +1,165 @@
+//! Three-way merge: applies the edit from one state of a file to the next, and nothing else.
+//!
+//! A value that the edit does not touch keeps its stored value, however stale the file is. Lists of
+//! prefixes are merged as sets.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::ClusterSettings;
+use crate::protocol::message::{Access, Grant};
+use crate::protocol::meta::Elastic;
+use crate::protocol::types::Key;
+
+impl ClusterSettings {
+    /// These settings, with the edit that turned the file `before` into `after`.
+    #[must_use]
+    pub fn with_edit(&self, before: &ClusterSettings, after: &ClusterSettings) -> ClusterSettings {
+        let all = Sides { stored: self, before, after };
+        let grants = all.field(|it| &it.access.grants).map(Option::as_ref);
+        let grants = match grants {
+            // A new section is merged like any other addition of entries.
+            Sides { stored: Some(stored), before: None, after: Some(after) } => {
+                Some(Sides { stored, before: &BTreeMap::new(), after }.merge_map(merge_grant))
+            }
+            _ => grants.merge_optional(|it| it.merge_map(merge_grant)),
+        };
+        let elastic = all.field(|it| &it.elastic);
+        ClusterSettings {
+            servers: all.field(|it| &it.servers).merge_map(Sides::pick),
+            identities: all.field(|it| &it.identities).merge_set(),
+            access: Access { grants },
+            keys: all.field(|it| &it.keys).merge_map(Sides::pick),
+            elastic: Elastic {
+                is_automatic: elastic.field(|it| &it.is_automatic).pick(),
+                scaling: elastic.field(|it| &it.scaling).pick(),
+                hold: elastic.field(|it| &it.hold).pick(),
+                is_dry: elastic.field(|it| &it.is_dry).pick(),
+            },
+        }
+    }
+}
+
+fn merge_grant(grant: Sides<&Grant>) -> Grant {
+    let prefixes = |lists: Sides<&Vec<Key>>| {
+        let Sides { stored, before, after } = lists.map(|it| it.iter().cloned().collect());
+        Sides { stored: &stored, before: &before, after: &after }.merge_set().into_iter().collect()
+    };
+    Grant {
+        read: prefixes(grant.field(|it| &it.read)),
+        write: prefixes(grant.field(|it| &it.write)),
+        requests: grant.field(|it| &it.requests).pick(),
+        bytes: grant.field(|it| &it.bytes).pick(),
+        stored: grant.field(|it| &it.stored).pick(),
+    }
+}
+
+/// One value in the stored settings, and in the file before and after the edit.
+#[derive(Clone, Copy)]
+struct Sides<T> {
+    stored: T,
+    before: T,
+    after: T,
+}
+
+impl<T> Sides<T> {
+    fn map<U>(self, part: impl Fn(T) -> U) -> Sides<U> {
+        Sides { stored: part(self.stored), before: part(self.before), after: part(self.after) }
+    }
+}
+
+impl<'a, T> Sides<&'a T> {
+    fn field<U>(self, part: impl Fn(&'a T) -> &'a U) -> Sides<&'a U> {
+        self.map(part)
+    }
+}
+
+impl<T: Clone + Eq> Sides<&T> {
+    fn pick(self) -> T {
+        if self.before == self.after { self.stored.clone() } else { self.after.clone() }
+    }
+}
+
+impl<'a, T: Clone + Eq> Sides<Option<&'a T>> {
+    /// An edit inside a value does not bring the value back if it was deleted elsewhere.
+    fn merge_optional(self, merge: impl Fn(Sides<&'a T>) -> T) -> Option<T> {
+        match (self.before, self.after) {
+            (None, None) => self.stored.cloned(),
+            (Some(before), Some(after)) => {
+                Some(merge(Sides { stored: self.stored?, before, after }))
+            }
+            (_, added_or_deleted) => added_or_deleted.cloned(),
+        }
+    }
+}
+
+impl<T: Clone + Ord> Sides<&BTreeSet<T>> {
+    fn merge_set(self) -> BTreeSet<T> {
+        let is_deleted = |it: &T| self.before.contains(it) && !self.after.contains(it);
+        let kept = self.stored.iter().filter(|it| !is_deleted(it));
+        kept.chain(self.after.difference(self.before)).cloned().collect()
+    }
+}
+
+impl<'a, K: Clone + Ord, V: Clone + Eq> Sides<&'a BTreeMap<K, V>> {
+    fn merge_map(self, merge: impl Fn(Sides<&'a V>) -> V) -> BTreeMap<K, V> {
+        let keys: BTreeSet<&K> = self.stored.keys().chain(self.after.keys()).collect();
+        let merged = |key| self.map(|it| it.get(key)).merge_optional(&merge);
+        keys.into_iter().filter_map(|key| Some((key.clone(), merged(key)?))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: an edit of a current file gives exactly that file, and an edit of a stale file changes
+    //! only what it touches. Method: all triples of a few settings, and directed cases.
+
+    use super::*;
+    use crate::protocol::types::ServerId;
+
+    fn settings(servers: &[u16], grants: Option<&[(&str, &[&'static str])]>) -> ClusterSettings {
+        let grant = |write: &[&'static str]| Grant {
+            write: write.iter().map(|it| Key::from(*it)).collect(),
+            ..Grant::default()
+        };
+        let grants = grants.map(|all| all.iter().map(|it| (it.0.into(), grant(it.1))).collect());
+        ClusterSettings {
+            servers: servers.iter().map(|&id| (ServerId(id), None)).collect(),
+            identities: servers.iter().map(|id| format!("client/{id}")).collect(),
+            access: Access { grants },
+            ..ClusterSettings::default()
+        }
+    }
+
+    #[test]
+    fn a_current_file_applies_entirely_and_an_unchanged_file_not_at_all() {
+        let all = [
+            settings(&[1], None),
+            settings(&[1, 2], Some(&[])),
+            settings(&[2], Some(&[("app", &["a/", "b/"])])),
+            settings(&[3], Some(&[("app", &["b/"]), ("web", &[])])),
+        ];
+        for one in &all {
+            for other in &all {
+                assert_eq!(one.with_edit(one, other), *other);
+                assert_eq!(one.with_edit(other, other), *one);
+            }
+        }
+    }
+
+    #[test]
+    fn an_edit_of_a_stale_file_restores_nothing() {
+        let stored = settings(&[1, 2, 4], Some(&[("app", &["new/"]), ("web", &[])]));
+        let before = settings(&[1, 2, 3], Some(&[("app", &["old/"]), ("gone", &["a/"])]));
+        let after = settings(&[1, 3, 5], Some(&[("app", &["b/", "old/"]), ("gone", &["b/"])]));
+        let expected = settings(&[1, 4, 5], Some(&[("app", &["b/", "new/"]), ("web", &[])]));
+        assert_eq!(stored.with_edit(&before, &after), expected);
+    }
+
+    #[test]
+    fn a_section_that_a_stale_file_gains_adds_its_entries() {
+        let stored = settings(&[1], Some(&[("app", &["a/"])]));
+        let (before, after) = (settings(&[1], None), settings(&[1], Some(&[("web", &[])])));
+        let expected = settings(&[1], Some(&[("app", &["a/"]), ("web", &[])]));
+        assert_eq!(stored.with_edit(&before, &after), expected);
+    }
+}

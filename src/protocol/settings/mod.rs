@@ -1,0 +1,164 @@
+//! Cluster settings: the parts of `cluster.toml` that apply to the whole cluster and can change
+//! while it runs (rule 34).
+//!
+//! The metaserver stores them with a version (`meta/settings.rs`), and every server keeps a copy
+//! (`cache`). A file is only a source of edits (`merge`).
+
+mod cache;
+mod entries;
+mod merge;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+pub use cache::SettingsCache;
+pub use entries::Difference;
+
+use super::message::{Access, KeyRules, OnPending, Revocations};
+use super::meta::Elastic;
+use super::types::{ClusterId, Key, ServerId};
+
+/// The most `[[keys]]` entries. Servers compare the key of each write with all of them.
+pub const KEY_RULES_MAX: usize = 64;
+
+/// The largest encoding of `VersionedSettings`, which has to fit into one control message.
+const BYTES_MAX: usize = 15 << 20;
+
+/// The settings, as a file or the metaserver has them.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct ClusterSettings {
+    /// The listed servers, each with its zone.
+    pub servers: BTreeMap<ServerId, Option<String>>,
+    /// The listed clients and administrators, spelled by `Revocations::holder`.
+    pub identities: BTreeSet<String>,
+    pub access: Access,
+    /// `[[keys]]` by prefix, as in `KeyRules`.
+    pub keys: BTreeMap<Key, Option<OnPending>>,
+    pub elastic: Elastic,
+}
+
+impl ClusterSettings {
+    #[must_use]
+    pub fn key_rules(&self) -> KeyRules {
+        KeyRules(self.keys.clone().into_iter().collect())
+    }
+
+    /// A number for the zone of each server that has one.
+    #[must_use]
+    pub fn zones(&self) -> BTreeMap<ServerId, u16> {
+        let names: BTreeSet<&String> = self.servers.values().flatten().collect();
+        let numbers: BTreeMap<&String, u16> = names.into_iter().zip(0..=u16::MAX).collect();
+        let number = |zone: &Option<String>| numbers.get(zone.as_ref()?).copied();
+        self.servers.iter().filter_map(|(&id, zone)| Some((id, number(zone)?))).collect()
+    }
+
+    /// Sorts each client's prefixes and drops duplicates, so that equal rules compare equal.
+    #[must_use]
+    pub fn normalized(mut self) -> ClusterSettings {
+        for grant in self.access.grants.iter_mut().flat_map(BTreeMap::values_mut) {
+            for prefixes in [&mut grant.read, &mut grant.write] {
+                prefixes.sort_unstable();
+                prefixes.dedup();
+            }
+        }
+        self
+    }
+}
+
+/// One version of a cluster's settings.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct VersionedSettings {
+    pub cluster: ClusterId,
+    /// Increases with every change. Version 0 is *provisional*: it comes from a file, and the
+    /// metaserver does not know yet whether the servers have stored settings.
+    pub version: u64,
+    pub settings: ClusterSettings,
+    pub revocations: Revocations,
+}
+
+impl VersionedSettings {
+    /// The same version with other settings. Identities that are no longer listed are locked out
+    /// until they are listed again (rule 35).
+    #[must_use]
+    pub fn with_settings(&self, settings: ClusterSettings) -> VersionedSettings {
+        let mut revocations = self.revocations.clone();
+        revocations.removed.extend(self.settings.identities.iter().cloned());
+        revocations.removed.retain(|it| !settings.identities.contains(it));
+        VersionedSettings { cluster: self.cluster, version: self.version, settings, revocations }
+    }
+
+    /// Checks what a valid file guarantees, but a merge or a request does not.
+    ///
+    /// # Errors
+    /// The first limit that is exceeded.
+    pub fn validate(&self) -> Result<(), SettingsError> {
+        if self.settings.servers.is_empty() {
+            return Err(SettingsError::NoServers);
+        }
+        if self.settings.keys.len() > KEY_RULES_MAX {
+            return Err(SettingsError::TooManyKeyRules);
+        }
+        if !postcard::to_stdvec(self).is_ok_and(|it| it.len() <= BYTES_MAX) {
+            return Err(SettingsError::TooLarge);
+        }
+        Ok(())
+    }
+}
+
+/// Why a change of the settings is refused.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum SettingsError {
+    /// The request was based on another version than this current one.
+    Conflict {
+        version: u64,
+    },
+    NoServers,
+    TooManyKeyRules,
+    TooManyRevocations,
+    TooLarge,
+}
+
+impl fmt::Display for SettingsError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            SettingsError::Conflict { version } => write!(
+                f,
+                "the cluster settings are now at version {version}; review them with `tandem \
+                 admin config diff` and try again"
+            ),
+            SettingsError::NoServers => f.write_str("the settings would list no server"),
+            SettingsError::TooManyKeyRules => {
+                write!(f, "the settings would have more than {KEY_RULES_MAX} [[keys]] entries")
+            }
+            SettingsError::TooManyRevocations => write!(
+                f,
+                "{} unexpired certificates are revoked, which is the limit; rotate the CA instead",
+                Revocations::CERTIFICATES_MAX
+            ),
+            SettingsError::TooLarge => {
+                write!(f, "the settings would be larger than {} MiB", BYTES_MAX >> 20)
+            }
+        }
+    }
+}
+
+/// The `cluster.toml` of the active metaserver.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct SettingsFile {
+    pub origin: FileOrigin,
+    pub settings: ClusterSettings,
+    /// The servers that this metaserver starts. That is a setting of its machine.
+    pub spawn: BTreeSet<ServerId>,
+}
+
+/// Where and when a file was written.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct FileOrigin {
+    /// Identifies one metaserver across its restarts.
+    pub metaserver: u64,
+    /// The modification time, in milliseconds since 1970.
+    pub modified_ms: u64,
+}

@@ -1,0 +1,159 @@
+//! Watches the active metaserver's `cluster.toml`, and hands its cluster settings to the state
+//! machine, which decides what is an edit (rule 34).
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::control::Driver;
+use crate::config::{ClusterConfig, Stamp};
+use crate::protocol::effect::{MetaInput, SettingsCause};
+use crate::protocol::settings::{Difference, FileOrigin, SettingsFile};
+use crate::protocol::types::ServerId;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A changed file is read once it has been stable for this long. A half-written file can be valid
+/// and lack `[access]`.
+const DEBOUNCE: Duration = Duration::from_millis(100);
+
+/// The most entries of one change that are logged.
+const LOGGED_MAX: usize = 50;
+
+/// Clones share their state.
+#[derive(Clone)]
+pub struct FileWatcher {
+    driver: Driver,
+    metaserver: u64,
+    last: Rc<RefCell<LastRead>>,
+    /// The spawner gets a new file first, because the machine may ask it for a new server at once.
+    spawner: mpsc::UnboundedSender<ClusterConfig>,
+}
+
+struct LastRead {
+    stamp: Option<Stamp>,
+    /// The last valid content.
+    config: ClusterConfig,
+}
+
+impl FileWatcher {
+    /// Hands the file to the machine. It is read again, because a standby may have waited for long.
+    pub fn start(
+        driver: Driver,
+        config: &ClusterConfig,
+        reset_seed: &[u8],
+        spawner: mpsc::UnboundedSender<ClusterConfig>,
+    ) -> FileWatcher {
+        // A state directory that moves to another machine meets another file there.
+        let machine = std::fs::read("/etc/machine-id").unwrap_or_default();
+        let metaserver = xxh3_64(&[reset_seed, &machine].concat());
+        let last = LastRead { stamp: Stamp::of(config.path()), config: config.clone() };
+        let watcher =
+            FileWatcher { driver, metaserver, last: Rc::new(RefCell::new(last)), spawner };
+        let loaded = watcher.load();
+        watcher.driver.input(watcher.input());
+        watcher.driver.with(|machine, _| {
+            let (stored, file) = (machine.cluster_settings(), &watcher.last.borrow().config);
+            let differences =
+                stored.map(|it| it.settings.difference(&file.cluster_settings()).len());
+            let version = stored.map(|it| it.version);
+            tracing::info!(version, file_differences = differences, "cluster settings loaded");
+        });
+        if let Err(error) = loaded {
+            watcher.driver.input(watcher.rejection(error));
+        }
+        watcher
+    }
+
+    /// Polls the file until the process exits.
+    pub async fn watch(self) {
+        let mut polls = tokio::time::interval(POLL_INTERVAL);
+        polls.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            polls.tick().await;
+            let stamp = self.stamp();
+            if stamp != self.last.borrow().stamp {
+                tokio::time::sleep(DEBOUNCE).await;
+                if stamp == self.stamp() {
+                    self.reload();
+                }
+            }
+        }
+    }
+
+    /// A server has connected. If it was listed just now, the machine has to know that first.
+    pub fn on_link(&self, server: ServerId) {
+        let is_listed = || self.last.borrow().config.server(server).is_some();
+        if !is_listed() && self.stamp() != self.last.borrow().stamp {
+            self.reload();
+        }
+        if !is_listed() {
+            tracing::warn!(%server, "is not in cluster.toml; if it stays, add it before a rebuild");
+        }
+    }
+
+    fn stamp(&self) -> Option<Stamp> {
+        Stamp::of(self.last.borrow().config.path())
+    }
+
+    fn reload(&self) {
+        let input = match self.load() {
+            Ok(()) => self.input(),
+            Err(error) => self.rejection(error),
+        };
+        self.driver.submit(input);
+    }
+
+    /// Reads the file. One that is invalid, missing or of another cluster changes nothing.
+    fn load(&self) -> Result<(), String> {
+        let stamp = self.stamp();
+        let last = &mut *self.last.borrow_mut();
+        last.stamp = stamp;
+        let config = ClusterConfig::load(last.config.path()).map_err(|error| error.to_string())?;
+        if config.name() != last.config.name() {
+            let (path, name) = (config.path().display(), config.name());
+            return Err(format!("{path} now names the cluster '{name}'"));
+        }
+        // The spawner's task ends only with this process.
+        let _ = self.spawner.send(config.clone());
+        last.config = config;
+        Ok(())
+    }
+
+    fn input(&self) -> MetaInput {
+        let LastRead { stamp, config } = &*self.last.borrow();
+        let modified_ms = stamp.map_or(0, |it| it.modified_ms);
+        MetaInput::SettingsFile(Ok(Box::new(SettingsFile {
+            origin: FileOrigin { metaserver: self.metaserver, modified_ms },
+            settings: config.cluster_settings(),
+            spawn: config.servers().iter().filter(|it| it.spawn).map(|it| it.id).collect(),
+        })))
+    }
+
+    fn rejection(&self, error: String) -> MetaInput {
+        tracing::warn!("cluster.toml is rejected, and the settings are unchanged: {error}");
+        MetaInput::SettingsFile(Err(error))
+    }
+}
+
+/// Logs a new version of the cluster settings.
+pub fn log_change(version: u64, cause: SettingsCause, changes: &Difference) {
+    let source = match cause {
+        SettingsCause::File => "cluster.toml".to_owned(),
+        SettingsCause::Apply => "admin config apply".to_owned(),
+        SettingsCause::Revoke => "admin revoke".to_owned(),
+        SettingsCause::Server(server) => format!("recovered from server {}", server.0),
+    };
+    let mut lines: Vec<String> = changes.lines().take(LOGGED_MAX).collect();
+    if changes.len() > LOGGED_MAX {
+        lines.push(format!("and {} more", changes.len() - LOGGED_MAX));
+    }
+    if changes.added.iter().any(|it| it.starts_with("access = off")) {
+        tracing::warn!(version, "[access] was removed: every client can read and write every key");
+    }
+    let lines = if lines.is_empty() { "no entry differs".to_owned() } else { lines.join("; ") };
+    tracing::info!(version, source, "cluster settings changed: {lines}");
+}
