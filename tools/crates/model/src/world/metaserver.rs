@@ -227,6 +227,7 @@ impl World {
             | MetaEffect::Spawn { .. }
             | MetaEffect::ViewChanged { .. }
             | MetaEffect::MayExit { .. }
+            | MetaEffect::SettingsChanged { .. }
             | MetaEffect::Note { .. } => {}
         }
     }

@@ -333,6 +333,7 @@ impl World {
             | ToMeta::Clock { .. }
             | ToMeta::Sealed { .. }
             | ToMeta::Idle { .. }
+            | ToMeta::Settings(_)
             | ToMeta::Takes { .. } => {}
         }
     }
