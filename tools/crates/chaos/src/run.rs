@@ -144,7 +144,7 @@ fn torture(
     stage.watch(verdict.clone(), stop.clone())?;
     let mut load = Load::new(history, arguments.key_sets, seed, verdict.clone())?;
     let followers = Followers::start(arguments, seed, &stage, verdict)?;
-    let apps = Apps::start(&stage, &board, verdict, seed)?;
+    let apps = Apps::start(&stage, &board, verdict, seed, arguments.lose_state)?;
     let begin = clock::now();
     populate(arguments, &stage, &mut load)?;
     let length = Duration::from_secs(u64::from(arguments.seconds));

@@ -1,5 +1,6 @@
 //! Applications that use the cluster through `tandem` processes instead of the library: Redis
-//! clients behind two sidecars (`redis`), and commands under `tandem lock` (`lock`).
+//! clients behind two sidecars (`redis`), commands under `tandem lock` (`lock`), and an
+//! administrator who changes the cluster settings (`settings`).
 //!
 //! These processes have nodes of their own. The nemesis affects their links like those of any
 //! client, and each application adds faults that hit only its own nodes. Those faults are not in
@@ -7,6 +8,7 @@
 
 mod lock;
 mod redis;
+mod settings;
 
 use std::fs::File;
 use std::io::Write;
@@ -50,12 +52,14 @@ pub struct Apps {
     site: Site,
     redis: redis::Running,
     lock: lock::Running,
+    settings: settings::Running,
 }
 
 /// The counts and the failures of the applications.
 pub struct Report {
     redis: redis::Report,
     lock: lock::Report,
+    settings: settings::Report,
 }
 
 /// The parts of a run that the applications use.
@@ -77,7 +81,13 @@ impl Apps {
     ///
     /// # Errors
     /// A process or a thread cannot start.
-    pub fn start(stage: &Stage, board: &Board, verdict: &Verdict, seed: u64) -> Result<Apps> {
+    pub fn start(
+        stage: &Stage,
+        board: &Board,
+        verdict: &Verdict,
+        seed: u64,
+        state_is_lost: bool,
+    ) -> Result<Apps> {
         let site = Site {
             stage: stage.clone(),
             board: board.clone(),
@@ -87,7 +97,12 @@ impl Apps {
             origin: clock::now(),
             healed: Arc::default(),
         };
-        Ok(Apps { redis: redis::Running::start(&site)?, lock: lock::Running::start(&site)?, site })
+        Ok(Apps {
+            redis: redis::Running::start(&site)?,
+            lock: lock::Running::start(&site)?,
+            settings: settings::Running::start(&site, state_is_lost)?,
+            site,
+        })
     }
 
     /// Ends the applications' faults. Each workload stops once it has succeeded again.
@@ -101,7 +116,11 @@ impl Apps {
     /// A thread panicked, or a process cannot be controlled.
     pub fn finish(self) -> Result<Report> {
         self.heal();
-        Ok(Report { redis: self.redis.finish(&self.site)?, lock: self.lock.finish()? })
+        Ok(Report {
+            redis: self.redis.finish(&self.site)?,
+            lock: self.lock.finish()?,
+            settings: self.settings.finish()?,
+        })
     }
 }
 
@@ -110,16 +129,18 @@ impl Report {
     pub fn judge(&self, verdict: &Verdict) {
         self.redis.judge(verdict);
         self.lock.judge(verdict);
+        self.settings.judge(verdict);
     }
 
     /// The report as lines of the summary.
     pub fn lines(&self) -> Vec<String> {
-        [self.redis.lines(), vec![self.lock.line()]].concat()
+        [self.redis.lines(), vec![self.lock.line(), self.settings.line()]].concat()
     }
 
     /// The report as JSON.
     pub fn value(&self) -> Value {
-        json!({ "sidecars": self.redis.value(), "lock": self.lock.value() })
+        let (sidecars, lock) = (self.redis.value(), self.lock.value());
+        json!({ "sidecars": sidecars, "lock": lock, "settings": self.settings.value() })
     }
 }
 
