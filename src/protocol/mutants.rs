@@ -183,6 +183,8 @@ mutants! {
         "a metaserver with an old state ignores the newer settings that servers have stored";
     ScalesAtOnce "scales-at-once"
         "a load that does not last changes the number of servers";
+    AgesStayInMemory "ages-stay-in-memory"
+        "the ages of disks are persisted only together with other changes";
 }
 
 #[cfg(feature = "mutants")]

@@ -9,11 +9,13 @@ use super::agenda::Entered;
 use super::clients::ClientProcess;
 use super::clock::NodeClock;
 use super::disk::{MetaDisk, StateDirectory};
+use super::invariants::ages_persisted::UnsavedAges;
 use super::primary_only::Uncommitted;
 use super::server_disk::ServerDisk;
 use super::{Process, ServerId};
-use crate::protocol::effect::{MetaInput, Ticket, WorkerInput};
-use crate::protocol::message::{ClusterAnswer, Request};
+use crate::protocol::Machine;
+use crate::protocol::effect::{MetaEffect, MetaInput, Ticket, WorkerInput};
+use crate::protocol::message::{ClusterAnswer, Request, ToMeta};
 use crate::protocol::meta::MetaServer;
 use crate::protocol::session::SessionInput;
 use crate::protocol::time::Time;
@@ -122,7 +124,30 @@ pub struct MetaProcess {
     pub machine: MetaServer,
     pub view: View,
     pub persisted_last: Time,
+    pub unsaved_ages: UnsavedAges,
     pub fate: Fate,
+}
+
+impl MetaProcess {
+    /// Hands an input to the machine.
+    ///
+    /// # Errors
+    /// The age of a disk has not been persisted in time.
+    pub fn handle(
+        &mut self,
+        now: Time,
+        input: MetaInput,
+        effects: &mut Vec<MetaEffect>,
+    ) -> Result<(), String> {
+        let is_age = matches!(input, MetaInput::FromServer { message: ToMeta::Aged { .. }, .. });
+        let before: Option<Vec<_>> = is_age.then(|| self.machine.disk_ages().collect());
+        self.machine.handle(now, input, effects);
+        if let Some(before) = before {
+            let raised = self.machine.disk_ages().filter(|it| !before.contains(it));
+            raised.for_each(|(server, _)| self.unsaved_ages.raised(now, server));
+        }
+        self.unsaved_ages.check(now, effects)
+    }
 }
 
 /// The node of the metaserver.

@@ -5,6 +5,7 @@
 
 use super::counts::Count;
 use super::coverage::Moment;
+use super::invariants::Violation;
 use super::network::{Channel, Payload};
 use super::node::Target;
 use super::server_disk::ServerDisk;
@@ -304,7 +305,9 @@ impl World {
         let reading = metaserver.host.clock.read(now);
         let Some(running) = metaserver.running.as_mut() else { return };
         let mut effects = Vec::new();
-        running.machine.handle(reading, input, &mut effects);
+        if let Err(words) = running.handle(reading, input, &mut effects) {
+            self.violation.get_or_insert(Violation { at: now, invariant: "ages-persisted", words });
+        }
         for effect in effects {
             if self.burns(node, process) {
                 return self.kill(node);

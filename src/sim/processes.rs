@@ -164,6 +164,7 @@ impl World {
         self.meta.running = Some(MetaProcess {
             number,
             machine: MetaServer::new(settings, records, now),
+            unsaved_ages: Default::default(),
             view: View::default(),
             persisted_last: Time(0),
             fate: Fate::default(),

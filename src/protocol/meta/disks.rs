@@ -21,14 +21,10 @@ use super::MetaServer;
 use super::durable::{DiskRow, ServerRow};
 use super::install::Greeting;
 use crate::protocol::effect::MetaNote;
-use crate::protocol::message::{
-    Delay, Disk, LogEnd, Registration, RegistrationRefusal, StoredSet, ToServer,
-};
+use crate::protocol::message::{Delay, Disk, LogEnd, Registration, StoredSet, ToServer};
 use crate::protocol::mutants::{Mutant, planted};
 use crate::protocol::time::Time;
-use crate::protocol::types::{
-    Age, Configuration, Incarnation, KeySet, LinkId, Member, Place, ServerId,
-};
+use crate::protocol::types::{Configuration, Incarnation, KeySet, LinkId, Member, ServerId};
 
 /// A registration that is not answered yet.
 #[derive(Clone, Debug, Hash)]
@@ -266,22 +262,5 @@ impl MetaServer {
         if !self.recovered_logs.is_empty() {
             self.recovered_logs.remove(&set);
         }
-    }
-
-    /// Takes in the age of a server's disk. If it is older than the last one, the machine was put
-    /// back in time while it ran, and serves old data: the server is refused.
-    pub(super) fn on_aged(&mut self, link: LinkId, member: Member, age: Age) -> bool {
-        let server = member.server;
-        // After a rebuild the place of a server that runs is not known.
-        let unknown = || DiskRow { server, place: Place::default(), age };
-        let known = self.ledger.disk(server).cloned().unwrap_or_else(unknown);
-        if age < known.age {
-            let refusal = RegistrationRefusal::Superseded;
-            self.send(link, ToServer::RegistrationRefused(refusal));
-            self.note(MetaNote::WentBack { member });
-            return false;
-        }
-        self.ledger.put_disk(DiskRow { age, ..known });
-        false
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! Every change of a row goes through a `*_mut` or `put_*` method, which marks the row as dirty. At
 //! the end of each handler the dirty rows are persisted in one transaction. Decisions use the
-//! changed rows at once; the outbox announces nothing before it is durable.
+//! changed rows at once; the outbox announces nothing before it is durable. The one
+//! exception is `raise_age`, whose rows become dirty only with `release_ages`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,7 @@ use super::durable::{
     Step,
 };
 use crate::protocol::message::Membership;
-use crate::protocol::types::{Configuration, KeySet, Member, Place, RecoveryId, ServerId};
+use crate::protocol::types::{Age, Configuration, KeySet, Member, Place, RecoveryId, ServerId};
 use crate::protocol::view::{SetEntry, SetState, View};
 
 /// Finished recoveries that are kept for `status`.
@@ -50,6 +51,8 @@ pub(super) struct Ledger {
     /// Every recovery below this one is finished.
     open_from: RecoveryId,
     dirty: BTreeSet<RowKey>,
+    /// Servers whose disk rows have a newer age than the persisted ones, and are not dirty yet.
+    deferred_ages: BTreeSet<ServerId>,
 }
 
 impl Ledger {
@@ -182,6 +185,31 @@ impl Ledger {
             self.dirty.insert(RowKey::Disk(row.server));
             self.disks.insert(row.server, row);
         }
+    }
+
+    pub(super) fn disks(&self) -> impl Iterator<Item = &DiskRow> {
+        self.disks.values()
+    }
+
+    /// Raises the age of a server's disk, without marking its row as dirty.
+    pub(super) fn raise_age(&mut self, id: ServerId, age: Age) {
+        if let Some(row) = self.disks.get_mut(&id).filter(|row| row.age < age) {
+            row.age = age;
+            self.deferred_ages.insert(id);
+        }
+    }
+
+    pub(super) fn has_deferred_ages(&self) -> bool {
+        !self.deferred_ages.is_empty()
+    }
+
+    /// Marks the rows that `raise_age` has changed as dirty.
+    pub(super) fn release_ages(&mut self) {
+        self.dirty.extend(std::mem::take(&mut self.deferred_ages).into_iter().map(RowKey::Disk));
+    }
+
+    pub(super) fn is_dirty(&self) -> bool {
+        !self.dirty.is_empty()
     }
 
     /// The rows that stay when the state is made from the servers' reports: rows from the reports

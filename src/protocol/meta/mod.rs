@@ -20,7 +20,7 @@
 //!
 //! | about | files |
 //! |---|---|
-//! | the durable state | `durable`, `ledger`, `outbox`, `full` |
+//! | the durable state | `durable`, `ledger`, `outbox`, `ages`, `full` |
 //! | cluster settings and revocations | `settings` |
 //! | who is there | `membership`, `registration`, `disks`, `recovered`, `liveness`, `spawning` |
 //! | where key sets belong | `creation`, `targets`, `shares`, `moves`, `zones` |
@@ -33,6 +33,7 @@
 //! | the TTL clock; revisions before a restore | `clock`; `raise` |
 
 mod agenda;
+mod ages;
 mod asks;
 mod balance;
 mod by_server;
@@ -168,6 +169,8 @@ pub struct MetaServer {
     settings_state: SettingsState,
     ledger: Ledger,
     outbox: Outbox,
+    /// The earliest time for a transaction that holds only the ages of disks.
+    ages_due_at: Time,
     /// What this handler changed in the view, for all servers.
     news: News,
     links: BTreeMap<LinkId, ControlLink>,
@@ -252,6 +255,7 @@ impl MetaServer {
             settings,
             ledger,
             outbox: Outbox::default(),
+            ages_due_at: Time(0),
             news: News::default(),
             links: BTreeMap::new(),
             enrolling: BTreeMap::new(),
@@ -511,6 +515,7 @@ impl Machine for MetaServer {
         }
         self.note_changes();
         self.announce(ticks || u64::from(self.ledger.cluster().sets) <= SETS_FEW);
+        self.persist_ages(now);
         self.outbox.flush(&mut self.ledger, effects);
     }
 
@@ -521,10 +526,11 @@ impl Machine for MetaServer {
             let pause = Span::from_micros(SET_PAUSE_MICROS * many);
             return Some(self.acted_at.filter(|_| many > 0).map_or(Time(0), |at| at + pause));
         }
-        if let Some(rest) = self.rest {
-            return Some(rest.wake_at());
-        }
         let step = self.settings.timing.heartbeat.scaled(1, 2);
-        Some(self.acted_at.map_or(self.started, |at| at + step))
+        let next = match self.rest {
+            Some(rest) => rest.wake_at(),
+            None => self.acted_at.map_or(self.started, |at| at + step),
+        };
+        Some(self.ages_deadline().map_or(next, |at| at.min(next)))
     }
 }

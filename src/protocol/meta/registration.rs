@@ -121,6 +121,8 @@ impl MetaServer {
         self.settings_state.on_link_down(link);
         let Some(gone) = self.links.remove(&link) else { return false };
         self.forget_state_report(&gone);
+        // The server may be down, and could not repeat its age to the next metaserver.
+        self.ledger.release_ages();
         if let Some(health) = self.server_health.change(&gone.member.server)
             && health.links.get(&gone.worker) == Some(&link)
         {

@@ -67,6 +67,8 @@ pub struct Cluster {
     /// Persists that are issued and not durable, while `slow_disk`.
     pub writing: Vec<(u64, Vec<MetaRecord>)>,
     pub slow_disk: bool,
+    /// The number of transactions that were issued.
+    pub persists: u64,
     pub servers: BTreeMap<ServerId, Fake>,
     /// Everything sent since the test last cleared it.
     pub sent: Vec<(LinkId, ToServer)>,
@@ -114,6 +116,7 @@ impl Cluster {
             disk: Vec::new(),
             writing: Vec::new(),
             slow_disk: false,
+            persists: 0,
             servers: BTreeMap::new(),
             sent: Vec::new(),
             notes: Vec::new(),
@@ -159,6 +162,7 @@ impl Cluster {
     fn perform(&mut self, effect: MetaEffect) {
         match effect {
             MetaEffect::Persist { number, records } => {
+                self.persists += 1;
                 self.writing.push((number, records));
                 if !self.slow_disk {
                     self.finish_writing();

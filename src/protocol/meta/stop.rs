@@ -76,7 +76,7 @@ impl MetaServer {
         ClusterAnswer::Stopping(self.stop_report())
     }
 
-    /// Takes in one input while the cluster stops: no input leads to a durable change.
+    /// Takes in one input while the cluster stops: only the ages of disks change the ledger.
     pub(super) fn take_in_stopping(&mut self, now: Time, input: MetaInput) -> bool {
         match input {
             MetaInput::Tick => {}
@@ -110,6 +110,7 @@ impl MetaServer {
         let Some((member, worker)) = self.links.get(&link).map(|it| (it.member, it.worker)) else {
             return;
         };
+        let is_current = self.speaker(link).is_some() && !self.outdated;
         let Some(stop) = &mut self.stop else { return };
         match message {
             ToMeta::Quiet => {
@@ -117,6 +118,9 @@ impl MetaServer {
             }
             ToMeta::Halted => {
                 stop.halted.insert((member.server, worker));
+            }
+            ToMeta::Aged { age } if is_current => {
+                self.ledger.raise_age(member.server, *age);
             }
             // During a stop the metaserver does nothing that other messages would lead to.
             _ => {}
@@ -134,6 +138,7 @@ impl MetaServer {
             }
             StopPhase::Ending if self.all_ended(now) || waited >= END_MAX => {
                 self.note_deaths();
+                self.ledger.release_ages();
                 self.enter_stop(now, StopPhase::Over);
             }
             StopPhase::Over if !over && self.may_end(waited) => {

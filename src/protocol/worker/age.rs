@@ -1,6 +1,6 @@
 //! The age of this server's disk, a number that grows while the disk is written to (rules 10, 11).
 //!
-//! The metaserver writes down the newest age that a server reports. A disk that was put back in
+//! The metaserver keeps the newest age that a server reports. A disk that was put back in
 //! time has an older age, so that the metaserver does not take it for the memory of the last
 //! process. The age says nothing about writes that came after it. So a planned stop of the whole
 //! cluster takes one more age at the end.

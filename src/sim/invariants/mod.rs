@@ -7,6 +7,7 @@
 pub mod absent_since;
 pub mod ack_everywhere;
 pub mod acknowledged_kept;
+pub mod ages_persisted;
 pub mod applied_once;
 pub mod bounded_queues;
 pub mod calm;

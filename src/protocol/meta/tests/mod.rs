@@ -5,6 +5,7 @@
 
 use super::stage as cluster;
 
+mod ages;
 mod clock;
 mod copies;
 mod disks;

@@ -84,6 +84,7 @@ pub fn reach(mutant: Mutant) -> Reach {
         Mutant::ForbiddenJoins | Mutant::ScalesAtOnce => Out("the servers are fixed here"),
         Mutant::AckBeforeSynced => Out("what a member writes here is on its disk at once"),
         Mutant::OldDiskCounts
+        | Mutant::AgesStayInMemory
         | Mutant::NumberProvesDeath
         | Mutant::HeirLeads
         | Mutant::OldStateDecides => Out(

@@ -44,6 +44,8 @@ pub fn old_disk_alone() -> Result<(), String> {
         put(&mut world, value)?;
         world.run(Span::from_millis(1_200));
     }
+    // The metaserver persists ages within 5 s.
+    world.run(Span::from_millis(5_000));
     world.strike(Fault::Power);
     world.put_back(first);
     world.start(Node::Meta);

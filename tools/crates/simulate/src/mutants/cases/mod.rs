@@ -157,6 +157,12 @@ pub const ALL: &[Case] = &[
         run: disks::old_disk_alone,
     },
     Case {
+        name: "ages-without-other-changes",
+        against: Mutant::AgesStayInMemory,
+        check: "ages-persisted",
+        run: disks::old_disk_alone,
+    },
+    Case {
         name: "clone-registers",
         against: Mutant::NumberProvesDeath,
         check: "configuration",
