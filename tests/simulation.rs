@@ -76,6 +76,21 @@ fn full_and_drained_servers_give_up_replicas() {
     }
 }
 
+#[cfg(feature = "mutants")]
+#[test]
+fn placement_that_ignores_reported_sizes_is_detected() {
+    use tandem::mutants::{Mutant, plant};
+
+    let options = Options { failovers: 3, hash: false, ..only([Feature::Space]) };
+    for (mutant, check) in [(Mutant::SizeFromDiskUsage, "healed"), (Mutant::SizesAveraged, "fits")]
+    {
+        plant(Some(mutant));
+        let violation = (1..=60).find_map(|seed| simulate(seed, options).violation);
+        plant(None);
+        assert_eq!(violation.map(|it| it.invariant), Some(check), "{}", mutant.name());
+    }
+}
+
 #[test]
 fn old_disk_images_violate_no_invariant() {
     let reports = run(6, only([Feature::Images]));

@@ -13,7 +13,7 @@ use super::message::{
 use super::meta::durable::MetaRecord;
 use super::recovered_replica::PersistentState;
 use super::settings::{Difference, SettingsFile, VersionedSettings};
-use super::space::Space;
+use super::space::{DataSize, Space};
 use super::time::Span;
 use super::ttl_clock::TtlClock;
 use super::types::{
@@ -163,6 +163,10 @@ pub enum WorkerInput {
     /// How full this server is. The driver sends it only where space is measured.
     Space {
         space: Space,
+    },
+    /// The sizes of this worker's replicas, where the engine knows them.
+    Sizes {
+        sizes: Vec<(KeySet, DataSize)>,
     },
     /// The process is asked to stop: it hands its roles over first.
     Stop,

@@ -185,6 +185,10 @@ mutants! {
         "a load that does not last changes the number of servers";
     AgesStayInMemory "ages-stay-in-memory"
         "the ages of disks are persisted only together with other changes";
+    SizeFromDiskUsage "size-from-disk-usage"
+        "other files on the disks count as the size of key sets";
+    SizesAveraged "sizes-averaged"
+        "every key set is placed as if it had the average size";
 }
 
 #[cfg(feature = "mutants")]

@@ -89,6 +89,34 @@ impl Space {
     }
 }
 
+/// An allowance for what an engine stores with each key: its revision and index entries.
+const KEY_OVERHEAD_BYTES: u64 = 64;
+
+/// An amount of data, without deleted keys.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct DataSize {
+    pub keys: u64,
+    /// The length of the keys and values, without the engine's overhead.
+    pub bytes: u64,
+}
+
+impl DataSize {
+    /// The approximate space that one replica of this data takes.
+    #[must_use]
+    pub fn footprint(self) -> u64 {
+        self.bytes.saturating_add(self.keys.saturating_mul(KEY_OVERHEAD_BYTES))
+    }
+}
+
+impl std::iter::Sum for DataSize {
+    fn sum<I: Iterator<Item = DataSize>>(sizes: I) -> DataSize {
+        sizes.fold(DataSize::default(), |sum, it| DataSize {
+            keys: sum.keys.saturating_add(it.keys),
+            bytes: sum.bytes.saturating_add(it.bytes),
+        })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     //! Goal: each level begins at its threshold, and ends only clearly below it.

@@ -6,14 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::coverage::{Cell, Coverage, Role};
-use super::node::Input;
 use super::settings::SettingsEdit;
 use super::world::{Event, World};
 use super::{Node, Process};
-use crate::protocol::effect::{MetaInput, Ticket, WorkerInput};
+use crate::protocol::effect::{MetaInput, Ticket};
 use crate::protocol::message::ClusterRequest;
 use crate::protocol::meta::durable::Step;
-use crate::protocol::space::{Level, Space};
+use crate::protocol::space::Level;
 use crate::protocol::time::{Span, Time};
 use crate::protocol::types::{KeySet, LinkId, LossEpoch, Member, ServerId};
 
@@ -186,6 +185,8 @@ pub struct Siege {
     pub leaving: BTreeSet<Process>,
     /// How full each server is; empty if that is not measured.
     pub levels: BTreeMap<ServerId, Level>,
+    /// The bytes of other files on a disk with room, where they differ from the usual amount.
+    pub other_files: BTreeMap<ServerId, u64>,
     /// A fault beyond the budget has struck, and redundancy has not been complete since.
     pub may_lose_sets: bool,
 }
@@ -347,21 +348,6 @@ impl World {
         }
         self.strike(Fault::MendAll);
         self.end_clones();
-    }
-
-    /// Lets a running server measure how full it is.
-    pub(super) fn measure(&mut self, server: ServerId) {
-        let levels = self.siege.as_ref().map(|siege| &siege.levels);
-        let Some(&level) = levels.and_then(|levels| levels.get(&server)) else { return };
-        let Some(process) = self.alive_at(Node::Server(server)) else { return };
-        let used = match level {
-            Level::Ok => 500,
-            Level::Soft => 860,
-            Level::High => 920,
-            Level::Hard => 970,
-        };
-        let space = Space { level, used, capacity: 1_000, ..Space::default() };
-        self.hand_in(Node::Server(server), process, Input::Worker(WorkerInput::Space { space }));
     }
 
     fn cut_power(&mut self) {

@@ -29,7 +29,7 @@ pub enum Feature {
     Moves,
     /// Standby metaservers take over. No metaserver spawns servers then.
     Standbys,
-    /// Servers run low on disk space.
+    /// Other files fill the servers' disks, and key sets differ in size.
     Space,
     /// Servers and clones start from old disk images, and at the end the metaserver starts from an
     /// old state. All servers are durable then.

@@ -40,6 +40,7 @@ pub mod rng;
 pub mod semantics;
 pub mod server_disk;
 mod settings;
+mod space;
 mod standby;
 pub mod trace;
 pub mod truth;

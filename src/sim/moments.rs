@@ -56,6 +56,7 @@ fn of_a_word_to_meta(from: Node, message: &ToMeta) -> Option<Moment> {
         | ToMeta::Credentials(_)
         | ToMeta::Stored(_)
         | ToMeta::Load(_)
+        | ToMeta::SetSizes(_)
         | ToMeta::LostWrite { .. }
         | ToMeta::Clock { .. }
         | ToMeta::Sealed { .. }

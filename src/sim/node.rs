@@ -18,6 +18,7 @@ use crate::protocol::effect::{MetaEffect, MetaInput, Ticket, WorkerInput};
 use crate::protocol::message::{ClusterAnswer, Request, ToMeta};
 use crate::protocol::meta::MetaServer;
 use crate::protocol::session::SessionInput;
+use crate::protocol::space::Space;
 use crate::protocol::time::Time;
 use crate::protocol::types::{LinkId, Member};
 use crate::protocol::view::View;
@@ -93,6 +94,8 @@ pub struct ServerProcess {
     pub completed_last: Time,
     /// What each delayed completion syncs on the server's disk.
     pub syncs: VecDeque<u64>,
+    /// The last measurement of its disk.
+    pub space: Option<Space>,
     pub fate: Fate,
 }
 

@@ -105,6 +105,7 @@ impl World {
             uncommitted: Uncommitted::default(),
             completions: VecDeque::new(),
             completed_last: Time(0),
+            space: None,
             syncs: VecDeque::new(),
             fate: Fate::default(),
         });

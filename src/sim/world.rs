@@ -88,6 +88,11 @@ pub enum Event {
         process: Process,
         input: WorkerInput,
     },
+    /// A server measures its disk and its replicas.
+    Measure {
+        server: ServerId,
+        process: Process,
+    },
     /// The oldest transaction of the metaserver is durable.
     Persisted {
         process: Process,
@@ -386,6 +391,7 @@ impl World {
                 self.synced(server, process);
                 self.hand_in(Node::Server(server), process, Input::Worker(input));
             }
+            Event::Measure { server, process } => self.measure_periodically(server, process),
             Event::Persisted { process } => self.persisted(process),
             Event::ViewAsked { client, node } => self.view_asked(client, node),
             Event::ViewGiven { client, view } => self.view_given(client, view),

@@ -29,8 +29,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use self::order::{Keyed, Order};
 use super::trail::{TRAIL_BYTES_MAX, Trail};
-use super::{ChunkRange, Page, Stats, kept_value};
+use super::{ChunkRange, Page, kept_value};
 use crate::protocol::effect::{PageSize, StoreEffect, StoreRead, WorkerInput};
+use crate::protocol::space::DataSize;
 use crate::protocol::types::{
     Changes, Entry, Key, KeyChange, KeySet, LossEpoch, Op, Record, Revision, Value,
 };
@@ -54,7 +55,7 @@ struct Contents {
     slots: Slots,
     tombstones: BTreeMap<Box<[u8]>, Revision>,
     trail: Trail,
-    stats: Stats,
+    stats: DataSize,
 }
 
 /// The records by slot.
@@ -434,17 +435,14 @@ impl MemoryEngine {
 
     /// The size of the content of `set`.
     #[must_use]
-    pub fn set_stats(&self, set: KeySet) -> Stats {
+    pub fn set_stats(&self, set: KeySet) -> DataSize {
         self.contents(set).stats
     }
 
     /// The size of the content of all key sets together.
     #[must_use]
-    pub fn stats(&self) -> Stats {
-        self.sets.iter().fold(Stats::default(), |sum, contents| Stats {
-            keys: sum.keys + contents.stats.keys,
-            bytes: sum.bytes + contents.stats.bytes,
-        })
+    pub fn stats(&self) -> DataSize {
+        self.sets.iter().map(|contents| contents.stats).sum()
     }
 }
 

@@ -31,15 +31,6 @@ pub fn kept_value(value: &Value) -> Value {
     if value.len() > LARGE_BYTES { value.clone() } else { Value::copy_from_slice(value) }
 }
 
-/// The size of an engine's content, without tombstones.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash)]
-pub struct Stats {
-    /// Number of records.
-    pub keys: u64,
-    /// Length of their keys and values, without the engine's overhead.
-    pub bytes: u64,
-}
-
 /// A page of a range read.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
 pub struct Page {

@@ -8,10 +8,10 @@ use crate::protocol::message::{
     FEATURE_CLOCK_RELAY, FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN, FEATURE_EARLY,
     FEATURE_ELASTIC, FEATURE_FAILOVER_POLL, FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEYS,
     FEATURE_LIFETIMES, FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_OVERVIEW, FEATURE_PATIENCE,
-    FEATURE_POINTS, FEATURE_RAISE, FEATURE_RESTART, FEATURE_SETTINGS, FEATURE_SHORTAGES,
-    FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES, FEATURE_TRANSACTIONS,
-    FEATURE_WATCHES, MetaRefusal, MoveCommand, Only, Operation, PeerMessage, Request, ToMeta,
-    ToServer, Update, transaction_of, transaction_operation,
+    FEATURE_POINTS, FEATURE_RAISE, FEATURE_RESTART, FEATURE_SET_SIZES, FEATURE_SETTINGS,
+    FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES,
+    FEATURE_TRANSACTIONS, FEATURE_WATCHES, MetaRefusal, MoveCommand, Only, Operation, PeerMessage,
+    Request, ToMeta, ToServer, Update, transaction_of, transaction_operation,
 };
 
 /// The features that this build has beyond the oldest version.
@@ -41,6 +41,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_CLOCK_RELAY
     | FEATURE_RAISE
     | FEATURE_SETTINGS
+    | FEATURE_SET_SIZES
     | FEATURE_STRICT_UPDATES;
 
 /// The form of a client's request for a server with these features. The request keeps its origin,
@@ -86,6 +87,7 @@ pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>
         ToMeta::Idle { .. } if features & FEATURE_IDLE == 0 => None,
         ToMeta::LostWrite { .. } if features & FEATURE_KEYS == 0 => None,
         ToMeta::Load(_) if features & FEATURE_ELASTIC == 0 => None,
+        ToMeta::SetSizes(_) if features & FEATURE_SET_SIZES == 0 => None,
         ToMeta::Takes { .. } if features & FEATURE_SIZES == 0 => None,
         ToMeta::OldCopies { .. } | ToMeta::Kept { .. } if features & FEATURE_LOSSES == 0 => None,
         ToMeta::EnrollWith { registration, disk, sets }

@@ -56,6 +56,7 @@ mod services;
 mod settings;
 mod shell;
 mod silence;
+mod sizes;
 mod space;
 mod starters;
 mod steps;

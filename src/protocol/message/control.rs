@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Access, CredentialFacts, KeyRules, Load, StateReport, StoredSet};
 use crate::protocol::settings::VersionedSettings;
-use crate::protocol::space::Space;
+use crate::protocol::space::{DataSize, Space};
 use crate::protocol::time::Span;
 use crate::protocol::types::{
     Age, ClusterId, Configuration, Epoch, Expiry, Incarnation, KeySet, LossEpoch, Member, Op,
@@ -220,6 +220,9 @@ pub enum ToMeta {
     /// The cluster settings that this server has stored (rule 34): from worker 0, on every new link
     /// and before the registration. Requires `FEATURE_SETTINGS`.
     Settings(Option<Box<VersionedSettings>>),
+    /// The sizes of this worker's replicas that have changed, or all of them on a new link (rule
+    /// 36). Requires `FEATURE_SET_SIZES`.
+    SetSizes(Vec<(KeySet, DataSize)>),
 }
 
 /// A member serves nothing more in `epoch`, and keeps its data in `loss_epoch` (rule 31).

@@ -108,6 +108,9 @@ pub const FEATURE_SETTINGS: u64 = 1 << 25;
 /// A metaserver that accepts `ClusterRequest::Overview`.
 pub const FEATURE_OVERVIEW: u64 = 1 << 26;
 
+/// A metaserver that accepts `ToMeta::SetSizes`.
+pub const FEATURE_SET_SIZES: u64 = 1 << 27;
+
 /// The first frame on every connection, from the side that dialled. The other side answers with
 /// `HelloAck`; before that the link does not count as up.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]

@@ -30,9 +30,9 @@ use super::{
     Shortage,
 };
 use crate::protocol::meta::Status;
-use crate::protocol::space::Space;
+use crate::protocol::space::{DataSize, Space};
 use crate::protocol::time::Span;
-use crate::protocol::types::ServerId;
+use crate::protocol::types::{KeySet, ServerId};
 
 /// Defines `Overview` and its codec from lines of `tag "name in UNKNOWN" field: Type`.
 macro_rules! sections {
@@ -95,6 +95,8 @@ sections! {
     20 "settings" settings: Option<SettingsStatus>,
     /// The active metaserver and the standbys; empty unless the state is in etcd.
     14 "metaservers" metaservers: Vec<MetaserverStatus>,
+    /// The sizes of the key sets, where they are known, in the order of the key sets.
+    17 "sizes" sizes: Vec<(KeySet, DataSize)>,
 }
 
 /// A section that the reader could not get.

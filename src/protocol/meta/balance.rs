@@ -10,7 +10,6 @@ use super::MetaServer;
 use super::durable::SetRow;
 use super::shares::{Share, Shares};
 use crate::protocol::message::Choice;
-use crate::protocol::space::Level;
 use crate::protocol::time::Time;
 use crate::protocol::types::{KeySet, ServerId};
 
@@ -115,7 +114,7 @@ impl MetaServer {
         match row.target.iter().position(|&it| it == to) {
             Some(place) => row.target.swap(0, place),
             None => {
-                shares.give(from, to, true);
+                shares.give(set, from, to, true);
                 self.place(set, from, to);
             }
         }
@@ -135,7 +134,8 @@ impl MetaServer {
                 let (to, others) = (share.server, &row.target[1..]);
                 let most = (loads.of(from) - load).max(loads.of(to) + load);
                 let is_copy = !others.contains(&to);
-                let fits = !is_copy || (shares.takes_more(share) && !self.shares_zone(to, others));
+                let fits = !is_copy
+                    || (shares.takes_more(share, row.set) && !self.shares_zone(to, others));
                 if fits && most * 100 <= loads.of(from) * (100 - RELIEF_PERCENT) {
                     moves.push((is_copy, most, loads.of(to), row.set, to, load));
                 }
@@ -145,24 +145,41 @@ impl MetaServer {
         Some(Choice::Relieve { set, load, from, to })
     }
 
-    /// Moves one place from the server that has most to the one that has least.
+    /// Moves one place from the server that has most to the one that has least and has room for it.
     fn even_places(&mut self, free: &[KeySet], shares: &mut Shares) -> Option<KeySet> {
-        let to = *shares.of(shares.receiver(Level::Soft, |it| !it.was_full, |_| false)?)?;
-        let mut givers: Vec<Share> = shares.all().to_vec();
-        givers.retain(|it| it.held >= to.held + 2);
-        givers.sort_by_key(|it| (usize::MAX - it.held, usize::MAX - it.led, it.server));
-        // The one that has most may be the only one of its zone.
-        let (from, set) = givers
-            .into_iter()
-            .find_map(|from| self.place_to_give(free, from, to).map(|set| (from, set)))?;
+        let (set, from, to) = self.evening_move(free, shares)?;
         let is_led =
             self.ledger.set(set).is_some_and(|row| row.target.first() == Some(&from.server));
-        shares.give(from.server, to.server, true);
+        shares.give(set, from.server, to.server, true);
         if is_led {
             shares.lead(from.server, to.server);
         }
         self.place(set, from.server, to.server);
         Some(set)
+    }
+
+    /// A key set, the server that gives its place away, and the receiver.
+    fn evening_move(&self, free: &[KeySet], shares: &Shares) -> Option<(KeySet, Share, Share)> {
+        let mut receivers = shares.all().to_vec();
+        receivers.sort_by_key(|it| (it.held, it.led, it.server));
+        let mut givers = shares.all().to_vec();
+        givers.sort_by_key(|it| (usize::MAX - it.held, usize::MAX - it.led, it.server));
+        for to in receivers {
+            // The one that has most may be the only one of its zone.
+            let givers = || givers.iter().take_while(|it| it.held >= to.held + 2);
+            let among = |sets: &[KeySet]| {
+                givers().find_map(|&from| Some((self.place_to_give(sets, from, to)?, from, to)))
+            };
+            // The next server is tried only if this one lacks room.
+            if shares.takes_any(&to) || givers().next().is_none() {
+                return among(free);
+            }
+            let fitting = free.iter().copied().filter(|&set| shares.takes_more(&to, set));
+            if let Some(found) = among(&fitting.collect::<Vec<_>>()) {
+                return Some(found);
+            }
+        }
+        None
     }
 
     /// A key set whose place `from` can give to `to`.

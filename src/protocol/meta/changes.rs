@@ -137,7 +137,7 @@ impl MetaServer {
         let epoch = new.epoch;
         match kind {
             ChangeKind::Add { learner, recovery: _ } => {
-                self.note_taken(now, learner.server);
+                self.note_taken(now, learner.server, set);
                 self.note(MetaNote::Added { set, epoch, member: learner });
             }
             ChangeKind::HandOver { to } => self.note(MetaNote::HandedOver { set, epoch, to }),

@@ -57,11 +57,11 @@ impl MetaServer {
         let has_room = |server: &&ServerId| self.level(**server) < Level::Hard;
         let missing = row.target.iter().filter(missing).filter(has_room);
         let wanted = missing.copied().find_map(|server| self.available(server));
-        wanted.or_else(|| self.stand_in(configuration))
+        wanted.or_else(|| self.stand_in(set, configuration))
     }
 
     /// If all members are leaving, another server has to hold the set in the meantime.
-    fn stand_in(&self, configuration: &Configuration) -> Option<Member> {
+    fn stand_in(&self, set: KeySet, configuration: &Configuration) -> Option<Member> {
         let leaving = |it: Member| self.ledger.server(it.server).is_some_and(|row| row.leaving);
         if !leaving(configuration.primary)
             || configuration.members().any(|it| self.available(it.server) == Some(it))
@@ -73,7 +73,7 @@ impl MetaServer {
             .servers()
             .filter_map(|row| self.roomy(row.entry.id))
             .filter(|member| configuration.members().all(|it| it.server != member.server));
-        others.min_by_key(|member| (self.load(member.server), member.server))
+        others.min_by_key(|it| (self.is_too_large(set, it.server), self.load(it.server), it.server))
     }
 
     /// Key sets that a server holds or should hold.

@@ -23,7 +23,7 @@
 //! | the durable state | `durable`, `ledger`, `outbox`, `ages`, `full` |
 //! | cluster settings and revocations | `settings` |
 //! | who is there | `membership`, `registration`, `disks`, `recovered`, `liveness`, `spawning` |
-//! | where key sets belong | `creation`, `targets`, `shares`, `moves`, `zones` |
+//! | where key sets belong | `creation`, `targets`, `shares`, `sizes`, `moves`, `zones` |
 //! | what follows the load | `elastic`, `balance`, `scaling`, `plans` |
 //! | steps of a recovery | `recovery`, `promotion`, `removal`, `copying`, `changes`, `handover` |
 //! | how they are taken | `agenda`, `watch`, `asks`, `install`, `rest` |
@@ -70,6 +70,7 @@ mod scaling;
 mod settings;
 mod shares;
 mod shortages;
+mod sizes;
 mod spawning;
 #[cfg(any(test, feature = "stages"))]
 pub mod stage;
@@ -114,6 +115,7 @@ use outbox::Outbox;
 use registration::ControlLink;
 use rest::Rest;
 use settings::SettingsState;
+use sizes::ReportedSize;
 use spawning::Spawning;
 use stop::Stop;
 use watch::Watch;
@@ -210,6 +212,7 @@ pub struct MetaServer {
     due: bool,
     agenda: Agenda,
     elastic: ElasticState,
+    sizes: BTreeMap<KeySet, ReportedSize>,
     lost_writes: lost_writes::Lost,
     /// The view has changed since it was last handed out for clients.
     view_is_due: bool,
@@ -278,6 +281,7 @@ impl MetaServer {
             due: false,
             agenda: Agenda::default(),
             elastic: ElasticState::default(),
+            sizes: BTreeMap::new(),
             lost_writes: Default::default(),
             view_is_due: false,
             rest: None,
@@ -418,6 +422,7 @@ impl MetaServer {
             ToMeta::Load(loads) => self.on_load(now, member, &loads),
             ToMeta::LostWrite { set, write } => self.on_lost_write(set, write),
             ToMeta::Space(space) => self.on_space(now, member, space),
+            ToMeta::SetSizes(sizes) => self.on_set_sizes(member, &sizes),
             ToMeta::RequestRemoval { sets } => self.on_depart(member, &sets),
             // They belong to a stop by an earlier process of the metaserver.
             ToMeta::Quiet | ToMeta::Halted => false,

@@ -13,10 +13,13 @@
 //! everything that is on its way to it: otherwise the set would have to move again. What a server
 //! gave away counts until its space is free, so that it gives away no more than needed.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::MetaServer;
 use super::asks::Asks;
+use super::shares::Share;
+use super::sizes::total;
 use crate::protocol::effect::MetaNote;
 use crate::protocol::space::{Level, Space};
 use crate::protocol::time::{Span, Time};
@@ -41,9 +44,9 @@ pub(super) struct Moved {
     /// By key set: the link that it was told on, in which epoch, and when.
     told: BTreeMap<KeySet, (LinkId, Epoch, Time)>,
     /// When it was removed from key sets, and its bytes in use at that time.
-    given: Vec<(Time, u64)>,
+    given: Vec<(Time, KeySet, u64)>,
     /// When it became a member of sets.
-    taken: Vec<Time>,
+    taken: Vec<(Time, KeySet)>,
 }
 
 impl MetaServer {
@@ -71,29 +74,31 @@ impl MetaServer {
     fn next_move(&self, now: Time, from: ServerId) -> Option<(KeySet, ServerId)> {
         let (member, space) = (self.available(from)?, self.space(from)?);
         let held = self.members_of(member);
-        // The size of one key set, about.
-        let share = space.used / (held.len().max(1) as u64);
-        let (leaving, own): (Vec<_>, Vec<_>) =
+        let shares = self.shares(now);
+        let guess = space.used / (held.len().max(1) as u64);
+        let footprint = |set| shares.footprints().known(set).unwrap_or(guess);
+        let (mut pending, mut own): (Vec<_>, Vec<_>) =
             held.into_iter().partition(|&set| !self.is_placed(set, from));
-        let pending = leaving.len() + self.given(now, from, space);
-        let left = space.used.saturating_sub(share.saturating_mul(pending as u64));
-        let thresholds = self.settings.thresholds;
-        if pending >= MOVES_MAX || thresholds.level(left, space.capacity, Level::High) < Level::High
-        {
+        pending.extend(self.given(now, from, space));
+        let left = space.used.saturating_sub(total(pending.iter().copied().map(footprint)));
+        let level = self.settings.thresholds.level(left, space.capacity, Level::High);
+        if pending.len() >= MOVES_MAX || level < Level::High {
             return None;
         }
         let is_primary =
             |set: &KeySet| self.ledger.configuration(*set).is_some_and(|it| it.primary == member);
-        let mut own = own;
-        own.sort_by_key(|set| (is_primary(set), *set));
+        // Sizes within a factor of two count as equal, so that a secondary goes before a primary.
+        own.sort_by_key(|set| (Reverse(footprint(*set).checked_ilog2()), is_primary(set), *set));
+        let mut receivers: Vec<&Share> = shares.all().iter().collect();
+        receivers.sort_by_cached_key(|it| (self.load(it.server), it.server));
         [Level::Soft, Level::High].into_iter().find_map(|below| {
-            let receivers = self.receivers(now, share, below);
             own.iter().find_map(|&set| {
                 let others = self.others_in(set, from);
-                let mut new = receivers.iter().filter(|&&to| self.is_new(set, to));
+                let fitting = receivers.iter().filter(|it| shares.fits(it, set, below));
+                let mut new = fitting.map(|it| it.server).filter(|&to| self.is_new(set, to));
                 let first = new.clone().next();
-                let to = new.find(|&&to| !self.shares_zone(to, &others)).or(first);
-                to.filter(|_| self.may_move(now, set)).map(|&to| (set, to))
+                let to = new.find(|&to| !self.shares_zone(to, &others)).or(first);
+                to.filter(|_| self.may_move(now, set)).map(|to| (set, to))
             })
         })
     }
@@ -142,21 +147,6 @@ impl MetaServer {
             && !self.watches[usize::from(set.0)].round.resigned
     }
 
-    /// The servers that stay below a level with all that is on its way to them and `share` bytes
-    /// more, the least loaded first.
-    fn receivers(&self, now: Time, share: u64, below: Level) -> Vec<ServerId> {
-        let fits = |&server: &ServerId| {
-            let Some(space) = self.space(server) else { return true };
-            let coming = (self.coming_to(server) + self.taken(now, server)) as u64 + 1;
-            let used = space.used.saturating_add(share.saturating_mul(coming));
-            self.settings.thresholds.level(used, space.capacity, below) < below
-        };
-        let ids = self.ledger.servers().map(|row| row.entry.id);
-        let mut found: Vec<_> = ids.filter(|&id| self.roomy(id).is_some()).filter(fits).collect();
-        found.sort_by_key(|&id| (self.load(id), id));
-        found
-    }
-
     /// Whether `server` neither holds `set` nor should.
     fn is_new(&self, set: KeySet, server: ServerId) -> bool {
         let configuration = self.ledger.configuration(set);
@@ -180,31 +170,22 @@ impl MetaServer {
         self.ledger.sets().filter(named).map(|row| row.set).collect()
     }
 
-    /// How many key sets `server` should hold and is not a member of yet.
-    fn coming_to(&self, server: ServerId) -> usize {
-        let misses = |row: &&super::durable::SetRow| {
-            let configuration = row.configuration.as_ref();
-            row.target.contains(&server)
-                && configuration.is_some_and(|it| it.members().all(|it| it.server != server))
-        };
-        self.ledger.sets().filter(misses).count()
-    }
-
-    /// How many key sets `server` gave away lately whose space is not free yet, as far as it
+    /// The key sets that `server` gave away lately whose space is not free yet, as far as it
     /// reported.
-    fn given(&self, now: Time, server: ServerId, space: Space) -> usize {
-        let Some(health) = self.server_health.get(&server) else { return 0 };
-        let waits = |&&(at, used): &&(Time, u64)| now.since(at) < RETURN_WAIT && space.used >= used;
-        health.moved.given.iter().filter(waits).count()
+    fn given(&self, now: Time, server: ServerId, space: Space) -> impl Iterator<Item = KeySet> {
+        let given = self.server_health.get(&server).into_iter().flat_map(|it| &it.moved.given);
+        given.filter_map(move |&(at, set, used)| {
+            (now.since(at) < RETURN_WAIT && space.used >= used).then_some(set)
+        })
     }
 
     /// Notes that `server` was removed from a key set that it gave away.
-    pub(super) fn note_given(&mut self, now: Time, server: ServerId) {
+    pub(super) fn note_given(&mut self, now: Time, server: ServerId, set: KeySet) {
         let Some(health) = self.server_health.change(&server) else { return };
         let Some(space) = health.space else { return };
         let given = &mut health.moved.given;
-        given.retain(|&(at, _)| now.since(at) < RETURN_WAIT);
-        given.push((now, space.used));
+        given.retain(|&(at, ..)| now.since(at) < RETURN_WAIT);
+        given.push((now, set, space.used));
     }
 
     /// Whether `server` was nearly full lately.
@@ -213,20 +194,19 @@ impl MetaServer {
         full_at.is_some_and(|at| now.since(at) < EVEN_WAIT)
     }
 
-    /// How many key sets `server` became a member of that it may not have measured yet.
-    pub(super) fn taken(&self, now: Time, server: ServerId) -> usize {
-        let Some(health) = self.server_health.get(&server) else { return 0 };
-        let fresh = |&&at: &&Time| now.since(at) < ARRIVAL_WAIT;
-        health.moved.taken.iter().filter(fresh).count()
+    /// The key sets that `server` became a member of and may not have measured yet.
+    pub(super) fn taken(&self, now: Time, server: ServerId) -> impl Iterator<Item = KeySet> {
+        let taken = self.server_health.get(&server).into_iter().flat_map(|it| &it.moved.taken);
+        taken.filter_map(move |&(at, set)| (now.since(at) < ARRIVAL_WAIT).then_some(set))
     }
 
     /// Notes that `server` became a member of a key set.
-    pub(super) fn note_taken(&mut self, now: Time, server: ServerId) {
+    pub(super) fn note_taken(&mut self, now: Time, server: ServerId, set: KeySet) {
         let Some(health) = self.server_health.change(&server) else { return };
         if health.space.is_some() {
             let taken = &mut health.moved.taken;
-            taken.retain(|&at| now.since(at) < ARRIVAL_WAIT);
-            taken.push(now);
+            taken.retain(|&(at, _)| now.since(at) < ARRIVAL_WAIT);
+            taken.push((now, set));
         }
     }
 

@@ -104,7 +104,7 @@ impl MetaServer {
     /// Removes a secondary that is not needed: all copies are there without it.
     fn remove_surplus(&mut self, now: Time, set: KeySet, member: Member, prepared: Op) {
         let epoch = self.take_out(set, &[member], Some(prepared));
-        self.note_given(now, member.server);
+        self.note_given(now, member.server, set);
         self.note(MetaNote::LetGo { set, epoch, member });
     }
 

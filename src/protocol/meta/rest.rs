@@ -34,6 +34,7 @@ pub(super) fn is_routine(input: &MetaInput) -> bool {
                 ToMeta::Heartbeat { .. }
                     | ToMeta::Idle { .. }
                     | ToMeta::Load(_)
+                    | ToMeta::SetSizes(_)
                     | ToMeta::Clock { .. }
                     | ToMeta::LostWrite { .. }
                     | ToMeta::Space(_)

@@ -3,14 +3,17 @@
 //! The other servers are **spares**: they run and hold nothing, like drained ones. One server comes
 //! or goes at a time. The time until the next step counts from the end of all moves.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use super::MetaServer;
+use super::shares::Share;
+use super::sizes::total;
 use crate::protocol::message::{Choice, Pressure};
 use crate::protocol::mutants::{Mutant, planted};
 use crate::protocol::space::Level;
 use crate::protocol::time::{Span, Time};
-use crate::protocol::types::ServerId;
+use crate::protocol::types::{KeySet, ServerId};
 
 /// Places of a server that is gone go to others in the same pass, if any of them has room.
 const NO_ROOM: Span = Span::from_millis(1_000);
@@ -63,7 +66,7 @@ impl MetaServer {
         }
         let is_calm = self.unsettled(now).next().is_none();
         if active.len() > max && is_calm {
-            return Some(Choice::Retire(self.dispensable(&active)?, count));
+            return Some(Choice::Retire(self.dispensable(now, &active)?, count));
         }
         let load = self.loads().values().sum::<u64>() / active.len() as u64;
         let is_high = load > scaling.high || self.is_filling(&active, None);
@@ -75,7 +78,7 @@ impl MetaServer {
             let why = if load > scaling.high { Pressure::Load(load) } else { Pressure::Space };
             Some(Choice::Activate(self.next_spare(&active)?, why))
         } else if shrinks && active.len() > min {
-            Some(Choice::Retire(self.dispensable(&active)?, Pressure::Load(load)))
+            Some(Choice::Retire(self.dispensable(now, &active)?, Pressure::Load(load)))
         } else {
             None
         }
@@ -97,20 +100,50 @@ impl MetaServer {
     }
 
     /// A server whose key sets fit on the others, and that is not the last one of its zone.
-    fn dispensable(&self, active: &[ServerId]) -> Option<ServerId> {
+    fn dispensable(&self, now: Time, active: &[ServerId]) -> Option<ServerId> {
         let may_go = |&id: &ServerId| {
             (!self.settings.zones.contains_key(&id) || self.shares_zone(id, active))
                 && !self.is_filling(active, Some(id))
+                && self.has_receivers(now, id)
         };
-        active.iter().copied().filter(may_go).max()
+        let mut active = active.to_vec();
+        active.sort_unstable();
+        active.into_iter().rfind(may_go)
+    }
+
+    /// Whether each key set of `server` whose size is known fits on another server. Enough room in
+    /// total is not sufficient for a large key set, and the spare would be activated again.
+    fn has_receivers(&self, now: Time, server: ServerId) -> bool {
+        let mut shares = self.shares(now);
+        let mut sets: Vec<_> =
+            self.placed_on(server).filter(|&set| self.size_of(set).is_some()).collect();
+        sets.sort_by_key(|&set| Reverse(shares.footprints().of(set)));
+        sets.into_iter().all(|set| {
+            let others = self.others_in(set, server);
+            let is_new = |it: &Share| it.server != server && !others.contains(&it.server);
+            let to = shares.receiver(set, Level::High, is_new, |_| false);
+            to.inspect(|&to| shares.give(set, server, to, true)).is_some()
+        })
+    }
+
+    fn placed_on(&self, server: ServerId) -> impl Iterator<Item = KeySet> {
+        self.ledger.sets().filter(move |row| row.target.contains(&server)).map(|row| row.set)
+    }
+
+    /// The footprint of the key sets that `server` should hold; none unless all sizes are known.
+    fn data_on(&self, server: ServerId) -> Option<u64> {
+        let sizes = self.placed_on(server).map(|set| Some(self.size_of(set)?.footprint()));
+        sizes.collect::<Option<Vec<_>>>().map(|it| total(it.into_iter()))
     }
 
     /// Whether the servers' data is beyond `space_soft` of their capacity, `without` that of one.
     fn is_filling(&self, active: &[ServerId], without: Option<ServerId>) -> bool {
         let spaces = || active.iter().filter_map(|&id| Some((id, self.space(id)?)));
-        let used = spaces().map(|it| it.1.used).fold(0, u64::saturating_add);
+        // The other files of a retired server do not move with its key sets.
+        let moved = |id| without.filter(|&it| it == id).and_then(|it| self.data_on(it));
+        let used = total(spaces().map(|(id, space)| moved(id).unwrap_or(space.used)));
         let left = spaces().filter(|it| Some(it.0) != without);
-        let capacity = left.map(|it| it.1.capacity).fold(0, u64::saturating_add);
+        let capacity = total(left.map(|it| it.1.capacity));
         // A level ends below its threshold: that margin keeps a retired server from coming back.
         let before = if without.is_some() { Level::Soft } else { Level::Ok };
         capacity > 0 && self.settings.thresholds.level(used, capacity, before) > Level::Ok

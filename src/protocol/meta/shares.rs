@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use super::MetaServer;
 use super::by_server::ByServer;
+use super::sizes::{Footprints, total};
 use crate::protocol::placement;
 use crate::protocol::space::{Level, Space, Thresholds};
 use crate::protocol::time::Time;
@@ -23,6 +24,8 @@ pub(super) struct Share {
     pub(super) led: usize,
     /// It was nearly full lately: the key sets that it gave away would only fill it again.
     pub(super) was_full: bool,
+    /// A replica is on its way to it, or is too new for its reported space.
+    is_receiving: bool,
     space: Option<Space>,
 }
 
@@ -31,18 +34,8 @@ pub(super) struct Share {
 pub(super) struct Shares {
     /// By their ids.
     servers: Vec<Share>,
-    /// The size of one key set, about.
-    set_bytes: u64,
+    footprints: Footprints,
     thresholds: Thresholds,
-}
-
-impl Share {
-    fn fits(&self, set_bytes: u64, thresholds: Thresholds, below: Level) -> bool {
-        self.space.is_none_or(|space| {
-            let used = space.used.saturating_add(set_bytes);
-            thresholds.level(used, space.capacity, below) < below
-        })
-    }
 }
 
 impl Shares {
@@ -54,38 +47,83 @@ impl Shares {
         self.servers.get(self.servers.binary_search_by_key(&server, |it| it.server).ok()?)
     }
 
-    /// Whether a server has room for a key set that does not have to move.
-    pub(super) fn takes_more(&self, share: &Share) -> bool {
-        !share.was_full && share.fits(self.set_bytes, self.thresholds, Level::Soft)
+    pub(super) fn footprints(&self) -> &Footprints {
+        &self.footprints
     }
 
-    /// The server with the fewest places among the `wanted` ones that stay below a level with one
-    /// more key set. Servers that are `preferred` come first.
+    /// Whether a server stays below a level with a replica of `set`.
+    pub(super) fn fits(&self, share: &Share, set: KeySet, below: Level) -> bool {
+        self.has_room(share, self.footprints.of(set), below)
+    }
+
+    /// Whether `takes_more` holds for every key set.
+    pub(super) fn takes_any(&self, share: &Share) -> bool {
+        !share.was_full && self.has_room(share, self.footprints.largest, Level::Soft)
+    }
+
+    fn has_room(&self, share: &Share, bytes: u64, below: Level) -> bool {
+        share.space.is_none_or(|space| {
+            let used = space.used.saturating_add(bytes);
+            self.thresholds.level(used, space.capacity, below) < below
+        })
+    }
+
+    /// Whether a server has room for a key set that does not have to move.
+    pub(super) fn takes_more(&self, share: &Share, set: KeySet) -> bool {
+        !share.was_full && self.fits(share, set, Level::Soft)
+    }
+
+    /// The server with the fewest places among the `wanted` ones that stay below a level with a
+    /// replica of `set`. A server that `holds` one already comes first, and needs no room.
     pub(super) fn receiver(
         &self,
+        set: KeySet,
         below: Level,
         wanted: impl Fn(&Share) -> bool,
-        preferred: impl Fn(&Share) -> bool,
+        holds: impl Fn(&Share) -> bool,
     ) -> Option<ServerId> {
-        let fits = |it: &&Share| it.fits(self.set_bytes, self.thresholds, below);
+        let fits = |it: &&Share| holds(it) || self.fits(it, set, below);
         let wanted = self.servers.iter().filter(|it| wanted(it)).filter(fits);
-        wanted.min_by_key(|it| (!preferred(it), it.held, it.led, it.server)).map(|it| it.server)
+        wanted.min_by_key(|it| (!holds(it), it.held, it.led, it.server)).map(|it| it.server)
     }
 
-    /// `to` gets a place, and `from` loses one if it has a share here. `copied`: the set has to be
-    /// copied.
-    pub(super) fn give(&mut self, from: ServerId, to: ServerId, copied: bool) {
-        let set_bytes = self.set_bytes;
-        for share in &mut self.servers {
-            if share.server == from {
-                share.held = share.held.saturating_sub(1);
-            }
-            if share.server == to {
-                share.held += 1;
-                if let Some(space) = share.space.as_mut().filter(|_| copied) {
-                    space.used = space.used.saturating_add(set_bytes);
-                }
-            }
+    /// Whether a server may take a missing replica of `set`. A guessed size may be far too high,
+    /// and must not prevent a repair. So a server below all thresholds takes one such replica at a
+    /// time, and its measured space decides about the next.
+    pub(super) fn may_repair(&self, share: &Share, set: KeySet) -> bool {
+        let is_guess = self.footprints.known(set).is_none();
+        let is_free = !share.is_receiving && share.space.is_none_or(|it| it.level == Level::Ok);
+        self.fits(share, set, Level::High) || (is_guess && is_free)
+    }
+
+    /// The `wanted` server with the most free space that `may_repair` allows.
+    pub(super) fn last_resort(
+        &self,
+        set: KeySet,
+        wanted: impl Fn(&Share) -> bool,
+    ) -> Option<ServerId> {
+        let free =
+            |it: &&Share| it.space.map_or(u64::MAX, |it| it.capacity.saturating_sub(it.used));
+        let allowed = self.servers.iter().filter(|it| wanted(it) && self.may_repair(it, set));
+        allowed.max_by_key(free).map(|it| it.server)
+    }
+
+    /// `to` gets a place of `set`, and `from` loses one if it has a share here. `copied`: the set
+    /// has to be copied.
+    pub(super) fn give(&mut self, set: KeySet, from: ServerId, to: ServerId, copied: bool) {
+        if let Some(share) = self.servers.iter_mut().find(|it| it.server == from) {
+            share.held = share.held.saturating_sub(1);
+        }
+        self.add(set, to, copied);
+    }
+
+    /// `to` gets a new place of `set`.
+    pub(super) fn add(&mut self, set: KeySet, to: ServerId, copied: bool) {
+        let Some(share) = self.servers.iter_mut().find(|it| it.server == to) else { return };
+        share.held += 1;
+        share.is_receiving |= copied;
+        if let Some(space) = share.space.as_mut().filter(|_| copied) {
+            space.used = space.used.saturating_add(self.footprints.of(set));
         }
     }
 
@@ -132,46 +170,38 @@ impl Shares {
 struct Count {
     placed: usize,
     led: usize,
-    /// Sets that it should hold and is not a member of yet.
-    coming: usize,
-    /// Sets that it is a member of.
-    members: u64,
+    /// The footprint of the sets that it should hold and is not a member of yet; none if there are
+    /// no such sets.
+    coming: Option<u64>,
 }
 
 impl MetaServer {
     /// The shares of the servers that are up, not leaving and not nearly full.
     pub(super) fn shares(&self, now: Time) -> Shares {
-        let counts = self.counts();
-        let count = |server| counts.get(&server).copied().unwrap_or_default();
-        let ids = self.ledger.servers().map(|row| row.entry.id);
-        let roomy: Vec<_> = ids.filter(|&id| self.roomy(id).is_some()).collect();
-        // What else is on the disks counts as well. So a server that has few key sets yet tells
-        // nothing of their size by itself.
-        let measured =
-            roomy.iter().filter_map(|&id| Some((self.space(id)?.used, count(id).members)));
-        let (used, members) = measured.fold((0_u64, 0_u64), |sum, it| {
-            (sum.0.saturating_add(it.0), sum.1.saturating_add(it.1))
-        });
-        let set_bytes = used / members.max(1);
-        let share = |&server: &ServerId| {
-            let Count { placed, led, coming, .. } = count(server);
-            let coming = (coming + self.taken(now, server)) as u64;
+        let footprints = self.footprints();
+        let counts = self.counts(&footprints);
+        let share = |server: ServerId| {
+            let Count { placed, led, coming } = counts.get(&server).copied().unwrap_or_default();
+            let taken = self.taken(now, server).map(|set| footprints.of(set));
+            let incoming: Vec<_> = taken.chain(coming).collect();
             Share {
                 server,
                 held: placed,
                 led,
                 was_full: self.was_full(now, server),
+                is_receiving: !incoming.is_empty(),
                 space: self.space(server).map(|space| Space {
-                    used: space.used.saturating_add(set_bytes.saturating_mul(coming)),
+                    used: space.used.saturating_add(total(incoming.into_iter())),
                     ..space
                 }),
             }
         };
-        let servers = roomy.iter().map(share).collect();
-        Shares { servers, set_bytes, thresholds: self.settings.thresholds }
+        let ids = self.ledger.servers().map(|row| row.entry.id);
+        let servers = ids.filter(|&id| self.roomy(id).is_some()).map(share).collect();
+        Shares { servers, footprints, thresholds: self.settings.thresholds }
     }
 
-    fn counts(&self) -> ByServer<Count> {
+    fn counts(&self, footprints: &Footprints) -> ByServer<Count> {
         let mut counts = ByServer::default();
         for row in self.ledger.sets() {
             let members = || row.configuration.iter().flat_map(|it| it.members());
@@ -179,10 +209,10 @@ impl MetaServer {
                 let count = counts.entry_or(server, Count::default);
                 count.placed += 1;
                 count.led += usize::from(place == 0);
-                count.coming += usize::from(members().all(|it| it.server != server));
-            }
-            for member in members() {
-                counts.entry_or(member.server, Count::default).members += 1;
+                if members().all(|it| it.server != server) {
+                    let before = count.coming.unwrap_or(0);
+                    count.coming = Some(before.saturating_add(footprints.of(row.set)));
+                }
             }
         }
         counts

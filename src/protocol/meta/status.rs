@@ -88,6 +88,7 @@ impl MetaServer {
             lost_writes: self.lost_writes.counts(),
             shortages: self.shortages(now),
             spaces: self.spaces(),
+            sizes: self.known_sizes(),
             patience: self.all_patience(now),
             elastic: self.elastic_report(now),
             settings: self.cluster_settings().map(|_| self.settings_status()),

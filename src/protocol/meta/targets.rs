@@ -13,6 +13,7 @@
 //!
 //! A key set whose members are all down keeps its places: it can only come back with one of them.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::MetaServer;
@@ -43,7 +44,7 @@ impl MetaServer {
         if self.settings.everywhere {
             self.follow_servers(now);
         }
-        self.grow_targets();
+        self.grow_targets(now);
         self.shrink_targets(now);
         self.choose_moves(now);
         self.replace_gone(now);
@@ -62,23 +63,26 @@ impl MetaServer {
         }
     }
 
-    /// Gives key sets that are placed on too few servers to the least loaded one.
-    fn grow_targets(&mut self) {
+    /// Gives key sets that are placed on too few servers to the least loaded one with room.
+    fn grow_targets(&mut self, now: Time) {
         let copies = usize::from(self.ledger.cluster().copies);
         let short = self.rows_due().filter(|row| row.target.len() < copies);
-        let short: Vec<_> = short.map(|row| (row.set, row.target.clone())).collect();
-        let mut places = if short.is_empty() { return } else { self.places() };
-        places.retain(|&id, _| self.roomy(id).is_some());
+        let mut short: Vec<_> = short.map(|row| (row.set, row.target.clone())).collect();
+        let mut shares = if short.is_empty() { return } else { self.shares(now) };
+        short.sort_by_key(|(set, _)| Reverse(shares.footprints().of(*set)));
         for (set, mut target) in short {
             while target.len() < copies {
-                let fresh = places.iter_mut().filter(|(id, _)| !target.contains(id));
-                let fresh =
-                    fresh.min_by_key(|(id, held)| (self.shares_zone(**id, &target), **held));
-                let Some((&server, held)) = fresh else { break };
-                *held += 1;
-                target.push(server);
+                let members =
+                    || self.ledger.configuration(set).into_iter().flat_map(|it| it.members());
+                let holds = |it: &Share| members().any(|member| member.server == it.server);
+                let fresh = shares.all().iter().filter(|it| !target.contains(&it.server));
+                let fresh = fresh.filter(|it| holds(it) || shares.may_repair(it, set));
+                let fresh = fresh.min_by_key(|it| (self.shares_zone(it.server, &target), it.held));
+                let Some(&share) = fresh else { break };
+                shares.add(set, share.server, !holds(&share));
+                target.push(share.server);
                 if let Some(row) = self.ledger.set_mut(set) {
-                    row.target.push(server);
+                    row.target.push(share.server);
                 }
             }
         }
@@ -132,7 +136,7 @@ impl MetaServer {
             return;
         }
         let has_gone = |row: &&SetRow| row.target.iter().any(|server| gone.contains(server));
-        let sets: Vec<_> = self
+        let mut sets: Vec<_> = self
             .rows_due()
             .filter(has_gone)
             .filter(|row| self.has_member_up(row))
@@ -142,6 +146,8 @@ impl MetaServer {
             return;
         }
         let mut shares = self.shares(now);
+        // Largest first: small key sets must not use up the only room for a large one.
+        sets.sort_by_key(|&set| Reverse(shares.footprints().of(set)));
         let mut replaced: BTreeMap<ServerId, u16> = BTreeMap::new();
         for set in sets {
             for server in self.replace_in(set, &gone, &mut shares) {
@@ -184,10 +190,13 @@ impl MetaServer {
             let is_new = |it: &Share| !target.contains(&it.server);
             let is_apart = |it: &Share| is_new(it) && !self.shares_zone(it.server, &others);
             let holds = |it: &Share| members.contains(&it.server);
-            let apart = shares.receiver(Level::High, is_apart, holds);
-            let to = apart.or_else(|| shares.receiver(Level::High, is_new, holds));
+            let to = shares
+                .receiver(set, Level::High, is_apart, holds)
+                .or_else(|| shares.receiver(set, Level::High, is_new, holds))
+                .or_else(|| shares.last_resort(set, is_apart))
+                .or_else(|| shares.last_resort(set, is_new));
             let Some(to) = to else { continue };
-            shares.give(from, to, !members.contains(&to));
+            shares.give(set, from, to, !members.contains(&to));
             target[place] = to;
             replaced.push(from);
         }

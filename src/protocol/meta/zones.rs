@@ -48,8 +48,8 @@ impl MetaServer {
             let others = self.others_in(set, from);
             let is_apart =
                 |it: &Share| !target.contains(&it.server) && !self.shares_zone(it.server, &others);
-            let Some(to) = shares.receiver(Level::Soft, is_apart, |_| false) else { continue };
-            shares.give(from, to, true);
+            let Some(to) = shares.receiver(set, Level::Soft, is_apart, |_| false) else { continue };
+            shares.give(set, from, to, true);
             if target.first() == Some(&from) {
                 shares.lead(from, to);
             }

@@ -46,6 +46,7 @@ impl Worker {
         match input {
             WorkerInput::Tick
             | WorkerInput::ClientGone { .. }
+            | WorkerInput::Sizes { .. }
             | WorkerInput::FromMeta(ToServer::Clock { .. })
             | WorkerInput::FromPeer {
                 message: PeerMessage::Grant { .. } | PeerMessage::Clock { .. },

@@ -22,6 +22,7 @@ mod orders;
 mod pace;
 mod peers;
 mod report_state;
+mod sizes;
 #[cfg(any(test, feature = "stages"))]
 pub mod stage;
 #[cfg(test)]
@@ -35,6 +36,7 @@ use self::halt::Halt;
 use self::idle::Idling;
 use self::leave::Leave;
 use self::pace::Pace;
+use self::sizes::MeasuredSizes;
 use super::Machine;
 use super::effect::{Ticket, WorkerEffect, WorkerInput};
 use super::lateness::Lateness;
@@ -131,6 +133,7 @@ pub struct Worker {
     pace: Pace,
     /// How full this server is; none if that is not measured.
     space: Option<Space>,
+    sizes: MeasuredSizes,
     /// The age of this server's disk; none without a disk.
     aging: Option<Aging>,
     /// How late the servers of followers have answered.
@@ -183,6 +186,7 @@ impl Worker {
             held: Held::default(),
             pace: Pace::default(),
             space: None,
+            sizes: MeasuredSizes::new(),
             aging: settings.disk.map(Aging::of),
             late: BTreeMap::new(),
             stalls: Lateness::default(),
@@ -497,6 +501,7 @@ impl Worker {
         self.heartbeat_at = now;
         self.report_clock(now, effects);
         self.report_space(effects);
+        self.report_sizes(&MeasuredSizes::new(), effects);
         self.report_age(effects);
         self.with_all(now, effects, |replica, ctx| replica.on_meta_up(ctx));
     }
@@ -580,6 +585,7 @@ impl Machine for Worker {
             WorkerInput::InheritClock(clock) => self.clock = Some(clock),
             WorkerInput::MayIdle { after } => self.idling = Some(Idling::new(now, after)),
             WorkerInput::Space { space } => self.on_space(now, space, effects),
+            WorkerInput::Sizes { sizes } => self.on_sizes(sizes, effects),
             WorkerInput::Stop => self.on_stop(now, effects),
             WorkerInput::Settled => self.on_settled(now, effects),
             WorkerInput::Aged { age, asked } => self.on_aged(age, asked, effects),

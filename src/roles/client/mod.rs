@@ -9,6 +9,7 @@ mod certificates;
 mod changes;
 mod connected;
 mod data;
+mod data_size;
 mod gather;
 mod import;
 mod lease;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::certificates::Certificates;
-use super::{losses, metaservers, report, settings, shortages};
+use super::{data_size, losses, metaservers, report, settings, shortages};
 use crate::clock;
 use crate::protocol::message::{ElasticReport, Ending, Overview, OwnSpace};
 use crate::protocol::meta::durable::{Recovery, Step};
@@ -102,6 +102,7 @@ pub(super) fn table(overview: &Overview, all_sets: bool) -> String {
         text.push_str(&certificates.table());
     }
     let _ = write!(text, "\n{}\n", summary(status));
+    text.push_str(&data_size::line(overview));
     for parts in overview.unknown.chunk_by(|a, b| a.reason == b.reason) {
         let names: Vec<&str> = parts.iter().map(|it| it.name).collect();
         let _ = writeln!(text, "UNKNOWN: {}: {}", names.join(", "), parts[0].reason);
@@ -200,7 +201,7 @@ fn space(it: &Space) -> String {
 }
 
 /// A size in the largest unit of which there are at least ten.
-fn bytes(count: u64) -> String {
+pub(super) fn bytes(count: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let unit = (1..UNITS.len()).rev().find(|&unit| count >> (10 * unit) >= 10).unwrap_or(0);
     format!("{} {}", count >> (10 * unit), UNITS[unit])
@@ -309,6 +310,7 @@ pub(super) fn json(overview: &Overview) -> Value {
                 "configuration": it.configuration.as_ref().map(report::configuration),
                 "redundant": it.redundant,
                 "open": it.open,
+                "data": data_size::set_json(overview, it.set),
                 "loss": overview.losses.iter().find(|loss| loss.set == it.set).map(losses::json),
             })
         })
@@ -340,6 +342,7 @@ pub(super) fn json(overview: &Overview) -> Value {
             "certificate": certificates.map(Certificates::metaserver),
         })),
         "metaservers": overview.metaservers.iter().map(metaservers::json).collect::<Vec<Value>>(),
+        "data": data_size::json(overview),
         "sets": sets,
         "shortages": overview.shortages.iter().map(shortages::json).collect::<Vec<Value>>(),
         "recoveries": status.recoveries.iter().map(recovery).collect::<Vec<Value>>(),

@@ -13,6 +13,7 @@ use super::standbys::Standbys;
 use crate::metrics::{Sheet, Source};
 use crate::protocol::message::{ClusterAnswer, ClusterRequest, MetaserverState, Overview};
 use crate::protocol::meta::{ServerState, SetStatus, Status};
+use crate::protocol::space::DataSize;
 use crate::protocol::view::SetState;
 use crate::roles::{client, safety};
 
@@ -115,6 +116,21 @@ impl Source for Cluster {
         );
         let missing = count(&|it| !it.redundant);
         sheet.gauge("key_sets_missing_copies", "Key sets with fewer copies than wanted", missing);
+
+        let unknown = status.sets.len().saturating_sub(overview.sizes.len()) as f64;
+        let help = "Key sets that tandem_keys and tandem_data_bytes do not include";
+        sheet.gauge("key_sets_size_unknown", help, unknown);
+        if !overview.sizes.is_empty() {
+            let size: DataSize = overview.sizes.iter().map(|it| it.1).sum();
+            sheet.gauge(
+                "keys",
+                "Keys in the cluster; estimated for large key sets",
+                size.keys as f64,
+            );
+            let help =
+                "Length of all keys and values, without replicas; estimated for large key sets";
+            sheet.gauge("data_bytes", help, size.bytes as f64);
+        }
 
         let epochs = status.sets.iter().filter_map(|it| Some(it.configuration.as_ref()?.epoch.0));
         sheet.counter("epochs", "Configurations of key sets so far", epochs.sum());

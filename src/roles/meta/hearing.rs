@@ -145,6 +145,7 @@ impl Hearing {
             | ToMeta::Credentials(_)
             | ToMeta::Stored(_)
             | ToMeta::Load(_)
+            | ToMeta::SetSizes(_)
             | ToMeta::LostWrite { .. }
             | ToMeta::Clock { .. }
             | ToMeta::Idle { .. }

@@ -19,6 +19,7 @@ mod plan;
 mod quotas;
 mod settings;
 mod shell;
+mod sizes;
 mod space;
 mod storage;
 mod turn;

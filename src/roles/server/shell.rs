@@ -55,7 +55,7 @@ pub struct ServerShell {
     done: queue::UnboundedSender<()>,
     /// The driver of this shell, for the tasks that it starts; set by `begin`.
     driver: Option<Driver>,
-    engine: WorkerStorage,
+    pub engine: WorkerStorage,
     pub load: Counts,
     pub usage: Usage,
     pub member: Option<Member>,

@@ -14,7 +14,7 @@ use super::plan::Plan;
 use super::shell::ServerShell;
 use super::storage::found::Memory;
 use super::storage::writer::Told;
-use super::{Report, Reports, access, figures, load, quotas, settings, space};
+use super::{Report, Reports, access, figures, load, quotas, settings, sizes, space};
 use crate::clock;
 use crate::driver::{Handle, Ticks};
 use crate::net::{self, Endpoint, EndpointOptions};
@@ -208,6 +208,7 @@ fn spawn_tasks(
     spawn_local(figures::watch(driver.clone(), plan.clone(), worker));
     spawn_local(access::watch(driver.clone(), plan.access.clone()));
     spawn_local(settings::follow_key_rules(driver.clone(), plan.access.clone()));
+    spawn_local(sizes::watch(driver.clone()));
     spawn_local(load::report(driver.clone()));
     spawn_local(quotas::watch(driver.clone(), plan.access.clone()));
     let (listener, doorman) = (endpoint.clone(), Rc::new(LinkAcceptor::new(driver.clone())));

@@ -171,6 +171,7 @@ pub fn simulate_with(
     let state = has(Feature::Images).then(|| driver.world.meta.disk.clone());
     driver.trouble();
     driver.heal();
+    driver.check_sizes();
     if has(Feature::Images) {
         driver.put_state_back(seed, state);
         driver.part_histories(seed);

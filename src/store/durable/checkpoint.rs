@@ -119,6 +119,7 @@ impl DurableEngine {
     /// in case this one turns out to be torn.
     pub fn end_checkpoint(&mut self, log_from: u64) -> u64 {
         self.layers.frozen = None;
+        self.layers.sizes.outdate_pages();
         self.reads.iter_mut().for_each(Reads::outdate);
         std::mem::replace(&mut self.log_from, log_from)
     }

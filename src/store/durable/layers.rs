@@ -17,6 +17,7 @@ use bytes::Bytes;
 use super::base::{Base, BaseError, Reach};
 use super::overlay::{Changed, Overlay, Span};
 use super::rows::KEY_MAX;
+use super::sizes::SetSizes;
 use crate::protocol::effect::{PageSize, StoreRead, WorkerInput};
 use crate::protocol::types::{Changes, Entry, Key, KeyChange, KeySet, Op, Record, Revision, Value};
 use crate::store::trail::Trail;
@@ -42,6 +43,7 @@ pub struct Layers {
     tombstones: Vec<Tombstones>,
     /// Keys that the latest writes changed, by key set.
     trails: Vec<Trail>,
+    pub(super) sizes: SetSizes,
 }
 
 impl Layers {
@@ -50,14 +52,21 @@ impl Layers {
         let count = usize::from(key_sets);
         let tombstones = vec![Tombstones::new(); count];
         let trails = vec![Trail::default(); count];
-        Layers { recent: Overlay::new(count), frozen: None, base, tombstones, trails }
+        let sizes = SetSizes::new(count, base.count() == 0);
+        Layers { recent: Overlay::new(count), frozen: None, base, tombstones, trails, sizes }
+    }
+
+    /// Changes a key; none = deletes it.
+    fn write(&mut self, set: KeySet, key: &[u8], value: Option<Value>, revision: Revision) {
+        self.sizes.note(set, key, value.as_ref().map(Value::len));
+        self.recent.note(set, key, value, revision);
     }
 
     /// Loads the records whose keys are too long for the store's rows. They stay in memory.
     pub fn restore_outsized(&mut self) -> Result<(), BaseError> {
         for (set, Record { key, value, revision }) in self.base.outsized()? {
             if usize::from(set.0) < self.tombstones.len() {
-                self.recent.note(set, &key, Some(value), revision);
+                self.write(set, &key, Some(value), revision);
             }
         }
         Ok(())
@@ -202,7 +211,7 @@ impl Layers {
             if value.is_none() && keep_tombstone {
                 tombstones.insert(Box::from(&key[..]), revision);
             }
-            self.recent.note(set, key, value.map(kept_value), revision);
+            self.write(set, key, value.map(kept_value), revision);
         }
         Ok(())
     }
@@ -221,13 +230,13 @@ impl Layers {
         self.trails[usize::from(set.0)].forget(read_at.op);
         for (key, revision) in self.outdated(set, range, read_at)? {
             self.tombstones[usize::from(set.0)].remove(&key[..]);
-            self.recent.note(set, &key, None, revision);
+            self.write(set, &key, None, revision);
         }
         for record in records.iter().filter(|record| range.contains(&record.key)) {
             // Records that are left in the range are newer than the chunk.
             if self.revision(set, &record.key)?.is_none() {
                 let value = Some(kept_value(&record.value));
-                self.recent.note(set, &record.key, value, record.revision);
+                self.write(set, &record.key, value, record.revision);
             }
         }
         Ok(())
@@ -250,7 +259,7 @@ impl Layers {
         for (key, value, revision) in puts.chain(deletes) {
             if self.revision(set, key)?.is_none_or(|own| own <= read_at) {
                 self.tombstones[usize::from(set.0)].remove(&key[..]);
-                self.recent.note(set, key, value.map(kept_value), revision);
+                self.write(set, key, value.map(kept_value), revision);
             }
         }
         Ok(())
@@ -274,6 +283,7 @@ impl Layers {
     pub fn clear(&mut self, set: KeySet, at: Op) {
         self.drop_tombstones(set);
         self.recent.clear(set);
+        self.sizes.clear(set);
         self.rebase(set, at);
     }
 

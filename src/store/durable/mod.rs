@@ -33,6 +33,8 @@ mod opening;
 mod overlay;
 pub mod record;
 mod rows;
+mod sample;
+mod sizes;
 mod steady;
 pub mod store;
 mod tables;
@@ -56,6 +58,7 @@ use self::log::{Log, LogError, Refused};
 pub use self::merges::RUNS_MAX;
 pub use self::overlay::Overlay;
 use self::record::LogRecord;
+pub use self::sizes::{CountedPage, PageToCount};
 pub use self::tables::Means;
 use crate::protocol::effect::{PageSize, StoreEffect, StoreRead, WorkerInput};
 use crate::protocol::limits::Limits;
@@ -302,6 +305,16 @@ impl DurableEngine {
     #[must_use]
     pub fn layers(&self) -> &Layers {
         &self.layers
+    }
+
+    /// As `Layers::page_to_count`.
+    pub fn page_to_count(&mut self, set: KeySet) -> Option<PageToCount> {
+        self.layers.page_to_count(set)
+    }
+
+    /// As `Layers::count_page`.
+    pub fn count_page(&mut self, page: CountedPage) {
+        self.layers.count_page(page);
     }
 
     /// Performs an effect. Its completion comes from `synced`.

@@ -149,7 +149,7 @@ fn compare(engine: &MemoryEngine, model: &Model, dice: &mut Dice, case: &str) {
     assert_eq!(page, expected, "{case}: range {prefix:?} after {after:?}, {size:?}");
 
     let bytes = model.records().iter().map(|record| length(&record.key, &record.value)).sum();
-    let stats = Stats { keys: model.records().len() as u64, bytes };
+    let stats = DataSize { keys: model.records().len() as u64, bytes };
     assert_eq!(engine.set_stats(SET), stats, "{case}");
     assert_eq!(engine.stats(), stats, "{case}: the other key sets are empty");
     let tombstones = model.0.iter().filter(|row| row.1.is_none()).count();
@@ -309,7 +309,7 @@ fn small_values_are_copied_for_readers_and_large_ones_shared() {
         assert_eq!(first.len(), length);
         let shared = first.as_ptr() == second.as_ptr();
         assert_eq!(shared, length > COPIED_BYTES_MAX || length == 0, "of {length} bytes");
-        assert_eq!(engine.set_stats(SET), Stats { keys: 1, bytes: 1 + length as u64 });
+        assert_eq!(engine.set_stats(SET), DataSize { keys: 1, bytes: 1 + length as u64 });
     }
 }
 

@@ -20,6 +20,7 @@ mod overview;
 mod revisions;
 mod settings;
 mod shortages;
+mod sizes;
 
 const CREDENTIALS: CredentialFacts =
     CredentialFacts { ends: 1_827_000_000, authority_ends: Some(2_110_000_000), authorities: 2 };
@@ -193,6 +194,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     samples.extend(shortages::all());
     samples.extend(clock::all());
     samples.extend(revisions::all());
+    samples.extend(sizes::all());
     samples.extend(overview::all());
     samples.extend(settings::all());
     samples

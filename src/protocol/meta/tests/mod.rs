@@ -20,6 +20,7 @@ mod moves;
 mod raise;
 mod registering;
 mod settings;
+mod sizes;
 mod space;
 mod stopping;
 mod targets;

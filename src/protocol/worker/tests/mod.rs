@@ -16,6 +16,7 @@ mod recovered;
 mod report_state;
 mod scans;
 mod seal;
+mod sizes;
 mod space;
 mod updates;
 mod watches;

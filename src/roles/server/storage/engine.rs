@@ -6,13 +6,11 @@ use anyhow::Result;
 
 use super::writer::{Disk, Told};
 use crate::protocol::effect::{PageSize, StoreEffect, StoreRead, WorkerInput};
+use crate::protocol::space::DataSize;
 use crate::protocol::types::{Incarnation, KeySet};
 use crate::protocol::worker::Worker;
 use crate::store::durable::DurableEngine;
 use crate::store::{MemoryEngine, Page};
-
-/// Estimated bytes that a record takes in memory beside its key and value.
-const RECORD_BYTES: u64 = 64;
 
 /// Where a worker's records are.
 pub enum WorkerStorage {
@@ -92,11 +90,23 @@ impl WorkerStorage {
     /// Bytes that an in-memory engine takes; 0 for a durable one.
     pub fn memory_bytes(&self) -> u64 {
         match self {
-            WorkerStorage::Memory(engine) => {
-                let stats = engine.stats();
-                stats.bytes + stats.keys * RECORD_BYTES
-            }
+            WorkerStorage::Memory(engine) => engine.stats().footprint(),
             WorkerStorage::Durable(..) => 0,
+        }
+    }
+
+    /// The size of `set`; none while a durable engine counts it after a restart.
+    pub fn size(&self, set: KeySet) -> Option<DataSize> {
+        match self {
+            WorkerStorage::Memory(engine) => Some(engine.set_stats(set)),
+            WorkerStorage::Durable(engine, _) => engine.layers().size(set),
+        }
+    }
+
+    pub fn durable(&mut self) -> Option<&mut DurableEngine> {
+        match self {
+            WorkerStorage::Memory(_) => None,
+            WorkerStorage::Durable(engine, _) => Some(engine),
         }
     }
 

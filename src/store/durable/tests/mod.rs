@@ -15,6 +15,7 @@ mod limits;
 mod lives;
 mod model;
 mod opening;
+mod sizes;
 mod torn;
 mod unfinished;
 

@@ -22,7 +22,7 @@ use crate::store::{ChunkRange, MemoryEngine};
 #[derive(Clone)]
 pub struct Model {
     kept: Vec<Kept>,
-    store: MemoryEngine,
+    pub store: MemoryEngine,
 }
 
 impl Model {

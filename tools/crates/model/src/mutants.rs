@@ -97,7 +97,9 @@ pub fn reach(mutant: Mutant) -> Reach {
         Mutant::EarlyWithoutLease => Out("no client here asks for an early answer"),
         Mutant::HalfTransaction => Out("the key set has one key here, and a transaction two"),
         Mutant::AbsentKeyUnchanged => Out("no client here sends a condition on a key's history"),
-        Mutant::FullIgnored => Out("no server is full here: no world measures space"),
+        Mutant::FullIgnored | Mutant::SizeFromDiskUsage | Mutant::SizesAveraged => {
+            Out("no server is full here: no world measures space")
+        }
         Mutant::DelayedRemoval => Out(
             "needs the production metaserver, a link cut and mended, and a question in between: \
              too many steps",

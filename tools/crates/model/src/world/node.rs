@@ -329,6 +329,7 @@ impl World {
             | ToMeta::Credentials(_)
             | ToMeta::Stored(_)
             | ToMeta::Load(_)
+            | ToMeta::SetSizes(_)
             | ToMeta::LostWrite { .. }
             | ToMeta::Clock { .. }
             | ToMeta::Sealed { .. }
