@@ -14,7 +14,7 @@ pub(super) fn table(metaservers: &[MetaserverStatus]) -> String {
         let address = it.address.as_deref().unwrap_or("not in cluster.toml");
         let advice = match it.state {
             MetaserverState::Active | MetaserverState::Standby => "",
-            MetaserverState::Missing => "  (it is down, or cannot reach etcd)",
+            MetaserverState::Missing => "  (not registered in etcd)",
             MetaserverState::Unknown => "  (the active metaserver cannot read etcd)",
         };
         format!("{:<10}  {:<7}  {process:>7}  {address}{advice}\n", it.id, it.state.name())
