@@ -96,7 +96,9 @@ class Settings:
             file = self.tandem.write_file("applied", self.submitted)
             self.tandem.admin("admin", "config", "apply", file)
         else:
-            self.tandem.write_file(self.tandem.active(), self.submitted)
+            # An edit can only remove entries that the file has, so a stale file first gets all
+            # those that may be in effect.
+            self.tandem.write_file(self.tandem.active(), *range(self.enforced, self.submitted + 1))
 
     def change(self, method: str) -> None:
         """Changes the settings, and waits until all primaries enforce the change."""
@@ -104,7 +106,10 @@ class Settings:
         for attempts_left in (2, 1, 0):
             wait_until(f"a settings change by {method}", lambda: self.submit(method))
             try:
-                wait_until("the new settings to be enforced", self.check_enforced, timeout=10)
+                wait_until("the new access", self.check_granted, timeout=10)
+                if method == "edit":
+                    wait_until("the second edit", self.withdraw_by_edit)
+                wait_until("the old access to end", self.check_withdrawn, timeout=10)
                 break
             except Stuck:
                 # An edit is lost if its metaserver steps down before reading it.
@@ -113,8 +118,16 @@ class Settings:
         self.enforced = self.submitted
         self.harness.demand("no new settings version", "it", lambda: self.check_newer(before))
 
-    def check_enforced(self) -> None:
+    def withdraw_by_edit(self) -> None:
+        self.tandem.write_file(self.tandem.active(), self.submitted)
+
+    def check_granted(self) -> None:
         expect(self.port, (f"SET generation-{self.submitted}/{it} x" for it in SPREAD), "+OK")
+
+    def check_withdrawn(self) -> None:
+        for generation in range(self.enforced, self.submitted):
+            for key in SPREAD:
+                expect(self.port, [f"SET generation-{generation}/{key} x"], "-NOPERM")
 
     def check_newer(self, before: int) -> None:
         if self.read_version() <= before:

@@ -49,13 +49,14 @@ class Tandem:
     def address(self) -> str:
         return f'"127.0.0.1:{next(self.harness.ports)}"'
 
-    def write_file(self, name: str, generation: int) -> str:
-        """Writes the configuration `name`, and returns its file name."""
+    def write_file(self, name: str, *generations: int) -> str:
+        """Writes a configuration with the access of `generations`, and returns its file name."""
         etcd = self.etcd_sections.get(name, self.etcd_sections["meta-1"])
         access = '[access]\napp = { write = [""] }\n'
-        access += f'guest = {{ write = ["generation-{generation}/"] }}\n'
+        prefixes = json.dumps([f"generation-{it}/" for it in generations])
+        access += f"guest = {{ write = {prefixes} }}\n"
         access += '"*" = { write = ["public/"] }\n'
-        former = '[[client]]\nname = "former"\n' if generation == 0 else ""
+        former = '[[client]]\nname = "former"\n' if 0 in generations else ""
         replace(self.harness.directory / f"{name}.toml", self.common + former + etcd + access)
         return f"{name}.toml"
 
