@@ -77,15 +77,22 @@ pub trait Source: 'static {
 /// listen goes on without.
 pub fn start(address: SocketAddr, shown: Option<Shown>, source: impl Source + Send) {
     match listen(address, shown, source) {
-        // It serves until the process ends.
-        Ok(listener) => std::mem::forget(listener),
+        // Without the sender nothing closes it, so it serves until the process ends.
+        Ok(mut listener) => listener.close = None,
         Err(error) => tracing::error!("no metrics: cannot listen on {address}: {error}"),
     }
 }
 
 /// Closes its port and all connections when it is dropped.
 pub struct Listener {
-    _open: oneshot::Sender<()>,
+    close: Option<oneshot::Sender<()>>,
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        // The thread may have failed.
+        let _ = self.close.take().map(|close| close.send(()));
+    }
 }
 
 /// Like `start`, but serves only until the result is dropped.
@@ -101,14 +108,14 @@ pub fn listen(
     shown.clone().map(Door::new).transpose().map_err(io::Error::other)?;
     let listener = StdListener::bind(address)?;
     listener.set_nonblocking(true)?;
-    let (open, closed) = oneshot::channel();
+    let (close, closed) = oneshot::channel();
     std::thread::Builder::new().name("metrics".to_owned()).spawn(move || {
         let served = net::run_on_thread(async move {
             let door = shown.map(Door::new).transpose().map_err(io::Error::other);
             match door.and_then(|door| Ok((TcpListener::from_std(listener)?, door))) {
                 Ok((listener, door)) => tokio::select! {
                     biased;
-                    _ = closed => {}
+                    Ok(()) = closed => {}
                     () = serve(listener, door, source) => {}
                 },
                 Err(error) => tracing::error!("no metrics: {error}"),
@@ -119,7 +126,7 @@ pub fn listen(
         }
     })?;
     tracing::info!(%address, "serves metrics");
-    Ok(Listener { _open: open })
+    Ok(Listener { close: Some(close) })
 }
 
 /// Serves for ever, on a thread of `net::run_on_thread`.
