@@ -848,8 +848,8 @@ pub(super) enum Admin {
         #[arg(value_name = "DIR")]
         folder: PathBuf,
     },
-    /// Show, compare or change the cluster settings: servers, zones, clients, access rules, key rules
-    /// and scaling.
+    /// Show, compare or change the cluster settings: servers, zones, clients, access rules, key
+    /// rules and scaling.
     #[command(subcommand)]
     Config(Config),
     /// Work on the metaserver's own state.
