@@ -5,10 +5,11 @@
 //! `TANDEM_SEED` names the first seed, `TANDEM_SEEDS` the number of seeds; `TANDEM_TRACE=1` prints
 //! the events of a failing run.
 
+use tandem::protocol::meta::durable::Cause;
 use tandem::sim::counts::{Count, Counts};
 use tandem::sim::faults::Fault;
 use tandem::sim::features::{Feature, Features};
-use tandem::sim::{Options, Report, simulate};
+use tandem::sim::{Options, Report, simulate, simulate_maintenance};
 
 fn number(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
@@ -106,6 +107,17 @@ fn old_disk_images_violate_no_invariant() {
     };
     let is_found = sum(&reports, |it| it.parted) > 0 || (7..=60).any(diverges);
     assert!(is_found, "no histories diverged");
+}
+
+#[test]
+fn maintenance_counts_each_crash_and_nothing_else() {
+    let first = number("TANDEM_SEED", 1);
+    let run = |seed| simulate_maintenance(seed).unwrap_or_else(|it| panic!("seed {seed}: {it}"));
+    let reports: Vec<_> = (first..first + number("TANDEM_SEEDS", 8)).map(run).collect();
+    assert!(reports.iter().any(|it| it.failures > 0), "no server crashed");
+    for cause in Cause::ALL {
+        assert!(reports.iter().any(|it| it.planned_totals.contains_key(&cause)), "no {cause:?}");
+    }
 }
 
 #[test]

@@ -44,6 +44,15 @@ pub enum CloseReason {
 }
 
 impl CloseReason {
+    /// Whether the process on either side is stopping gracefully.
+    #[must_use]
+    pub fn is_shutdown(&self) -> bool {
+        match self {
+            CloseReason::ByPeer { code, .. } => *code == CloseReason::Shutdown.code().into_inner(),
+            reason => matches!(reason, CloseReason::Shutdown),
+        }
+    }
+
     /// The code that is sent when the connection is closed.
     pub(super) fn code(&self) -> VarInt {
         VarInt::from_u32(match self {

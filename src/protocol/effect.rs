@@ -10,7 +10,7 @@ use super::message::{
     Answer, ClusterAnswer, ClusterRequest, Decision, DedupSnapshot, Delay, LogEnd, PeerMessage,
     RegistrationRefusal, Request, StopPhase, ToMeta, ToServer,
 };
-use super::meta::durable::MetaRecord;
+use super::meta::durable::{Cause, MetaRecord};
 use super::recovered_replica::PersistentState;
 use super::settings::{Difference, SettingsFile, VersionedSettings};
 use super::space::{DataSize, Space};
@@ -534,6 +534,10 @@ pub enum MetaNote {
     Dead {
         member: Member,
     },
+    /// A graceful stop has ended the incarnation.
+    Stopped {
+        member: Member,
+    },
     Promoted {
         set: KeySet,
         epoch: super::types::Epoch,
@@ -568,6 +572,11 @@ pub enum MetaNote {
         server: ServerId,
         sets: u16,
     },
+    /// `Replaced`, for a server that is drained, unlisted or a spare.
+    Vacated {
+        server: ServerId,
+        sets: u16,
+    },
     Lost {
         set: KeySet,
     },
@@ -592,6 +601,16 @@ pub enum MetaNote {
     RecoveryStarted {
         recovery: super::types::RecoveryId,
         failed: Member,
+    },
+    /// A failure that interrupted planned work, or that leaves nothing to repair.
+    Failed {
+        recovery: super::types::RecoveryId,
+        member: Member,
+    },
+    PlannedStarted {
+        recovery: super::types::RecoveryId,
+        server: ServerId,
+        cause: Cause,
     },
     RecoveryStep {
         recovery: super::types::RecoveryId,

@@ -189,6 +189,10 @@ mutants! {
         "other files on the disks count as the size of key sets";
     SizesAveraged "sizes-averaged"
         "every key set is placed as if it had the average size";
+    CrashCountsAsStop "crash-counts-as-stop"
+        "a server that crashes during its handover is reported as stopped gracefully";
+    StopCountsAsFailure "stop-counts-as-failure"
+        "a server that stops gracefully is reported as failed";
 }
 
 #[cfg(feature = "mutants")]

@@ -27,6 +27,7 @@ pub mod invariants;
 mod lineage;
 mod links;
 mod looks;
+mod maintenance;
 mod moments;
 pub mod network;
 pub mod node;
@@ -48,6 +49,7 @@ pub mod watchers;
 pub mod workload;
 pub mod world;
 
+pub use maintenance::simulate_maintenance;
 pub use random::{Options, Report, simulate, simulate_with};
 pub use world::World;
 

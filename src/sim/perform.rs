@@ -108,6 +108,9 @@ impl World {
                 if let ToMeta::Kept { set, loss_epoch } = message {
                     self.kept_for_recovery(process, set, loss_epoch);
                 }
+                if let ToMeta::Left = message {
+                    self.learn(Fact::Finished { process });
+                }
                 if let ToMeta::Sealed { seal, .. } = message {
                     self.note_seal(seal);
                 }
@@ -383,6 +386,7 @@ impl World {
             | MetaNote::SettingsChanged { .. }
             | MetaNote::SettingsRejected { .. }
             | MetaNote::LostWrite { .. }
+            | MetaNote::Failed { .. }
             | MetaNote::Born { .. }
             | MetaNote::Unfit { .. }
             | MetaNote::NeverIssued { .. }
@@ -394,16 +398,22 @@ impl World {
             | MetaNote::StaysOutdated { .. }
             | MetaNote::CaughtUp { .. }
             | MetaNote::StopEntered { .. } => return,
-            MetaNote::Dead { member } => Moment::at("dead", &[server(member.server)]),
+            MetaNote::Dead { member } | MetaNote::Stopped { member } => {
+                Moment::at("dead", &[server(member.server)])
+            }
             MetaNote::Promoted { primary, .. } => Moment::at("promoted", &[server(primary.server)]),
             MetaNote::Removed { member, .. } => Moment::at("removed", &[server(member.server)]),
             MetaNote::LetGo { member, .. } => Moment::at("let go", &[server(member.server)]),
             MetaNote::Added { member, .. } => Moment::at("added", &[server(member.server)]),
             MetaNote::HandedOver { to, .. } => Moment::at("handed over", &[server(to.server)]),
             MetaNote::Moving { from, to, .. } => Moment::at("moving", &[server(from), server(to)]),
-            MetaNote::Replaced { server: gone, .. } => Moment::at("replaced", &[server(gone)]),
+            MetaNote::Replaced { server: gone, .. } | MetaNote::Vacated { server: gone, .. } => {
+                Moment::at("replaced", &[server(gone)])
+            }
             MetaNote::Lost { .. } => Moment::at("lost", &[]),
-            MetaNote::RecoveryStarted { .. } => Moment::at("recovery started", &[Node::Meta]),
+            MetaNote::RecoveryStarted { .. } | MetaNote::PlannedStarted { .. } => {
+                Moment::at("recovery started", &[Node::Meta])
+            }
             MetaNote::RecoveryStep { .. } => Moment::at("recovery step", &[Node::Meta]),
             MetaNote::RecoveryDone { .. } => Moment::at("recovery done", &[Node::Meta]),
             MetaNote::Misbehaved { reason, .. } => {

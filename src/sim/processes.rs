@@ -289,6 +289,11 @@ impl World {
             if let MetaRecord::Settings(row) = record {
                 self.settings_written(&row.current);
             }
+            if let MetaRecord::Causes(row) = record {
+                for (&member, &outcome) in &row.outcomes {
+                    self.learn(Fact::Reported { member, outcome });
+                }
+            }
             if let MetaRecord::Set(row) = record
                 && let Some(configuration) = &row.configuration
                 && !self.is_outdated(row.set, configuration.epoch)

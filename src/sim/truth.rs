@@ -9,6 +9,7 @@ use super::trace::fold;
 use super::{ClientId, Process};
 use crate::protocol::effect::StoreEffect;
 use crate::protocol::message::{Answer, Operation, Request, ToldChange};
+use crate::protocol::meta::durable::Outcome;
 use crate::protocol::time::Span;
 use crate::protocol::types::{
     Configuration, Entry, Epoch, Key, KeySet, LossEpoch, Member, Op, Origin, Position, Record,
@@ -80,6 +81,17 @@ pub enum Fact<'a> {
     Died {
         process: Process,
     },
+    /// A server has completed its graceful stop.
+    Finished {
+        process: Process,
+    },
+    /// The metaserver's disk says why an incarnation is down.
+    Reported {
+        member: Member,
+        outcome: Outcome,
+    },
+    /// From now on nothing is lost or delayed: the only faults are crashes.
+    OnlyCrashes,
     /// A process knows this configuration of `set`.
     Viewed {
         process: Process,
@@ -411,6 +423,9 @@ impl Truth {
             }
             Fact::Viewed { .. }
             | Fact::ReadUncommitted { .. }
+            | Fact::Finished { .. }
+            | Fact::Reported { .. }
+            | Fact::OnlyCrashes
             | Fact::Watched { .. }
             | Fact::Opened { .. }
             | Fact::Serving { .. }

@@ -70,6 +70,7 @@ pub fn row(record: &MetaRecord) -> (u8, u64) {
         MetaRecord::Membership(server, _) => (8, u64::from(server.0)),
         MetaRecord::LastBackup(_) => (20, 0),
         MetaRecord::Settings(_) => (24, 0),
+        MetaRecord::Causes(_) => (28, 0),
     }
 }
 

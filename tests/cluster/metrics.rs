@@ -90,7 +90,7 @@ fn processes_tell_what_they_do() {
 }
 
 /// Opens the stream of the page's events, and returns what comes up to `end`.
-fn events(port: u16, end: &str) -> (TcpStream, String) {
+pub fn events(port: u16, end: &str) -> (TcpStream, String) {
     let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).expect("it listens");
     stream.set_read_timeout(Some(WHOLE)).expect("the stream is open");
     stream.write_all(b"GET /events HTTP/1.1\r\nHost: test\r\n\r\n").expect("it reads");

@@ -40,6 +40,7 @@ mod near;
 mod network;
 mod odd_disks;
 mod packaging;
+mod planned;
 mod power;
 mod rebuild;
 mod recreated;

@@ -12,6 +12,7 @@
 //! Enums are append-only: postcard encodes a variant by its place. A new field is a new variant.
 
 mod access;
+mod causes;
 mod client;
 mod control;
 mod elastic;
@@ -29,6 +30,7 @@ mod update;
 mod watch;
 
 pub use access::{Access, Grant, OTHERS};
+pub use causes::{CausesReport, PlannedWork};
 pub use client::{
     AckLevel, Answer, Expect, KEYS_ALONE, Operation, ReadLevel, Refusal, Rejection, Request,
 };

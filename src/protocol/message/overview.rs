@@ -26,8 +26,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::SettingsStatus;
 use super::{
-    CredentialsReport, ElasticReport, Ending, LostWrites, MetaserverStatus, OwnSpace, SetLoss,
-    Shortage,
+    CausesReport, CredentialsReport, ElasticReport, Ending, LostWrites, MetaserverStatus, OwnSpace,
+    SetLoss, Shortage,
 };
 use crate::protocol::meta::Status;
 use crate::protocol::space::{DataSize, Space};
@@ -97,6 +97,7 @@ sections! {
     14 "metaservers" metaservers: Vec<MetaserverStatus>,
     /// The sizes of the key sets, where they are known, in the order of the key sets.
     17 "sizes" sizes: Vec<(KeySet, DataSize)>,
+    28 "planned_work" causes: Option<CausesReport>,
 }
 
 /// A section that the reader could not get.

@@ -3,6 +3,8 @@
 //!
 //! A record is the whole new value of one row, so that replaying a batch is harmless.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::message::Membership;
@@ -29,6 +31,7 @@ pub enum MetaRecord {
     /// The time of the newest backup, in seconds since 1970.
     LastBackup(u64),
     Settings(Box<SettingsRow>),
+    Causes(CausesRow),
 }
 
 /// The cluster settings (rule 34).
@@ -164,10 +167,12 @@ pub enum Step {
     Done,
 }
 
-/// The recovery of one failed incarnation: a durable intent.
+/// A durable intent to restore the replicas of one incarnation, or to create new ones. `CausesRow`
+/// says whether the reason is a failure.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Recovery {
     pub id: RecoveryId,
+    /// Incarnation 0 if no replica was lost: the server receives new ones.
     pub failed: Member,
     /// Sets that it was primary of, ascending.
     pub primary_of: Vec<KeySet>,
@@ -180,4 +185,53 @@ pub struct Recovery {
     pub took_ms: [Option<u64>; 4],
     /// Key sets that were taken out of the recovery because the server proved alive.
     pub dropped: u16,
+}
+
+/// Which recoveries are planned work (rule 37). This is an extension row.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct CausesRow {
+    /// The newest recovery that this row accounts for. An earlier version opened any later one.
+    pub recovery_last: RecoveryId,
+    pub failures: u64,
+    /// How many planned recoveries were opened.
+    pub planned_totals: BTreeMap<Cause, u64>,
+    /// The planned recoveries in the history, each with its `Recovery::failed`.
+    pub planned: BTreeMap<RecoveryId, (Member, Cause)>,
+    /// Incarnations that are down, or still recovering, and have been accounted for.
+    pub outcomes: BTreeMap<Member, Outcome>,
+}
+
+/// The reason for planned work.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
+pub enum Cause {
+    /// A server stops or restarts gracefully.
+    Stop,
+    /// Replicas leave a server that is drained or no longer listed.
+    Drain,
+    /// Key sets get additional replicas.
+    AddReplicas,
+    /// Replicas move between servers, for example to one that has joined.
+    Rebalance,
+}
+
+impl Cause {
+    pub const ALL: [Cause; 4] = [Cause::Stop, Cause::Drain, Cause::AddReplicas, Cause::Rebalance];
+
+    /// Its name in `status`, logs and metrics.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Cause::Stop => "stop",
+            Cause::Drain => "drain",
+            Cause::AddReplicas => "add-replicas",
+            Cause::Rebalance => "rebalance",
+        }
+    }
+}
+
+/// Why an incarnation is down.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub enum Outcome {
+    Stopped,
+    Failed,
 }

@@ -10,14 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::MetaSettings;
 use super::by_server::ByServer;
 use super::durable::{
-    ClusterRow, DiskRow, DrainRow, LossRow, MetaRecord, Recovery, ServerRow, SetRow, SettingsRow,
-    Step,
+    CausesRow, ClusterRow, DiskRow, DrainRow, LossRow, MetaRecord, Recovery, ServerRow, SetRow,
+    SettingsRow, Step,
 };
 use crate::protocol::message::Membership;
 use crate::protocol::types::{Age, Configuration, KeySet, Member, Place, RecoveryId, ServerId};
 use crate::protocol::view::{SetEntry, SetState, View};
 
-/// Finished recoveries that are kept for `status`.
+/// Finished recoveries that are kept for `status`: this many failures, and as many planned ones.
 const FINISHED_MAX: usize = 32;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
@@ -26,6 +26,7 @@ enum RowKey {
     Server(ServerId),
     Set(KeySet),
     Recovery(RecoveryId),
+    Causes,
     Disk(ServerId),
     Loss(KeySet),
     Drain(ServerId),
@@ -48,6 +49,7 @@ pub(super) struct Ledger {
     /// of them.
     sets: Vec<SetRow>,
     recoveries: BTreeMap<RecoveryId, Recovery>,
+    causes: CausesRow,
     /// Every recovery below this one is finished.
     open_from: RecoveryId,
     dirty: BTreeSet<RowKey>,
@@ -84,6 +86,7 @@ impl Ledger {
                 MetaRecord::RecoveryForgotten(id) => {
                     ledger.recoveries.remove(&id);
                 }
+                MetaRecord::Causes(row) => ledger.causes = row,
                 MetaRecord::Disk(row) => {
                     ledger.disks.insert(row.server, row);
                 }
@@ -105,6 +108,7 @@ impl Ledger {
         }
         // A rebuild, or an older version, leaves the row of an abandoned cluster in place.
         ledger.settings.take_if(|row| row.current.cluster != ledger.cluster.cluster);
+        ledger.causes.reconcile(&ledger.recoveries);
         ledger
     }
 
@@ -131,6 +135,7 @@ impl Ledger {
             RowKey::Cluster => Some(MetaRecord::Cluster(self.cluster.clone())),
             RowKey::Server(id) => self.servers.get(&id).cloned().map(MetaRecord::Server),
             RowKey::Set(set) => self.set(set).cloned().map(MetaRecord::Set),
+            RowKey::Causes => Some(MetaRecord::Causes(self.causes.clone())),
             RowKey::Disk(id) => self.disks.get(&id).cloned().map(MetaRecord::Disk),
             RowKey::Loss(set) => self.losses.get(&set).cloned().map(MetaRecord::Loss),
             RowKey::Membership(id) => Some(MetaRecord::Membership(id, self.membership(id))),
@@ -225,6 +230,7 @@ impl Ledger {
         servers
             .chain(self.settings.clone().map(MetaRecord::Settings))
             .chain(memberships)
+            .chain([MetaRecord::Causes(self.causes.clone())])
             .chain(disks)
             .chain(losses)
             .chain(self.last_backup.map(MetaRecord::LastBackup))
@@ -235,7 +241,7 @@ impl Ledger {
     /// Marks every row as dirty. Of `recoveries`, those that are not here any more are dropped from
     /// the disk.
     pub(super) fn write_all(&mut self, recoveries: Vec<RecoveryId>) {
-        self.dirty.extend([RowKey::Cluster, RowKey::Settings]);
+        self.dirty.extend([RowKey::Cluster, RowKey::Settings, RowKey::Causes]);
         self.dirty.extend(self.servers.keys().copied().map(RowKey::Server));
         self.dirty.extend(self.disks.keys().copied().map(RowKey::Disk));
         self.dirty.extend(self.losses.keys().copied().map(RowKey::Loss));
@@ -337,6 +343,15 @@ impl Ledger {
         row.configuration.as_ref()
     }
 
+    pub(super) fn causes(&self) -> &CausesRow {
+        &self.causes
+    }
+
+    pub(super) fn causes_mut(&mut self) -> &mut CausesRow {
+        self.dirty.insert(RowKey::Causes);
+        &mut self.causes
+    }
+
     pub(super) fn recoveries(&self) -> impl Iterator<Item = &Recovery> {
         self.recoveries.values()
     }
@@ -356,6 +371,7 @@ impl Ledger {
         let cluster = self.cluster_mut();
         cluster.recovery_last.0 += 1;
         let id = cluster.recovery_last;
+        self.causes_mut().recovery_last = id;
         let row = Recovery {
             id,
             failed,
@@ -377,10 +393,13 @@ impl Ledger {
         if self.recoveries.len() <= FINISHED_MAX {
             return;
         }
-        let finished: Vec<_> =
-            self.recoveries.values().filter(|it| it.step == Step::Done).map(|it| it.id).collect();
-        for id in finished.iter().take(finished.len().saturating_sub(FINISHED_MAX)) {
+        // Planned work must not push failures out of the history.
+        let finished = self.recoveries.values().filter(|it| it.step == Step::Done).map(|it| it.id);
+        let (planned, failures): (Vec<_>, Vec<_>) =
+            finished.partition(|&id| self.causes.cause_of(id).is_some());
+        for id in [planned, failures].iter().flat_map(|it| it.iter().rev().skip(FINISHED_MAX)) {
             self.recoveries.remove(id);
+            self.causes_mut().planned.remove(id);
             self.dirty.insert(RowKey::Recovery(*id));
         }
     }

@@ -104,6 +104,8 @@ impl ServerHealth {
         let of_worker = |worker| {
             let worker = WorkerId(u16::try_from(worker).unwrap_or(u16::MAX));
             match self.heard.get(&worker) {
+                // In a graceful stop the workers end one by one.
+                _ if self.left.contains(&worker) => Time(u64::MAX - 1),
                 Some(&at) => at + suspect,
                 None if planted(Mutant::SuspectsAtOnce) => Time(0),
                 None => self.since + suspect + connect,
@@ -316,7 +318,10 @@ impl MetaServer {
             self.agenda.add_all();
         }
         for note in notes {
-            self.note(note);
+            self.note(note.clone());
+            if let MetaNote::Suspected { member } = note {
+                self.record_failure(member);
+            }
         }
     }
 
@@ -345,7 +350,8 @@ impl MetaServer {
             if health.heard.is_empty() || health.refused {
                 return None;
             }
-            let is_silent = health.heard.values().any(|&at| now.since(at) > missed);
+            let mut serving = health.heard.iter().filter(|(it, _)| !health.left.contains(it));
+            let is_silent = serving.any(|(_, &at)| now.since(at) > missed);
             Some((row.entry.member(), *row.entry.workers.first()?, is_silent))
         });
         running.collect()

@@ -29,6 +29,7 @@
 //! | how they are taken | `agenda`, `watch`, `asks`, `install`, `rest` |
 //! | what administrators see and ask | `status`, `shortages`, `losses`, `requests`, `stop` |
 //! | a state that is old or lost | `outdated`, `catch_up`, `rebuild` |
+//! | planned work or failure | `causes` |
 //! | early writes that are lost | `lost_writes` |
 //! | the TTL clock; revisions before a restore | `clock`; `raise` |
 
@@ -38,6 +39,7 @@ mod asks;
 mod balance;
 mod by_server;
 mod catch_up;
+mod causes;
 mod changes;
 mod clock;
 mod copying;
@@ -444,6 +446,7 @@ impl MetaServer {
             return;
         }
         self.tend_settings(now);
+        self.forget_outcomes();
         self.judge_liveness(now);
         self.admit_waiting(now);
         self.create_key_sets(now);

@@ -91,7 +91,7 @@ impl MetaServer {
             Some(id) => id,
             None => {
                 let recovery = self.ledger.open_recovery(failed);
-                self.note(MetaNote::RecoveryStarted { recovery, failed });
+                self.classify(recovery, failed, set);
                 recovery
             }
         };

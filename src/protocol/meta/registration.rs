@@ -244,12 +244,19 @@ impl MetaServer {
         // Usually the machine is the same, and so are its delays.
         health.late = self.server_health.get(&server).map(|it| it.late).unwrap_or_default();
         let older = self.server_health.insert(server, health);
-        if let Some(predecessor) = before.map(|row| row.entry.member()) {
+        if let Some(before) = before {
+            let predecessor = before.entry.member();
             if recovered || planted(Mutant::EmptyHeir) {
                 self.install_recovered(predecessor, member);
             } else {
                 self.news.dead.push(predecessor);
-                self.note(MetaNote::Dead { member: predecessor });
+                if !self.has_stopped(predecessor) {
+                    self.note(MetaNote::Dead { member: predecessor });
+                }
+            }
+            // A death without an outcome was recorded by an earlier version, and may be a stop.
+            if !before.dead || self.ledger.causes().outcomes.contains_key(&predecessor) {
+                self.record_failure(predecessor);
             }
         }
         for stale in older.into_iter().flat_map(|it| it.links.into_values()) {
@@ -305,7 +312,12 @@ impl MetaServer {
         }
         self.note_death(member);
         self.news.dead.push(member);
-        self.note(MetaNote::Dead { member });
+        self.note(if self.has_stopped(member) {
+            MetaNote::Stopped { member }
+        } else {
+            MetaNote::Dead { member }
+        });
+        self.record_failure(member);
         let Some(health) = self.server_health.change(&member.server) else { return };
         // A process that exited or left needs no message. A fenced process may still run, and must
         // end.
@@ -336,6 +348,7 @@ impl MetaServer {
         let Some(health) = self.server_health.change(&member.server) else { return false };
         health.left.insert(worker);
         if health.left.len() >= workers {
+            self.record_stop(member);
             self.mark_dead(member, false);
         }
         true

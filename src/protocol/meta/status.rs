@@ -21,7 +21,7 @@ pub struct Status {
     pub version: ViewVersion,
     pub servers: Vec<ServerStatus>,
     pub sets: Vec<SetStatus>,
-    /// The last recoveries, oldest first.
+    /// The last recoveries from failures, oldest first.
     pub recoveries: Vec<durable::Recovery>,
 }
 
@@ -92,6 +92,7 @@ impl MetaServer {
             patience: self.all_patience(now),
             elastic: self.elastic_report(now),
             settings: self.cluster_settings().map(|_| self.settings_status()),
+            causes: Some(self.causes_report()),
             ..Overview::default()
         }
     }
@@ -103,7 +104,7 @@ impl MetaServer {
             version: cluster.version,
             servers: self.servers_in_use().map(|id| self.server_status(id)).collect(),
             sets: (0..cluster.sets).map(|set| self.set_status(now, KeySet(set))).collect(),
-            recoveries: self.ledger.recoveries().cloned().collect(),
+            recoveries: self.failures().cloned().collect(),
         }
     }
 

@@ -165,7 +165,21 @@ impl MetaServer {
         let servers = self.stop_report().servers.into_iter();
         let ended = servers.filter(|(_, _, state)| *state == StopState::Ended);
         let members: Vec<_> = ended.filter_map(|(id, ..)| self.ledger.live_member(id)).collect();
-        members.into_iter().for_each(|member| self.mark_dead(member, false));
+        for member in members {
+            if self.has_halted(member.server) {
+                self.record_stop(member);
+            }
+            self.mark_dead(member, false);
+        }
+    }
+
+    /// Whether every worker of `server` has reported its end, or the server is known to be dead.
+    fn has_halted(&self, server: ServerId) -> bool {
+        let Some(stop) = &self.stop else { return false };
+        self.ledger.server(server).filter(|row| !row.dead).is_none_or(|row| {
+            let workers = 0..u16::try_from(row.entry.workers.len()).unwrap_or(u16::MAX);
+            workers.map(WorkerId).all(|worker| stop.halted.contains(&(server, worker)))
+        })
     }
 
     fn enter_stop(&mut self, now: Time, phase: StopPhase) {
@@ -231,11 +245,6 @@ impl MetaServer {
         if self.has_exited(server) {
             return StopState::Ended;
         }
-        let live = self.ledger.server(server).filter(|row| !row.dead);
-        let halted = live.is_none_or(|row| {
-            let workers = 0..u16::try_from(row.entry.workers.len()).unwrap_or(u16::MAX);
-            workers.map(WorkerId).all(|worker| stop.halted.contains(&(server, worker)))
-        });
-        if halted { StopState::Ended } else { StopState::Unreached }
+        if self.has_halted(server) { StopState::Ended } else { StopState::Unreached }
     }
 }

@@ -155,7 +155,11 @@ impl MetaServer {
             }
         }
         for (server, sets) in replaced {
-            self.note(MetaNote::Replaced { server, sets });
+            self.note(if self.may_hold(server) {
+                MetaNote::Replaced { server, sets }
+            } else {
+                MetaNote::Vacated { server, sets }
+            });
         }
     }
 

@@ -19,6 +19,7 @@ mod metaservers;
 mod migrate;
 mod moves;
 mod operate;
+mod planned;
 mod report;
 mod resp;
 mod restart;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::certificates::Certificates;
-use super::{data_size, losses, metaservers, report, settings, shortages};
+use super::{data_size, losses, metaservers, planned, report, settings, shortages};
 use crate::clock;
 use crate::protocol::message::{ElasticReport, Ending, Overview, OwnSpace};
 use crate::protocol::meta::durable::{Recovery, Step};
@@ -118,6 +118,7 @@ pub(super) fn table(overview: &Overview, all_sets: bool) -> String {
     overview.endings.iter().for_each(|it| ending_line(&mut text, it));
     text.push_str(&shortages::words(&overview.shortages));
     text.push_str(&losses::words(&overview.losses));
+    text.extend(overview.causes.as_ref().map(planned::table));
     if all_sets {
         text.push_str("\nset    state        epoch  members, the primary first\n");
         status.sets.iter().for_each(|it| set_line(&mut text, it));
@@ -259,8 +260,8 @@ fn recovery_line(text: &mut String, it: &Recovery) {
 /// redraw for every change of a load or a countdown.
 #[must_use]
 pub fn page_json(overview: Overview) -> Value {
-    let Overview { status, spaces, losses, .. } = overview;
-    json(&Overview { status, spaces, losses, ..Overview::default() })
+    let Overview { status, spaces, losses, causes, .. } = overview;
+    json(&Overview { status, spaces, losses, causes, ..Overview::default() })
 }
 
 /// The status for programs: everything.
@@ -268,6 +269,7 @@ pub(super) fn json(overview: &Overview) -> Value {
     let status = &overview.status;
     let certificates = certificates(overview);
     let certificates = certificates.as_ref();
+    let causes = overview.causes.as_ref();
     let ended = |server| {
         let ending = overview.endings.iter().find(|it| it.server == server);
         ending.map(|it| {
@@ -295,6 +297,7 @@ pub(super) fn json(overview: &Overview) -> Value {
                 "suspected_after_ms": of_server(&overview.patience, it.id).map(Span::as_millis),
                 "load": of_server(&overview.elastic.loads, it.id).unwrap_or(0),
                 "spare": overview.elastic.spares.contains(&it.id),
+                "stopped": causes.is_some_and(|all| all.stopped.contains(&it.id)),
                 "ended": ended(it.id),
                 "certificate": certificates.and_then(|all| all.server(it.id)),
             })
@@ -345,6 +348,8 @@ pub(super) fn json(overview: &Overview) -> Value {
         "data": data_size::json(overview),
         "sets": sets,
         "shortages": overview.shortages.iter().map(shortages::json).collect::<Vec<Value>>(),
+        "failures": causes.map(|it| it.failures),
+        "planned_work": causes.map(planned::json).unwrap_or_default(),
         "recoveries": status.recoveries.iter().map(recovery).collect::<Vec<Value>>(),
     })
 }

@@ -11,7 +11,10 @@ use super::certified::Certified;
 use super::clients::Asked;
 use super::standbys::Standbys;
 use crate::metrics::{Sheet, Source};
-use crate::protocol::message::{ClusterAnswer, ClusterRequest, MetaserverState, Overview};
+use crate::protocol::message::{
+    CausesReport, ClusterAnswer, ClusterRequest, MetaserverState, Overview,
+};
+use crate::protocol::meta::durable::{Cause, Recovery};
 use crate::protocol::meta::{ServerState, SetStatus, Status};
 use crate::protocol::space::DataSize;
 use crate::protocol::view::SetState;
@@ -58,6 +61,18 @@ impl Cluster {
 
 fn label(name: &'static str, value: impl ToString) -> Vec<(&'static str, String)> {
     vec![(name, value.to_string())]
+}
+
+fn add_causes(sheet: &mut Sheet, causes: &CausesReport) {
+    sheet.counter("recoveries", "Server failures, without planned work", causes.failures);
+    let total = |cause| causes.planned_totals.get(&cause).copied().unwrap_or(0);
+    let totals = Cause::ALL.map(|it| (label("cause", it.name()), total(it)));
+    sheet.counters("planned_work", "Batches of planned work that were started", totals);
+    let open = |cause| causes.planned.iter().filter(|it| it.cause == cause && !it.is_done).count();
+    let open = Cause::ALL.map(|it| (label("cause", it.name()), open(it) as f64));
+    sheet.gauges("planned_work_in_progress", "Servers with unfinished planned work", open);
+    let help = "Servers that stopped gracefully and have not returned";
+    sheet.gauge("servers_stopped", help, causes.stopped.len() as f64);
 }
 
 impl Source for Cluster {
@@ -138,9 +153,13 @@ impl Source for Cluster {
         let help = "How often a server's heartbeats stopped, since this metaserver's start";
         sheet.counter("missed_heartbeats", help, silences);
 
-        let last = status.recoveries.last();
-        let recoveries = last.map_or(0, |it| it.id.0);
-        sheet.counter("recoveries", "Servers that failed and were recovered from", recoveries);
+        if let Some(causes) = &overview.causes {
+            add_causes(&mut sheet, causes);
+        }
+        // The failure of a server without replicas has no steps to time.
+        let has_sets =
+            |it: &&Recovery| it.primary_of.len() + it.secondary_of.len() > 0 || it.dropped > 0;
+        let last = status.recoveries.iter().rfind(has_sets);
         let steps = ["invalidate", "copy-primary", "copy-secondary", "resume"];
         let took = last.into_iter().flat_map(|it| steps.into_iter().zip(it.took_ms));
         let took = took.filter_map(|(step, ms)| Some((label("step", step), ms? as f64 / 1e3)));

@@ -128,6 +128,7 @@ fn is_empty(records: &[MetaRecord]) -> bool {
         | MetaRecord::Set(_)
         | MetaRecord::Recovery(_)
         | MetaRecord::RecoveryForgotten(_)
+        | MetaRecord::Causes(_)
         | MetaRecord::Disk(_)
         | MetaRecord::Loss(_)
         | MetaRecord::Drain(_)

@@ -193,6 +193,7 @@ fn log_note(note: MetaNote) {
         MetaNote::Suspected { member } => tracing::warn!(%member, "suspected: it fell silent"),
         MetaNote::Heard { member } => tracing::info!(%member, "heard again"),
         MetaNote::Dead { member } => tracing::warn!(%member, "proven dead"),
+        MetaNote::Stopped { member } => tracing::info!(%member, "stopped gracefully"),
         MetaNote::Promoted { set, epoch, primary } => {
             tracing::info!(%set, %epoch, %primary, "promoted");
         }
@@ -211,6 +212,9 @@ fn log_note(note: MetaNote) {
         }
         MetaNote::Replaced { server, sets } => {
             tracing::warn!(%server, sets, "gone: its key sets get copies on other servers");
+        }
+        MetaNote::Vacated { server, sets } => {
+            tracing::info!(%server, sets, "draining: its replicas move to other servers");
         }
         MetaNote::Lost { set } => tracing::error!(
             %set,
@@ -242,6 +246,12 @@ fn log_note(note: MetaNote) {
         MetaNote::Born { sets } => tracing::info!(sets, "key sets created"),
         MetaNote::RecoveryStarted { recovery, failed } => {
             tracing::warn!(%recovery, %failed, "recovery starts");
+        }
+        MetaNote::Failed { recovery, member } => {
+            tracing::warn!(%recovery, failed = %member, "server failed");
+        }
+        MetaNote::PlannedStarted { recovery, server, cause } => {
+            tracing::info!(%recovery, %server, cause = cause.name(), "planned work starts");
         }
         MetaNote::RecoveryStep { recovery, step } => {
             tracing::info!(%recovery, ?step, "recovery goes on");

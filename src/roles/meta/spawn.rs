@@ -144,8 +144,14 @@ impl Servers {
 
     fn on_exited(&mut self, exited: Exited) {
         let Exited { server, process, status } = exited;
+        let was_asked = self.driver.with(|machine, _| machine.was_asked_to_stop(server, process));
+        let is_planned = was_asked && status.is_none_or(|it| it.success());
         let status = status.map_or("ended".to_owned(), |status| status.to_string());
-        self.note_end(server, process, status);
+        if is_planned {
+            tracing::info!(server = server.0, process, status, "a stopped server's process ended");
+        } else {
+            self.note_end(server, process, status);
+        }
         // If another process holds the directory, the registered process may be that one, and is
         // not proven dead. In its own container it may even have the same process number.
         let held = self.spawner.hold(server);

@@ -26,6 +26,7 @@ pub mod revisions_unique;
 pub mod settings_kept;
 pub mod states_agree;
 pub mod true_alarms;
+pub mod true_causes;
 pub mod watches;
 pub mod well_behaved;
 
@@ -80,6 +81,7 @@ pub struct Invariants {
     revisions_unique: revisions_unique::RevisionsUnique,
     states_agree: states_agree::StatesAgree,
     true_alarms: true_alarms::TrueAlarms,
+    true_causes: true_causes::TrueCauses,
     pub watches: watches::Watches,
     well_behaved: well_behaved::WellBehaved,
     /// Collects operations during the run, and checks their whole history at its end.
@@ -109,6 +111,7 @@ impl Invariants {
         judge(&mut self.revisions_unique, at, fact, truth)?;
         judge(&mut self.states_agree, at, fact, truth)?;
         judge(&mut self.true_alarms, at, fact, truth)?;
+        judge(&mut self.true_causes, at, fact, truth)?;
         judge(&mut self.watches, at, fact, truth)?;
         judge(&mut self.well_behaved, at, fact, truth)?;
         judge(&mut self.linearizable, at, fact, truth)

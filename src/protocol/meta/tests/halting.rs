@@ -47,7 +47,11 @@ fn end(cluster: &mut Cluster, server: u16) {
 /// After the first `before` records, nothing about a key set became durable.
 fn only_deaths(cluster: &Cluster, before: usize) {
     for record in &cluster.disk[before..] {
-        assert!(matches!(record, MetaRecord::Cluster(_) | MetaRecord::Server(_)), "{record:?}");
+        match record {
+            MetaRecord::Cluster(_) | MetaRecord::Server(_) => {}
+            MetaRecord::Causes(row) => assert_eq!(row.failures, 0, "a planned stop is no failure"),
+            _ => panic!("{record:?}"),
+        }
     }
 }
 

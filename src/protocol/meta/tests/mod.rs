@@ -6,6 +6,7 @@
 use super::stage as cluster;
 
 mod ages;
+mod causes;
 mod clock;
 mod copies;
 mod disks;

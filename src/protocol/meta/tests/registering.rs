@@ -6,6 +6,7 @@ use crate::protocol::effect::{MetaInput, MetaNote};
 use crate::protocol::message::{
     ClusterRequest, Membership, Registration, RegistrationRefusal, ToMeta, ToServer,
 };
+use crate::protocol::meta::durable::Step;
 use crate::protocol::time::Span;
 use crate::protocol::types::{
     ClusterId, Epoch, Incarnation, KeySet, Member, ServerId, ViewVersion, WorkerId,
@@ -174,7 +175,10 @@ fn a_recovered_server_stands_for_its_predecessor_an_epoch_later() {
         assert!(configuration.contains(recovered) && !configuration.contains(predecessor));
     }
     assert_eq!(cluster.configuration(0).primary, recovered);
-    assert!(cluster.status().recoveries.is_empty());
+    // The crash is listed, and leaves nothing to repair.
+    let recovery = cluster.recovery();
+    assert_eq!((recovery.failed, recovery.step), (predecessor, Step::Done));
+    assert!(recovery.primary_of.is_empty() && recovery.secondary_of.is_empty());
 }
 
 #[test]

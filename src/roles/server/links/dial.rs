@@ -136,7 +136,11 @@ pub async fn keep_control_link(
                 };
                 driver.with(|_, shell| shell.meta = None);
                 driver.submit(WorkerInput::MetaDown);
-                tracing::warn!("link to the metaserver ended: {reason}");
+                if reason.is_shutdown() {
+                    tracing::info!("link to the metaserver ended: {reason}");
+                } else {
+                    tracing::warn!("link to the metaserver ended: {reason}");
+                }
             }
             Err(error) if let Some(reason) = error.revocation() => {
                 if reported_revocation.as_ref() != Some(&reason) {

@@ -2,9 +2,10 @@
 
 use super::*;
 use crate::protocol::message::{
-    CredentialFacts, CredentialsReport, ElasticReport, Ending, LostWrites, MetaserverState,
-    MetaserverStatus, Next, Overview, OwnSpace, SetLoss, Shortage,
+    CausesReport, CredentialFacts, CredentialsReport, ElasticReport, Ending, LostWrites,
+    MetaserverState, MetaserverStatus, Next, Overview, OwnSpace, PlannedWork, SetLoss, Shortage,
 };
+use crate::protocol::meta::durable::Cause;
 use crate::protocol::space::{Level, Resource, Space};
 
 fn with(fill: impl FnOnce(&mut Overview)) -> Message {
@@ -27,6 +28,12 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     let elastic = ElasticReport { spares: vec![server], ..ElasticReport::default() };
     let (address, state) = (Some("meta-2:4700".to_owned()), MetaserverState::Standby);
     let standby = MetaserverStatus { id: 2, address, state, process: Some(77) };
+    let causes = CausesReport {
+        failures: 1,
+        planned_totals: Cause::ALL.into_iter().zip(2..).collect(),
+        planned: vec![PlannedWork { cause: Cause::Drain, server, replicas: 6, is_done: false }],
+        stopped: vec![server],
+    };
     vec![
         ("meta_request.overview", Message::ClusterRequest(ClusterRequest::Overview)),
         ("overview.status", with(|it| it.status.version = ViewVersion(5))),
@@ -41,5 +48,6 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ("overview.settings", with(|it| it.settings = Some(Default::default()))),
         ("overview.elastic", with(|it| it.elastic = elastic)),
         ("overview.metaservers", with(|it| it.metaservers = vec![standby])),
+        ("overview.causes", with(|it| it.causes = Some(causes))),
     ]
 }

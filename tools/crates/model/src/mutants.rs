@@ -82,6 +82,7 @@ pub fn reach(mutant: Mutant) -> Reach {
         }
         Mutant::StaleFileApplies | Mutant::SettingsNotRecovered => Out("no settings change here"),
         Mutant::ForbiddenJoins | Mutant::ScalesAtOnce => Out("the servers are fixed here"),
+        Mutant::CrashCountsAsStop | Mutant::StopCountsAsFailure => Out("changes only the status"),
         Mutant::AckBeforeSynced => Out("what a member writes here is on its disk at once"),
         Mutant::OldDiskCounts
         | Mutant::AgesStayInMemory

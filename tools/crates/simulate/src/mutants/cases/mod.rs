@@ -3,6 +3,7 @@
 //! Each case takes the production state machines through one history. It passes for the correct
 //! protocol and fails with its mutant.
 
+mod causes;
 mod clock;
 mod disks;
 mod member;
@@ -239,6 +240,18 @@ pub const ALL: &[Case] = &[
         against: Mutant::TokenWraps,
         check: "monotonic",
         run: revisions::fourth_rebuild,
+    },
+    Case {
+        name: "crash-during-a-stop",
+        against: Mutant::CrashCountsAsStop,
+        check: "true-causes",
+        run: causes::maintenance,
+    },
+    Case {
+        name: "graceful-stop",
+        against: Mutant::StopCountsAsFailure,
+        check: "true-causes",
+        run: causes::maintenance,
     },
     Case {
         name: "short-peak",
