@@ -13,6 +13,7 @@ use super::options::{
     server, term, watch_interval,
 };
 use crate::client::WatchPosition;
+use crate::protocol::message::CertificateId;
 use crate::protocol::types::{KeySet, Member, Revision, ServerId};
 use crate::roles::client::{Leased, ReviveSets};
 
@@ -852,6 +853,22 @@ pub(super) enum Admin {
     /// rules and scaling.
     #[command(subcommand)]
     Config(Config),
+    /// Revoke a certificate permanently, and close its connections.
+    #[command(group = clap::ArgGroup::new("certificate").required(true))]
+    Revoke {
+        /// The certificate's PEM file.
+        #[arg(value_name = "FILE", group = "certificate")]
+        file: Option<PathBuf>,
+        /// The certificate's ID, as `tandem-certs` prints it.
+        #[arg(long, value_name = "ID", group = "certificate")]
+        id: Option<CertificateId>,
+        /// Print the revoked certificates and the names that are locked out.
+        #[arg(long, group = "certificate")]
+        list: bool,
+        /// Allow revoking your own certificate, or the active metaserver's.
+        #[arg(long, conflicts_with = "list")]
+        force: bool,
+    },
     /// Work on the metaserver's own state.
     #[command(subcommand)]
     Meta(Metaserver),

@@ -19,7 +19,7 @@ use crate::protocol::types::{KeySet, ServerId};
 use crate::redis::Listen;
 use crate::roles::client::{
     Action, ClientRequest, ConfigCommand, Format, Import, Input, Keeping, Layout, Leasing, Purpose,
-    Resp, Restore, Step, Taking,
+    Resp, Restore, RevokeCommand, Step, Taking,
 };
 use crate::roles::meta::REBUILD_WAIT;
 use crate::roles::place::Own;
@@ -390,6 +390,11 @@ fn administer(admin: Admin) -> Result<Action, String> {
         Admin::Config(Config::Apply { file, if_version }) => {
             Action::Config(ConfigCommand::Apply { file, if_version })
         }
+        Admin::Revoke { file, id, force, list: _ } => Action::Revoke(match (file, id) {
+            (Some(file), _) => RevokeCommand::File { file, force },
+            (None, Some(id)) => RevokeCommand::Id { id, force },
+            (None, None) => RevokeCommand::List,
+        }),
         Admin::VerifyBackup { folder } => Action::VerifyBackup { folder },
         Admin::DebugBundle { folder } => Action::DebugBundle { folder },
         Admin::Meta(Metaserver::Migrate { to, state }) => {

@@ -50,6 +50,7 @@ mod renewal;
 mod replaced;
 mod restore;
 mod revisions;
+mod revocation;
 mod rolling;
 mod scratch;
 mod scripts;

@@ -63,7 +63,8 @@ pub struct RevokedCertificate {
     pub expires: Option<i64>,
 }
 
-/// Everything that the cluster refuses. Within its limits, it encodes to less than 200 KiB.
+/// Everything that the cluster refuses. `CERTIFICATES_MAX` certificates encode to less than
+/// 128 KiB. `removed` counts towards the size limit of the cluster settings.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Revocations {
     pub certificates: BTreeMap<CertificateId, RevokedCertificate>,
@@ -77,9 +78,6 @@ impl Revocations {
     /// Maximum number of revoked certificates.
     pub const CERTIFICATES_MAX: usize = 1_024;
 
-    /// Maximum number of removed identities.
-    pub const REMOVED_MAX: usize = 1_024;
-
     /// Maximum length of a holder, in bytes.
     pub const HOLDER_BYTES_MAX: usize = 64;
 
@@ -88,21 +86,6 @@ impl Revocations {
     #[must_use]
     pub fn holder(role: &str, name: &str) -> String {
         format!("{role}/{name}")
-    }
-
-    /// Whether nothing is refused.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.certificates.is_empty() && self.removed.is_empty()
-    }
-
-    /// Whether the limits above hold. A change that exceeds them must be refused.
-    #[must_use]
-    pub fn is_within_limits(&self) -> bool {
-        let holders = self.certificates.values().filter_map(|it| it.holder.as_ref());
-        self.certificates.len() <= Self::CERTIFICATES_MAX
-            && self.removed.len() <= Self::REMOVED_MAX
-            && holders.chain(&self.removed).all(|it| it.len() <= Self::HOLDER_BYTES_MAX)
     }
 
     /// Revokes a certificate, or completes its details. Returns whether anything changed.
@@ -176,10 +159,6 @@ mod tests {
             let id = format!("{number:064}").parse().expect("an ID");
             list.revoke(id, RevokedCertificate { holder, expires: Some(i64::MAX) });
         }
-        list.removed.extend((0..Revocations::REMOVED_MAX).map(|it| format!("{it:064}")));
-        assert!(list.is_within_limits());
-        assert!(postcard::to_stdvec(&list).expect("encoded").len() < 200 << 10);
-        list.revoke(CertificateId([255; 32]), details(0));
-        assert!(!list.is_within_limits());
+        assert!(postcard::to_stdvec(&list).expect("encoded").len() < 128 << 10);
     }
 }

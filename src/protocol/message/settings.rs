@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CertificateId, RevokedCertificate};
 use crate::protocol::settings::{ClusterSettings, VersionedSettings};
+use crate::protocol::types::ServerId;
 
 /// Each request is idempotent, and is answered with `ClusterAnswer::Settings` once its change is
 /// durable. A change is refused as `Busy` while a new metaserver collects the servers' versions.
@@ -27,6 +28,8 @@ pub enum SettingsRequest {
 pub struct SettingsReport {
     pub current: VersionedSettings,
     pub status: SettingsStatus,
+    /// Live servers that are not sent new versions: they are unreachable, or run an older program.
+    pub unsubscribed: Vec<ServerId>,
 }
 
 /// What `status` shows about the settings. Every client can read it.

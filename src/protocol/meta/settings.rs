@@ -213,7 +213,10 @@ impl MetaServer {
 
     pub(super) fn settings_report(&self) -> ClusterAnswer {
         let current = self.cluster_settings().cloned().unwrap_or_default();
+        let subscribed: BTreeSet<_> = self.settings_state.subscribers.values().collect();
+        let live = self.ledger.servers().filter(|row| !row.dead).map(|row| row.entry.id);
         ClusterAnswer::Settings(Box::new(SettingsReport {
+            unsubscribed: live.filter(|id| !subscribed.contains(id)).collect(),
             current,
             status: self.settings_status(),
         }))

@@ -23,6 +23,7 @@ mod planned;
 mod report;
 mod resp;
 mod restart;
+mod revoke;
 mod settings;
 mod several;
 mod shortages;
@@ -48,6 +49,7 @@ pub use lease::Leasing;
 pub use lock::{Purpose, Taking, needs_supervisor, supervise};
 pub use report::record as print_record;
 pub use resp::{Resp, serve_resp};
+pub use revoke::RevokeCommand;
 pub use settings::ConfigCommand;
 pub use status::page_json;
 pub use transaction::Step;
@@ -243,6 +245,7 @@ pub enum Action {
     },
     Restore(Restore),
     Config(ConfigCommand),
+    Revoke(RevokeCommand),
     /// Needs no cluster.
     VerifyBackup {
         folder: PathBuf,
@@ -457,6 +460,7 @@ fn name_for(config: &ClusterConfig, request: &ClientRequest) -> String {
         | Action::Backup { .. }
         | Action::Archive { .. }
         | Action::Config(_)
+        | Action::Revoke(_)
         | Action::Restore(_) => ("admin", config.admins()),
         _ => ("client", config.clients()),
     };
@@ -519,6 +523,7 @@ fn is_brief(action: &Action) -> bool {
         | Action::Restart { .. }
         | Action::StopCluster { .. }
         | Action::Config(_)
+        | Action::Revoke(_)
         | Action::VerifyBackup { .. }
         | Action::DebugBundle { .. }
         | Action::MigrateMeta { .. } => true,
@@ -575,6 +580,7 @@ fn perform(context: &Context, action: Action) -> Result<Exit, Failure> {
         Action::Backup { folder } => backup::take(context, &folder),
         Action::Archive { folder, keeping } => backup::archive(context, &folder, keeping),
         Action::Restore(restore) => backup::restore(context, &restore),
+        Action::Revoke(command) => revoke::run(context, command),
         Action::Config(command) => settings::run(context, command),
         Action::VerifyBackup { folder } => backup::verify(&folder, context.format),
         Action::DebugBundle { .. } | Action::MigrateMeta { .. } => {

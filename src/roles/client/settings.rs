@@ -74,7 +74,7 @@ pub(super) fn request(
 }
 
 fn show(context: &Context) -> Result<Exit, Failure> {
-    let SettingsReport { current, status } = request(context, SettingsRequest::Show)?;
+    let SettingsReport { current, status, .. } = request(context, SettingsRequest::Show)?;
     let Revocations { certificates, removed } = &current.revocations;
     if context.format == Format::Json {
         let mut shown = settings_json(&current.settings);

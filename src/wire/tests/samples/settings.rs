@@ -21,7 +21,11 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     let mut current = VersionedSettings { version: 3, settings, ..Default::default() };
     current.revocations.revoke(id, details.clone());
     let status = SettingsStatus { version: 3, file_differences: 1, file_error: Some("why".into()) };
-    let report = Box::new(SettingsReport { current: current.clone(), status });
+    let report = Box::new(SettingsReport {
+        current: current.clone(),
+        status,
+        unsubscribed: vec![ServerId(2)],
+    });
     let request = |it| Message::ClusterRequest(ClusterRequest::Settings(it));
     let apply = SettingsRequest::Apply { expected: 2, settings: current.settings.clone().into() };
     let conflict = ClusterRefusal::Settings(SettingsError::Conflict { version: 3 });

@@ -303,6 +303,14 @@ impl Cluster {
         let identities = self.config.identities();
         let named = |it: &&Identity| it.role == PartyRole::Client && it.id == name;
         let identity = identities.iter().find(named).context("no such client")?;
+        self.renew(identity, validity)
+    }
+
+    /// Gives `identity`, listed or not, a new certificate that is valid for `validity`.
+    ///
+    /// # Errors
+    /// Its files cannot be written.
+    pub fn renew(&self, identity: &Identity, validity: Duration) -> Result<()> {
         let options = Issue { validity, force: true, ..Issue::default() };
         tandem_certs::issue(&self.config, identity, options).context("making a certificate")?;
         Ok(())
