@@ -7,7 +7,7 @@ use crate::protocol::settings::{ClusterSettings, VersionedSettings};
 use crate::protocol::types::ServerId;
 
 /// Each request is idempotent, and is answered with `ClusterAnswer::Settings` once its change is
-/// durable. A change is refused as `Busy` while a new metaserver collects the servers' versions.
+/// durable. It is refused as `Busy` while a new metaserver collects the servers' versions.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum SettingsRequest {
     Show,

@@ -10,8 +10,9 @@
 //! difference between the baseline and the same metaserver's file is an edit, so a stale file
 //! undoes nothing.
 //!
-//! A new process may have an outdated state. It changes nothing until it has *confirmed* its
-//! version: until every live server has reported its own, or has had time to connect.
+//! A new process may have an outdated state. It neither changes nor shows the settings until it has
+//! *confirmed* its version: until every live server has reported its own, or has had time to
+//! connect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -183,7 +184,7 @@ impl MetaServer {
         request: SettingsRequest,
     ) -> ClusterAnswer {
         self.tend_settings(now);
-        let is_ready = self.settings_state.is_confirmed || request == SettingsRequest::Show;
+        let is_ready = self.settings_state.is_confirmed;
         let Some(current) = self.cluster_settings().filter(|_| is_ready).cloned() else {
             return ClusterAnswer::Refused(ClusterRefusal::Busy);
         };
@@ -220,6 +221,12 @@ impl MetaServer {
             current,
             status: self.settings_status(),
         }))
+    }
+
+    /// None while the version may still turn out to be outdated.
+    pub(super) fn confirmed_settings_status(&self, now: Time) -> Option<SettingsStatus> {
+        let is_known = self.settings_state.is_confirmed || now >= self.settled_at();
+        self.cluster_settings().filter(|_| is_known).map(|_| self.settings_status())
     }
 
     pub(super) fn settings_status(&self) -> SettingsStatus {

@@ -91,8 +91,8 @@ impl MetaServer {
             sizes: self.known_sizes(),
             patience: self.all_patience(now),
             elastic: self.elastic_report(now),
-            settings: self.cluster_settings().map(|_| self.settings_status()),
             causes: Some(self.causes_report()),
+            settings: self.confirmed_settings_status(now),
             ..Overview::default()
         }
     }

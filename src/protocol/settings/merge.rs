@@ -1,7 +1,8 @@
 //! Three-way merge: applies the edit from one state of a file to the next, and nothing else.
 //!
 //! A value that the edit does not touch keeps its stored value, however stale the file is. Lists of
-//! prefixes are merged as sets.
+//! prefixes are merged as sets, except that an edit which withdraws a prefix from a client leaves
+//! it no prefix that the file lacks: the operator must be able to rely on a withdrawal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,13 +41,16 @@ impl ClusterSettings {
 }
 
 fn merge_grant(grant: Sides<&Grant>) -> Grant {
-    let prefixes = |lists: Sides<&Vec<Key>>| {
-        let Sides { stored, before, after } = lists.map(|it| it.iter().cloned().collect());
-        Sides { stored: &stored, before: &before, after: &after }.merge_set().into_iter().collect()
+    let sets = |lists: Sides<&Vec<Key>>| lists.map(|it| BTreeSet::from_iter(it.iter().cloned()));
+    let (read, write) = (sets(grant.field(|it| &it.read)), sets(grant.field(|it| &it.write)));
+    let withdraws = [&read, &write].iter().any(|it| !it.before.is_subset(&it.after));
+    let prefixes = |Sides { stored, before, after }: Sides<BTreeSet<Key>>| {
+        let merged = Sides { stored: &stored, before: &before, after: &after }.merge_set();
+        merged.into_iter().filter(|it| !withdraws || after.contains(it)).collect()
     };
     Grant {
-        read: prefixes(grant.field(|it| &it.read)),
-        write: prefixes(grant.field(|it| &it.write)),
+        read: prefixes(read),
+        write: prefixes(write),
         requests: grant.field(|it| &it.requests).pick(),
         bytes: grant.field(|it| &it.bytes).pick(),
         stored: grant.field(|it| &it.stored).pick(),
@@ -153,6 +157,14 @@ mod tests {
         let after = settings(&[1, 3, 5], Some(&[("app", &["b/", "old/"]), ("gone", &["b/"])]));
         let expected = settings(&[1, 4, 5], Some(&[("app", &["b/", "new/"]), ("web", &[])]));
         assert_eq!(stored.with_edit(&before, &after), expected);
+    }
+
+    #[test]
+    fn a_withdrawal_in_a_stale_file_also_covers_prefixes_that_it_never_listed() {
+        let app = |write| settings(&[1], Some(&[("app", write)]));
+        let (stored, before) = (app(&["b/", "c/"]), app(&["a/", "c/", "old/"]));
+        assert_eq!(stored.with_edit(&before, &app(&[])), app(&[]));
+        assert_eq!(stored.with_edit(&before, &app(&["c/", "old/"])), app(&["c/"]));
     }
 
     #[test]

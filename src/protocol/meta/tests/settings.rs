@@ -102,6 +102,9 @@ fn an_old_state_adopts_the_servers_version_and_does_not_replay_its_file() {
     cluster.disk = old;
     restart(&mut cluster, (1, 30), &["a", "c", "d"]);
     assert_eq!(revoke(&mut cluster, 1, None), ClusterAnswer::Refused(ClusterRefusal::Busy));
+    let shown = cluster.ask(ClusterRequest::Settings(SettingsRequest::Show));
+    assert_eq!(shown, ClusterAnswer::Refused(ClusterRefusal::Busy));
+    assert_eq!(cluster.meta.overview(cluster.now).settings, None);
     report(&mut cluster, 1, &newest);
     cluster.run(SETTLED);
     assert_eq!((current(&cluster), newest.version), (newest.clone(), 4));
