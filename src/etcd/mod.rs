@@ -4,11 +4,12 @@
 //!   PREFIX/CLUSTER/active         who is active: see `term`
 //!   PREFIX/CLUSTER/batch          the newest batch: "TERM.NUMBER"
 //!   PREFIX/CLUSTER/rows/KIND.PAGE rows of a kind whose number is PAGE modulo `PAGES`
-//!   PREFIX/CLUSTER+/rows/KIND.0   extension rows of a kind (`store::rows::is_extension`)
-//!   PREFIX/CLUSTER+/rows/KIND.0/* parts of a large page: see `parts`
+//!   PREFIX/CLUSTER/rows/KIND.0    all rows of an extension kind (`store::rows::is_extension`)
+//!   PREFIX/CLUSTER/rows/KIND.N    parts of such a page, if it is large: see `parts`
+//!   PREFIX/CLUSTER/rows/255.ID    a running standby: see `registry`
 //! ```
 //!
-//! d42ed80 refuses unknown keys under `PREFIX/CLUSTER/`, so extension rows have their own prefix.
+//! The last three are in an `envelope`.
 //!
 //! A batch of records is one transaction of etcd, which takes 128 keys unless it is told otherwise.
 //! So rows lie together in pages. A transaction holds only in the term of its metaserver, and only
@@ -17,6 +18,7 @@
 mod api;
 mod backoff;
 mod client;
+mod envelope;
 mod error;
 mod http;
 mod parts;
@@ -67,8 +69,6 @@ pub struct EtcdRows {
     /// Batches of this term.
     batches: u64,
     pages: BTreeMap<PageId, Page>,
-    /// Extension pages of a cluster whose other rows were deleted. The next batch empties them.
-    orphans: Vec<PageId>,
     /// The committed pages that are stored in parts.
     references: References,
 }
@@ -92,9 +92,7 @@ impl EtcdRows {
         let (term, found) = loop {
             let term = Term::begin(&api, &format!("{base}active"), name, &mut report);
             let term = term.map_err(|error| refused(error.to_string()))?;
-            // Two reads are consistent, because no batch of an earlier term can be applied now.
-            let read = || Ok([api.read(&base)?, api.read(&extension_prefix(&base))?].concat());
-            let error = match retry(&term, read) {
+            let error = match retry(&term, || api.read(&base)) {
                 Ok(found) => break (term, found),
                 Err(error) => error,
             };
@@ -103,14 +101,9 @@ impl EtcdRows {
                 return Err(refused(error.to_string()));
             }
         };
-        let (newest, mut pages, references) =
+        let (newest, pages, references) =
             sorted(&base, found).map_err(|error| row_error(&path, error))?;
-        let mut orphans = Vec::new();
-        if pages.iter().all(|(id, page)| is_extension(id.0) || page.is_empty()) {
-            orphans.extend(pages.keys().filter(|id| is_extension(id.0)));
-            pages.retain(|id, _| !is_extension(id.0));
-        }
-        let rows = EtcdRows { api, term, base, newest, batches: 0, pages, orphans, references };
+        let rows = EtcdRows { api, term, base, newest, batches: 0, pages, references };
         rows.decoded().map_err(|error| row_error(&path, error))?;
         Ok(rows)
     }
@@ -133,26 +126,23 @@ impl EtcdRows {
 
     /// Makes pages durable.
     fn take(&mut self, mut pages: BTreeMap<PageId, Page>) -> Result<(), JournalError> {
-        for &id in &self.orphans {
-            pages.entry(id).or_default();
-        }
         let (mut values, mut references) = (Vec::new(), self.references.clone());
         for (&id, page) in &pages {
             let (key, mut value) = (page_key(&self.base, id), encoded(page));
             let committed = references.remove(&id);
             if is_extension(id.0) && value.len() > PART_BYTES {
                 let reference = Reference::next(committed, value.len());
-                for (key, part) in reference.keys(&key).zip(value.chunks(PART_BYTES)) {
-                    self.write(&[(key, part.to_vec())], false)?;
+                for (number, part) in reference.numbers().zip(value.chunks(PART_BYTES)) {
+                    let key = page_key(&self.base, (id.0, number));
+                    self.write(&[(key, envelope::wrap(part))], false)?;
                 }
                 references.insert(id, reference);
                 value = reference.encode();
             }
-            values.push((key, value));
+            values.push((key, if is_extension(id.0) { envelope::wrap(&value) } else { value }));
         }
         self.newest = self.write(&values, true)?;
         self.references = references;
-        self.orphans.clear();
         self.batches += 1;
         self.pages.append(&mut pages);
         Ok(())
@@ -259,15 +249,7 @@ pub fn place(config: &ClusterConfig) -> PathBuf {
 }
 
 fn page_key(base: &str, (kind, page): PageId) -> String {
-    if is_extension(kind) {
-        return format!("{}{kind}.{page}", extension_prefix(base));
-    }
     format!("{base}rows/{kind}.{page}")
-}
-
-/// The prefix of the extension rows' keys. No cluster name contains `+`.
-fn extension_prefix(base: &str) -> String {
-    format!("{}+/rows/", base.trim_end_matches('/'))
 }
 
 /// Sorts what etcd has into the revision of the newest batch, and pages.
@@ -275,30 +257,39 @@ fn sorted(
     base: &str,
     found: Vec<Stored>,
 ) -> Result<(i64, BTreeMap<PageId, Page>, References), RowError> {
-    let extensions = extension_prefix(base);
-    let (mut newest, mut stored, mut parts) = (0, Vec::new(), BTreeMap::new());
+    let (mut newest, mut pages, mut extensions) = (0, BTreeMap::new(), BTreeMap::new());
     for Stored { key, value, modified, .. } in found {
-        let key = String::from_utf8_lossy(&key).into_owned();
-        match (key.strip_prefix(base), key.strip_prefix(&extensions)) {
-            (Some("active"), _) => {}
-            (Some("batch"), _) => newest = modified,
-            (_, Some(name)) if name.contains('/') => drop(parts.insert(key, value)),
-            (name, extension) => {
-                let numbers = extension.or_else(|| name?.strip_prefix("rows/"));
-                let numbers = numbers.and_then(|it| it.split_once('.'));
+        let name = std::str::from_utf8(&key).ok().and_then(|it| it.strip_prefix(base));
+        match name {
+            Some("active") => {}
+            Some("batch") => newest = modified,
+            name => {
+                let name = name.unwrap_or("?");
+                let numbers = name.strip_prefix("rows/").and_then(|it| it.split_once('.'));
                 let id = numbers.and_then(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
-                let unknown = || RowError::Unknown(format!("a key {}", name.unwrap_or(&key)));
-                stored.push((id.ok_or_else(unknown)?, key, value));
+                let id: PageId = id.ok_or_else(|| RowError::Unknown(format!("a key {name}")))?;
+                let own = page(name, &value)?;
+                if !is_extension(id.0) {
+                    pages.insert(id, own);
+                } else if let Some(value) = envelope::unwrap(&value) {
+                    extensions.insert(id, value.to_vec());
+                }
             }
         }
     }
-    let (mut pages, mut references) = (BTreeMap::new(), References::new());
-    for (id, key, mut value) in stored {
-        if let Some(reference) = Reference::decode(&value) {
-            value = reference.join(&key, &parts)?;
-            references.insert(id, reference);
-        }
-        pages.insert(id, page(key.strip_prefix(base).unwrap_or(&key), &value)?);
+    let mut references = References::new();
+    for (&id, value) in extensions.iter().filter(|(id, _)| id.1 == 0 && id.0 != registry::KIND) {
+        let name = page_key("", id);
+        let Some(reference) = Reference::decode(value) else {
+            pages.insert(id, page(&name, value)?);
+            continue;
+        };
+        let parts = reference.numbers().map(|it| extensions.get(&(id.0, it)).map(Vec::as_slice));
+        let parts: Option<Vec<&[u8]>> = parts.collect();
+        let parts =
+            parts.ok_or_else(|| RowError::Damaged(format!("a part of {name} is missing")))?;
+        pages.insert(id, page(&name, &parts.concat())?);
+        references.insert(id, reference);
     }
     Ok((newest, pages, references))
 }

@@ -4,10 +4,6 @@
 //! Such a page is written in parts before its batch, and the batch stores a reference in its place.
 //! Each page alternates between two slots, so the committed parts are never overwritten.
 
-use std::collections::BTreeMap;
-
-use crate::store::rows::RowError;
-
 /// The largest page that is written directly, and the size of a part.
 pub const PART_BYTES: usize = 512 << 10;
 
@@ -37,18 +33,9 @@ impl Reference {
         vec![REFERENCE, self.slot, self.parts]
     }
 
-    /// The keys of the parts of the page at `key`, in order.
-    pub fn keys(self, key: &str) -> impl Iterator<Item = String> {
-        (0..self.parts).map(move |part| format!("{key}/{}.{part}", self.slot))
-    }
-
-    /// The page at `key`, from all parts that etcd holds.
-    pub fn join(self, key: &str, parts: &BTreeMap<String, Vec<u8>>) -> Result<Vec<u8>, RowError> {
-        let mut page = Vec::new();
-        for key in self.keys(key) {
-            let missing = || RowError::Damaged(format!("{key} is missing"));
-            page.extend(parts.get(&key).ok_or_else(missing)?);
-        }
-        Ok(page)
+    /// The page numbers under which the parts are stored, in order.
+    pub fn numbers(self) -> impl Iterator<Item = u8> {
+        let first = if self.slot == 0 { 1 } else { 128 };
+        (first..=u8::MAX).take(self.parts.into())
     }
 }

@@ -1,14 +1,17 @@
 //! The registry of running standbys, which is for monitoring only: no decision depends on it.
 //!
-//! A standby keeps the key `PREFIX/CLUSTER+/standbys/ID` under a lease. So a registered standby is
-//! a process that runs and reaches etcd. The key is outside `PREFIX/CLUSTER/`, because version
-//! 0.1.0 refuses to start if it finds an unknown key there.
+//! A standby keeps the key `PREFIX/CLUSTER/rows/255.ID` under a lease, with its value in an
+//! `envelope`. So a registered standby is a process that runs and reaches etcd.
 
 use serde_json::{Value, json};
 
 use super::api::{Api, Put};
+use super::envelope;
 use super::error::CallError;
 use crate::config::{ClusterConfig, Etcd};
+
+/// The kind of page that holds registrations. No row has it.
+pub const KIND: u8 = 255;
 
 /// The TTL of a registration, which survives an etcd leader election.
 const TTL_SECONDS: u64 = 5;
@@ -34,7 +37,7 @@ impl Registry {
     /// # Errors
     /// A certificate or key file cannot be used.
     pub fn new(config: &ClusterConfig, etcd: &Etcd) -> Result<Registry, String> {
-        let prefix = format!("{}{}+/standbys/", etcd.prefix, config.name());
+        let prefix = format!("{}{}/rows/{KIND}.", etcd.prefix, config.name());
         Ok(Registry { api: Api::new(config, etcd)?, prefix, lease: None })
     }
 
@@ -54,8 +57,8 @@ impl Registry {
             }
             _ => self.lease.insert(self.api.grant(TTL_SECONDS)?.0),
         };
-        let value = json!({ "process": own.process }).to_string();
-        let put = Put { key: &key, value: value.as_bytes(), lease: Some(lease) };
+        let value = envelope::wrap(json!({ "process": own.process }).to_string().as_bytes());
+        let put = Put { key: &key, value: &value, lease: Some(lease) };
         self.api.transact(&[], &[put]).map(drop)
     }
 
@@ -74,7 +77,7 @@ impl Registry {
         let found = self.api.read(&self.prefix)?;
         let parsed = found.iter().filter_map(|it| {
             let id = std::str::from_utf8(&it.key).ok()?.strip_prefix(&self.prefix)?.parse().ok()?;
-            let value: Value = serde_json::from_slice(&it.value).ok()?;
+            let value: Value = serde_json::from_slice(envelope::unwrap(&it.value)?).ok()?;
             Some(Registration { id, process: value["process"].as_u64()?.try_into().ok()? })
         });
         Ok(parsed.collect())

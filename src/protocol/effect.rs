@@ -656,7 +656,11 @@ pub enum MetaNote {
         cause: SettingsCause,
         changes: Difference,
     },
-    /// An edit of `cluster.toml` cannot be applied.
+    /// `cluster.toml` differs from the settings by `changes`, which are not an edit.
+    SettingsFileIgnored {
+        changes: Difference,
+    },
+    /// `cluster.toml` cannot be applied.
     SettingsRejected {
         error: String,
     },

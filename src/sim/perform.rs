@@ -385,6 +385,7 @@ impl World {
             | MetaNote::Decided { .. }
             | MetaNote::SettingsChanged { .. }
             | MetaNote::SettingsRejected { .. }
+            | MetaNote::SettingsFileIgnored { .. }
             | MetaNote::LostWrite { .. }
             | MetaNote::Failed { .. }
             | MetaNote::Born { .. }

@@ -171,7 +171,8 @@ fn a_change_that_keeps_the_length_and_time_of_the_file_is_applied_and_logged() {
     let (plain, path) = (file(&made), made.cluster.config().path());
     for (version, prefix) in [(2, "blocked/"), (3, "allowed/")] {
         fs::write(path, with_access(&plain, prefix)).expect("it is written");
-        let written = fs::File::open(path).and_then(|it| it.set_modified(std::time::UNIX_EPOCH));
+        let opened = fs::File::options().write(true).open(path);
+        let written = opened.and_then(|it| it.set_modified(std::time::UNIX_EPOCH));
         written.expect("its time can be set");
         until_shown(&made, "/version", &json!(version));
     }

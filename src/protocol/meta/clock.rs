@@ -13,7 +13,7 @@ use crate::protocol::types::{Expiry, Incarnation, LinkId, Member};
 
 /// How much longer than `settled_at` a silent server is awaited for its clock. An idle worker needs
 /// about a second to notice that the metaserver has restarted.
-const SURVIVOR_WAIT: Span = Span::from_millis(2_000);
+pub(super) const SURVIVOR_WAIT: Span = Span::from_millis(2_000);
 
 /// The metaserver's copy of the TTL clock.
 #[derive(Clone, Copy, Debug, Hash)]

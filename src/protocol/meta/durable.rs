@@ -40,6 +40,8 @@ pub struct SettingsRow {
     pub current: VersionedSettings,
     /// None after a rebuild.
     pub baseline: Option<Baseline>,
+    /// Hashes of the latest earlier settings and baselines, to recognise an old copy of a file.
+    pub history: Vec<u64>,
 }
 
 /// The file of the active metaserver, up to the last edit that was applied.
@@ -60,7 +62,7 @@ impl SettingsRow {
             origin,
             settings: (*file != current.settings).then(|| file.clone()),
         });
-        SettingsRow { current, baseline }
+        SettingsRow { current, baseline, history: Vec::new() }
     }
 
     #[must_use]

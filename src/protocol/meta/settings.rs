@@ -17,6 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::MetaServer;
+use super::clock::SURVIVOR_WAIT;
 use super::durable::{Baseline, SettingsRow};
 use crate::protocol::effect::{MetaEffect, MetaNote, SettingsCause};
 use crate::protocol::message::{
@@ -27,8 +28,11 @@ use crate::protocol::mutants::{Mutant, planted};
 use crate::protocol::settings::{
     ClusterSettings, Difference, SettingsError, SettingsFile, VersionedSettings,
 };
-use crate::protocol::time::Time;
+use crate::protocol::time::{Span, Time};
 use crate::protocol::types::{LinkId, ServerId};
+
+/// How many earlier settings are remembered by their hash.
+const HISTORY_MAX: usize = 64;
 
 /// What this process knows beside the durable row.
 #[derive(Clone, Debug, Default, Hash)]
@@ -62,8 +66,9 @@ impl MetaServer {
     pub(super) fn on_settings_file(&mut self, file: Result<Box<SettingsFile>, String>) {
         let file = match file {
             Ok(file) => file,
-            Err(error) => return self.settings_state.file_error = Some(error),
+            Err(error) => return self.reject_file(error),
         };
+        let is_old_copy = self.is_old_copy(&file);
         let origin = file.origin;
         let is_first = self.settings_state.file.replace(file.clone()).is_none();
         self.settings_state.file_error = None;
@@ -73,7 +78,7 @@ impl MetaServer {
             Some(_) if is_first && planted(Mutant::StaleFileApplies) => {
                 let current = self.cluster_settings().cloned().unwrap_or_default();
                 let baseline = Some(Baseline { origin, settings: None });
-                self.ledger.put_settings(SettingsRow { current, baseline });
+                self.ledger.put_settings(SettingsRow { current, baseline, history: Vec::new() });
             }
             // An edit while this metaserver was down counts, unless another metaserver has been
             // active since, or an older copy of the file was put back.
@@ -85,11 +90,50 @@ impl MetaServer {
                 });
                 if !is_edit {
                     self.store_settings(row.current.clone());
+                    self.note_ignored_file();
                 }
+            }
+            Some(row) if is_old_copy => {
+                self.store_settings(row.current.clone());
+                self.note_ignored_file();
             }
             Some(_) => {}
         }
         self.use_settings();
+    }
+
+    fn reject_file(&mut self, error: String) {
+        // Without a file of its own, this metaserver must still end its predecessor's baseline.
+        if let Some(current) =
+            self.cluster_settings().filter(|_| self.settings_state.file.is_none())
+        {
+            self.store_settings(current.clone());
+        }
+        self.note(MetaNote::SettingsRejected { error: error.clone() });
+        self.settings_state.file_error = Some(error);
+    }
+
+    /// Whether the file was replaced by one that is older and has settings that were superseded.
+    fn is_old_copy(&self, file: &SettingsFile) -> bool {
+        let (Some(last), Some(row)) = (&self.settings_state.file, self.ledger.settings()) else {
+            return false;
+        };
+        file.origin.modified_ms < last.origin.modified_ms
+            && file.settings != last.settings
+            && file.settings != row.current.settings
+            && row.history.contains(&file.settings.fingerprint())
+    }
+
+    /// Warns that the file is not in effect, because an operator may be waiting for an edit in it.
+    fn note_ignored_file(&mut self) {
+        let (Some(file), Some(current)) = (&self.settings_state.file, self.cluster_settings())
+        else {
+            return;
+        };
+        let changes = current.settings.difference(&file.settings);
+        if !changes.is_empty() {
+            self.note(MetaNote::SettingsFileIgnored { changes });
+        }
     }
 
     /// Takes the first settings from the file. Unless the cluster is new, they are provisional.
@@ -126,7 +170,8 @@ impl MetaServer {
             }
             // The baseline is as outdated as the version was, so the file holds no edit.
             self.store_settings(next);
-            return self.announce_settings(&current, cause);
+            self.announce_settings(&current, cause);
+            return self.note_ignored_file();
         }
         // Equal versions differ only if this state was rolled back while the server was away.
         let is_fork = held.version == current.version && held != current;
@@ -136,18 +181,26 @@ impl MetaServer {
         }
     }
 
+    /// Whether a server may still report a newer version.
+    fn awaits_settings(&self, now: Time) -> bool {
+        let reported: BTreeSet<_> = self.settings_state.subscribers.values().collect();
+        let live: Vec<_> = self.ledger.servers().filter(|row| !row.dead).collect();
+        let mut missing = live.iter().filter(|row| !reported.contains(&row.entry.id));
+        (live.is_empty() && now < self.settled_at())
+            || missing.any(|row| {
+                // A server that is heard and reports nothing runs an older version.
+                let is_heard = self.is_heard(row.entry.member());
+                now < self.settled_at() + if is_heard { Span::ZERO } else { SURVIVOR_WAIT }
+            })
+    }
+
     /// Confirms the version if that is due, and then applies the file's edit.
     pub(super) fn tend_settings(&mut self, now: Time) {
         let Some(version) = self.cluster_settings().map(|it| it.version) else { return };
         if !self.settings_state.is_confirmed {
-            let reported: BTreeSet<_> = self.settings_state.subscribers.values().collect();
-            let mut live = self.ledger.servers().filter(|row| !row.dead).peekable();
-            let all_reported =
-                live.peek().is_some() && live.all(|it| reported.contains(&it.entry.id));
-            if !all_reported && now < self.settled_at() {
+            if self.awaits_settings(now) {
                 return;
             }
-            drop(live);
             self.settings_state.is_confirmed = true;
             if let Some(provisional) = self.cluster_settings().filter(|_| version == 0) {
                 self.advance_settings(provisional.clone(), SettingsCause::File);
@@ -156,9 +209,7 @@ impl MetaServer {
         let Some(edited) = self.edited_settings() else { return };
         self.settings_state.is_edited = false;
         if let Err(error) = edited.validate() {
-            let error = error.to_string();
-            self.note(MetaNote::SettingsRejected { error: error.clone() });
-            self.settings_state.file_error = Some(error);
+            self.reject_file(error.to_string());
             return self.use_settings();
         }
         let Some(current) = self.cluster_settings().cloned() else { return };
@@ -225,7 +276,7 @@ impl MetaServer {
 
     /// None while the version may still turn out to be outdated.
     pub(super) fn confirmed_settings_status(&self, now: Time) -> Option<SettingsStatus> {
-        let is_known = self.settings_state.is_confirmed || now >= self.settled_at();
+        let is_known = self.settings_state.is_confirmed || !self.awaits_settings(now);
         self.cluster_settings().filter(|_| is_known).map(|_| self.settings_status())
     }
 
@@ -242,16 +293,31 @@ impl MetaServer {
         let Some(row) = self.ledger.settings().cloned() else { return };
         next.version = row.current.version.saturating_add(1);
         let baseline = row.baseline.as_ref().map(|it| it.origin).zip(row.baseline_settings());
-        self.ledger.put_settings(SettingsRow::new(next, baseline));
+        self.put_settings_row(SettingsRow::new(next, baseline));
         self.announce_settings(&row.current, cause);
     }
 
     /// Stores `current`, with the file as the baseline.
     fn store_settings(&mut self, current: VersionedSettings) {
         let file = self.settings_state.file.as_ref();
-        self.ledger
-            .put_settings(SettingsRow::new(current, file.map(|it| (it.origin, &it.settings))));
+        self.put_settings_row(SettingsRow::new(current, file.map(|it| (it.origin, &it.settings))));
         self.settings_state.is_edited = false;
+    }
+
+    /// Replaces the row, and adds what it replaces to the history.
+    fn put_settings_row(&mut self, mut row: SettingsRow) {
+        if let Some(old) = self.ledger.settings() {
+            row.history.clone_from(&old.history);
+            for replaced in old.baseline_settings().into_iter().chain([&old.current.settings]) {
+                let is_kept =
+                    *replaced == row.current.settings || row.baseline_settings() == Some(replaced);
+                if !is_kept && !row.history.contains(&replaced.fingerprint()) {
+                    row.history.push(replaced.fingerprint());
+                }
+            }
+            row.history.drain(..row.history.len().saturating_sub(HISTORY_MAX));
+        }
+        self.ledger.put_settings(row);
     }
 
     /// Logs the change from `before`, and puts it into effect.

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 pub use cache::SettingsCache;
 pub use entries::Difference;
@@ -52,6 +53,12 @@ impl ClusterSettings {
         let numbers: BTreeMap<&String, u16> = names.into_iter().zip(0..=u16::MAX).collect();
         let number = |zone: &Option<String>| numbers.get(zone.as_ref()?).copied();
         self.servers.iter().filter_map(|(&id, zone)| Some((id, number(zone)?))).collect()
+    }
+
+    /// A hash that is the same in all versions of Tandem.
+    #[must_use]
+    pub fn fingerprint(&self) -> u64 {
+        xxh3_64(&postcard::to_stdvec(self).expect("settings always encode, into memory"))
     }
 
     /// Sorts each client's prefixes and drops duplicates, so that equal rules compare equal.

@@ -51,7 +51,7 @@ pub(super) fn refusal(refusal: ClusterRefusal) -> Failure {
 fn refused(refusal: ClusterRefusal) -> String {
     match refusal {
         ClusterRefusal::NotAdministrator => {
-            "only an administrator may change the cluster; use --as with an admin's name".to_owned()
+            "only an administrator may do this; use --as with an admin's name".to_owned()
         }
         ClusterRefusal::NotLost(set) => {
             format!("key set {set} is not lost; there is nothing to revive")

@@ -23,6 +23,8 @@ use crate::protocol::types::Key;
 use crate::roles::Exit;
 use crate::wire::{Kind, Limits};
 
+const SCOPE: &str = " (servers, zones, clients, access, keys and elastic)";
+
 /// A subcommand of `admin config`. Without a `file` it uses the client's own configuration.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum ConfigCommand {
@@ -97,7 +99,7 @@ fn diff(context: &Context, file: &ClusterSettings) -> Result<Exit, Failure> {
     let current = request(context, SettingsRequest::Show)?.current;
     let changes = current.settings.difference(file);
     let summary = if changes.is_empty() { "the file matches" } else { "the file differs from" };
-    let summary = format!("{summary} version {} of the cluster settings", current.version);
+    let summary = format!("{summary} version {} of the cluster settings{SCOPE}", current.version);
     print_changes(context, current.version, &changes, &summary)?;
     Ok(if changes.is_empty() { Exit::Done } else { Exit::NotFound })
 }
@@ -130,7 +132,7 @@ fn apply(
     }
     let version = request(context, apply)?.current.version;
     let summary = if changes.is_empty() { "nothing to apply" } else { "applied" };
-    let summary = format!("{summary}: the cluster settings are at version {version}");
+    let summary = format!("{summary}: the cluster settings{SCOPE} are at version {version}");
     print_changes(context, version, &changes, &summary)?;
     Ok(Exit::Done)
 }

@@ -22,6 +22,7 @@ mod hearing;
 mod hooks;
 mod journal;
 mod knock;
+mod open_writer;
 mod probes;
 mod quotas;
 mod rebuild;

@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::control::Driver;
+use super::open_writer::OpenWriter;
 use crate::config::{ClusterConfig, Stamp};
 use crate::protocol::effect::{MetaInput, SettingsCause};
 use crate::protocol::settings::{Difference, FileOrigin, SettingsFile};
@@ -19,6 +20,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A changed file is read once it has been stable for this long. A half-written file can be valid
 /// and lack `[access]`.
 const DEBOUNCE: Duration = Duration::from_millis(100);
+
+/// While its writer keeps it open, the file has to be stable for this many `DEBOUNCE` periods.
+const DEBOUNCES_MAX: u32 = 100;
 
 /// The most entries of one change that are logged.
 const LOGGED_MAX: usize = 50;
@@ -54,32 +58,37 @@ impl FileWatcher {
         let watcher =
             FileWatcher { driver, metaserver, last: Rc::new(RefCell::new(last)), spawner };
         let loaded = watcher.load();
-        watcher.driver.input(watcher.input());
-        watcher.driver.with(|machine, _| {
-            let (stored, file) = (machine.cluster_settings(), &watcher.last.borrow().config);
-            let differences =
-                stored.map(|it| it.settings.difference(&file.cluster_settings()).len());
-            let version = stored.map(|it| it.version);
-            tracing::info!(version, file_differences = differences, "cluster settings loaded");
-        });
+        // The content from the start of the process is outdated. It must not become the baseline,
+        // and serves only where there are no settings yet.
+        if loaded.is_ok() || watcher.driver.with(|machine, _| machine.cluster_settings().is_none())
+        {
+            watcher.driver.input(watcher.input());
+        }
         if let Err(error) = loaded {
-            watcher.driver.input(watcher.rejection(error));
+            watcher.driver.input(MetaInput::SettingsFile(Err(error)));
         }
         watcher
     }
 
     /// Polls the file until the process exits.
     pub async fn watch(self) {
-        let mut polls = tokio::time::interval(POLL_INTERVAL);
-        polls.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let path = self.last.borrow().config.path().to_owned();
+        let mut writer = OpenWriter::watch(&path);
         loop {
-            polls.tick().await;
+            tokio::time::sleep(POLL_INTERVAL).await;
+            writer.poll(&path);
             let stamp = self.stamp();
-            if stamp != self.last.borrow().stamp {
+            if stamp == self.last.borrow().stamp {
+                continue;
+            }
+            for _ in 0..DEBOUNCES_MAX {
                 tokio::time::sleep(DEBOUNCE).await;
-                if stamp == self.stamp() {
-                    self.reload();
+                if !writer.poll(&path) || stamp != self.stamp() {
+                    break;
                 }
+            }
+            if stamp == self.stamp() {
+                self.reload();
             }
         }
     }
@@ -102,7 +111,7 @@ impl FileWatcher {
     fn reload(&self) {
         let input = match self.load() {
             Ok(()) => self.input(),
-            Err(error) => self.rejection(error),
+            Err(error) => MetaInput::SettingsFile(Err(error)),
         };
         self.driver.submit(input);
     }
@@ -132,11 +141,6 @@ impl FileWatcher {
             spawn: config.servers().iter().filter(|it| it.spawn).map(|it| it.id).collect(),
         })))
     }
-
-    fn rejection(&self, error: String) -> MetaInput {
-        tracing::warn!("cluster.toml is rejected, and the settings are unchanged: {error}");
-        MetaInput::SettingsFile(Err(error))
-    }
 }
 
 /// Logs a new version of the cluster settings.
@@ -147,13 +151,24 @@ pub fn log_change(version: u64, cause: SettingsCause, changes: &Difference) {
         SettingsCause::Revoke => "admin revoke".to_owned(),
         SettingsCause::Server(server) => format!("recovered from server {}", server.0),
     };
+    if changes.added.iter().any(|it| it.starts_with("access = off")) {
+        tracing::warn!(version, "[access] was removed: every client can read and write every key");
+    }
+    tracing::info!(version, source, "cluster settings changed: {}", listed(changes));
+}
+
+pub fn log_ignored(changes: &Difference) {
+    tracing::warn!(
+        "cluster.toml differs from the cluster settings, and these entries are not applied; use \
+         `tandem admin config apply` if they should be: {}",
+        listed(changes)
+    );
+}
+
+fn listed(changes: &Difference) -> String {
     let mut lines: Vec<String> = changes.lines().take(LOGGED_MAX).collect();
     if changes.len() > LOGGED_MAX {
         lines.push(format!("and {} more", changes.len() - LOGGED_MAX));
     }
-    if changes.added.iter().any(|it| it.starts_with("access = off")) {
-        tracing::warn!(version, "[access] was removed: every client can read and write every key");
-    }
-    let lines = if lines.is_empty() { "no entry differs".to_owned() } else { lines.join("; ") };
-    tracing::info!(version, source, "cluster settings changed: {lines}");
+    if lines.is_empty() { "no entry differs".to_owned() } else { lines.join("; ") }
 }

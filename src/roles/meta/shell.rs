@@ -241,8 +241,9 @@ fn log_note(note: MetaNote) {
             super::settings_file::log_change(version, cause, &changes);
         }
         MetaNote::SettingsRejected { error } => {
-            tracing::warn!("the edit of cluster.toml is not applied: {error}");
+            tracing::warn!("cluster.toml is rejected, and the settings are unchanged: {error}");
         }
+        MetaNote::SettingsFileIgnored { changes } => super::settings_file::log_ignored(&changes),
         MetaNote::Born { sets } => tracing::info!(sets, "key sets created"),
         MetaNote::RecoveryStarted { recovery, failed } => {
             tracing::warn!(%recovery, %failed, "recovery starts");

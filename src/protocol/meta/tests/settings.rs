@@ -77,6 +77,28 @@ fn an_edit_of_a_stale_file_applies_alone() {
 }
 
 #[test]
+fn an_old_copy_of_the_file_is_no_edit_but_new_content_with_an_old_time_is() {
+    let mut cluster = edited();
+    cluster.read_file(file(&cluster, (1, 10), &["a", "b"]));
+    assert_eq!(clients(&cluster), (2, "a c".to_owned()));
+    assert_eq!(cluster.meta.settings_status().file_differences, 2);
+    cluster.read_file(file(&cluster, (1, 5), &["a", "b", "d"]));
+    assert_eq!(clients(&cluster), (3, "a c d".to_owned()));
+    cluster.read_file(file(&cluster, (1, 30), &["a", "b"]));
+    assert_eq!(clients(&cluster), (4, "a c".to_owned()), "an edit may go back");
+}
+
+#[test]
+fn repairing_a_file_that_was_invalid_at_the_takeover_applies_nothing() {
+    let mut cluster = edited();
+    cluster.restart_meta();
+    cluster.input(MetaInput::SettingsFile(Err("a typo".to_owned())));
+    cluster.run(SETTLED);
+    cluster.read_file(file(&cluster, (2, 30), &["a", "b"]));
+    assert_eq!(clients(&cluster), (2, "a c".to_owned()));
+}
+
+#[test]
 fn a_server_is_sent_a_version_only_once_it_is_durable() {
     let mut cluster = edited();
     cluster.say(1, ToMeta::Settings(None));

@@ -1,0 +1,33 @@
+//! Compatibility with d42ed80 for values that it does not know.
+//!
+//! That version refuses to start if a key under `PREFIX/CLUSTER/` is not a page `rows/KIND.PAGE`,
+//! and an etcd role may grant nothing outside that prefix. So every newer value has such a key, and
+//! follows an empty page. d42ed80 reads the empty page and ignores the rest.
+
+/// Format 1, and a map without entries.
+const EMPTY_PAGE: [u8; 2] = [1, 0];
+
+pub fn wrap(value: &[u8]) -> Vec<u8> {
+    [&EMPTY_PAGE, value].concat()
+}
+
+/// None if there is no value: d42ed80 empties all pages when it moves the state out of etcd.
+pub fn unwrap(stored: &[u8]) -> Option<&[u8]> {
+    stored.strip_prefix(&EMPTY_PAGE).filter(|it| !it.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: d42ed80 sees an empty page. Method: the decoder of pages, which has not changed.
+
+    use super::super::{Page, encoded, page};
+    use super::*;
+
+    #[test]
+    fn an_envelope_is_an_empty_page() {
+        let wrapped = wrap(b"anything");
+        assert_eq!(page("a", &wrapped).expect("it decodes"), Page::new());
+        assert_eq!(unwrap(&wrapped), Some(&b"anything"[..]));
+        assert_eq!(unwrap(&encoded(&Page::new())), None);
+    }
+}

@@ -1,0 +1,60 @@
+//! Detects that a program has started to rewrite a file and has not closed it yet (inotify).
+
+use std::mem::MaybeUninit;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+
+use rustix::fs::inotify::{self, CreateFlags, ReadFlags, Reader, WatchFlags};
+
+pub struct OpenWriter {
+    /// None if the system has no inotify instance left. No writer is detected then.
+    events: Option<OwnedFd>,
+    is_open: bool,
+}
+
+impl OpenWriter {
+    pub fn watch(path: &Path) -> OpenWriter {
+        let events = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok();
+        let mut writer = OpenWriter { events, is_open: false };
+        writer.poll(path);
+        writer
+    }
+
+    /// Whether the file was modified after a writer last closed it.
+    pub fn poll(&mut self, path: &Path) -> bool {
+        let Some(events) = &self.events else { return false };
+        // The path may name a new file, or none.
+        let current =
+            inotify::add_watch(events, path, WatchFlags::MODIFY | WatchFlags::CLOSE_WRITE);
+        let mut buffer = [MaybeUninit::uninit(); 1_024];
+        let mut reader = Reader::new(events, &mut buffer);
+        while let Ok(event) = reader.next() {
+            self.is_open = current == Ok(event.wd()) && event.events().contains(ReadFlags::MODIFY);
+        }
+        self.is_open
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a half-written file is recognised. Method: a file that is written in two steps.
+
+    use std::io::Write as _;
+
+    use super::*;
+
+    #[test]
+    fn a_file_is_in_use_from_its_truncation_until_it_is_closed() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join("cluster.toml");
+        std::fs::write(&path, "old").expect("it is written");
+        let mut writer = OpenWriter::watch(&path);
+        assert!(!writer.poll(&path));
+        let mut file = std::fs::File::create(&path).expect("it is truncated");
+        file.write_all(b"half").expect("it is written");
+        assert!(writer.poll(&path) && writer.poll(&path));
+        drop(file);
+        // A process that another test is starting holds a copy of the descriptor for a moment.
+        assert!((0..10_000_000).any(|_| !writer.poll(&path)));
+    }
+}
