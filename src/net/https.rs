@@ -6,7 +6,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
@@ -80,47 +80,20 @@ fn private_key(path: &Path) -> Result<PrivateKey<'static>, String> {
         .map_err(|error| format!("{} has no private key in PEM: {error}", path.display()))
 }
 
-/// The certificate that is shown to callers. It is read again when its file has changed.
+/// The certificate that is shown to callers. It is reloaded when its file or its key changes.
 #[derive(Clone, Debug)]
 pub struct Shown {
     pub certificate: PathBuf,
     pub key: PathBuf,
 }
 
-/// Accepts connections with the certificate of `Shown`.
-pub struct Door {
-    shown: Shown,
-    /// With the time at which the file was written.
-    known: RefCell<Option<(SystemTime, TlsAcceptor)>>,
-}
-
-impl Door {
-    /// # Errors
-    /// A file cannot be read, or the key does not fit the certificate.
-    pub fn new(shown: Shown) -> Result<Door, String> {
-        let door = Door { shown, known: RefCell::new(None) };
-        door.acceptor().map(drop)?;
-        Ok(door)
+impl Shown {
+    fn contents(&self) -> Contents {
+        [&self.certificate, &self.key].map(|path| fs::read(path).ok())
     }
 
-    /// Does the handshake with a caller.
-    ///
-    /// # Errors
-    /// The caller is none, or does not trust the certificate.
-    pub async fn open(&self, caller: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        let acceptor = self.acceptor().map_err(io::Error::other)?;
-        acceptor.accept(caller).await
-    }
-
-    fn acceptor(&self) -> Result<TlsAcceptor, String> {
-        let Shown { certificate, key } = &self.shown;
-        let written = fs::metadata(certificate).and_then(|it| it.modified());
-        let mut known = self.known.borrow_mut();
-        if let Some((at, acceptor)) = &*known
-            && written.as_ref().is_ok_and(|it| it == at)
-        {
-            return Ok(acceptor.clone());
-        }
+    fn load(&self) -> Result<TlsAcceptor, String> {
+        let Shown { certificate, key } = self;
         let wrong = |path: &Path, error: &dyn std::fmt::Display| {
             format!("{} cannot be used: {error}", path.display())
         };
@@ -132,8 +105,99 @@ impl Door {
             .with_safe_default_protocol_versions()
             .and_then(|it| it.with_no_client_auth().with_single_cert(chain, private))
             .map_err(|error| wrong(certificate, &error))?;
-        let acceptor = TlsAcceptor::from(Arc::new(config));
-        *known = written.ok().map(|at| (at, acceptor.clone()));
-        Ok(acceptor)
+        Ok(TlsAcceptor::from(Arc::new(config)))
+    }
+}
+
+/// The bytes of the certificate file and the key file. Modification times would miss `cp -p`.
+type Contents = [Option<Vec<u8>>; 2];
+
+/// Accepts connections with the last usable certificate and key of `Shown`.
+pub struct Door {
+    shown: Shown,
+    loaded: RefCell<Loaded>,
+}
+
+struct Loaded {
+    contents: Contents,
+    acceptor: TlsAcceptor,
+    /// The last logged reason why newer files are not used.
+    warned: Option<String>,
+}
+
+impl Door {
+    /// # Errors
+    /// A file cannot be read, or the key does not fit the certificate.
+    pub fn new(shown: Shown) -> Result<Door, String> {
+        let loaded = Loaded { contents: shown.contents(), acceptor: shown.load()?, warned: None };
+        Ok(Door { shown, loaded: RefCell::new(loaded) })
+    }
+
+    /// Does the handshake with a caller.
+    ///
+    /// # Errors
+    /// The caller is none, or does not trust the certificate.
+    pub async fn open(&self, caller: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+        self.acceptor().accept(caller).await
+    }
+
+    fn acceptor(&self) -> TlsAcceptor {
+        let mut loaded = self.loaded.borrow_mut();
+        let contents = self.shown.contents();
+        if contents != loaded.contents {
+            match self.shown.load() {
+                Ok(acceptor) => {
+                    tracing::info!("reloaded the [metrics] certificate");
+                    *loaded = Loaded { contents, acceptor, warned: None };
+                }
+                // A renewal may have replaced only one file so far. The next connection retries.
+                Err(error) if loaded.warned.as_ref() != Some(&error) => {
+                    tracing::warn!("keeping the loaded [metrics] certificate: {error}");
+                    loaded.warned = Some(error);
+                }
+                Err(_) => {}
+            }
+        }
+        loaded.acceptor.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a half-finished renewal changes nothing, and a finished one is always loaded.
+    //! Method: replace the files one by one, preserving their modification time.
+
+    use std::time::SystemTime;
+
+    use super::*;
+
+    #[test]
+    fn a_renewal_is_loaded_once_its_key_matches() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let [certificate, key] = ["certificate", "key"].map(|it| folder.path().join(it));
+        let issue = |name: &str| rcgen::generate_simple_self_signed([name.to_owned()]);
+        let [old, new] = ["old", "a-renewed-name"].map(|it| issue(it).expect("a certificate"));
+        let write = |path: &Path, pem: String| {
+            fs::write(path, pem).expect("a file");
+            fs::File::open(path)
+                .and_then(|it| it.set_modified(SystemTime::UNIX_EPOCH))
+                .expect("set");
+        };
+        write(&certificate, old.cert.pem());
+        write(&key, old.signing_key.serialize_pem());
+        let shown = Shown { certificate: certificate.clone(), key: key.clone() };
+        let door = Door::new(shown).expect("a matching pair");
+        let first = door.acceptor();
+        let is_first = || Arc::ptr_eq(door.acceptor().config(), first.config());
+
+        assert!(is_first());
+        write(&certificate, new.cert.pem());
+        assert!(is_first(), "the key does not match yet");
+        assert!(door.loaded.borrow().warned.is_some());
+        fs::remove_file(&key).expect("a file");
+        assert!(is_first(), "the key is missing");
+        write(&key, new.signing_key.serialize_pem());
+        assert!(!is_first());
+        assert_eq!(door.loaded.borrow().warned, None);
     }
 }
