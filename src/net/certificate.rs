@@ -62,6 +62,13 @@ impl PeerCertificate {
         PeerCertificate::parse(&CertificateDer::from_pem_slice(pem).ok()?)
     }
 
+    /// The SHA-256 fingerprint of the first certificate of a PEM file, as OpenSSL prints it. Unlike
+    /// `id`, it covers the signature.
+    #[must_use]
+    pub fn fingerprint(pem: &[u8]) -> Option<[u8; 32]> {
+        digest(&SHA256, &CertificateDer::from_pem_slice(pem).ok()?).as_ref().try_into().ok()
+    }
+
     /// The party that the certificate names: its only URI, if that is an identity.
     #[must_use]
     pub fn identity(&self) -> Option<Identity> {

@@ -149,7 +149,7 @@ impl Connection {
         let limit = if self.is_stranger { WRITE_BYTES } else { self.port.options.reply_bytes_max };
         // Only a read can fail here: a transaction checks its replies before it commits.
         let reply = self.port.check_reply_size(value_bytes(&reply)).err().unwrap_or(reply);
-        self.output.push(&reply, self.version);
+        self.output.push(&self.explain_denial(reply), self.version);
         if self.output.buffer.len() >= WRITE_BYTES.min(limit) {
             self.output.try_write();
             while !self.update_hold() && self.output.buffer.len() >= WRITE_BYTES
@@ -165,6 +165,16 @@ impl Connection {
             tokio::task::yield_now().await;
             self.polled_at = clock::now();
         }
+    }
+
+    /// Puts the real reason into `NOPERM` if the sidecar is revoked; `client::Error` lacks it.
+    fn explain_denial(&self, reply: Reply) -> Reply {
+        if matches!(&reply, Reply::Error(message) if message.starts_with("NOPERM "))
+            && let Some(reason) = self.port.client.revocation()
+        {
+            return Reply::Error(format!("NOPERM access denied: {reason}"));
+        }
+        reply
     }
 
     /// Whether the connection's buffers fit into the memory that all connections share.
@@ -193,7 +203,7 @@ impl Connection {
     }
 
     fn close_with(&mut self, error: Reply) {
-        self.output.push(&error, self.version);
+        self.output.push(&self.explain_denial(error), self.version);
         self.closes = true;
     }
 

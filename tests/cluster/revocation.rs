@@ -12,7 +12,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tandem::client::{Client, ClientOptions, WatchFrom, block_on};
 use tandem::identity::Identity;
-use tandem::protocol::message::{ClusterAnswer, ClusterRequest};
+use tandem::net::PeerCertificate;
+use tandem::protocol::message::{CertificateId, ClusterAnswer, ClusterRequest};
 use tandem::protocol::types::ServerId;
 use tandem_local::{ADMIN, CLIENT, Load, Plan, Role};
 
@@ -46,7 +47,7 @@ fn file(made: &TestCluster, stem: &str) -> String {
 
 fn id(made: &TestCluster, stem: &str) -> String {
     let pem = fs::read(file(made, stem)).expect("a certificate file");
-    tandem::net::PeerCertificate::from_pem(&pem).expect("a certificate").id.to_string()
+    PeerCertificate::from_pem(&pem).expect("a certificate").id.to_string()
 }
 
 /// The exit code, standard output and standard error of a command.
@@ -209,12 +210,23 @@ fn mistakes_are_refused_and_revoke_nothing() {
     let own = file(&made, &format!("admin-{ADMIN}"));
     let config = made.cluster.config().path().to_str().expect("UTF-8");
     let foreign = TestCluster::create(&Plan { name: "other".to_owned(), ..Plan::default() });
+    let pem = |stem| fs::read_to_string(file(&made, stem)).expect("a certificate file");
+    let bundle = |name, text: String| {
+        fs::write(file(&made, name), text).expect("a new file");
+        file(&made, name)
+    };
+    let two = bundle("two", pem("client-shop") + &pem("ca") + &pem("admin-root"));
+    let fingerprint = PeerCertificate::fingerprint(pem("client-shop").as_bytes());
+    let fingerprint = CertificateId(fingerprint.expect("a certificate")).to_string();
+    let correction = format!("its ID is {}", id(&made, "client-shop"));
     for (words, code, cause) in [
         (&[own.as_str()][..], 5, "your own certificate"),
         (&["--id", &id(&made, "meta")], 5, "active metaserver's certificate"),
         (&[&file(&made, "ca")], 2, "retire-ca"),
         (&["--id", &id(&made, "ca")], 2, "retire-ca"),
         (&[&file(&foreign, "server-1")], 2, "belongs to the cluster 'other'"),
+        (&[&two], 2, "holds 2 certificates"),
+        (&["--id", &fingerprint], 2, &correction),
         (&[config], 2, "holds no certificate"),
         (&[&file(&made, "missing")], 2, "cannot read"),
         (&["--id", "abc"], 2, "64 hexadecimal digits"),
@@ -224,6 +236,13 @@ fn mistakes_are_refused_and_revoke_nothing() {
     let shop = file(&made, "client-shop");
     assert_fails(&made, CLIENT, &["admin", "revoke", &shop], 5, "only an administrator");
     assert_eq!(revoke(&made, &["--list"])["certificates"], json!([]));
+
+    let chain = bundle("chain", pem("client-shop") + &pem("ca"));
+    assert_eq!(revoke(&made, &[&chain])["holder"], "client/shop");
+    for (id, warns) in [(id(&made, "admin-root"), false), ("1".repeat(64), true)] {
+        let (code, _, warnings) = run(&made, ADMIN, &["admin", "revoke", "--id", &id]);
+        assert_eq!((code, warnings.contains("OpenSSL")), (Some(0), warns), "{warnings}");
+    }
 
     revoke(&made, &[&own, "--force"]);
     assert_fails(&made, ADMIN, &["admin", "revoke", "--list"], 5, "is revoked");

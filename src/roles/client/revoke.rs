@@ -1,6 +1,7 @@
 //! `admin revoke`: revokes one certificate, or lists the revocations.
 
-use std::fs::File;
+use std::collections::BTreeSet;
+use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
@@ -36,7 +37,16 @@ pub(super) fn run(context: &Context, command: RevokeCommand) -> Result<Exit, Fai
             if certificates(&context.config.ca_file())?.iter().any(|it| it.id == id) {
                 return Err(Failure::usage(format!("{id} is the ID of a CA; {RETIRE}")));
             }
-            revoke(context, id, RevokedCertificate::default(), force)
+            let is_known = is_local_id(&context.config, id)?;
+            let exit = revoke(context, id, RevokedCertificate::default(), force)?;
+            if !is_known {
+                say(format_args!(
+                    "tandem: warning: no local certificate has this ID, so it cannot be checked. \
+                     It must be the ID that `tandem-certs` prints; an OpenSSL fingerprint revokes \
+                     nothing"
+                ));
+            }
+            Ok(exit)
         }
         RevokeCommand::List => list(context),
     }
@@ -44,24 +54,60 @@ pub(super) fn run(context: &Context, command: RevokeCommand) -> Result<Exit, Fai
 
 const RETIRE: &str = "a CA is retired with `tandem-certs retire-ca`, not revoked";
 
-/// The certificates in a PEM file.
-fn certificates(file: &Path) -> Result<Vec<PeerCertificate>, Failure> {
+/// The text of a PEM file, split after each certificate.
+fn sections(file: &Path) -> Result<Vec<String>, Failure> {
     let mut bytes = Vec::new();
     File::open(file)
         .and_then(|it| it.take(FILE_BYTES_MAX).read_to_end(&mut bytes))
         .map_err(|error| Failure::usage(format!("cannot read {}: {error}", file.display())))?;
     let text = String::from_utf8_lossy(&bytes);
-    let sections = text.split_inclusive("-----END CERTIFICATE-----");
-    Ok(sections.map_while(|it| PeerCertificate::from_pem(it.as_bytes())).collect())
+    Ok(text.split_inclusive("-----END CERTIFICATE-----").map(str::to_owned).collect())
 }
 
-/// The first certificate in `file`, which must name a member of this cluster.
+/// The certificates in a PEM file.
+fn certificates(file: &Path) -> Result<Vec<PeerCertificate>, Failure> {
+    Ok(sections(file)?.iter().filter_map(|it| PeerCertificate::from_pem(it.as_bytes())).collect())
+}
+
+/// Whether a certificate in the local directory has this ID. Fails if `id` is the fingerprint of
+/// one instead. Unreadable files are skipped: they may belong to other users.
+fn is_local_id(config: &ClusterConfig, id: CertificateId) -> Result<bool, Failure> {
+    let files = fs::read_dir(config.certs()).into_iter().flatten().flatten().map(|it| it.path());
+    for file in files.filter(|it| it.extension().is_some_and(|it| it == "pem") && it.is_file()) {
+        for pem in sections(&file).unwrap_or_default() {
+            let Some(certificate) = PeerCertificate::from_pem(pem.as_bytes()) else { continue };
+            if certificate.id == id {
+                return Ok(true);
+            }
+            if PeerCertificate::fingerprint(pem.as_bytes()) == Some(id.0) {
+                return Err(Failure::usage(format!(
+                    "this is the SHA-256 fingerprint of {}, which revokes nothing; its ID is {}",
+                    file.display(),
+                    certificate.id
+                )));
+            }
+        }
+    }
+    Ok(false)
+}
+
+/// The first certificate in `file`, which must name a member of this cluster. Only CAs may follow.
 fn describe(
     config: &ClusterConfig,
     file: &Path,
 ) -> Result<(CertificateId, RevokedCertificate), Failure> {
     let wrong = |what: String| Err(Failure::usage(format!("{} {what}", file.display())));
-    let Some(certificate) = certificates(file)?.into_iter().next() else {
+    let all = certificates(file)?;
+    let leaves: BTreeSet<_> =
+        all.iter().filter(|it| it.identity().is_some()).map(|it| it.id).collect();
+    if leaves.len() > 1 {
+        let count = leaves.len();
+        return wrong(format!(
+            "holds {count} certificates of processes or clients; nothing was revoked. Revoke one \
+             at a time"
+        ));
+    }
+    let Some(certificate) = all.first() else {
         return wrong("holds no certificate in PEM format".to_owned());
     };
     match certificate.identity() {

@@ -6,6 +6,7 @@
 //! the cluster's folder.
 
 mod pipelines;
+mod revoked;
 mod scan;
 mod transactions;
 
