@@ -81,6 +81,13 @@ impl Api {
         Ok(Transacted::Refused { found })
     }
 
+    /// Whether the NOSPACE alarm is raised. Unlike listing the alarms, this writes no Raft entry.
+    pub fn is_full(&self) -> Result<bool, CallError> {
+        let status = self.call("maintenance/status", &json!({}))?;
+        let mut errors = status["errors"].as_array().into_iter().flatten();
+        Ok(errors.any(|it| it.as_str().is_some_and(|it| it.contains("NOSPACE"))))
+    }
+
     /// A lease of `seconds`, or the shortest that etcd grants. Returns its number and its length.
     pub fn grant(&self, seconds: u64) -> Result<(String, Duration), CallError> {
         let told = self.call("lease/grant", &json!({ "TTL": seconds }))?;

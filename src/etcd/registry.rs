@@ -69,6 +69,14 @@ impl Registry {
         }
     }
 
+    /// Whether etcd has raised its NOSPACE alarm.
+    ///
+    /// # Errors
+    /// The call failed, for example because etcd shows its status only to administrators.
+    pub fn is_etcd_full(&self) -> Result<bool, CallError> {
+        self.api.is_full()
+    }
+
     /// All registered standbys. Keys that are not registrations are ignored.
     ///
     /// # Errors

@@ -4,6 +4,19 @@ use crate::protocol::meta::{ServerState, SetStatus, Status};
 use crate::protocol::types::{Configuration, Member};
 use crate::protocol::view::SetState;
 
+/// What frees space in an etcd that has raised its NOSPACE alarm.
+pub(super) const ETCD_REMEDY: &str = "compact and defragment etcd, then run `etcdctl alarm disarm`";
+
+/// Why no server may stop while the metaserver cannot write: its key sets would not move.
+pub(super) fn cannot_write(is_in_etcd: bool) -> String {
+    let cause = if is_in_etcd {
+        format!("etcd is full; {ETCD_REMEDY}")
+    } else {
+        "its disk is full; free some space".to_owned()
+    };
+    format!("the metaserver cannot write its state, so no key set can fail over: {cause}")
+}
+
 /// Checks that every key set is served, and has all its replicas on servers that are up.
 ///
 /// `SetStatus::redundant` alone is not enough: a server that is suspected or shutting down stays a

@@ -18,6 +18,11 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} key sets have lost acknowledged writes"
+      - alert: TandemMetaserverStoreFull
+        expr: tandem_metaserver_store_full > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "The metaserver's disk or etcd is full: no key set can fail over"
       # Only an active metaserver exports tandem_key_sets. A cluster, identified by `job` and
       # `cluster`, should have one if a target exported the metric before, or if no server is
       # connected to a metaserver.

@@ -16,6 +16,7 @@ use crate::protocol::time::Span;
 use crate::protocol::types::{KeySet, Member};
 use crate::protocol::view::SetState;
 use crate::roles::Exit;
+use crate::roles::safety::ETCD_REMEDY;
 
 /// Between two looks at the status.
 pub(super) const POLL: Duration = Duration::from_millis(50);
@@ -74,11 +75,10 @@ fn refused(refusal: ClusterRefusal) -> String {
              take a backup first, or say --accept-loss"
                 .to_owned()
         }
-        ClusterRefusal::DiskFull => {
-            "the disk of its state is full, so that nothing can be changed; make room (`status` \
-             names the folder)"
-                .to_owned()
-        }
+        ClusterRefusal::DiskFull => format!(
+            "it cannot write its state, because its disk or etcd is full (`status` says which); \
+             free space on the disk, or {ETCD_REMEDY}"
+        ),
         ClusterRefusal::Stopping => "the whole cluster is being stopped".to_owned(),
         ClusterRefusal::Outdated => {
             "its state is older than the cluster, and it decides nothing until all servers have \

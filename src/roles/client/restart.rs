@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::operate::{POLL, ask, ask_status, misfit};
+use super::operate::{POLL, accepted, ask, ask_status, misfit};
 use super::status::server_state;
 use super::{Context, Failure, Format, report, shortages};
 use crate::client::block_on;
 use crate::clock;
-use crate::protocol::message::{ClusterAnswer, ClusterRequest};
+use crate::protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest};
 use crate::protocol::meta::{ServerState, ServerStatus, Status};
 use crate::protocol::time::{Span, Time};
 use crate::protocol::types::{Member, ServerId};
@@ -37,6 +37,7 @@ pub(super) fn run(context: &Context, servers: &[ServerId], dry_run: bool) -> Res
         let state = server_state(it.state);
         say(format_args!("skipping server {}: its state is \"{state}\"", it.id.0));
     }
+    check_writable(context, until)?;
     if dry_run {
         return conclude(context, &chosen, has_meta, true);
     }
@@ -47,6 +48,7 @@ pub(super) fn run(context: &Context, servers: &[ServerId], dry_run: bool) -> Res
     };
     for (index, &server) in chosen.iter().enumerate() {
         let member = until_whole(context, server, until)?;
+        check_writable(context, until)?;
         tell(
             context,
             &format!("server {} starts again ({} of {})", server.0, index + 1, { chosen.len() }),
@@ -54,6 +56,7 @@ pub(super) fn run(context: &Context, servers: &[ServerId], dry_run: bool) -> Res
         restart_server(context, member, until)?;
     }
     if has_meta {
+        check_writable(context, until)?;
         tell(context, "the metaserver starts again");
         restart_metaserver(context, run, until)?;
     }
@@ -70,6 +73,20 @@ fn choose(status: &Status, servers: &[ServerId]) -> Result<Vec<ServerId>, Failur
         return Err(Failure { exit: Exit::Refused, words });
     }
     Ok(if servers.is_empty() { running } else { servers.to_vec() })
+}
+
+/// Fails if the metaserver cannot write its state: no key set could move, and its own restart could
+/// not finish.
+fn check_writable(context: &Context, until: Time) -> Result<(), Failure> {
+    let late = || "the metaserver does not answer".to_owned();
+    poll(until, late, || match block_on(context.client.request(ClusterRequest::OwnSpace, ANSWER)) {
+        Ok(ClusterAnswer::OwnSpace(own)) if own.waits => {
+            let words = safety::cannot_write(context.config.is_meta_in_etcd());
+            Err(Failure { exit: Exit::Refused, words })
+        }
+        Ok(ClusterAnswer::Refused(ClusterRefusal::Older)) => Ok(Some(())),
+        answer => accepted(answer).map(|_| Some(())),
+    })
 }
 
 /// Waits until other servers have a copy of all that `server` has. Answers its incarnation.

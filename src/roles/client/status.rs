@@ -16,6 +16,7 @@ use crate::protocol::time::Span;
 use crate::protocol::types::ServerId;
 use crate::protocol::view::SetState;
 use crate::roles::Exit;
+use crate::roles::safety::ETCD_REMEDY;
 
 /// The entry of `server` in a section that lists servers.
 fn of_server<T: Copy>(section: &[(ServerId, T)], server: ServerId) -> Option<T> {
@@ -96,7 +97,7 @@ pub(super) fn table(overview: &Overview, all_sets: bool) -> String {
     }
     text.push_str(&metaservers::table(&overview.metaservers));
     if let Some(own) = &overview.own {
-        text.push_str(&own_line(own));
+        text.push_str(&own_line(own, is_in_etcd(overview)));
     }
     if let Some(certificates) = certificates(overview) {
         text.push_str(&certificates.table());
@@ -174,10 +175,18 @@ fn ending_line(text: &mut String, it: &Ending) {
     }
 }
 
-/// The metaserver's disk, where there is something to see.
-fn own_line(own: &OwnSpace) -> String {
+/// Only a metaserver whose state is in etcd lists the metaservers.
+fn is_in_etcd(overview: &Overview) -> bool {
+    !overview.metaservers.is_empty()
+}
+
+/// A warning about the space for the metaserver's state, if there is one.
+fn own_line(own: &OwnSpace, is_in_etcd: bool) -> String {
     let (share, folder) = (own.space.per_mille() / 10, &own.directory);
     match own.space.level {
+        _ if own.waits && is_in_etcd => {
+            format!("\nmetaserver: etcd is FULL, and no key set can fail over; {ETCD_REMEDY}\n")
+        }
         _ if own.waits => format!(
             "\nmetaserver: its disk is FULL, and no server is replaced until there is room in \
              {folder}\n"
@@ -342,6 +351,7 @@ pub(super) fn json(overview: &Overview) -> Value {
             "space": space_json(&own.space),
             "directory": own.directory,
             "waits_for_room": own.waits,
+            "etcd_full": own.waits && is_in_etcd(overview),
             "certificate": certificates.map(Certificates::metaserver),
         })),
         "metaservers": overview.metaservers.iter().map(metaservers::json).collect::<Vec<Value>>(),

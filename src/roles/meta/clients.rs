@@ -84,20 +84,27 @@ impl ProcessFacts {
 pub struct Gauge {
     pub directory: PathBuf,
     pub thresholds: Thresholds,
-    /// Whether decisions wait for room on the disk.
+    /// Whether decisions wait for space, on the disk or in etcd.
     pub waits: Arc<AtomicBool>,
+    pub is_in_etcd: bool,
+    /// Knows of a full etcd before a write fails.
+    pub standbys: Standbys,
 }
 
 impl Gauge {
+    pub fn is_full(&self) -> bool {
+        self.waits.load(Ordering::Relaxed) || self.standbys.is_etcd_full()
+    }
+
     fn measure(&self) -> OwnSpace {
         let usage = files::usage(&self.directory).unwrap_or_else(|error| {
             tracing::warn!("cannot measure {}: {error}", self.directory.display());
             Usage { used: 0, capacity: u64::MAX }
         });
-        let waits = self.waits.load(Ordering::Relaxed);
+        let waits = self.is_full();
         let level = self.thresholds.level(usage.used, usage.capacity, Level::Ok);
         let Usage { used, capacity } = usage;
-        let level = if waits { Level::Hard } else { level };
+        let level = if waits && !self.is_in_etcd { Level::Hard } else { level };
         let directory = self.directory.display().to_string();
         OwnSpace { space: Space { level, of: Resource::Disk, used, capacity }, directory, waits }
     }

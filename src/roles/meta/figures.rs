@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::backups::Backups;
 use super::certified::Certified;
-use super::clients::Asked;
+use super::clients::{Asked, Gauge};
 use super::standbys::Standbys;
 use crate::metrics::{Sheet, Source};
 use crate::protocol::message::{
@@ -34,6 +34,7 @@ pub struct Cluster {
     /// How often a server fell silent.
     pub silences: Arc<AtomicU64>,
     pub standbys: Standbys,
+    pub own_space: Gauge,
 }
 
 impl Cluster {
@@ -95,6 +96,8 @@ impl Source for Cluster {
         });
         let help = "1 if the metaserver is active, or is registered in etcd as a standby";
         sheet.gauges("metaserver_up", help, metaservers);
+        let help = "1 if the metaserver cannot write its state because its disk or etcd is full";
+        sheet.gauge("metaserver_store_full", help, f64::from(self.own_space.is_full()));
         let Some(overview) = self.ask_overview().await else { return sheet };
         if let Some(settings) = &overview.settings {
             let help = "Version of the cluster settings";
@@ -178,6 +181,9 @@ impl Source for Cluster {
     }
 
     async fn stop_safety(&self) -> Option<Result<(), String>> {
+        if self.own_space.is_full() {
+            return Some(Err(safety::cannot_write(self.own_space.is_in_etcd)));
+        }
         let status = self.status().await.ok_or_else(|| NO_STATUS.to_owned());
         Some(status.and_then(|it| safety::check_stop(&it)))
     }

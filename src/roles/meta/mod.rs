@@ -81,12 +81,14 @@ pub fn run(config: &ClusterConfig, id: Option<u16>) -> Result<()> {
     let (mut clients, control) =
         parts(config, credentials, state.reset_seed()?, settings, records, journal::start(store)?);
     clients.facts.standbys = standbys.clone();
+    clients.facts.own_space.standbys = standbys.clone();
     let cluster = figures::Cluster {
         name: config.name().to_owned(),
         requests: clients.requests.clone(),
         certified: clients.facts.certified.clone(),
         backups: clients.backups.clone(),
         silences: control.silences.clone(),
+        own_space: clients.facts.own_space.clone(),
         standbys,
     };
     probes.activate(config, cluster);
@@ -185,6 +187,8 @@ fn parts(
                 directory: config.meta().state.clone(),
                 thresholds: config.thresholds(),
                 waits: waits.clone(),
+                is_in_etcd: config.is_meta_in_etcd(),
+                standbys: standbys::Standbys::default(),
             },
             certified: certified.clone(),
             endings: endings.clone(),

@@ -22,6 +22,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The standbys' state is unknown once the last successful read is this old.
 const STALE_AFTER: Span = Span::from_millis(5_000);
 
+/// The pause after etcd has refused to report its alarms.
+const ALARM_BACKOFF: Span = Span::from_millis(30_000);
+
 /// The metaservers of this cluster. Clones share the state.
 #[derive(Clone, Default)]
 pub struct Standbys {
@@ -40,6 +43,7 @@ struct Known {
     listed: BTreeMap<u16, String>,
     /// The last successful read of the registry, and its time.
     registered: Option<(Vec<Registration>, Time)>,
+    is_etcd_full: bool,
 }
 
 impl Standbys {
@@ -51,7 +55,12 @@ impl Standbys {
         let listed = listed(config);
         let id = id.filter(|it| listed.contains_key(it)).unwrap_or(1);
         let own = Registration { id, process: std::process::id() };
-        let known = Arc::new(Mutex::new(Known { own: own.clone(), listed, registered: None }));
+        let known = Arc::new(Mutex::new(Known {
+            own: own.clone(),
+            listed,
+            registered: None,
+            is_etcd_full: false,
+        }));
         let (registered, takeover) = mpsc::channel();
         let (shared, config) = (known.clone(), config.clone());
         let etcd = etcd.clone();
@@ -68,6 +77,11 @@ impl Standbys {
             follow(&registry, &config, &shared);
         })?;
         Ok((Standbys { known: Some(known) }, StandingBy { _registered: Some(registered) }))
+    }
+
+    /// Whether etcd reports its NOSPACE alarm. An idle metaserver has no write that could fail.
+    pub fn is_etcd_full(&self) -> bool {
+        self.known.as_ref().is_some_and(|it| lock(it).is_etcd_full)
     }
 
     /// All metaservers, ordered by ID. Only the active metaserver may call this.
@@ -115,9 +129,10 @@ fn stay_registered(registry: &mut Registry, own: &Registration, takeover: &mpsc:
     }
 }
 
-/// Follows the registry, and the `[[standby]]` sections of `cluster.toml`, until the process ends.
+/// Follows the registry, etcd's alarm and the `[[standby]]` sections until the process ends.
 fn follow(registry: &Registry, config: &ClusterConfig, known: &Mutex<Known>) {
     let (mut loaded, mut is_failing) = (None, false);
+    let mut alarm_due = clock::now();
     loop {
         let current = Stamp::of(config.path());
         // An invalid file changes nothing, and `listing` reports it.
@@ -134,6 +149,14 @@ fn follow(registry: &Registry, config: &ClusterConfig, known: &Mutex<Known>) {
         is_failing = outcome.is_err();
         if let Ok(registered) = outcome {
             lock(known).registered = Some((registered, clock::now()));
+            if clock::now() >= alarm_due {
+                let is_full = registry.is_etcd_full().unwrap_or_else(|error| {
+                    tracing::debug!("cannot read etcd's alarms: {error}");
+                    alarm_due = clock::now() + ALARM_BACKOFF;
+                    false
+                });
+                lock(known).is_etcd_full = is_full;
+            }
         }
         thread::sleep(INTERVAL);
     }
@@ -165,6 +188,7 @@ mod tests {
             own: running(2),
             listed: [1, 2, 3].map(|id| (id, format!("meta-{id}:4700"))).into(),
             registered: Some((vec![running(2), running(3), running(4)], read_at)),
+            is_etcd_full: false,
         };
         let states = |now| known.report(now).iter().map(|it| (it.id, it.state)).collect::<Vec<_>>();
         assert_eq!(states(read_at), [(1, Missing), (2, Active), (3, Standby), (4, Standby)]);

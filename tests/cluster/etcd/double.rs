@@ -58,6 +58,8 @@ pub struct Double {
     pub rejections: Option<(Failure, usize)>,
     /// The error that the next transaction returns although it is applied.
     pub failure_after_applying: Option<Failure>,
+    /// Whether the status reports the NOSPACE alarm.
+    pub has_alarm: bool,
     /// Successful lease renewals.
     pub renewals: usize,
 }
@@ -186,6 +188,10 @@ impl Double {
                 self.end_lease(&lease);
                 json!({})
             }
+            "/v3/maintenance/status" if self.has_alarm => {
+                json!({ "errors": ["memberID:1 alarm:NOSPACE "] })
+            }
+            "/v3/maintenance/status" => json!({}),
             other => panic!("a call of {other}"),
         };
         told["header"] = json!({ "revision": (self.revisions.len() - 1).to_string() });

@@ -46,7 +46,7 @@ impl Setup {
         Setup { made: cluster(vec![url]), double }
     }
 
-    fn etcd(&self) -> MutexGuard<'_, Double> {
+    pub fn etcd(&self) -> MutexGuard<'_, Double> {
         self.double.lock().expect("the double has not panicked")
     }
 

@@ -107,3 +107,26 @@ fn a_takeover_keeps_the_backup_time_and_reports_the_missing_metaserver() {
     setup.made.cluster.rewrite(&[&text[..from], &text[to..]].concat()).expect("a valid file");
     until_states(&setup, &["active"]);
 }
+
+#[test]
+fn a_full_etcd_is_reported_before_a_write_fails() {
+    const FULL: &str = "tandem_metaserver_store_full";
+    let mut setup = Setup::new();
+    let port = with_metrics(&mut setup);
+    setup.made.cluster.start_meta().expect("it starts");
+    until_metric(port, FULL, 0.0);
+    setup.etcd().has_alarm = true;
+    until_metric(port, FULL, 1.0);
+
+    let (code, reason) = ask(port, "GET", "/safe-to-stop").expect("an answer");
+    assert!(code == 503 && reason.contains("alarm disarm"), "{code} {reason}");
+    let run = |words: &[&str]| setup.made.cluster.client(ADMIN).args(words).output().expect("runs");
+    let table = String::from_utf8(run(&["status"]).stdout).expect("text");
+    assert!(table.contains("etcd is FULL") && !table.contains("disk is FULL"), "{table}");
+    let restart = run(&["admin", "restart", "--rolling"]);
+    let errors = String::from_utf8_lossy(&restart.stderr);
+    assert!(restart.status.code() == Some(5) && errors.contains("alarm disarm"), "{errors}");
+
+    setup.etcd().has_alarm = false;
+    until_metric(port, FULL, 0.0);
+}
