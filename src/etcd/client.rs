@@ -28,8 +28,9 @@ const AUTHENTICATE: &str = "auth/authenticate";
 pub struct Client {
     http: Http,
     endpoints: Vec<String>,
-    /// The index of the endpoint in use.
-    current: AtomicUsize,
+    /// Counts failovers, and so selects the member in use. Each round visits every endpoint, and
+    /// the next round uses the next address of each.
+    failovers: AtomicUsize,
     /// The etcd user, and the file with its password.
     user: Option<(String, PathBuf)>,
     token: Mutex<Token>,
@@ -55,6 +56,7 @@ enum Latency {
 #[derive(Clone, Copy)]
 struct Attempt<'a> {
     endpoint: &'a str,
+    round: usize,
     timeout_max: Duration,
 }
 
@@ -66,7 +68,7 @@ impl Client {
         Ok(Client {
             http: Http::new(ca, etcd.credentials.clone())?,
             endpoints: etcd.endpoints.clone(),
-            current: AtomicUsize::new(0),
+            failovers: AtomicUsize::new(0),
             user: etcd.user.clone(),
             token: Mutex::new(Token::NotRequested),
             latencies: Mutex::default(),
@@ -81,22 +83,27 @@ impl Client {
         body: &Value,
         timeout_max: Duration,
     ) -> Result<Value, CallError> {
-        let (body, started, members) = (body.to_string(), clock::now(), self.endpoints.len());
-        // A single member gets a second attempt, with the long timeout.
-        let mut attempts_left = members.max(2);
+        let (body, started, endpoints) = (body.to_string(), clock::now(), self.endpoints.len());
+        let (mut attempts, mut unavailable) = (0, None);
         loop {
-            let index = self.current.load(Ordering::Relaxed);
-            let attempt = Attempt { endpoint: &self.endpoints[index], timeout_max };
-            let outcome = self.send_as_user(attempt, method, &body);
-            if !matches!(outcome, Err(CallError::Unavailable(_))) {
-                return outcome;
-            }
+            let turn = self.failovers.load(Ordering::Relaxed);
+            let (endpoint, round) = (&self.endpoints[turn % endpoints], turn / endpoints);
+            let attempt = Attempt { endpoint, round, timeout_max };
+            let error = match self.send_as_user(attempt, method, &body) {
+                Err(error @ CallError::Unavailable(_)) => unavailable.insert(error).clone(),
+                // The refusal is not final while an unavailable member may come back.
+                Err(error @ CallError::MemberRefused(_)) => unavailable.clone().unwrap_or(error),
+                outcome => return outcome,
+            };
             // Another thread may have moved on already.
-            let (next, order) = ((index + 1) % members, Ordering::Relaxed);
-            let _ = self.current.compare_exchange(index, next, order, order);
-            attempts_left -= 1;
-            if attempts_left == 0 || Duration::from(clock::now().since(started)) >= timeout_max {
-                return outcome;
+            let order = Ordering::Relaxed;
+            let _ = self.failovers.compare_exchange(turn, turn + 1, order, order);
+            attempts += 1;
+            // A single member gets a second attempt, with the long timeout.
+            let attempts_max = (endpoints * self.http.rounds()).max(2);
+            let elapsed = Duration::from(clock::now().since(started));
+            if attempts >= attempts_max || elapsed >= timeout_max {
+                return Err(error);
             }
         }
     }
@@ -157,7 +164,7 @@ impl Client {
     /// left quickly, and long after a timeout, so that a slow etcd can finish.
     fn send(
         &self,
-        Attempt { endpoint, timeout_max }: Attempt<'_>,
+        Attempt { endpoint, round, timeout_max }: Attempt<'_>,
         token: Option<&str>,
         method: &'static str,
         body: &str,
@@ -168,7 +175,7 @@ impl Client {
             Some(Latency::TimedOut) => timeout_max,
         };
         let started = clock::now();
-        match self.http.post(&format!("{endpoint}/v3/{method}"), token, body, timeout) {
+        match self.http.post(&format!("{endpoint}/v3/{method}"), round, token, body, timeout) {
             Ok((status, response)) => {
                 let latency = Latency::Measured(clock::now().since(started).into());
                 lock(&self.latencies).insert(method, latency);

@@ -26,6 +26,8 @@ pub enum CallError {
     Full,
     /// The call fails until an operator changes something.
     Refused(String),
+    /// Like `Refused`, but from one member's HTTP server or proxy, so another member may accept it.
+    MemberRefused(String),
     /// The token is missing or no longer valid.
     Unauthenticated(String),
 }
@@ -34,7 +36,7 @@ impl CallError {
     /// Whether a retry can succeed with the same settings and credentials.
     #[must_use]
     pub fn is_transient(&self) -> bool {
-        !matches!(self, CallError::Refused(_))
+        !matches!(self, CallError::Refused(_) | CallError::MemberRefused(_))
     }
 }
 
@@ -43,7 +45,9 @@ impl std::fmt::Display for CallError {
         match self {
             CallError::Unavailable(why) => write!(f, "etcd is unavailable: {why}"),
             CallError::Full => crate::store::journal::JournalError::EtcdFull.fmt(f),
-            CallError::Refused(why) | CallError::Unauthenticated(why) => {
+            CallError::Refused(why)
+            | CallError::MemberRefused(why)
+            | CallError::Unauthenticated(why) => {
                 write!(f, "etcd refused the request: {why}")
             }
         }
@@ -67,13 +71,14 @@ pub fn classify(endpoint: &str, status: u16, body: &[u8]) -> Result<Value, CallE
     Err(match code {
         Some(RESOURCE_EXHAUSTED) if message.contains("space") => CallError::Full,
         Some(RESOURCE_EXHAUSTED) if message.contains("larger than") => CallError::Refused(message),
-        Some(INVALID_ARGUMENT | PERMISSION_DENIED | UNIMPLEMENTED) => CallError::Refused(message),
-        None if message.contains("CommonName") => CallError::Refused(format!(
+        Some(INVALID_ARGUMENT | PERMISSION_DENIED) => CallError::Refused(message),
+        Some(UNIMPLEMENTED) => CallError::MemberRefused(format!("{endpoint}: {message}")),
+        None if message.contains("CommonName") => CallError::MemberRefused(format!(
             "with authentication enabled, its HTTP gateway rejects client certificates that have \
              a common name (CN): issue `certificate` of [etcd] without one ({message})"
         )),
         None if (400..500).contains(&status) && ![408, 429].contains(&status) => {
-            CallError::Refused(format!(
+            CallError::MemberRefused(format!(
                 "{endpoint} returned {message}: check that it is etcd 3.4 or later with the gRPC \
                  gateway enabled"
             ))

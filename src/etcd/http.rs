@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use ureq::Agent;
+use ureq::config::Config;
 use ureq::unversioned::transport::DefaultConnector;
 
 use super::resolver::CachingResolver;
@@ -18,12 +19,19 @@ const RESPONSE_BYTES_MAX: u64 = 64 << 20;
 /// The inode, size and change time of each file; `None` for a missing file.
 type FileVersions = Vec<Option<(u64, u64, i64, i64)>>;
 
-/// A connection pool, which is replaced when a certificate file changes.
+/// A connection pool, which is replaced when a certificate file changes or a new round begins.
 #[derive(Debug)]
 pub struct Http {
     files: TlsFiles,
     resolver: CachingResolver,
-    current: Mutex<(FileVersions, Agent)>,
+    current: Mutex<Pool>,
+}
+
+#[derive(Debug)]
+struct Pool {
+    versions: FileVersions,
+    round: usize,
+    agent: Agent,
 }
 
 #[derive(Debug)]
@@ -36,20 +44,31 @@ impl Http {
     /// # Errors
     /// A certificate or key file cannot be used.
     pub fn new(ca: PathBuf, own: Option<CredentialFiles>) -> Result<Http, String> {
-        let (files, resolver) = (TlsFiles { ca, own }, CachingResolver::new());
-        let current = Mutex::new((files.versions(), files.agent(&resolver)?));
-        Ok(Http { files, resolver, current })
+        Http::with_resolver(TlsFiles { ca, own }, CachingResolver::new())
     }
 
-    /// Posts JSON, and returns the status and body of the response.
+    fn with_resolver(files: TlsFiles, resolver: CachingResolver) -> Result<Http, String> {
+        let versions = files.versions();
+        let agent = agent(files.config()?, resolver.clone());
+        Ok(Http { files, resolver, current: Mutex::new(Pool { versions, round: 0, agent }) })
+    }
+
+    /// The number of rounds that try every known address of every host.
+    pub fn rounds(&self) -> usize {
+        self.resolver.addresses_max().max(1)
+    }
+
+    /// Posts JSON, and returns the status and body of the response. Each new `round` prefers the
+    /// next address of a host that has several.
     pub fn post(
         &self,
         url: &str,
+        round: usize,
         token: Option<&str>,
         body: &str,
         timeout: Duration,
     ) -> Result<(u16, Vec<u8>), ureq::Error> {
-        let request = self.agent().post(url).config().timeout_global(Some(timeout)).build();
+        let request = self.agent(round).post(url).config().timeout_global(Some(timeout)).build();
         let mut request = request.content_type("application/json");
         if let Some(token) = token {
             request = request.header("Authorization", token);
@@ -59,22 +78,31 @@ impl Http {
         Ok((response.status().as_u16(), body))
     }
 
-    fn agent(&self) -> Agent {
+    fn agent(&self, round: usize) -> Agent {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        if round > current.round {
+            // Pooled connections lead to the addresses of the last round.
+            current.round = round;
+            current.agent = agent(current.agent.config().clone(), self.resolver.rotated(round));
+        }
         let versions = self.files.versions();
-        if versions != current.0 {
-            current.0 = versions;
-            match self.files.agent(&self.resolver) {
-                Ok(agent) => {
+        if versions != current.versions {
+            current.versions = versions;
+            match self.files.config() {
+                Ok(config) => {
                     tracing::info!("reloaded the certificates for etcd");
-                    current.1 = agent;
+                    current.agent = agent(config, self.resolver.rotated(current.round));
                 }
                 // A renewal may have replaced only one of the files so far.
                 Err(error) => tracing::warn!("keeping the loaded certificates for etcd: {error}"),
             }
         }
-        current.1.clone()
+        current.agent.clone()
     }
+}
+
+fn agent(config: Config, resolver: CachingResolver) -> Agent {
+    Agent::with_parts(config, DefaultConnector::new(), resolver)
 }
 
 impl TlsFiles {
@@ -88,21 +116,63 @@ impl TlsFiles {
         found.map(|it| it.map(|it| (it.ino(), it.size(), it.ctime(), it.ctime_nsec()))).collect()
     }
 
-    fn agent(&self, resolver: &CachingResolver) -> Result<Agent, String> {
+    fn config(&self) -> Result<Config, String> {
         // Every request sets its own timeout.
-        let config = net::https::caller(&self.ca, self.own(), Duration::ZERO)?.config().clone();
-        Ok(Agent::with_parts(config, DefaultConnector::new(), resolver.clone()))
+        Ok(net::https::caller(&self.ca, self.own(), Duration::ZERO)?.config().clone())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a renewed certificate is used, and a half-finished renewal changes nothing.
-    //! Method: replace the certificate and then its key, and inspect the agent after each step.
+    //! Goal: a renewed certificate is used, and a half-finished renewal changes nothing. Each
+    //! round reaches the next address of a name.
+    //! Method: replace the certificate and then its key, and inspect the agent after each step. A
+    //! name for three local listeners.
 
-    use std::fs;
+    use std::io::{BufRead as _, BufReader, Write as _};
+    use std::net::{SocketAddr, TcpListener};
+    use std::sync::OnceLock;
+    use std::{fs, thread};
 
     use super::*;
+
+    /// Responds to every request with `status`, and keeps connections open.
+    fn member(status: u16) -> SocketAddr {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let address = listener.local_addr().expect("an address");
+        let response = format!("HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n");
+        thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+                for _ in lines.filter(String::is_empty) {
+                    (&stream).write_all(response.as_bytes()).expect("the client waits");
+                }
+            }
+        });
+        address
+    }
+
+    #[test]
+    fn each_round_reaches_the_next_address_of_a_name() {
+        static ADDRESSES: OnceLock<[SocketAddr; 3]> = OnceLock::new();
+        let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let first = silent.local_addr().expect("an address");
+        ADDRESSES.get_or_init(|| [first, member(404), member(200)]);
+        let resolver = CachingResolver::with_lookup(|_| Ok(ADDRESSES.wait().to_vec()));
+        let ca = tempfile::NamedTempFile::new().expect("a file");
+        let issued = rcgen::generate_simple_self_signed(["ca".to_owned()]).expect("a certificate");
+        fs::write(&ca, issued.cert.pem()).expect("a file");
+        let files = TlsFiles { ca: ca.path().to_owned(), own: None };
+        let http = Http::with_resolver(files, resolver).expect("usable files");
+        let status = |round, millis| {
+            let timeout = Duration::from_millis(millis);
+            http.post("http://etcd.test:2379/", round, None, "", timeout).map(|it| it.0).ok()
+        };
+        assert_eq!(status(0, 100), None);
+        assert_eq!(status(1, 60_000), Some(404));
+        assert_eq!(status(2, 60_000), Some(200));
+        assert_eq!(http.rounds(), 3);
+    }
 
     #[test]
     fn a_renewed_certificate_is_used_once_its_key_matches() {
@@ -120,7 +190,7 @@ mod tests {
         let own = CredentialFiles { certificate: certificate.clone(), key: key.clone() };
         let http = Http::new(ca, Some(own)).expect("usable files");
         let in_use = || {
-            let agent = http.agent();
+            let agent = http.agent(0);
             agent.config().tls_config().client_cert().expect("one").certs()[0].der().to_vec()
         };
 

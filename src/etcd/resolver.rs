@@ -29,6 +29,8 @@ pub struct CachingResolver {
     cache: Arc<(Mutex<BTreeMap<String, Entry>>, Condvar)>,
     lookup: Lookup,
     ttl: Span,
+    /// How far this clone rotates the addresses of a host.
+    rotation: usize,
 }
 
 #[derive(Debug, Default)]
@@ -42,8 +44,22 @@ struct Entry {
 
 impl CachingResolver {
     pub fn new() -> CachingResolver {
-        let lookup: Lookup = |host| host.to_socket_addrs().map(Iterator::collect);
-        CachingResolver { cache: Arc::default(), lookup, ttl: TTL }
+        CachingResolver::with_lookup(|host| host.to_socket_addrs().map(Iterator::collect))
+    }
+
+    pub fn with_lookup(lookup: Lookup) -> CachingResolver {
+        CachingResolver { cache: Arc::default(), lookup, ttl: TTL, rotation: 0 }
+    }
+
+    /// A clone that returns the address at `rotation`, modulo their number, first.
+    pub fn rotated(&self, rotation: usize) -> CachingResolver {
+        CachingResolver { rotation, ..self.clone() }
+    }
+
+    /// The largest number of addresses that a host has.
+    pub fn addresses_max(&self) -> usize {
+        let entries = self.cache.0.lock().unwrap_or_else(PoisonError::into_inner);
+        entries.values().map(|it| it.addresses.len()).max().unwrap_or(0)
     }
 
     /// Blocks, for at most `timeout`, only if `host` has never been resolved.
@@ -68,7 +84,9 @@ impl CachingResolver {
             let reason = entry.error.as_deref().unwrap_or("the DNS lookup timed out");
             return Err(io::Error::other(reason.to_owned()));
         }
-        Ok(entry.addresses.clone())
+        let mut addresses = entry.addresses.clone();
+        addresses.rotate_left(self.rotation % entry.addresses.len());
+        Ok(addresses)
     }
 
     fn refresh(&self, host: String) {
@@ -77,7 +95,12 @@ impl CachingResolver {
         let mut entries = entries.lock().unwrap_or_else(PoisonError::into_inner);
         let entry = entries.entry(host).or_default();
         match found {
-            Ok(addresses) => entry.addresses = addresses,
+            Ok(mut addresses) => {
+                // Name servers shuffle their answers, but a rotation needs a stable order.
+                let position = |new: &SocketAddr| entry.addresses.iter().position(|it| it == new);
+                addresses.sort_by_key(|it| position(it).unwrap_or(usize::MAX));
+                entry.addresses = addresses;
+            }
             Err(error) => entry.error = Some(error.to_string()),
         }
         (entry.pending, entry.finished) = (false, Some(clock::now()));
@@ -124,7 +147,7 @@ mod tests {
                 thread::park();
             },
         };
-        let resolver = CachingResolver { cache: Arc::default(), lookup, ttl: Span::ZERO };
+        let resolver = CachingResolver { ttl: Span::ZERO, ..CachingResolver::with_lookup(lookup) };
         let resolve = || resolver.addresses("etcd.test:2379", Duration::from_secs(60));
         while LOOKUPS.load(SeqCst) < 3 {
             assert_eq!(resolve().expect("an address"), [address]);
