@@ -5,12 +5,15 @@
 //! which the key was created is the number of the term. Every write of rows is conditioned on the
 //! key's value, which names the lease, so a metaserver that was paused can write nothing once
 //! another one is active. The number alone would not do: a restored etcd reuses revisions.
+//!
+//! A lease can outlive its key, which an operator or a snapshot restore may remove. So the active
+//! metaserver also reads the key regularly, and ends its term if the key is no longer its own.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::Duration;
 
-use super::api::{Api, Condition, Put, Transacted};
+use super::api::{Api, Condition, Put, Stored, Transacted};
 use super::backoff::Backoff;
 use super::error::CallError;
 use crate::clock;
@@ -21,6 +24,9 @@ const LEASE_SECONDS: u64 = 2;
 
 /// Pause between two looks at the active metaserver.
 const LOOK: Duration = Duration::from_millis(100);
+
+/// Pause between two checks of the active metaserver's own key.
+const KEY_CHECK: Duration = Duration::from_millis(500);
 
 /// A metaserver that cannot renew its lease, or read or write its rows, for this long gives up its
 /// term, so that servers look for another one. An etcd leader election takes less time.
@@ -104,6 +110,30 @@ impl Term {
         }
     }
 
+    /// Ends the term once its key is deleted or replaced. The check has its own thread, because a
+    /// slow read must not delay a lease renewal.
+    fn watch_key(&self) -> Result<(), CallError> {
+        let (lease, api) = (Arc::downgrade(&self.lease), self.lease.api.clone());
+        let (key, value) = (self.key.clone(), self.value.clone());
+        spawn("term", move || {
+            let is_own = |it: &Stored| it.key == key.as_bytes() && it.value == value.as_bytes();
+            while lease.upgrade().is_some_and(|it| !it.has_ended()) {
+                match api.read(&key) {
+                    Ok(found) if found.iter().any(is_own) => thread::sleep(KEY_CHECK),
+                    Ok(_) => {
+                        let Some(lease) = lease.upgrade() else { return };
+                        lease.end("its key in etcd has expired, or was deleted or replaced".into());
+                    }
+                    // Lease renewals report an outage, and end the term if it lasts.
+                    Err(error) => {
+                        tracing::debug!("cannot check the key {key}: {error}");
+                        thread::sleep(KEY_CHECK);
+                    }
+                }
+            }
+        })
+    }
+
     /// Whether this process knows that its term is over.
     pub fn has_ended(&self) -> bool {
         self.lease.has_ended()
@@ -136,11 +166,9 @@ impl Lease {
     fn grant(api: &Arc<Api>) -> Result<Arc<Lease>, CallError> {
         let (id, ttl) = api.grant(LEASE_SECONDS)?;
         let lease = Arc::new(Lease { api: api.clone(), id, end: Mutex::new(End::Open(None)) });
-        let (weak, renewer) = (Arc::downgrade(&lease), thread::Builder::new());
-        match renewer.name("lease".to_owned()).spawn(move || Lease::renew(&weak, ttl / 4)) {
-            Ok(_) => Ok(lease),
-            Err(error) => Err(CallError::Unavailable(format!("cannot start a thread: {error}"))),
-        }
+        let weak = Arc::downgrade(&lease);
+        spawn("lease", move || Lease::renew(&weak, ttl / 4))?;
+        Ok(lease)
     }
 
     fn renew(lease: &Weak<Lease>, interval: Duration) {
@@ -195,5 +223,14 @@ fn try_begin(api: &Arc<Api>, key: &str, name: &str) -> Result<Result<Term, Strin
             found => return Ok(Err(found.map(|it| active(&it.value)).unwrap_or_default())),
         },
     };
-    Ok(Ok(Term { lease, key: key.to_owned(), value, number }))
+    let term = Term { lease, key: key.to_owned(), value, number };
+    term.watch_key()?;
+    Ok(Ok(term))
+}
+
+fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<(), CallError> {
+    match thread::Builder::new().name(name.to_owned()).spawn(body) {
+        Ok(_) => Ok(()),
+        Err(error) => Err(CallError::Unavailable(format!("cannot start a thread: {error}"))),
+    }
 }
