@@ -23,11 +23,10 @@ use std::time::Duration;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches};
 
-use crate::config::ClusterConfig;
 use crate::protocol::types::ServerId;
+use crate::roles::startup::{self, keep, with_config};
 use crate::roles::{
-    Exit, client, finish_logs, inherited, log_panics, meta, place, say, server, start_logs,
-    start_wanted_logs,
+    Exit, client, finish_logs, inherited, log_panics, meta, place, say, server, start_wanted_logs,
 };
 use arguments::Arguments;
 use meaning::Invocation;
@@ -44,15 +43,11 @@ pub fn run() -> ExitCode {
     // clap prints usage errors in its own way and ends the process with code 2.
     let invocation = understand(std::env::args_os()).unwrap_or_else(|error| error.exit());
     let exit = match invocation {
-        Invocation::Meta { config, id, own } => {
-            serve(&config, |config| meta::run(&place::of_meta(config, id, &own)?, id))
-        }
+        Invocation::Meta { config, id, own } => startup::metaserver(&config, id, &own),
         Invocation::Rebuild { config, own, wait, without, format } => {
             rebuild(&config, &own, wait, &without, format)
         }
-        Invocation::Server { config, id, own } => {
-            serve(&config, |config| server::run(&place::of_server(config, id, &own)?, id))
-        }
+        Invocation::Server { config, id, own } => startup::server(&config, id, &own),
         Invocation::Export { config, id, state, prefix, format } => {
             export(&config, id, state, &prefix, format)
         }
@@ -113,16 +108,6 @@ fn understand(arguments: impl Iterator<Item = OsString>) -> Result<Invocation, c
     Invocation::new(Arguments::from_arg_matches(&matches)?).map_err(refused)
 }
 
-fn with_config(path: &Path, then: impl FnOnce(&ClusterConfig) -> Exit) -> Exit {
-    match ClusterConfig::load(path) {
-        Ok(config) => then(&config),
-        Err(error) => {
-            say(format_args!("tandem: {error}"));
-            Exit::Usage
-        }
-    }
-}
-
 /// Rebuilds the lost state of a metaserver.
 fn rebuild(
     path: &Path,
@@ -162,22 +147,4 @@ fn export(
             Exit::Usage
         }
     }
-}
-
-/// Runs a role that serves until it is stopped.
-fn serve(path: &Path, role: impl FnOnce(&ClusterConfig) -> anyhow::Result<()>) -> Exit {
-    keep(path, |config| role(config).map(|()| Exit::Done))
-}
-
-/// Runs what logs and keeps state of its own.
-fn keep(path: &Path, role: impl FnOnce(&ClusterConfig) -> anyhow::Result<Exit>) -> Exit {
-    start_logs();
-    with_config(path, |config| {
-        config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
-        let prepared = inherited::prepare_to_keep().map_err(anyhow::Error::msg);
-        prepared.and_then(|()| role(config)).unwrap_or_else(|error| {
-            say(format_args!("tandem: {error:#}"));
-            Exit::Unavailable
-        })
-    })
 }

@@ -17,6 +17,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::OnceLock;
 
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
@@ -46,6 +47,11 @@ const RESTARTED: &str = "TANDEM_RESTARTED";
 /// The longest answer to `--version` that is read.
 const VERSION_BYTES_MAX: u64 = 256;
 
+type ConfigCheck = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
+
+/// See `set_config_check`.
+static CONFIG_CHECK: OnceLock<ConfigCheck> = OnceLock::new();
+
 /// The file in the state directory that has the output of a started server.
 #[must_use]
 pub fn log_in(state: &Path) -> PathBuf {
@@ -59,11 +65,24 @@ pub fn remember_program() {
     let _ = spawner::own_program();
 }
 
-/// The version of the program that `start_over` would run.
+/// Sets how `check_restart` checks the configuration that a restart would load. The first call
+/// counts.
+pub fn set_config_check(check: impl Fn() -> Result<(), String> + Send + Sync + 'static) {
+    CONFIG_CHECK.get_or_init(|| Box::new(check));
+}
+
+/// Checks that this process would survive `start_over`, and returns the version that it would run.
 ///
 /// # Errors
-/// It does not run.
-pub fn next_version() -> io::Result<String> {
+/// The configuration is invalid, or the program does not run. The message says which.
+pub fn check_restart() -> Result<String, String> {
+    if let Some(check) = CONFIG_CHECK.get() {
+        check().map_err(|error| format!("its configuration is invalid: {error}"))?;
+    }
+    next_version().map_err(|error| format!("its program cannot be run: {error}"))
+}
+
+fn next_version() -> io::Result<String> {
     let mut command = Command::new(spawner::own_program()?);
     command.arg("--version").stdin(Stdio::null()).stderr(Stdio::null()).stdout(Stdio::piped());
     let mut child = command.spawn()?;

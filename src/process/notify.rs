@@ -12,6 +12,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 /// Variables that a manager sets for its services. They mean nothing to the processes that those
@@ -24,14 +25,27 @@ const WATCHDOG_OF: &str = "WATCHDOG_PID";
 /// How long to wait until a manager has room for a message that is sent only once.
 const PATIENCE: Duration = Duration::from_secs(1);
 
+/// How often `alive_during` feeds the watchdog.
+const ALIVE_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Reports that the process is ready.
 pub fn ready() {
     tell("READY=1");
 }
 
-/// Feeds the watchdog of a process that only waits.
-pub fn alive() {
-    tell("WATCHDOG=1");
+/// Feeds the watchdog of a process that only waits, until `wait` returns.
+///
+/// # Errors
+/// A thread cannot be started.
+pub fn alive_during<T>(wait: impl FnOnce() -> T) -> std::io::Result<T> {
+    let (_waiting, done) = mpsc::channel::<()>();
+    std::thread::Builder::new().name("watchdog".to_owned()).spawn(move || {
+        tell("WATCHDOG=1");
+        while done.recv_timeout(ALIVE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            tell("WATCHDOG=1");
+        }
+    })?;
+    Ok(wait())
 }
 
 /// Reports that the process stops on purpose.

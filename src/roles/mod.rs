@@ -9,6 +9,7 @@ mod own_address;
 pub mod place;
 mod safety;
 pub mod server;
+pub mod startup;
 
 pub use logs::{finish_logs, log_panics, say, start_logs, start_wanted_logs};
 

@@ -9,9 +9,10 @@ use std::fs;
 use std::path::Path;
 use std::process::Output;
 
-use tandem::client::{Client, block_on};
+use tandem::client::{Client, ClientOptions, block_on};
+use tandem::protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest};
 use tandem::protocol::meta::ServerState;
-use tandem::protocol::types::{Incarnation, ServerId};
+use tandem::protocol::types::{Incarnation, Member, ServerId};
 use tandem_local::{ADMIN, Load, Plan, Role, status};
 
 use super::loopback::{WHOLE, client, until_progress, until_whole};
@@ -152,4 +153,33 @@ fn a_server_whose_next_program_does_not_run_goes_on() {
     assert_eq!(incarnation(&client, ServerId(1)), before);
     let refused = restart(&made, &["7"]);
     assert_eq!(refused.status.code(), Some(5), "there is no such server: {refused:?}");
+}
+
+#[test]
+fn a_restart_with_an_invalid_file_is_refused() {
+    let made = TestCluster::start(&Plan { spawn: false, ..Plan::default() });
+    let options = ClientOptions::from_config(made.cluster.config(), ADMIN).expect("it is listed");
+    let admin = Client::connect(options).expect("a client");
+    let servers = until_whole(&admin).servers;
+    let ask = |request| block_on(admin.request(request, WHOLE)).expect("a response");
+    let path = made.cluster.config().path();
+    let valid = fs::read_to_string(path).expect("the file");
+    fs::write(path, format!("{valid}\n[acces]\n")).expect("the file");
+
+    let member = Member { server: servers[0].id, incarnation: servers[0].incarnation };
+    assert_eq!(ask(ClusterRequest::Restart { member }), ClusterAnswer::Noted);
+    let running = ask(ClusterRequest::RestartSelf { run: None });
+    let ClusterAnswer::Runs { run } = running else { panic!("{running:?}") };
+    let refused = ask(ClusterRequest::RestartSelf { run: Some(run) });
+    assert_eq!(refused, ClusterAnswer::Refused(ClusterRefusal::NoProgram));
+    for name in ["meta".to_owned(), format!("server-{}", member.server.0)] {
+        let log = made.cluster.directory().join(format!("logs/{name}.log"));
+        wait::until("the cause in the log", WHOLE, || {
+            let text = fs::read_to_string(&log).map_err(|error| error.to_string())?;
+            let is_cause = |it: &str| it.contains("asked to start over") && it.contains("acces:");
+            if text.lines().any(is_cause) { Ok(()) } else { Err(text) }
+        });
+    }
+    assert_eq!(incarnation(&admin, member.server), Ok(member.incarnation));
+    assert_eq!(ask(ClusterRequest::RestartSelf { run: None }), running);
 }

@@ -206,7 +206,7 @@ pub enum ClusterRefusal {
         set: KeySet,
         server: ServerId,
     },
-    /// The program in this one's place does not run.
+    /// The program in this one's place does not run, or its configuration is invalid.
     NoProgram,
     /// This server cannot be removed yet.
     Holds {

@@ -135,7 +135,8 @@ fn refused(refusal: ClusterRefusal) -> String {
         }
         ClusterRefusal::Settings(error) => error.to_string(),
         ClusterRefusal::NoProgram => {
-            "the program file in its place does not run; it goes on as it is, and its log says more"
+            "the program file in its place does not run, or its cluster.toml is invalid; it keeps \
+             running, and its log names the cause"
                 .to_owned()
         }
         ClusterRefusal::Alive(member) => format!(

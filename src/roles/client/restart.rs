@@ -156,7 +156,7 @@ fn restart_server(context: &Context, member: Member, until: Time) -> Result<(), 
     let stays = || {
         format!(
             "server {server} goes on as it is; its log says why. The program in its place may not \
-             run"
+             run, or its cluster.toml may be invalid"
         )
     };
     let mut is_asked = false;

@@ -3,7 +3,6 @@
 //! The command `admin restart` restarts one process after the other. Each request names the process
 //! that it means, so that none restarts twice.
 
-use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -21,7 +20,7 @@ use crate::protocol::message::{
 };
 use crate::protocol::types::{Member, WorkerId};
 
-/// How long the next program may take to tell its version.
+/// The timeout for checking the next program and the configuration.
 const VERSION_WITHIN: Duration = Duration::from_secs(5);
 
 /// Answers requests for restarts.
@@ -71,7 +70,7 @@ impl Restarts {
 
 /// Tries the next program, while the metaserver goes on with its work. The client may be gone.
 async fn start_over(run: u64, reply: Reply, due: Rc<Notify>) {
-    if has_program().await {
+    if can_restart().await {
         let _ = reply.send(ClusterAnswer::Runs { run });
         due.notify_one();
     } else {
@@ -79,21 +78,18 @@ async fn start_over(run: u64, reply: Reply, due: Rc<Notify>) {
     }
 }
 
-/// Whether the program in this one's place runs. A metaserver that cannot start over stays.
-async fn has_program() -> bool {
+/// Whether the program runs and the configuration is valid. Otherwise the metaserver keeps running.
+async fn can_restart() -> bool {
     let (tell, told) = oneshot::channel();
-    std::thread::spawn(move || tell.send(process::next_version()));
+    std::thread::spawn(move || tell.send(process::check_restart()));
     let told = timeout(VERSION_WITHIN, told).await.ok().and_then(Result::ok);
-    match told.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into())) {
+    match told.unwrap_or_else(|| Err("checking its program and configuration timed out".into())) {
         Ok(version) => {
             tracing::info!(%version, "asked to start over");
             true
         }
         Err(error) => {
-            tracing::error!(
-                "asked to start over, and goes on as it is, because its program cannot be run: \
-                 {error}"
-            );
+            tracing::error!("asked to start over, and goes on as it is, because {error}");
             false
         }
     }

@@ -3,7 +3,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
@@ -16,8 +15,6 @@ use crate::protocol::meta::durable::MetaRecord;
 use crate::store::durable::log;
 use crate::store::journal::{Journal, JournalError, release_reserve};
 use crate::store::rows::MetaStore;
-
-const WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The pause after etcd has refused a metaserver that must keep running.
 const REFUSED_RETRY: Duration = Duration::from_secs(1);
@@ -49,7 +46,8 @@ impl Rows {
             return Ok(Rows { state, store: Box::new(journal), records, term: None });
         }
         let state = StateDir::lock(path)?;
-        let rows = feeding_watchdog(|| open_in_etcd(config))??;
+        // Calls to etcd have timeouts, but together they can outlast the watchdog's interval.
+        let rows = notify::alive_during(|| open_in_etcd(config))??;
         let (term, records) = (rows.term(), rows.records());
         if records.is_empty() && Journal::is_in(path) {
             term.resign();
@@ -97,19 +95,6 @@ fn open_in_etcd(config: &ClusterConfig) -> Result<EtcdRows, JournalError> {
             outcome => return outcome,
         }
     }
-}
-
-/// Feeds the service manager's watchdog during `wait`, whose calls to etcd all have timeouts but
-/// can together outlast the watchdog's interval.
-fn feeding_watchdog<T>(wait: impl FnOnce() -> T) -> Result<T> {
-    let (_waiting, done) = mpsc::channel::<()>();
-    thread::Builder::new().name("watchdog".to_owned()).spawn(move || {
-        notify::alive();
-        while done.recv_timeout(WATCHDOG_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-            notify::alive();
-        }
-    })?;
-    Ok(wait())
 }
 
 /// Reports to people and to the service manager while another metaserver is active.

@@ -100,9 +100,9 @@ pub(super) enum Report {
     /// A signal asks to stop.
     StopAsked,
     /// The metaserver asks the process to start over. The program in its place has this version, or
-    /// does not run.
+    /// the restart is refused for this reason.
     StartOverAsked {
-        version: std::io::Result<String>,
+        version: Result<String, String>,
     },
     Failed {
         worker: WorkerId,
@@ -304,10 +304,9 @@ impl Main {
                 notify::status("hands over, and starts again");
                 self.workers.stop();
             }
-            Report::StartOverAsked { version: Err(error) } => tracing::error!(
-                "asked to start over, and goes on as it is, because its program cannot be run: \
-                 {error}"
-            ),
+            Report::StartOverAsked { version: Err(error) } => {
+                tracing::error!("asked to start over, and goes on as it is, because {error}");
+            }
             Report::Failed { worker, error } => {
                 return Err(error.context(format!("worker {} of server {}", worker.0, self.id.0)));
             }

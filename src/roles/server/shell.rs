@@ -174,13 +174,12 @@ impl ServerShell {
         self.engine.tend_checkpoint(machine);
     }
 
-    /// Looks on a thread of its own whether the program in this one's place runs, and has the main
-    /// thread start over.
+    /// Checks the program and the configuration on a new thread, and reports to the main thread.
     pub fn prepare_to_start_over(&self) {
         let reports = self.reports.clone();
         std::thread::spawn(move || {
             // The main thread is gone only when the process ends.
-            let _ = reports.send(Report::StartOverAsked { version: process::next_version() });
+            let _ = reports.send(Report::StartOverAsked { version: process::check_restart() });
         });
     }
 

@@ -60,6 +60,8 @@ pub struct Double {
     pub failure_after_applying: Option<Failure>,
     /// Whether the status reports the NOSPACE alarm.
     pub has_alarm: bool,
+    /// Responds with 404, like a member without the gateway.
+    pub has_no_gateway: bool,
     /// Successful lease renewals.
     pub renewals: usize,
 }
@@ -92,6 +94,12 @@ impl Double {
         self.tokens_restored = self.tokens.len();
         // As after any restart of etcd, leases get more time.
         self.leases.values_mut().for_each(|end| *end += Span::from_millis(2_000));
+    }
+
+    /// Deletes the keys that end with `suffix`. Their leases stay.
+    pub fn delete(&mut self, suffix: &str) {
+        let name = |key: &str| STANDARD.decode(key).expect("base64");
+        self.change(|keys, _| keys.retain(|key, _| !name(key).ends_with(suffix.as_bytes())));
     }
 
     pub fn expire_tokens(&mut self) {
@@ -276,6 +284,13 @@ fn serve(caller: &TcpStream, double: &Mutex<Double>) {
         let asked = serde_json::from_slice(&body).expect("JSON");
         let mut state = double.lock().expect("no test fails with it");
         if token.parse().is_ok_and(|it: usize| it < state.tokens_restored) {
+            continue;
+        }
+        if state.has_no_gateway {
+            let (mut writer, head) =
+                (caller, "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n");
+            // The next read notices a closed connection.
+            let _ = writer.write_all(head.as_bytes());
             continue;
         }
         let answer = state.answer(&token, &path, &asked);

@@ -6,7 +6,7 @@
 
 use std::net::TcpListener;
 use std::os::unix::net::UnixDatagram;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::time::Duration;
 
 use tandem::etcd::{EtcdRows, News};
@@ -227,5 +227,74 @@ fn a_metaserver_that_steps_down_retries_while_its_password_is_unusable() {
     setup.etcd().end_leases();
     until_logged("cannot use etcd yet", 1);
     std::fs::write(&password, PASSWORD).expect("a password file");
+    until_logged("metaserver starts", 2);
+}
+
+#[test]
+fn a_member_without_the_gateway_is_skipped() {
+    let ((refusing, first), (url, double)) = (Double::start(), Double::start());
+    first.lock().expect("no panic").has_no_gateway = true;
+    let setup = Setup { made: cluster(vec![url, refusing]), double };
+    // One member is overloaded and the other refuses, which together is a transient error.
+    setup.etcd().rejections = Some((OVERLOADED, 2));
+    let mut rows = setup.open();
+    setup.etcd().rejections = Some((OVERLOADED, 1));
+    rows.commit(&[row(1)]).expect("a write after a failover");
+    assert_eq!(setup.stored(&rows), [row(1)]);
+
+    setup.etcd().has_no_gateway = true;
+    let opened = EtcdRows::open(setup.made.cluster.config(), "a test", |_| false);
+    let error = opened.expect_err("every member refuses").to_string();
+    assert!(error.contains("gateway enabled"), "{error}");
+}
+
+#[test]
+fn an_idle_term_ends_when_its_key_is_deleted() {
+    let setup = Setup::new();
+    let rows = setup.open();
+    let (sender, ended) = mpsc::channel();
+    rows.term().on_end(Box::new(move |reason| drop(sender.send(reason))));
+    let revision = setup.etcd().revision();
+    setup.until_renewed();
+    setup.etcd().delete("/active");
+    let reason = ended.recv_timeout(WHOLE).expect("the term ends");
+    assert!(reason.contains("deleted"), "{reason}");
+    assert_eq!(setup.etcd().revision(), revision + 1, "only the deletion is a write");
+}
+
+#[test]
+fn a_metaserver_that_steps_down_waits_for_a_valid_file() {
+    let mut setup = Setup::new();
+    let log = setup.made.cluster.directory().join("logs/meta.log");
+    let until_logged = |words: &str, times: usize| {
+        wait::until(words, WHOLE, || {
+            let text = std::fs::read_to_string(&log).map_err(|error| error.to_string())?;
+            if text.matches(words).count() == times { Ok(()) } else { Err(text) }
+        });
+    };
+    let folder = tempfile::tempdir().expect("a folder");
+    let socket = folder.path().join("notify");
+    let environment = vec![("NOTIFY_SOCKET".to_owned(), socket.clone().into())];
+    setup.made.cluster.set_environment(environment);
+    setup.made.cluster.start_metaserver(1, None).expect("it starts");
+    until_logged("metaserver starts", 1);
+    let path = setup.made.cluster.config().path().to_owned();
+    let valid = std::fs::read_to_string(&path).expect("the file");
+    let error = format!("waiting for a valid configuration: {}", path.display());
+    std::fs::write(&path, format!("{valid}\n[acces]\n")).expect("the file");
+    setup.etcd().end_leases();
+    until_logged(&error, 1);
+
+    let manager = UnixDatagram::bind(&socket).expect("a socket");
+    manager.set_read_timeout(Some(WHOLE)).expect("a timeout");
+    let mut message = [0; 64];
+    loop {
+        let length = manager.recv(&mut message).expect("a message");
+        if &message[..length] == b"WATCHDOG=1" {
+            break;
+        }
+    }
+    until_logged(&error, 1);
+    std::fs::write(&path, valid).expect("the file");
     until_logged("metaserver starts", 2);
 }
