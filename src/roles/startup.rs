@@ -9,6 +9,8 @@ use anyhow::{Result, ensure};
 
 use super::{Exit, inherited, meta, place, say, server, start_logs};
 use crate::config::ClusterConfig;
+use crate::identity::Identity;
+use crate::net::Credentials;
 use crate::process::{self, notify};
 use crate::protocol::types::ServerId;
 
@@ -25,6 +27,7 @@ pub fn metaserver(path: &Path, id: Option<u16>, own: &place::Own) -> Exit {
     let load = move || {
         let config = ClusterConfig::load(&file)?;
         place::of_meta(&config, id, &own)?;
+        check_credentials(&config, &config.meta_identity())?;
         Ok(config)
     };
     check_before_restart(load.clone());
@@ -52,6 +55,7 @@ pub fn server(path: &Path, id: ServerId, own: &place::Own) -> Exit {
     check_before_restart(move || {
         let config = ClusterConfig::load(&file)?;
         ensure!(config.server(id).is_some(), "{} lists no server {}", file.display(), id.0);
+        check_credentials(&config, &config.server_identity(id))?;
         place::of_server(&config, id, &own)
     });
     keep(path, run)
@@ -85,6 +89,13 @@ fn run_logged(
         say(format_args!("tandem: {error:#}"));
         Exit::Unavailable
     })
+}
+
+/// A running process tolerates a half-finished certificate renewal, but a new one cannot start.
+fn check_credentials(config: &ClusterConfig, identity: &Identity) -> Result<()> {
+    let files = config.credential_files(identity);
+    Credentials::load(&config.ca_file(), &files.certificate, &files.key)?;
+    Ok(())
 }
 
 fn check_before_restart(load: impl Fn() -> Result<ClusterConfig> + Send + Sync + 'static) {

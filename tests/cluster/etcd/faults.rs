@@ -295,6 +295,14 @@ fn a_metaserver_that_steps_down_waits_for_a_valid_file() {
         }
     }
     until_logged(&error, 1);
-    std::fs::write(&path, valid).expect("the file");
+    // The file is repaired while a certificate renewal is half done.
+    let config = setup.made.cluster.config();
+    let key = config.credential_files(&config.meta_identity()).key;
+    let valid_key = std::fs::read(&key).expect("the key");
+    std::fs::write(&key, "").expect("the key");
+    let next = path.with_extension("next");
+    std::fs::write(&next, valid).and_then(|()| std::fs::rename(next, &path)).expect("the file");
+    until_logged("waiting for a valid configuration", 2);
+    std::fs::write(&key, valid_key).expect("the key");
     until_logged("metaserver starts", 2);
 }
