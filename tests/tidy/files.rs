@@ -10,7 +10,7 @@ pub const RULES: &[Rule] = &[
     Rule {
         name: "private key",
         instead: "remove it from git and from its history, and issue new certificates \
-                  (tools/certs init --force)",
+                  (tandem-certs init --force)",
         check: private_key,
         bad: &[
             ("certs/a.key", concat!("-----BEGIN PRIVATE", " KEY-----\n")),

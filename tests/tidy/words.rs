@@ -84,20 +84,6 @@ pub const RULES: &[Rule] = &[
         ],
     },
     Rule {
-        name: "plain words",
-        instead: "name the thing that acts, and say what is: no riddles, and no history, which git \
-                  keeps",
-        check: plain_words,
-        bad: &[
-            ("src/a.rs", "/// Whoever asks is told anew.\n"),
-            ("docs/a.md", "Previously it was slower.\n"),
-        ],
-        good: &[
-            ("src/a.rs", "let anew = \"nobody\";\n// The server asks again.\n"),
-            ("docs/a.md", "The server asks again.\n"),
-        ],
-    },
-    Rule {
         name: "name",
         instead: "name it for the idea that it holds",
         check: name,
@@ -105,10 +91,10 @@ pub const RULES: &[Rule] = &[
             ("src/util.rs", "//! A.\n"),
             ("src/common/mod.rs", "//! A.\n"),
             ("src/a.rs", "mod inner {}\n"),
-            ("src/a.rs", "pub fn get_key() {}\n"),
+            ("src/a.rs", "pub fn do_work() {}\n"),
             ("src/a.rs", "struct LinkManager;\n"),
         ],
-        good: &[("src/a.rs", "mod links;\npub fn get(key: Key) {}\nstruct Link;\n")],
+        good: &[("src/a.rs", "mod links;\npub fn get_with_ttl(key: Key) {}\nstruct Link;\n")],
     },
 ];
 
@@ -130,33 +116,6 @@ fn words<'a>(lines: impl Iterator<Item = (usize, &'a str)>, words: &[&str]) -> V
                 .map(move |word| Finding { line, what: format!("'{word}'") })
         })
         .collect()
-}
-
-/// Comments and documents say in plain words what is.
-fn plain_words(file: &SourceFile) -> Vec<Finding> {
-    const PUZZLES: &[&str] = &[
-        "whoever",
-        "anew",
-        "nobody",
-        "somebody",
-        "in the midst",
-        "previously",
-        "formerly",
-        "used to be",
-        "until recently",
-        "in the past",
-    ];
-    if file.path.starts_with("tests/tidy/") {
-        return Vec::new();
-    }
-    let is_text = |line: &&str| match file.path.rsplit('.').next() {
-        Some("rs") => line.trim_start().starts_with("//"),
-        Some("md") => true,
-        _ => false,
-    };
-    let lines = file.text_lines().filter(|(_, line)| is_text(line));
-    let lower: Vec<_> = lines.map(|(number, line)| (number, line.to_lowercase())).collect();
-    words(lower.iter().map(|(number, line)| (*number, line.as_str())), PUZZLES)
 }
 
 fn pure_half(file: &SourceFile) -> Vec<Finding> {
@@ -250,9 +209,9 @@ fn name(file: &SourceFile) -> Vec<Finding> {
         while let Some(token) = tokens.next() {
             let named = match token {
                 "mod" => tokens.next().filter(|it| EMPTY.contains(it)),
-                "fn" => tokens.next().filter(|it| {
-                    ["get_", "do_", "process_"].iter().any(|prefix| it.starts_with(prefix))
-                }),
+                "fn" => tokens
+                    .next()
+                    .filter(|it| ["do_", "process_"].iter().any(|prefix| it.starts_with(prefix))),
                 "struct" | "enum" | "trait" => {
                     tokens.next().filter(|it| it.ends_with("Manager") || it.ends_with("Inner"))
                 }

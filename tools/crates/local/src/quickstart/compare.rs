@@ -73,7 +73,7 @@ async fn pass(data: &Data, files: &Arc<[SourceFile]>, sum: &Arc<Mutex<Compared>>
 
 fn check(file: &SourceFile, found: Option<&[u8]>) -> Result<()> {
     let name = file.key.escape_ascii();
-    ensure!(found.is_some(), "'{name}' is gone, although it was stored");
+    ensure!(found.is_some(), "'{name}' was stored but is missing");
     ensure!(found == Some(&*file.value), "'{name}' differs from what was stored");
     Ok(())
 }

@@ -23,7 +23,7 @@ use tokio::signal::unix::{SignalKind, signal};
 /// Time limit of the whole story, without the build.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Shows a Tandem cluster that loses a server and keeps every byte.
+/// Starts a Tandem cluster, kills a server, and checks that no data is lost.
 #[derive(Debug, Parser)]
 #[command(name = "tandem-quickstart")]
 struct Arguments {
@@ -33,10 +33,10 @@ struct Arguments {
     /// Where the cluster's files go.
     #[arg(long, hide = true)]
     folder: PathBuf,
-    /// Leaves the cluster up at the end, and says how to use it.
+    /// Leave the cluster running, and print how to use it.
     #[arg(long, conflicts_with = "stop")]
     keep: bool,
-    /// Stops the cluster that --keep left up.
+    /// Stop the cluster that --keep left running.
     #[arg(long)]
     stop: bool,
 }
@@ -55,16 +55,16 @@ fn main() -> ExitCode {
 
 fn stop(arguments: &Arguments) -> Result<()> {
     let mut cluster = Cluster::open(&arguments.binary, &arguments.folder)
-        .context("no cluster was kept (tools/quickstart --keep leaves one up)")?;
+        .context("no cluster is running; start one with tools/quickstart --keep")?;
     let count = cluster.processes()?.len();
     cluster.stop()?;
-    println!("Stopped {count} processes; nothing is left running.");
+    println!("Stopped {count} processes.");
     Ok(())
 }
 
 fn show(arguments: &Arguments) -> Result<()> {
     let mut cluster = create(&arguments.binary, &arguments.folder)?;
-    println!("A cluster of real processes in {}:", cluster.directory().display());
+    println!("Running a cluster in {}", cluster.directory().display());
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -84,7 +84,7 @@ fn show(arguments: &Arguments) -> Result<()> {
     }
     told?;
     stopped?;
-    println!("Stopped. Nothing is left running.");
+    println!("All processes have stopped.");
     Ok(())
 }
 
@@ -93,7 +93,7 @@ fn show(arguments: &Arguments) -> Result<()> {
 fn create(binary: &Path, folder: &Path) -> Result<Cluster> {
     let config = folder.join("cluster.toml");
     if config.exists() && !Cluster::open(binary, folder)?.processes()?.is_empty() {
-        bail!("a cluster is up that --keep left; stop it first: tools/quickstart --stop");
+        bail!("a cluster is still running; stop it with tools/quickstart --stop");
     }
     tandem_local::scratch::claim(folder)?;
     for stale in ["state", "logs"].map(|name| folder.join(name)).iter().filter(|it| it.exists()) {
@@ -109,7 +109,7 @@ async fn until_interrupted(cluster: &mut Cluster) -> Result<()> {
     let mut terminated = signal(SignalKind::terminate()).context("listening for SIGTERM")?;
     tokio::select! {
         told = tokio::time::timeout(PATIENCE, story::tell(cluster)) => {
-            told.with_context(|| format!("it was not over after {PATIENCE:?}"))?
+            told.with_context(|| format!("timed out after {PATIENCE:?}"))?
         }
         _ = interrupted.recv() => bail!("interrupted"),
         _ = terminated.recv() => bail!("terminated"),
@@ -120,10 +120,10 @@ fn explain(arguments: &Arguments, cluster: &Cluster) {
     let binary = arguments.binary.canonicalize().unwrap_or_else(|_| arguments.binary.clone());
     let binary = binary.display();
     let config = cluster.config().path().display();
-    println!("The cluster stays up. Use it:");
-    println!("  alias tandem='{binary} --role client --config {config}'");
+    println!("The cluster is still running. Try:");
+    println!("  alias tandem='{binary} --config {config}'");
     println!("  tandem put greeting hello && tandem get greeting");
     println!("  tandem status");
     println!("  tandem --resp 6379 & redis-cli get greeting");
-    println!("Stop it: tools/quickstart --stop");
+    println!("To stop it: tools/quickstart --stop");
 }

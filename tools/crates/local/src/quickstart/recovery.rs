@@ -14,10 +14,10 @@ pub const LOOK: Duration = Duration::from_millis(20);
 
 /// The four steps: their names, and what is true after each.
 const STEPS: [(&str, &str); 4] = [
-    ("invalidate", "the survivors serve its key sets"),
-    ("copy-primary", "its successor has what it was primary of"),
-    ("copy-secondary", "and what it was secondary of"),
-    ("resume", "every key set has all its copies, where they belong"),
+    ("invalidate", "secondaries take over its key sets"),
+    ("copy-primary", "key sets that lost their primary are re-replicated"),
+    ("copy-secondary", "key sets that lost a secondary are re-replicated"),
+    ("resume", "primaries are back on their preferred servers"),
 ];
 
 /// Prints the steps of the recovery of `failed` as they end; returns after the last one.

@@ -23,10 +23,10 @@ pub fn show(cluster: &Cluster) -> Result<()> {
     let socket = cluster.directory().join("redis.sock");
     let mut command = cluster.client(CLIENT);
     command.arg("--resp").arg(format!("unix:{}", socket.display())).stderr(Stdio::null());
-    let mut side_car = command.spawn().context("starting the side-car")?;
+    let mut side_car = command.spawn().context("starting the sidecar")?;
     let done = ask(&socket);
-    side_car.kill().context("ending the side-car")?;
-    side_car.wait().context("ending the side-car")?;
+    side_car.kill().context("stopping the sidecar")?;
+    side_car.wait().context("stopping the sidecar")?;
     done
 }
 
@@ -36,7 +36,7 @@ fn ask(socket: &Path) -> Result<()> {
     stream.set_read_timeout(Some(PATIENCE))?;
     stream.write_all(SENT)?;
     let mut received = [0; RECEIVED.len()];
-    stream.read_exact(&mut received).context("reading its answers")?;
-    ensure!(received == RECEIVED, "it answers {:?}", String::from_utf8_lossy(&received));
+    stream.read_exact(&mut received).context("reading the sidecar's replies")?;
+    ensure!(received == RECEIVED, "the sidecar replied {:?}", String::from_utf8_lossy(&received));
     Ok(())
 }

@@ -39,7 +39,7 @@ pub async fn tell(cluster: &mut Cluster) -> Result<()> {
     line(
         "store",
         begun,
-        &format!("{} files, {}, each key its path", files.len(), HumanBytes(bytes)),
+        &format!("{} source files ({}), keyed by path", files.len(), HumanBytes(bytes)),
     );
 
     let (victim, owned) = busiest(&data.status().await?, &files)?;
@@ -53,20 +53,20 @@ pub async fn tell(cluster: &mut Cluster) -> Result<()> {
     cluster.kill(Role::Server(victim.server))?;
     let following = recovery::follow(&data, victim);
     let (during, ()) = compare::during(&data, &files, following).await?;
-    line("recover", begun, &format!("server {server} is back, with all its copies"));
+    line("recover", begun, &format!("server {server} was restarted and has all its replicas"));
     println!(
-        "  meanwhile: {} reads, every byte right; the longest waited {} ms",
+        "  during the recovery: {} reads, all correct; the slowest took {} ms",
         during.reads,
         during.wait_max.as_millis()
     );
 
     let begun = clock::now();
     let after = compare::once(&data, &files).await?;
-    line("compare", begun, &format!("{} files, every byte right", after.reads));
+    line("compare", begun, &format!("all {} files match, byte for byte", after.reads));
 
     let begun = clock::now();
     redis::show(cluster)?;
-    line("redis-cli", begun, "SET greeting hello: OK; GET greeting: hello");
+    line("sidecar", begun, "SET and GET work over the Redis protocol");
     Ok(())
 }
 
