@@ -40,3 +40,9 @@ pub mod text;
 pub mod wire;
 
 pub use protocol::mutants;
+
+/// The version of this library, such as `"0.1.2"`.
+///
+/// It omits the commit, so that a commit does not force a rebuild of the library. The binaries add
+/// the commit for `--version`, as in `0.1.2 (abc1234)`.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -6,6 +6,9 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// The version and the commit, such as "0.1.2 (abc1234)". See `build.rs`.
+const VERSION: &str = include!(concat!(env!("OUT_DIR"), "/version.rs"));
+
 fn main() -> ExitCode {
-    tandem::cli::run()
+    tandem::cli::run_with_version(VERSION)
 }

@@ -186,7 +186,8 @@ stays there until the key set is reopened. Writes that came after the copy are g
 
 /// A strongly consistent key-value store that survives server failures.
 #[derive(Debug, Parser)]
-#[command(name = "tandem", version, after_help = EXAMPLES, subcommand_negates_reqs = true)]
+#[command(version = super::version())]
+#[command(name = "tandem", after_help = EXAMPLES, subcommand_negates_reqs = true)]
 pub(super) struct Arguments {
     /// What this process is.
     #[arg(long, value_enum, default_value = "client")]

@@ -18,6 +18,7 @@ mod tests;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use clap::error::ErrorKind;
@@ -30,6 +31,21 @@ use crate::roles::{
 };
 use arguments::Arguments;
 use meaning::Invocation;
+
+/// The version with the commit, which only the binary knows.
+static VERSION: OnceLock<&str> = OnceLock::new();
+
+/// The text that `--version` prints after the name of the binary.
+fn version() -> &'static str {
+    VERSION.get().copied().unwrap_or(env!("CARGO_PKG_VERSION"))
+}
+
+/// Like [`run`], but `--version` prints `version`.
+#[must_use]
+pub fn run_with_version(version: &'static str) -> ExitCode {
+    VERSION.get_or_init(|| version);
+    run()
+}
 
 /// Does what this process's arguments say.
 #[must_use]

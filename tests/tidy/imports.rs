@@ -13,6 +13,7 @@ const TABLE: &[(&str, &[&str])] = &[
     ("identity", &["protocol"]),
     ("clock", &["protocol"]),
     ("scheduler", &["protocol", "clock"]),
+    ("build", &[]),
     ("persist", &[]),
     ("text", &[]),
     ("process", &["protocol", "clock", "persist"]),

@@ -102,7 +102,7 @@ pub const CASES: &[Case] = &[
     ("tandem", 2, "a client needs a command"),
     ("tandem --help | head -n 1", 0, "strongly consistent"),
     ("tandem put --help", 0, "tandem put [OPTIONS] <KEY> <VALUE>"),
-    ("tandem --version", 0, "tandem "),
+    ("tandem --version", 0, concat!("tandem ", env!("CARGO_PKG_VERSION"), " (")),
     ("tandem gett k", 2, "get"),
     ("tandem GET greeting", 0, "=hello world"),
     ("tandem get greeting --tiemout 5s", 2, "--timeout"),

@@ -23,7 +23,8 @@ use time::macros::format_description;
 /// wrong with them before a connection fails.
 #[derive(Parser)]
 #[command(
-    name = "tools/certs",
+    name = "tandem-certs",
+    version = VERSION,
     bin_name = "tools/certs",
     after_help = EXAMPLES,
     arg_required_else_help = true
@@ -32,6 +33,9 @@ struct Arguments {
     #[command(subcommand)]
     command: Command,
 }
+
+/// The version and the commit, such as "0.1.2 (abc1234)". See the build script.
+const VERSION: &str = include!(concat!(env!("OUT_DIR"), "/version.rs"));
 
 const EXAMPLES: &str = "\
 Examples:

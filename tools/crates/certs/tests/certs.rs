@@ -445,3 +445,19 @@ fn a_key_that_add_ca_did_not_save_is_kept() {
     place.done(&["retire-ca"]);
     assert_eq!(place.read("ca-before.key"), "another key");
 }
+
+#[test]
+fn the_version_names_the_commit() {
+    let output = Place::new("version").run(&["--version"]);
+    let text = String::from_utf8_lossy(&output.stdout);
+    let commit = text.strip_prefix(&format!("tandem-certs {} (", tandem::VERSION));
+    let commit = commit.and_then(|it| it.strip_suffix(")\n")).expect("a commit in parentheses");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
+    if let Some(given) = option_env!("TANDEM_COMMIT").filter(|it| !it.is_empty()) {
+        assert_eq!(commit, given);
+    } else if root.join(".git").exists() {
+        assert!(commit.len() == 7 && commit.bytes().all(|it| it.is_ascii_hexdigit()), "{text}");
+    } else {
+        assert_eq!(commit, "unknown commit");
+    }
+}
