@@ -91,7 +91,7 @@ impl Subject {
             Operation::Cas { key, .. } | Operation::CasFor { key, .. } => ("cas", key),
             Operation::Incr { key, .. } => ("incr", key),
             Operation::Scan { prefix, .. } => ("scan", prefix),
-            Operation::Changes { .. } => ("read changes of", &EVERY_KEY),
+            Operation::Changes { .. } => ("read changes under prefix", &EVERY_KEY),
         };
         Subject { verb, name: name.clone(), is_write: operation.is_write() }
     }

@@ -36,8 +36,8 @@ impl fmt::Display for AskError {
             }
             AskError::Unknown { reason } => write!(
                 f,
-                "the metaserver was asked and did not answer, so that the change may or may not \
-                 have been made: {reason}; `status` shows which"
+                "the request was sent to the metaserver, but its outcome is unknown: {reason}; \
+                 check `tandem status` before you retry"
             ),
         }
     }
@@ -91,7 +91,7 @@ impl Asks {
     ) {
         let whom = whom.unwrap_or_else(|| self.metaserver.clone());
         self.last += 1;
-        let failure = "it cannot be reached".to_owned();
+        let failure = "no connection could be established".to_owned();
         let state = State::Idle { due: now };
         self.asks.insert(self.last, Ask { request, whom, deadline: by, reply, state, failure });
     }
@@ -109,7 +109,8 @@ impl Asks {
         let overdue = self.asks.extract_if(.., |_, ask| ask.deadline <= now);
         for (_, ask) in overdue {
             let sent = matches!(ask.state, State::Sent(_));
-            let reason = if sent { "its time is up".to_owned() } else { ask.failure.clone() };
+            let reason =
+                if sent { "the request timed out".to_owned() } else { ask.failure.clone() };
             ask.fail(reason);
         }
         for (&id, ask) in &mut self.asks {

@@ -75,133 +75,140 @@ impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Error::NotDone { what, why } => {
-                write!(f, "{what} was not done: ")?;
+                write!(f, "{what} failed with no effect: ")?;
                 not_done(f, why)
             }
             Error::Unknown { what, why } => {
-                write!(f, "{what} may or may not have been done: ")?;
+                write!(f, "{what} has an unknown outcome: ")?;
                 unknown(f, why)?;
-                f.write_str("; read the key to find out")
+                f.write_str("; read the key before you retry")
             }
             Error::Rejected { what, why, .. } => {
-                write!(f, "{what} changed nothing: ")?;
+                write!(f, "{what} failed with no effect: ")?;
                 f.write_str(match why {
-                    Rejection::NotANumber => "the value is not a 64-bit decimal number",
-                    Rejection::Overflow => "the sum does not fit into 64 bits",
+                    Rejection::NotANumber => "the stored value is not a 64-bit decimal integer",
+                    Rejection::Overflow => "the result would overflow a 64-bit integer",
                     Rejection::ChangesForgotten => {
-                        "not all changes since then are known any more: read the whole key set"
+                        "the change history no longer reaches back to the requested position; \
+                         read the whole key set again"
                     }
                 })
             }
             Error::Closed { what, sent: true } => {
-                write!(f, "{what} may or may not have been done: the client was closed")
+                write!(f, "{what} has an unknown outcome: the client was closed")
             }
             Error::Closed { what, sent: false } => {
-                write!(f, "{what} was not done: the client was closed")
+                write!(f, "{what} failed with no effect: the client was closed")
             }
         }
     }
 }
 
+const UNEXPECTED_RESPONSE: &str = "the server sent an unexpected type of response";
+
 fn not_done(f: &mut fmt::Formatter<'_>, why: &NotDone) -> fmt::Result {
     match why {
         NotDone::Refused(refusal) => refused(f, refusal),
         NotDone::Deadline { waiting, refusal } => {
-            write!(f, "its time is up, {}", waiting_for(*waiting))?;
+            f.write_str(timed_out(*waiting))?;
             if let Some(refusal) = refusal {
-                f.write_str("; last refusal: ")?;
+                f.write_str("; last error: ")?;
                 refused(f, refusal)?;
             }
             Ok(())
         }
         NotDone::TooMany { outstanding_max } => write!(
             f,
-            "the session has {outstanding_max} operations in flight; wait for some of them"
+            "the session is at its limit of {outstanding_max} operations in flight; wait for some \
+             to complete, or raise `ClientOptions::outstanding_max`"
         ),
-        NotDone::Misfit => f.write_str("the server's answer does not fit the question"),
+        NotDone::Misfit => f.write_str(UNEXPECTED_RESPONSE),
     }
 }
 
 fn unknown(f: &mut fmt::Formatter<'_>, why: &Unknown) -> fmt::Result {
     match why {
         Unknown::Deadline { waiting } => {
-            write!(
-                f,
-                "its time is up, {}, and an attempt was never answered",
-                waiting_for(*waiting)
-            )
+            write!(f, "the request was sent, but {}", timed_out(*waiting))
         }
-        Unknown::Forgotten => {
-            f.write_str("an attempt was never answered, and the servers keep no record of it")
-        }
+        Unknown::Forgotten => f.write_str(
+            "the request got no response, and the servers no longer have the record needed to \
+             deduplicate a retry",
+        ),
         Unknown::Refused(refusal) => {
-            f.write_str("an attempt was never answered, and a later one was refused: ")?;
+            f.write_str("the request got no response, and a retry was refused: ")?;
             refused(f, refusal)
         }
         Unknown::Earlier(_) => f.write_str(
-            "a later attempt changed nothing, but an earlier one was never answered and may \
-             still come",
+            "a retry had no effect, but an earlier attempt got no response and may still be \
+             applied",
         ),
-        Unknown::Misfit => f.write_str("the server's answer does not fit the question"),
+        Unknown::Misfit => f.write_str(UNEXPECTED_RESPONSE),
     }
 }
 
-fn waiting_for(waiting: Waiting) -> &'static str {
+fn timed_out(waiting: Waiting) -> &'static str {
     match waiting {
-        Waiting::Primary => {
-            "no primary of its key set is known (`tandem --role client status` shows why)"
-        }
-        Waiting::Link => "the primary of its key set cannot be reached",
-        Waiting::Answer => "the primary of its key set does not answer",
-        Waiting::Turn => "the servers refused it for the time being",
+        Waiting::Primary => "timed out looking for the key set's primary (check `tandem status`)",
+        Waiting::Link => "timed out connecting to the key set's primary",
+        Waiting::Answer => "timed out waiting for a response from the key set's primary",
+        Waiting::Turn => "timed out retrying after a temporary error",
     }
 }
 
 fn refused(f: &mut fmt::Formatter<'_>, refusal: &Refusal) -> fmt::Result {
     match refusal {
         refusal if refusal.is_forbidden() => f.write_str(
-            "this client may not do that with such a key; an administrator can allow it under \
-             [access] in cluster.toml, unless this client is revoked",
+            "permission denied; an administrator can grant this client access under [access] in \
+             cluster.toml, unless the client is revoked",
         ),
         refusal if *refusal == Refusal::OVER_QUOTA => f.write_str(
-            "this client has stored all that it may; delete keys, or have an administrator raise \
-             `stored` under [access] in cluster.toml",
+            "storage quota exceeded; delete keys, or ask an administrator to raise this client's \
+             `stored` quota under [access] in cluster.toml",
         ),
         refusal if *refusal == Refusal::PENDING => f.write_str(
-            "no other copy has the key's last write yet (`on_pending` in cluster.toml); try again",
+            "the previous write to the key is not replicated yet (see `on_pending` in \
+             cluster.toml); retry the write",
         ),
         Refusal::NotPrimary { .. } => f.write_str("the server is not the key set's primary"),
         Refusal::Busy => f.write_str("the server is busy"),
-        Refusal::BaseNeeded { .. } => f.write_str("the session is too old for the key set"),
+        Refusal::BaseNeeded { .. } => {
+            f.write_str("the session is older than the key set's deduplication records")
+        }
         Refusal::KeyTooLarge { bytes_max } => {
-            write!(f, "the key is too large, the cluster takes up to {bytes_max} bytes")
+            write!(f, "the key is too large (the limit is {bytes_max} bytes)")
         }
         Refusal::ValueTooLarge { bytes_max } => {
-            write!(f, "the value is too large, the cluster takes up to {bytes_max} bytes")
+            write!(f, "the value is too large (the limit is {bytes_max} bytes)")
         }
-        Refusal::EmptyKey => f.write_str("the key is empty; a key has at least one byte"),
+        Refusal::EmptyKey => f.write_str("the key is empty; keys must be at least 1 byte long"),
         Refusal::TooManyExpire { bytes_max } => write!(
             f,
-            "the keys of its key set that expire take {bytes_max} bytes already; use more key sets"
+            "the key set has too many keys with a TTL (their index is limited to {bytes_max} \
+             bytes); delete some of them, or use a cluster with more key sets"
         ),
         Refusal::BelowWriteFloor { copies, floor } => write!(
             f,
-            "the key set has {copies} of the {floor} copies without which it takes no writes"
+            "not enough replicas: the key set has {copies}, and writes require {floor} \
+             (`min_write_copies` in cluster.toml)"
         ),
         Refusal::Lost => f.write_str(
-            "all copies of its key set are gone; an administrator can reopen it empty with \
-             `admin revive`",
+            "all replicas of the key set are lost; an administrator can recover it from an \
+             outdated replica with `tandem admin recover`, or reopen it empty with `tandem admin \
+             revive`",
         ),
-        Refusal::Unborn => {
-            f.write_str("the cluster has not created its key sets yet; it waits for its servers")
+        Refusal::Unborn => f.write_str(
+            "the cluster is not initialized yet; it is waiting for its servers to register",
+        ),
+        Refusal::UnknownSet => f.write_str("the key set does not exist"),
+        Refusal::Unsupported => {
+            f.write_str("the server does not support this operation; upgrade the servers")
         }
-        Refusal::UnknownSet => f.write_str("there is no such key set"),
-        Refusal::Unsupported => f.write_str("the server does not offer this yet"),
-        Refusal::Malformed => f.write_str("the server says that the request has no meaning"),
+        Refusal::Malformed => f.write_str("the server rejected the request as malformed"),
         Refusal::Full { server } => write!(
             f,
-            "server {} is full: until keys are deleted or it is given more room, nothing \
-             that grows is stored (`tandem --role client status` shows how full each server is)",
+            "server {} is full and refuses writes that add data; delete keys or increase its \
+             capacity (`tandem status` shows each server's usage)",
             server.0
         ),
     }

@@ -67,7 +67,7 @@ impl Client {
 
     fn open(&self, used_for: SessionUse) -> Session {
         let slot = self.shared.sessions.fetch_add(1, Ordering::Relaxed);
-        assert!(slot < SLOTS_MAX, "a client opens at most {SLOTS_MAX} sessions in its life");
+        assert!(slot < SLOTS_MAX, "a client opens at most {SLOTS_MAX} sessions in total");
         let id = SessionId(self.shared.origin | u128::from(slot));
         let mut settings = SessionSettings::new(id, (id.0 ^ (id.0 >> 64)) as u64);
         settings.outstanding_max = match used_for {
@@ -101,7 +101,7 @@ impl Client {
         timeout: Duration,
     ) -> std::result::Result<MetaAnswer, AskError> {
         let answer = MetaAnswer::of(self.request(request.into(), timeout).await?);
-        answer.ok_or_else(|| AskError::Unknown { reason: "its answer does not fit".to_owned() })
+        answer.ok_or_else(|| AskError::Unknown { reason: "unexpected type of response".to_owned() })
     }
 
     /// Like `ask`, for all requests. Later versions add variants, so a `match` needs a wildcard.
@@ -322,7 +322,11 @@ impl Session {
             match client.ask_somebody(ClusterRequest::Fate { set, write }, Some(set), left).await? {
                 ClusterAnswer::Fate(fate) => return Ok(fate),
                 ClusterAnswer::Refused(ClusterRefusal::Busy) => {}
-                _ => return Err(unanswered("the server is of an earlier version".to_owned())),
+                _ => {
+                    return Err(unanswered(
+                        "the server is too old to report write status".to_owned(),
+                    ));
+                }
             }
         }
     }

@@ -220,10 +220,8 @@ fn validity(ttl: Duration) -> Span {
 
 /// The error for a lock whose revision has no fencing token. A smaller token would be unsafe.
 fn token_overflow(Revision { loss_epoch, op }: Revision) -> Error {
-    let what = format!(
-        "acquiring the lock, whose fencing token would combine loss epoch {} and op {},",
-        loss_epoch.0, op.0
-    );
+    let what =
+        format!("computing the lock's fencing token from revision {}.{}", loss_epoch.0, op.0);
     let position = Position { loss_epoch, epoch: Epoch(0), op };
     Error::Rejected { what, position, why: Rejection::Overflow }
 }

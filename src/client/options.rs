@@ -61,21 +61,21 @@ impl fmt::Display for ConnectError {
         match self {
             ConnectError::UnknownName { known, .. } if known.is_empty() => write!(
                 f,
-                "the configuration lists no client; add a section [[client]] with its name, and \
-                 run tools/certs init"
+                "the configuration defines no clients; add a [[client]] section with a name, then \
+                 run `tandem-certs init`"
             ),
             ConnectError::UnknownName { name, known } => write!(
                 f,
-                "the configuration lists no client or admin \"{name}\"; it lists {}; add it and \
-                 run tools/certs init",
+                "the configuration has no client or admin named \"{name}\" (defined: {}); add a \
+                 [[client]] section with that name, then run `tandem-certs init`",
                 known.join(", ")
             ),
             ConnectError::Connections { asked } => write!(
                 f,
-                "a client has 1 to {CONNECTIONS_MAX} connections to each worker, and {asked} were \
-                 asked for; set `connections` of its options"
+                "invalid number of connections per worker: {asked}; `ClientOptions::connections` \
+                 must be between 1 and {CONNECTIONS_MAX}"
             ),
-            ConnectError::NotStarted { reason } => write!(f, "the client cannot start: {reason}"),
+            ConnectError::NotStarted { reason } => write!(f, "cannot start the client: {reason}"),
         }
     }
 }

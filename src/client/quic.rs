@@ -130,7 +130,7 @@ impl Transport for QuicTransport {
                 Ok(connection) if is_of_other_cluster(connection.ack(), events.cluster.get()) => {
                     connection.close(CloseReason::Done);
                     say(&format_args!(
-                        "it belongs to another cluster, {}",
+                        "the peer belongs to another cluster (ID {})",
                         connection.ack().cluster
                     ))
                 }
@@ -318,14 +318,16 @@ impl FrameHandler for Handler {
             | Kind::ToServer
             | Kind::Request
             | Kind::ClusterRequest => {
-                return Err(CloseReason::Misbehaved("a client is sent answers only"));
+                return Err(CloseReason::Misbehaved(
+                    "the server sent a message that is not a response",
+                ));
             }
         }
         Ok(())
     }
 
     fn on_datagram(&mut self, _: Frame<'_>) -> Result<(), CloseReason> {
-        Err(CloseReason::Misbehaved("a client is sent no datagrams"))
+        Err(CloseReason::Misbehaved("the server sent an unexpected datagram"))
     }
 
     fn on_batch_end(&mut self) {

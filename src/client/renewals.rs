@@ -47,7 +47,7 @@ impl Renewals {
             () = self.pipeline.next_batch(&mut ended) => {}
             () = session.sleep(session.timeout()) => return None,
         }
-        let misfit = || Error::Unknown { what: "a renewal".to_owned(), why: Unknown::Misfit };
+        let misfit = || Error::Unknown { what: "a TTL renewal".to_owned(), why: Unknown::Misfit };
         let results = ended.into_iter().map(|(tag, result)| {
             (tag, new_revision(result.and_then(|it| update_answer(it).ok_or_else(misfit))))
         });

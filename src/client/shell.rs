@@ -269,7 +269,7 @@ impl<T: Transport> Shell<T> {
                     Some(whom) => self.asks.add(now, (request, Some(whom)), by, reply),
                     None => {
                         self.finder.begin(now);
-                        let reason = "its key set has no primary now".to_owned();
+                        let reason = "the key set currently has no primary".to_owned();
                         let _ = reply.send(Err(AskError::Unanswered { reason }));
                     }
                 }
@@ -410,7 +410,7 @@ impl<T: Transport> Shell<T> {
                 }
             }
             // This endpoint knows no view yet. The next one may.
-            _ => self.finder.on_down(now, link, "the cluster is not created yet"),
+            _ => self.finder.on_down(now, link, "the cluster is not initialized yet"),
         }
     }
 
@@ -419,7 +419,7 @@ impl<T: Transport> Shell<T> {
     fn on_other_cluster(&mut self, now: Time, link: LinkId, view: &View) {
         let (old, new) = (self.view.cluster, view.cluster);
         let reason = format!(
-            "the cluster was re-created (its id changed from {old} to {new}): restart this client"
+            "the cluster was re-created (its ID changed from {old} to {new}); restart this client"
         );
         let is_created = view.sets.iter().any(|it| it.configuration.is_some());
         if is_created && self.pool.is_metaserver(link, &self.metaserver) {
@@ -477,7 +477,8 @@ impl<T: Transport> Shell<T> {
         if self.views.is_empty() {
             return;
         }
-        let failure = self.finder.failure().unwrap_or("no endpoint answers").to_owned();
+        let failure =
+            self.finder.failure().unwrap_or("no server or metaserver responded").to_owned();
         for (_, reply) in self.views.extract_if(.., |(by, _)| *by <= now) {
             let _ = reply.send(Err(failure.clone()));
         }

@@ -114,10 +114,10 @@ impl Client {
         thread::Builder::new()
             .name("tandem-client".to_owned())
             .spawn(body)
-            .map_err(|error| not_started(format!("no thread: {error}")))?;
+            .map_err(|error| not_started(format!("cannot spawn its I/O thread: {error}")))?;
         outcome
             .recv()
-            .map_err(|_| not_started("its thread ended".to_owned()))?
+            .map_err(|_| not_started("its I/O thread exited".to_owned()))?
             .map_err(not_started)?;
         Ok(client)
     }
@@ -190,7 +190,7 @@ async fn serve<T: Transport>(
 fn draw() -> Result<u128, ConnectError> {
     let mut random = [0; 16];
     getrandom(&mut random, GetRandomFlags::empty()).map_err(|error| ConnectError::NotStarted {
-        reason: format!("no random numbers: {error}"),
+        reason: format!("cannot get random bytes from the kernel: {error}"),
     })?;
     Ok(u128::from_ne_bytes(random))
 }

@@ -489,7 +489,7 @@ fn time_that_is_up_tells_reads_from_writes() {
     assert!(read.is_surely_not_done(), "{read}");
     let write = block_on(session.put("a", "1")).expect_err("nobody answers");
     assert!(!write.is_surely_not_done(), "{write}");
-    assert!(write.to_string().starts_with("put \"a\" may or may not have been done"));
+    assert!(write.to_string().starts_with("put \"a\" has an unknown outcome"));
 }
 
 #[test]
@@ -524,6 +524,6 @@ fn a_closed_client_ends_what_is_in_flight() {
 fn failures_say_what_and_what_to_do() {
     let why = NotDone::Refused(Refusal::Lost);
     let error = Error::NotDone { what: "get \"a\"".to_owned(), why };
-    assert!(error.to_string().contains("get \"a\" was not done"));
+    assert!(error.to_string().contains("get \"a\" failed with no effect"));
     assert!(error.to_string().contains("admin revive"));
 }

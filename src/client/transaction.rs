@@ -79,7 +79,7 @@ impl fmt::Display for CommitError {
         match self {
             CommitError::Apart { one, other } => write!(
                 f,
-                "the transaction was not done: {} and {} are in different key sets",
+                "the transaction failed with no effect: {} and {} are in different key sets",
                 text::named(one),
                 text::named(other)
             ),

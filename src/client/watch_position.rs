@@ -52,8 +52,8 @@ impl FromStr for WatchPosition {
     fn from_str(text: &str) -> Result<WatchPosition, String> {
         match parse(text.trim()) {
             Some(position) if !position.key_sets().is_empty() => Ok(position),
-            Some(_) => Err("this position is from a watch that had not started yet".to_owned()),
-            None => Err("not a watch position: copy the whole text that the watch printed".into()),
+            Some(_) => Err("the position was saved before its watch started".to_owned()),
+            None => Err("invalid watch position; pass it exactly as the watch printed it".into()),
         }
     }
 }

@@ -23,6 +23,6 @@ fn a_command_without_a_cluster_names_the_addresses_that_it_asked() {
     for address in servers.chain([&config.meta().client_advertise]) {
         assert!(first.contains(&address.to_string()), "{address}: {said}");
     }
-    assert!(given_up.contains("its time is up"), "{said}");
+    assert!(given_up.contains("no effect: timed out"), "{said}");
     assert_eq!(output.status.code(), Some(3), "{said}");
 }

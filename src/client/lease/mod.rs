@@ -164,8 +164,7 @@ impl Lease {
         let Some(live) = self.refresh().await? else { return Ok(false) };
         let bytes_max = self.session.value_bytes_max();
         if !self.record.has_room_for(&key, bytes_max) {
-            let what =
-                format!("{} to a lease whose list of keys is full", describe("attach", &key));
+            let what = format!("{} to a lease whose key list is full", describe("attach", &key));
             let refusal = Refusal::ValueTooLarge { bytes_max: bytes_max as u32 };
             return Err(Error::NotDone { what, why: NotDone::Refused(refusal) });
         }

@@ -255,7 +255,7 @@ impl Progress {
 }
 
 fn what() -> String {
-    describe("read changes of", b"")
+    describe("read changes under prefix", b"")
 }
 
 fn misfit() -> Error {
