@@ -100,7 +100,9 @@ impl Api {
         let told =
             self.client.call("lease/keepalive", &json!({ "ID": lease }), LEASE_TIMEOUT_MAX)?;
         if !told["result"].is_object() {
-            return Err(CallError::Unavailable("a lease renewal has no result".to_owned()));
+            return Err(CallError::Unavailable(
+                "the lease keep-alive response has no result".to_owned(),
+            ));
         }
         Ok(number(&told["result"]["TTL"]) > 0)
     }

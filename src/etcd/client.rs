@@ -145,13 +145,18 @@ impl Client {
         (name, file): &(String, PathBuf),
     ) -> Result<Token, CallError> {
         let password = std::fs::read_to_string(file).map_err(|error| {
-            CallError::Refused(format!("cannot read the password in {}: {error}", file.display()))
+            CallError::Refused(format!(
+                "cannot read the etcd password file {}: {error}",
+                file.display()
+            ))
         })?;
         let body = json!({ "name": name, "password": password.trim_end_matches(['\r', '\n']) });
         match self.send(attempt, None, AUTHENTICATE, &body.to_string()) {
             Ok(response) => match response["token"].as_str() {
                 Some(token) => Ok(Token::Issued(token.to_owned())),
-                None => Err(CallError::Refused("its response has no token".to_owned())),
+                None => {
+                    Err(CallError::Refused("the authentication response has no token".to_owned()))
+                }
             },
             Err(error) if error.to_string().contains("authentication is not enabled") => {
                 Ok(Token::NotNeeded)

@@ -74,8 +74,8 @@ pub fn classify(endpoint: &str, status: u16, body: &[u8]) -> Result<Value, CallE
         Some(INVALID_ARGUMENT | PERMISSION_DENIED) => CallError::Refused(message),
         Some(UNIMPLEMENTED) => CallError::MemberRefused(format!("{endpoint}: {message}")),
         None if message.contains("CommonName") => CallError::MemberRefused(format!(
-            "with authentication enabled, its HTTP gateway rejects client certificates that have \
-             a common name (CN): issue `certificate` of [etcd] without one ({message})"
+            "with authentication enabled, etcd's HTTP gateway rejects client certificates that \
+             have a common name (CN): reissue `certificate` in [etcd] without a CN ({message})"
         )),
         None if (400..500).contains(&status) && ![408, 429].contains(&status) => {
             CallError::MemberRefused(format!(

@@ -90,11 +90,14 @@ impl Http {
             current.versions = versions;
             match self.files.config() {
                 Ok(config) => {
-                    tracing::info!("reloaded the certificates for etcd");
+                    tracing::info!("reloaded the etcd TLS certificates");
                     current.agent = agent(config, self.resolver.rotated(current.round));
                 }
                 // A renewal may have replaced only one of the files so far.
-                Err(error) => tracing::warn!("keeping the loaded certificates for etcd: {error}"),
+                Err(error) => tracing::warn!(
+                    "cannot reload the etcd TLS certificates; keeping the current certificates: \
+                     {error}"
+                ),
             }
         }
         current.agent.clone()

@@ -86,7 +86,9 @@ impl EtcdRows {
     ) -> Result<EtcdRows, JournalError> {
         let path = place(config);
         let refused = |detail: String| JournalError::Etcd { path: path.clone(), detail };
-        let etcd = config.etcd().ok_or_else(|| refused("there is no section [etcd]".to_owned()))?;
+        let etcd = config
+            .etcd()
+            .ok_or_else(|| refused("the configuration has no [etcd] section".to_owned()))?;
         let api = Arc::new(Api::new(config, etcd).map_err(refused)?);
         let base = format!("{}{}/", etcd.prefix, config.name());
         let (term, found) = loop {
@@ -180,13 +182,13 @@ impl EtcdRows {
             Ok(Transacted::Refused { found }) => found,
             // The term is kept, because no other metaserver could begin one.
             Err(CallError::Full) => return Err(JournalError::EtcdFull),
-            Err(error) => return Err(deposed(format!("it cannot write its state: {error}"))),
+            Err(error) => return Err(deposed(format!("cannot write its state to etcd: {error}"))),
         };
         let holds = |key: &str, value: &str| {
             found.iter().find(|it| it.key == key.as_bytes() && it.value == value.as_bytes())
         };
         if holds(&self.term.key, &self.term.value).is_none() {
-            return Err(deposed("another one has taken over".to_owned()));
+            return Err(deposed("another metaserver has taken over".to_owned()));
         }
         // An earlier attempt may have been applied, and its response lost.
         holds(&batch_key, &mark).map(|batch| batch.modified).ok_or_else(|| {
@@ -267,7 +269,8 @@ fn sorted(
                 let name = name.unwrap_or("?");
                 let numbers = name.strip_prefix("rows/").and_then(|it| it.split_once('.'));
                 let id = numbers.and_then(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
-                let id: PageId = id.ok_or_else(|| RowError::Unknown(format!("a key {name}")))?;
+                let id: PageId =
+                    id.ok_or_else(|| RowError::Unknown(format!("unknown key {name}")))?;
                 let own = page(name, &value)?;
                 if !is_extension(id.0) {
                     pages.insert(id, own);
@@ -301,7 +304,7 @@ fn encoded(page: &Page) -> Vec<u8> {
 fn page(name: &str, value: &[u8]) -> Result<Page, RowError> {
     match value.split_first() {
         Some((&FORMAT, rows)) => postcard::from_bytes(rows)
-            .map_err(|error| RowError::Damaged(format!("{name} does not decode: {error}"))),
+            .map_err(|error| RowError::Damaged(format!("cannot decode {name}: {error}"))),
         Some((&other, _)) => Err(RowError::Foreign(other)),
         None => Err(RowError::Damaged(format!("{name} is empty"))),
     }

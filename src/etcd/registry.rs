@@ -65,7 +65,9 @@ impl Registry {
     /// Removes this process's registration. If that fails, the registration expires.
     pub fn withdraw(&mut self) {
         if let Some(Err(error)) = self.lease.take().map(|lease| self.api.revoke(&lease)) {
-            tracing::debug!("the standby's registration is left to expire: {error}");
+            tracing::debug!(
+                "cannot remove the standby registration, which will expire with its lease: {error}"
+            );
         }
     }
 

@@ -156,7 +156,10 @@ impl Term {
     pub fn resign(&self) {
         self.abandon("it has resigned");
         if let Err(error) = self.lease.api.revoke(&self.lease.id) {
-            tracing::info!("another metaserver takes over once the lease has ended: {error}");
+            tracing::info!(
+                "cannot revoke the etcd lease; a standby will take over when the lease expires: \
+                 {error}"
+            );
         }
     }
 }
@@ -177,11 +180,11 @@ impl Lease {
             let sent = clock::now();
             match lease.api.keep_alive(&lease.id) {
                 Ok(true) => renewed = sent,
-                Ok(false) => lease.end("its lease in etcd has ended".to_owned()),
+                Ok(false) => lease.end("its etcd lease has expired".to_owned()),
                 Err(error) if clock::now().since(renewed) > PATIENCE => {
                     lease.end(error.to_string())
                 }
-                Err(error) => tracing::warn!("the lease was not renewed: {error}"),
+                Err(error) => tracing::warn!("cannot renew the etcd lease: {error}"),
             }
             drop(lease);
             thread::sleep(interval.saturating_sub(clock::now().since(sent).into()));

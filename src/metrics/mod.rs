@@ -79,7 +79,9 @@ pub fn start(address: SocketAddr, shown: Option<Shown>, source: impl Source + Se
     match listen(address, shown, source) {
         // Without the sender nothing closes it, so it serves until the process ends.
         Ok(mut listener) => listener.close = None,
-        Err(error) => tracing::error!("no metrics: cannot listen on {address}: {error}"),
+        Err(error) => {
+            tracing::error!("metrics are unavailable: cannot listen on {address}: {error}")
+        }
     }
 }
 
@@ -118,14 +120,14 @@ pub fn listen(
                     Ok(()) = closed => {}
                     () = serve(listener, door, source) => {}
                 },
-                Err(error) => tracing::error!("no metrics: {error}"),
+                Err(error) => tracing::error!("metrics are unavailable: {error}"),
             }
         });
         if let Err(error) = served {
-            tracing::error!("no metrics: {error}");
+            tracing::error!("metrics are unavailable: {error}");
         }
     })?;
-    tracing::info!(%address, "serves metrics");
+    tracing::info!(%address, "serving metrics");
     Ok(Listener { close: Some(close) })
 }
 
@@ -138,7 +140,7 @@ async fn serve(listener: TcpListener, door: Option<Door>, source: impl Source) {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                tracing::debug!("no connection for metrics: {error}");
+                tracing::debug!("cannot accept a metrics connection: {error}");
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             }
@@ -164,7 +166,9 @@ async fn serve(listener: TcpListener, door: Option<Door>, source: impl Source) {
                     None => drop(http.serve_connection(TokioIo::new(stream), answer).await),
                     Some(door) => match door.open(stream).await {
                         Ok(io) => drop(http.serve_connection(TokioIo::new(io), answer).await),
-                        Err(error) => tracing::debug!("no handshake for metrics: {error}"),
+                        Err(error) => {
+                            tracing::debug!("TLS handshake failed on the metrics port: {error}")
+                        }
                     },
                 }
             };
@@ -182,7 +186,7 @@ async fn answer<S: Source>(
     viewers: &Arc<Semaphore>,
 ) -> Response<Body> {
     if !matches!(request.method(), &Method::GET | &Method::HEAD) {
-        return text(StatusCode::METHOD_NOT_ALLOWED, "only GET is served\n");
+        return text(StatusCode::METHOD_NOT_ALLOWED, "method not allowed: use GET\n");
     }
     match request.uri().path() {
         "/metrics" => {
@@ -194,7 +198,10 @@ async fn answer<S: Source>(
         "/readyz" => probe(source.readiness().await),
         "/safe-to-stop" => match source.stop_safety().await {
             Some(outcome) => probe(outcome),
-            None => text(StatusCode::NOT_FOUND, "only the active metaserver has this probe\n"),
+            None => text(
+                StatusCode::NOT_FOUND,
+                "this probe is available only on the active metaserver\n",
+            ),
         },
         "/" if S::HAS_PAGE => {
             let mut response = of_kind("text/html; charset=utf-8", PAGE);
@@ -213,9 +220,12 @@ async fn answer<S: Source>(
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 response
             }
-            Err(_) => text(StatusCode::SERVICE_UNAVAILABLE, "too many pages are open\n"),
+            Err(_) => text(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "too many status pages are open; close one and retry\n",
+            ),
         },
-        _ => text(StatusCode::NOT_FOUND, "there are /metrics, /livez and /readyz\n"),
+        _ => text(StatusCode::NOT_FOUND, "not found; try /metrics, /livez or /readyz\n"),
     }
 }
 

@@ -88,7 +88,11 @@ impl Default for Sheet {
     fn default() -> Sheet {
         let mut sheet = Sheet(Registry::with_prefix("tandem"));
         let version = vec![("version", env!("CARGO_PKG_VERSION").to_owned())];
-        sheet.gauges("build_info", "The version of the program", [(version, 1.0)]);
+        sheet.gauges(
+            "build_info",
+            "Build information, with the Tandem version as a label",
+            [(version, 1.0)],
+        );
         sheet
     }
 }

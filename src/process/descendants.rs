@@ -165,7 +165,7 @@ pub fn own_session() -> io::Result<Session> {
 
 fn own_process() -> io::Result<Process> {
     let own = parse(getpid().as_raw_pid(), &fs::read("/proc/self/stat")?);
-    own.ok_or_else(|| io::Error::other("an unknown /proc/self/stat"))
+    own.ok_or_else(|| io::Error::other("cannot parse /proc/self/stat"))
 }
 
 /// Parses /proc/PID/stat. The name in parentheses may contain any bytes.

@@ -139,19 +139,19 @@ pub fn prepare_to_keep() -> Result<(), String> {
     keep_private();
     if env::current_dir().is_err() {
         // The folder was removed, so no relative path can have led anywhere.
-        env::set_current_dir("/").map_err(|error| format!("cannot enter / ({error})"))?;
+        env::set_current_dir("/")
+            .map_err(|error| format!("cannot change the working directory to /: {error}"))?;
     }
     let Rlimit { current, maximum } = getrlimit(Resource::Fsize);
     if current == maximum {
         // Nothing to raise.
     } else if let Err(error) = setrlimit(Resource::Fsize, Rlimit { current: maximum, maximum }) {
-        return Err(format!("cannot raise the limit of file sizes ({error})"));
+        return Err(format!("cannot raise the file size limit: {error}"));
     }
     match maximum {
         Some(bytes) if bytes < FILE_BYTES_MIN => Err(format!(
-            "this process may write files of at most {bytes} bytes, and needs {FILE_BYTES_MIN}: \
-             raise the limit where it is started (`ulimit -f unlimited`, LimitFSIZE=infinity in a \
-             systemd unit)"
+            "the file size limit is {bytes} bytes, but Tandem needs at least {FILE_BYTES_MIN}: \
+             raise the limit (`ulimit -f unlimited`, or LimitFSIZE=infinity in a systemd unit)"
         )),
         Some(_) | None => Ok(()),
     }

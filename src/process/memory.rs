@@ -4,6 +4,6 @@
 /// a short command, and holds a core for milliseconds in one that moves much data.
 pub fn stay_small() {
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
-        tracing::debug!("memory comes in large pages: {error}");
+        tracing::debug!("cannot disable transparent huge pages: {error}");
     }
 }

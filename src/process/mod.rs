@@ -79,7 +79,7 @@ pub fn check_restart() -> Result<String, String> {
     if let Some(check) = CONFIG_CHECK.get() {
         check().map_err(|error| format!("its configuration is invalid: {error}"))?;
     }
-    next_version().map_err(|error| format!("its program cannot be run: {error}"))
+    next_version().map_err(|error| format!("the installed binary cannot be run: {error}"))
 }
 
 fn next_version() -> io::Result<String> {
@@ -93,7 +93,7 @@ fn next_version() -> io::Result<String> {
     // Another thread may have reaped it.
     let _ = child.wait();
     let version = told.trim().strip_prefix("tandem ").map(str::to_owned);
-    version.ok_or_else(|| io::Error::other("the program in its place is no tandem that runs"))
+    version.ok_or_else(|| io::Error::other("the file is not a working tandem binary"))
 }
 
 /// Replaces this process by a new one with the same arguments and the same number. Returns only if
@@ -141,7 +141,7 @@ impl ProcessRecord {
     fn of(process: u32) -> io::Result<Option<ProcessRecord>> {
         let shown = fs::read_link("/proc/self")?;
         if shown.as_os_str() != std::process::id().to_string().as_str() {
-            return Err(io::Error::other("/proc is of another namespace"));
+            return Err(io::Error::other("/proc belongs to another PID namespace"));
         }
         let stat = match fs::read_to_string(format!("/proc/{process}/stat")) {
             Ok(stat) => stat,
@@ -149,7 +149,7 @@ impl ProcessRecord {
             Err(error) => return Err(error),
         };
         let Some((state, started)) = parse_stat(&stat) else {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "an unknown /proc/PID/stat"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "cannot parse /proc/PID/stat"));
         };
         if matches!(state, "Z" | "X" | "x") {
             return Ok(None);

@@ -73,7 +73,10 @@ fn socket() -> Option<OsString> {
 fn tell(words: &str) {
     let Some(socket) = socket() else { return };
     if let Err(error) = send(&socket, words, PATIENCE) {
-        tracing::warn!("cannot tell the service manager ({}) {words}: {error}", socket.display());
+        tracing::warn!(
+            "cannot notify the service manager at {} of {words}: {error}",
+            socket.display()
+        );
     }
 }
 
@@ -144,7 +147,7 @@ impl Watchdog {
             if let Some(socket) = socket().filter(|_| self.all_turned())
                 && let Err(error) = send(&socket, "WATCHDOG=1", Duration::ZERO)
             {
-                tracing::debug!("the watchdog is not fed: {error}");
+                tracing::debug!("cannot send the watchdog keep-alive: {error}");
             }
             tokio::time::sleep(within / 3).await;
         }

@@ -68,18 +68,18 @@ impl fmt::Display for Doubt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Doubt::Held { state } => {
-                write!(f, "a process holds its state directory {}", state.display())
+                write!(f, "its state directory {} is locked by a running process", state.display())
             }
             Doubt::Foreign { state, member } => write!(
                 f,
-                "{} is not the state directory that {member} has: it may run on another machine or \
-                 in another container",
+                "{} is not the state directory of {member}, which may be running on another host \
+                 or in another container",
                 state.display()
             ),
             Doubt::Remote { state } => write!(
                 f,
-                "its state directory {} is on a file system that may not show the locks of other \
-                 machines",
+                "its state directory {} is on a file system that may not show locks held by other \
+                 hosts",
                 state.display()
             ),
             Doubt::State { error } => write!(f, "{error}"),

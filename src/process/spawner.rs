@@ -85,24 +85,24 @@ impl fmt::Display for SpawnError {
         match self {
             SpawnError::Unlisted { server } => write!(
                 f,
-                "server {} cannot be started: it is not listed in the configuration; add it \
-                 there and start the metaserver again",
+                "cannot start server {}: it is not listed in the configuration; add the server and \
+                 restart the metaserver",
                 server.0
             ),
             SpawnError::Held { server, state } => write!(
                 f,
-                "server {} cannot be started: a process unknown to the metaserver holds its \
-                 state directory {}; stop that process",
+                "cannot start server {}: its state directory {} is locked by a process that the \
+                 metaserver did not start; stop that process",
                 server.0,
                 state.display()
             ),
             SpawnError::State { server, error } => {
-                write!(f, "server {} cannot be started: {error}", server.0)
+                write!(f, "cannot start server {}: {error}", server.0)
             }
             SpawnError::Start { server, program, error } => write!(
                 f,
-                "server {} cannot be started: {} failed ({error}); check that the program \
-                 is there and may be run, and the limit of processes",
+                "cannot start server {}: cannot execute {} ({error}); check that the binary exists \
+                 and is executable, and check the process limit",
                 server.0,
                 program.display()
             ),
@@ -312,7 +312,9 @@ fn spawn(launch: &Launch) -> io::Result<Watch> {
         Ok((out, log)) => command.stdout(out).stderr(log),
         Err(error) => {
             let state = launch.state.display();
-            tracing::warn!("a server starts without its log in {state}: {error}");
+            tracing::warn!(
+                "cannot open the log file in {state}; starting the server without it: {error}"
+            );
             command.stdout(Stdio::null()).stderr(Stdio::null())
         }
     };
@@ -351,7 +353,10 @@ fn record(child: &Child, state: &Path) -> io::Result<AsyncFd<OwnedFd>> {
         Err(error) => Err(error),
     };
     if let Err(error) = written {
-        tracing::debug!(process = child.id(), "a started server is not written down: {error}");
+        tracing::debug!(
+            process = child.id(),
+            "cannot record the process ID of a spawned server: {error}"
+        );
     }
     let pid = rustix::process::Pid::from_child(child);
     watched(rustix::process::pidfd_open(pid, rustix::process::PidfdFlags::empty())?)

@@ -114,26 +114,26 @@ impl fmt::Display for StateError {
             }
             StateError::Damaged { path } => write!(
                 f,
-                "the file {} is damaged: put back an intact copy; if this server's data may be \
-                 lost, remove its state directory and start it again",
+                "the file {} is corrupt: restore an intact copy, or, if you can afford to lose \
+                 this server's data, remove its state directory and restart the server",
                 path.display()
             ),
             StateError::Foreign { path } => write!(
                 f,
-                "the file {} was written by another version of the program, and says what this \
-                 one does not know: start that version; nothing was changed",
+                "the file {} was written by another version of Tandem in a format that this \
+                 version cannot read: run that version; nothing was changed",
                 path.display()
             ),
             StateError::NotOwned { path } => write!(
                 f,
-                "{} was not created by Tandem and would be overwritten: set `state` to a \
-                 dedicated directory, or move it away",
+                "{} was not created by Tandem and would be overwritten: move it elsewhere, or set \
+                 `state` to a dedicated directory",
                 path.display()
             ),
             StateError::Io { path, error } => write!(
                 f,
-                "{} cannot be read or written ({error}): check the disk, its free space and \
-                 the permissions",
+                "cannot read or write {} ({error}): check the disk, its free space and the \
+                 permissions",
                 path.display()
             ),
         }
@@ -381,8 +381,8 @@ pub(super) fn unlock(lock: &File) {
 fn random() -> Result<[u8; 32], StateError> {
     let mut bytes = [0; 32];
     let drawn = getrandom(&mut bytes, GetRandomFlags::empty());
-    let drawn =
-        drawn.map_err(|error| failed(Path::new("the system's random numbers"), error.into()))?;
+    let drawn = drawn
+        .map_err(|error| failed(Path::new("the system random number generator"), error.into()))?;
     assert!(drawn == bytes.len(), "the kernel never cuts short what fits 256 bytes");
     Ok(bytes)
 }

@@ -21,6 +21,7 @@ use time::format_description::well_known::Rfc3339;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
+use super::summary;
 use crate::clock::wall_clock;
 use crate::text;
 
@@ -85,15 +86,18 @@ pub fn start_logs() {
         "" | "text" => {}
         "json" => IS_JSON.store(true, Ordering::Relaxed),
         _ => say(format_args!(
-            "tandem: {FORMAT}={} is unknown, and logs are text; it may be text or json",
+            "tandem: ignoring {FORMAT}={}: expected text or json; using text",
             text::named(format.as_bytes())
         )),
     }
     let wish = std::env::var_os(VARIABLE).unwrap_or_default();
-    let read = wish.to_str().ok_or("no text").and_then(|wish| filter_of(wish).ok_or("no filter"));
+    let read = wish
+        .to_str()
+        .ok_or("not valid UTF-8")
+        .and_then(|wish| filter_of(wish).ok_or("not a valid log filter"));
     let filter = read.unwrap_or_else(|wrong| {
         say(format_args!(
-            "tandem: {VARIABLE}={} is {wrong}, and logs are as usual; levels are error, warn, \
+            "tandem: {VARIABLE}={} is {wrong}; using the default. The levels are error, warn, \
              info, debug and trace",
             text::named(wish.as_encoded_bytes())
         ));
@@ -139,6 +143,7 @@ fn filter_of(wish: &str) -> Option<EnvFilter> {
 /// Writes a line for people to standard error, after the lines of the log that are queued. A line
 /// that cannot be written is lost.
 pub fn say(words: impl Display) {
+    summary::flush();
     let line = if IS_JSON.load(Ordering::Relaxed) {
         let timestamp = wall_clock().format(&Rfc3339).unwrap_or_default();
         format!(
@@ -154,6 +159,7 @@ pub fn say(words: impl Display) {
 
 /// Waits until the queued lines are written, but not for long.
 pub fn finish_logs() {
+    summary::flush();
     let Some(Some(lines)) = LINES.get() else { return };
     let (written, mark) = sync_channel(1);
     if lines.try_send(Entry::Mark(written)).is_ok() {
@@ -221,9 +227,7 @@ fn write_all(entries: Receiver<Entry>) {
 
 fn tell_dropped() {
     let count = DROPPED.swap(0, Ordering::Relaxed);
-    if count > 0
-        && write(format!("{count} lines of this log could not be written\n").as_bytes()).is_err()
-    {
+    if count > 0 && write(format!("{count} log lines were dropped\n").as_bytes()).is_err() {
         DROPPED.fetch_add(count, Ordering::Relaxed);
     }
 }

@@ -10,6 +10,7 @@ pub mod place;
 mod safety;
 pub mod server;
 pub mod startup;
+mod summary;
 
 pub use logs::{finish_logs, log_panics, say, start_logs, start_wanted_logs};
 

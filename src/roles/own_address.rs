@@ -164,13 +164,13 @@ fn resolve(address: &Address) -> Result<Vec<SocketAddr>> {
         match name.to_socket_addrs() {
             Ok(found) => break found.collect(),
             Err(error) if clock::now() >= deadline => {
-                bail!("no name server knows {name}: {error}; check it, or write an IP address")
+                bail!("cannot resolve {name}: {error}; check the host name, or use an IP address")
             }
             Err(_) => thread::sleep(RETRY_INTERVAL),
         }
     };
     if found.is_empty() {
-        bail!("{name} has no address");
+        bail!("{name} does not resolve to any address");
     }
     found.sort_by_cached_key(|it| (it.is_ipv6(), UdpSocket::bind((it.ip(), 0)).is_err()));
     Ok(found)

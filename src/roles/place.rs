@@ -30,7 +30,7 @@ pub fn of_meta(config: &ClusterConfig, id: Option<u16>, own: &Own) -> Result<Clu
     let standby = config.standbys().iter().find(|it| Some(it.id) == id);
     ensure!(
         standby.is_some() || config.standbys().is_empty() || matches!(id, None | Some(0 | 1)),
-        "{} lists no metaserver {}: add a section [[standby]] with its id",
+        "{} does not list metaserver {}: add a [[standby]] section with that id",
         config.path().display(),
         id.unwrap_or_default()
     );
@@ -84,7 +84,8 @@ pub fn shown(config: &ClusterConfig) -> Option<Shown> {
 fn metrics(config: &ClusterConfig, offset: u16) -> Result<Option<SocketAddr>> {
     let Some(listen) = config.metrics_listen() else { return Ok(None) };
     let port = listen.port().checked_add(offset);
-    let port = port.with_context(|| format!("there is no port {} + {offset}", listen.port()))?;
+    let port =
+        port.with_context(|| format!("port {} + {offset} is out of range", listen.port()))?;
     look_up(&listen.at(port)).map(Some)
 }
 
@@ -92,7 +93,7 @@ fn metrics(config: &ClusterConfig, offset: u16) -> Result<Option<SocketAddr>> {
 /// of the file.
 fn advertised(told: &[String], listed: &[Address]) -> Result<Vec<Address>> {
     let wrong = |text: &str| {
-        format!("{text:?} is no address: write a host, or a host and a port, such as node-1:4711")
+        format!("invalid address {text:?}: expected HOST or HOST:PORT, such as node-1:4711")
     };
     match told {
         [] => Ok(listed.to_vec()),
@@ -106,8 +107,8 @@ fn advertised(told: &[String], listed: &[Address]) -> Result<Vec<Address>> {
             let workers = listed.len();
             ensure!(
                 told.len() == workers,
-                "--advertise has {} addresses for {workers} workers: write one for each, or a host \
-                 without a port for all",
+                "--advertise has {} addresses for {workers} workers: give one address per worker, \
+                 or a single host without a port",
                 told.len()
             );
             told.iter().map(|it| Address::parse(it).with_context(|| wrong(it))).collect()

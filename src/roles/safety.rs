@@ -30,7 +30,7 @@ pub(super) fn check_replicas(status: &Status) -> Result<(), String> {
         server.is_some_and(|it| it.state == ServerState::Up && it.incarnation == member.incarnation)
     };
     let is_all_up = |it: &Configuration| it.members().all(is_up);
-    none(status, "are not served", |it| !it.open || it.state != SetState::Available)?;
+    none(status, "are unavailable", |it| !it.open || it.state != SetState::Available)?;
     none(status, "are missing a replica", |it| !it.redundant)?;
     none(status, "have a replica on a server that is down or leaving", |it| {
         !it.configuration.as_ref().is_some_and(is_all_up)

@@ -54,7 +54,7 @@ pub fn server(path: &Path, id: ServerId, own: &place::Own) -> Exit {
     let (file, own) = (path.to_owned(), own.clone());
     check_before_restart(move || {
         let config = ClusterConfig::load(&file)?;
-        ensure!(config.server(id).is_some(), "{} lists no server {}", file.display(), id.0);
+        ensure!(config.server(id).is_some(), "{} does not list server {}", file.display(), id.0);
         check_credentials(&config, &config.server_identity(id))?;
         place::of_server(&config, id, &own)
     });

@@ -90,31 +90,31 @@ impl fmt::Display for JournalError {
         match self {
             JournalError::InUse { path } => write!(
                 f,
-                "the metaserver's state in {} is in use by another process: stop that \
-                 metaserver first, or give this one a state directory of its own",
+                "the metaserver's state in {} is in use by another process: stop that metaserver \
+                 first, or configure a separate state directory",
                 path.display()
             ),
             JournalError::Damaged { path, detail } => write!(
                 f,
-                "the metaserver's state in {} is damaged ({detail}): put back an intact copy of \
-                 this file; never delete it while servers of the cluster hold data",
+                "the metaserver's state in {} is corrupt ({detail}): restore an intact copy of \
+                 this file; never delete it while the cluster's servers hold data",
                 path.display()
             ),
             JournalError::Foreign { path, found } => write!(
                 f,
-                "the metaserver's state in {} has format {found}, and this program reads format \
-                 {FORMAT}: start the version of the program that wrote it",
+                "the metaserver's state in {} has format {found}, but this version reads format \
+                 {FORMAT}: run the version of Tandem that wrote it",
                 path.display()
             ),
             JournalError::Unknown { path, detail } => write!(
                 f,
-                "another version of the program wrote the metaserver's state in {}, and this one \
-                 does not know what it says ({detail}): start that version; nothing was changed",
+                "the metaserver's state in {} was written by another version of Tandem, and this \
+                 version cannot read it ({detail}): run that version; nothing was changed",
                 path.display()
             ),
             JournalError::Full { path } => write!(
                 f,
-                "the disk of the metaserver's state in {} is full: make room on it",
+                "the disk that holds the metaserver's state in {} is full: free some space",
                 path.display()
             ),
             JournalError::EtcdFull => f.write_str(
@@ -125,12 +125,12 @@ impl fmt::Display for JournalError {
                 write!(f, "cannot use the metaserver's state in {}: {detail}", path.display())
             }
             JournalError::Deposed { reason } => {
-                write!(f, "this metaserver is not the active one any more: {reason}")
+                write!(f, "this metaserver is no longer active: {reason}")
             }
             JournalError::Io { path, detail } => write!(
                 f,
-                "the metaserver's state in {} cannot be read or written ({detail}): check the \
-                 disk, its free space and the permissions, then start the metaserver again",
+                "cannot read or write the metaserver's state in {} ({detail}): check the disk, its \
+                 free space and the permissions, then restart the metaserver",
                 path.display()
             ),
         }
@@ -198,7 +198,8 @@ impl Journal {
         if let Err(error) = room::reserve(&self.dir)
             && !is_full(&error)
         {
-            tracing::warn!(dir = %self.dir.display(), "no room is kept for a full disk: {error}");
+            tracing::warn!(dir = %self.dir.display(), "cannot reserve emergency disk space: \
+                {error}");
         }
     }
 
@@ -281,7 +282,7 @@ fn create(dir: &Path, path: &Path) -> Result<(), JournalError> {
 fn open_file(path: &Path) -> Result<Database, JournalError> {
     let io_error = |error: io::Error| io_error(path, &error);
     if fs::metadata(path).map_err(io_error)?.len() == 0 {
-        let detail = "it is empty".to_owned();
+        let detail = "the file is empty".to_owned();
         return Err(JournalError::Damaged { path: path.to_owned(), detail });
     }
     let file = Roomy::open(path).and_then(|file| {
@@ -334,7 +335,7 @@ fn read(database: &Database, path: &Path) -> Result<Vec<MetaRecord>, JournalErro
     let known = [ROWS.name(), DISKS.name()];
     let mut unknown = tables.map(|it| it.name().to_owned()).filter(|it| !known.contains(&&**it));
     if let Some(table) = unknown.next() {
-        let detail = format!("a table called '{table}'");
+        let detail = format!("unknown table '{table}'");
         return Err(JournalError::Unknown { path: path.to_owned(), detail });
     }
     let mut records = Vec::new();

@@ -93,10 +93,12 @@ pub fn decode(key: (u8, u64), value: &[u8]) -> Result<MetaRecord, RowError> {
         return Err(RowError::Foreign(format));
     }
     match postcard::take_from_bytes::<MetaRecord>(encoded) {
-        Ok((MetaRecord::RecoveryForgotten(_), _)) => Err(damaged("holds no row")),
+        Ok((MetaRecord::RecoveryForgotten(_), _)) => {
+            Err(damaged("contains a record that is not a row"))
+        }
         Ok((record, [])) if row(&record) == key => Ok(record),
-        Ok((_, [])) => Err(damaged("holds another row")),
-        Ok((_, _)) => Err(RowError::Unknown(row_is("goes on after its record"))),
-        Err(error) => Err(RowError::Unknown(row_is(&format!("does not decode: {error}")))),
+        Ok((_, [])) => Err(damaged("contains the record of a different row")),
+        Ok((_, _)) => Err(RowError::Unknown(row_is("has trailing bytes"))),
+        Err(error) => Err(RowError::Unknown(row_is(&format!("cannot be decoded: {error}")))),
     }
 }

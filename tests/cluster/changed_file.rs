@@ -51,8 +51,8 @@ fn last_words(made: &mut TestCluster, role: Role) -> String {
 /// The process exits, and its last line names `count` and the remedy.
 fn refuses(made: &mut TestCluster, role: Role, count: u16) {
     let last = last_words(made, role);
-    assert!(last.contains(&format!("says key_sets = {count}")), "{last}");
-    assert!(last.contains("the cluster was made with"), "{last}");
+    assert!(last.contains(&format!("has key_sets = {count}")), "{last}");
+    assert!(last.contains("the cluster was created with"), "{last}");
 }
 
 fn fill(session: &Session) {
@@ -132,14 +132,14 @@ fn a_durable_server_refuses_another_number_of_workers_or_engine() {
     };
     let one_worker: String = right.lines().map(|line| one_worker(line) + "\n").collect();
     let in_memory = right.replace("\"durable\"", "\"memory\"");
-    let wrong = [(one_worker, "lists 1 in `workers`"), (in_memory, "says engine = \"memory\"")];
+    let wrong = [(one_worker, "lists 1 `workers`"), (in_memory, "has engine = \"memory\"")];
     for (text, named) in wrong {
         assert_ne!(text, right);
         std::fs::write(&path, text).expect("the file can be written");
         for server in [1, 2].map(ServerId) {
             made.cluster.start_server(server).expect("the binary starts");
             let last = last_words(&mut made, Role::Server(server));
-            assert!(last.contains(named) && last.contains("copied again"), "{last}");
+            assert!(last.contains(named) && last.contains("will resync"), "{last}");
         }
     }
     std::fs::write(&path, right).expect("the file can be written");

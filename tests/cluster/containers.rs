@@ -75,11 +75,11 @@ fn lives_on(flags: &str, before: &str) {
     until_settled(&made, "adopted a running server");
     until_whole(&client);
     is_kept(&client);
-    assert!(!log(&made).contains("proven dead"), "{}", log(&made));
+    assert!(!log(&made).contains("confirmed dead"), "{}", log(&made));
     made.cluster.kill(Role::Server(ServerId(1))).expect("a running server");
     wait::until("the proof of a death", WHOLE, || {
         let log = log(&made);
-        if log.contains("proven dead") { Ok(()) } else { Err(log) }
+        if log.contains("confirmed dead") { Ok(()) } else { Err(log) }
     });
     until_whole(&client);
     is_kept(&client);
@@ -106,11 +106,11 @@ fn a_metaserver_without_the_state_directories_declares_no_server_dead() {
     let folders = made.cluster.config().servers().iter().map(|it| it.state.display().to_string());
     let hide: Vec<String> = folders.map(|it| format!("mount -t tmpfs none '{it}'")).collect();
     start_elsewhere(&mut made, &format!("{OTHER_NUMBERS} --mount-proc"), &hide.join("\n"));
-    until_settled(&made, "is not declared dead");
+    until_settled(&made, "neither declares it dead");
     wait::until("the servers' heartbeats", WHOLE, || {
         let status = block_on(status::ask(&client)).map_err(|error| format!("{error:#}"))?;
         if status::is_whole(&status) { Ok(()) } else { Err(format!("{status:?}")) }
     });
     is_kept(&client);
-    assert!(!log(&made).contains("proven dead"), "{}", log(&made));
+    assert!(!log(&made).contains("confirmed dead"), "{}", log(&made));
 }

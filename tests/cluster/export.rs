@@ -48,7 +48,7 @@ fn a_disk_is_read_without_a_cluster() {
     let disks = (1..=plan.servers).map(|id| state(ServerId(id))).collect::<Vec<_>>();
     let refused = export(&disks[0], &[]);
     let said = String::from_utf8_lossy(&refused.stderr);
-    assert!(!refused.status.success() && said.contains("a server runs on"), "{said}");
+    assert!(!refused.status.success() && said.contains("in use by a running server"), "{said}");
 
     made.cluster.kill_all().expect("all are killed");
     let mut copies: BTreeMap<String, u16> = BTreeMap::new();

@@ -169,7 +169,7 @@ impl Round {
         self.write(KEYS_A_ROUND);
         self.until_home();
         let told = &self.told()[before.len()..];
-        let ending = match (aside.exists(), told.contains("damage was found")) {
+        let ending = match (aside.exists(), told.contains("corrupt data quarantined")) {
             (false, _) => Ending::Itself,
             (true, false) => Ending::CopiedAnew,
             (true, true) => Ending::Condemned,

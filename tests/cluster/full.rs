@@ -42,8 +42,8 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const ATTEMPTS_MAX: usize = 10;
 
 /// What the metaserver logs when a commit starts and stops waiting for space.
-const WAITS: &str = "is full: make room on it; nothing changes until then";
-const CONTINUES: &str = "has room again";
+const WAITS: &str = "is full: free some space; failovers and configuration changes are blocked";
+const CONTINUES: &str = "can write its state again";
 
 /// A durable cluster whose metaserver's state is on a small disk.
 fn start() -> (TestCluster, Disk, Client) {

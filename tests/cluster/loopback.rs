@@ -104,7 +104,7 @@ fn without_the_metaserver_reads_and_writes_go_on() {
 
 /// Why each server's links to earlier metaservers ended, once each has `count` of them.
 fn ends_of_control_links(cluster: &TestCluster, count: usize) -> Vec<Vec<String>> {
-    const ENDED: &str = "link to the metaserver ended: ";
+    const ENDED: &str = "connection to the metaserver closed: ";
     let servers = cluster.cluster.config().servers().iter();
     let ends = servers.map(|server| {
         wait::until("the end of the link to the old metaserver", WHOLE, || {

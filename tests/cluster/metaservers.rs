@@ -141,7 +141,7 @@ fn a_paused_metaserver_changes_nothing_when_it_wakes() {
     let log = made.cluster.directory().join("logs/meta.log");
     wait::until("the paused metaserver to stand by", WHOLE, || {
         let text = std::fs::read_to_string(&log).map_err(|error| error.to_string())?;
-        let late = text.split_once("it starts over").map(|it| it.1).unwrap_or_default();
+        let late = text.split_once("restarting as a standby").map(|it| it.1).unwrap_or_default();
         if late.contains("standing by") { Ok(()) } else { Err(text) }
     });
     until_whole(&client);

@@ -112,7 +112,7 @@ fn the_page_is_kept_up_to_date_for_a_few() {
     assert!(page.contains("<title>Tandem</title>"), "{page}");
     let mut viewers = vec![events(meta, "event: heartbeat\n").0];
     viewers.extend((1..8).map(|_| events(meta, "\"name\":\"local\"").0));
-    let (_, refusal) = events(meta, "too many pages are open");
+    let (_, refusal) = events(meta, "too many status pages are open");
     assert!(refusal.starts_with("HTTP/1.1 503"), "{refusal}");
     drop(viewers);
     wait::until("room for a page", WHOLE, || {

@@ -82,7 +82,7 @@ fn fill(durable: bool, keys: u32, small: &str, large: &str) {
     let capacity = |it: u16| if ServerId(it) == SMALL { small } else { large };
     let of_servers = (1..=4).map(|it| (it, format!("{of} = \"{}\"", capacity(it)))).collect();
     let plan = Plan { durable, servers: 4, spawn: false, of_servers, ..Plan::default() };
-    let made = TestCluster::start(&plan);
+    let made = TestCluster::start(&Plan { logs_each_key_set: true, ..plan });
     let client = client(&made);
     let before = held(&until_whole(&client), SMALL);
     let session = client.session();
@@ -107,8 +107,8 @@ fn fill(durable: bool, keys: u32, small: &str, large: &str) {
     }
     let log = std::fs::read_to_string(made.cluster.directory().join("logs/meta.log"));
     let log = log.expect("the metaserver's log");
-    let given = format!("from={SMALL}");
-    let moved = log.lines().filter(|it| it.contains("moves to a server") && it.contains(&given));
+    let given = format!("moving replicas from {SMALL} ");
+    let moved = log.lines().filter(|it| it.contains(&given) && it.contains(" set="));
     let moved = moved.count();
     let after = held(&until_whole(&client), SMALL);
     assert!(after.is_subset(&before), "nothing comes back: {before:?}, {after:?}");

@@ -88,7 +88,7 @@ fn comes_back(plan: &Plan) {
     lose_meta(&mut made);
     // Servers keep their key sets when a metaserver has an empty state.
     made.cluster.start_meta().expect("the binary starts");
-    until_logged(&made, 3, &["goes on without this metaserver", "rebuild"]);
+    until_logged(&made, 3, &["continuing without this metaserver", "rebuild"]);
     until_logged(&made, 1, &["this metaserver's state is empty", "rebuild"]);
     until_progress(&load, 200);
     made.cluster.kill(Role::Meta).expect("a running metaserver");
@@ -120,9 +120,9 @@ fn comes_back(plan: &Plan) {
     std::fs::rename(lost_state(&made), meta_state(&made)).expect("the lost state");
     let before = servers(&made);
     made.cluster.start_meta().expect("the binary starts");
-    until_logged(&made, 1, &["this metaserver's state is older"]);
+    until_logged(&made, 1, &["this metaserver's state is stale"]);
     until_progress(&load, 400);
-    until_logged(&made, 1, &["this metaserver's state was brought up to date"]);
+    until_logged(&made, 1, &["this metaserver's state has caught up"]);
     until_whole(&client);
     assert_eq!(servers(&made), before, "no server obeys the lost state");
     made.cluster.kill(Role::Meta).expect("a running metaserver");
@@ -131,7 +131,7 @@ fn comes_back(plan: &Plan) {
     made.cluster.start_meta().expect("the binary starts");
     until_progress(&load, 200);
     // The rebuilt state is older than the updated one, so it is brought up to date too.
-    until_logged(&made, 2, &["this metaserver's state was brought up to date"]);
+    until_logged(&made, 2, &["this metaserver's state has caught up"]);
     until_whole(&client);
     let tally = load.finish(&client).expect("no promise is broken");
     assert_eq!((tally.not_done, tally.unknown), (0, 0), "a request failed: {tally:?}");

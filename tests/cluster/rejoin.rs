@@ -55,9 +55,8 @@ fn copied(made: &TestCluster) -> (u32, u32, u64) {
     let logs = std::fs::read_dir(made.cluster.directory().join("logs"));
     for log in logs.expect("the servers log").flatten() {
         let text = std::fs::read_to_string(log.path()).unwrap_or_default();
-        let to = format!("learner=s{}.", AWAY.0);
-        let ends = text.lines().filter(|it| it.contains("copy ends") && it.contains(&to));
-        for line in ends.filter(|it| it.contains("complete=true")) {
+        let to = format!("finished copying key sets to s{}.", AWAY.0);
+        for line in text.lines().filter(|it| it.contains(&to) && it.contains(" set=")) {
             let number = |name: &str| {
                 let word = line.split_whitespace().find_map(|word| word.strip_prefix(name))?;
                 word.parse::<u64>().ok()
@@ -106,7 +105,7 @@ fn away(made: &mut TestCluster, client: &Client, held: &mut Held, forget: bool) 
 #[test]
 fn a_returning_server_gets_only_what_it_missed() {
     let plan = Plan { durable: true, spawn: false, ..Plan::default() };
-    let mut made = TestCluster::start(&plan);
+    let mut made = TestCluster::start(&Plan { logs_each_key_set: true, ..plan });
     let client = client(&made);
     until_whole(&client);
     let mut held = Held::new();
@@ -130,7 +129,7 @@ fn a_returning_server_gets_only_what_it_missed() {
 #[test]
 fn a_server_without_data_gets_a_full_copy() {
     let plan = Plan { durable: true, spawn: false, ..Plan::default() };
-    let mut made = TestCluster::start(&plan);
+    let mut made = TestCluster::start(&Plan { logs_each_key_set: true, ..plan });
     let client = client(&made);
     until_whole(&client);
     let mut held = Held::new();

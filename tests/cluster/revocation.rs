@@ -161,7 +161,7 @@ fn a_revoked_server_or_metaserver_returns_with_a_new_certificate() {
     wait::until("the cause in the server's log", WHOLE, || {
         let log = made.cluster.directory().join("logs/server-2.log");
         let log = fs::read_to_string(log).expect("the server has a log");
-        if log.contains("refuses this server: certificate") { Ok(()) } else { Err(log) }
+        if log.contains("rejected this server: certificate") { Ok(()) } else { Err(log) }
     });
     renew(&made, &made.cluster.config().server_identity(server));
     until_linked(&[1, 2, 3]);

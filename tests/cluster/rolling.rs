@@ -176,7 +176,7 @@ fn a_restart_with_an_invalid_file_is_refused() {
         let log = made.cluster.directory().join(format!("logs/{name}.log"));
         wait::until("the cause in the log", WHOLE, || {
             let text = fs::read_to_string(&log).map_err(|error| error.to_string())?;
-            let is_cause = |it: &str| it.contains("asked to start over") && it.contains("acces:");
+            let is_cause = |it: &str| it.contains("restart refused") && it.contains("acces:");
             if text.lines().any(is_cause) { Ok(()) } else { Err(text) }
         });
     }

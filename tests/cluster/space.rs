@@ -239,7 +239,7 @@ fn a_disk_that_is_full_to_the_last_byte_loses_no_write() {
         wait::until("a log without room for its next file", WHOLE, || {
             let _ = overwrite();
             disk.take(100);
-            let stalls = log_of_small(&made).contains("the disk is full: writes wait for room");
+            let stalls = log_of_small(&made).contains("the disk is full: writes are blocked");
             stalls.then_some(()).ok_or_else(|| "writes go on".to_owned())
         });
         let read = block_on(session.get(key(KEYS - 1))).expect("reads go on");
@@ -249,7 +249,7 @@ fn a_disk_that_is_full_to_the_last_byte_loses_no_write() {
             if !overwrite() {
                 disk.give(11 << 20);
             }
-            let put_off = log_of_small(&made).contains("a checkpoint is put off");
+            let put_off = log_of_small(&made).contains("checkpoint postponed");
             put_off.then_some(()).ok_or_else(|| format!("{} bytes are foreign", disk.taken))
         });
         assert_eq!(epochs(&client), before, "a full server is not a failed one");

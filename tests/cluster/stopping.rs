@@ -79,17 +79,24 @@ fn count(made: &TestCluster, words: &[&str]) -> usize {
 
 /// Log lines of copies, and of changes of configuration other than the return of a recovered
 /// server.
-const CHANGES: [&str; 5] = ["copy ends", "promoted", "removed", "LOST", "handed over"];
+const CHANGES: [&str; 6] =
+    ["finished copying", "aborted copying", "promoted", "removed", "LOST", "handed over"];
+
+/// Counts the per-key-set debug lines, because summary lines are logged with a delay.
+fn count_changes(made: &TestCluster) -> usize {
+    let is_change = |line: &&str| CHANGES.iter().any(|word| line.contains(word));
+    logs(made).lines().filter(is_change).filter(|line| line.contains(" set=")).count()
+}
 
 fn ends_and_comes_back(plan: &Plan) {
-    let mut made = TestCluster::start(plan);
+    let mut made = TestCluster::start(&Plan { logs_each_key_set: true, ..plan.clone() });
     let client = client(&made);
     until_whole(&client);
     fill(&client);
     let mut load = Load::new();
     load.join(&client, "a", 4);
     until_progress(&load, 200);
-    let (before, changes) = (held(&until_whole(&client)), count(&made, &CHANGES));
+    let (before, changes) = (held(&until_whole(&client)), count_changes(&made));
     let (code, said, errors) = stop(&made, &[]);
     assert_eq!(code, Some(0), "{said} {errors}");
     assert_eq!(said["stopped"], true, "{said}");
@@ -107,11 +114,11 @@ fn ends_and_comes_back(plan: &Plan) {
     }
     let ended = count(&made, &["status=\"exit status: 0\""]);
     assert_eq!(ended, if plan.spawn { 3 } else { 0 }, "the metaserver saw other ends");
-    assert_eq!(count(&made, &CHANGES), changes, "something was changed on the way down");
+    assert_eq!(count_changes(&made), changes, "something was changed on the way down");
     made.cluster.start_all().expect("the binary starts");
     until_progress(&load, 100);
     let after = held(&until_whole(&client));
-    assert_eq!(count(&made, &CHANGES), changes, "something was changed on the way up");
+    assert_eq!(count_changes(&made), changes, "something was changed on the way up");
     // Each of the two members of a key set returned once as a recovered server.
     let moved: Held = before
         .into_iter()
@@ -181,7 +188,7 @@ fn servers_that_are_stopped_together_end_with_their_data() {
             Ok(())
         });
     }
-    assert_eq!(count(&made, &["stopped at once", "panicked"]), 0);
+    assert_eq!(count(&made, &["shutdown forced", "panicked"]), 0);
     for id in [1, 2, 3] {
         made.cluster.start_server(ServerId(id)).expect("the binary starts");
     }

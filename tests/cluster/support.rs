@@ -68,7 +68,7 @@ fn denied_keys_are_in_neither_the_log_nor_the_bundle() {
     let client = client(&made);
     until_whole(&client);
     let path = made.cluster.config().servers()[0].state.join("server.log");
-    let denied = "refused: [access] does not allow it";
+    let denied = "permission denied by [access]";
     let log = wait::until("the denied request in the log", WHOLE, || {
         let outcome = block_on(client.session().get("secret"));
         let log = std::fs::read_to_string(&path).expect("the server has a log");
@@ -78,6 +78,7 @@ fn denied_keys_are_in_neither_the_log_nor_the_bundle() {
 
     // The log of an earlier version, in both formats. The bundle's size limit cuts the first line.
     made.cluster.kill_all().expect("the processes run");
+    let denied = "refused: [access] does not allow it";
     let text = format!("WARN {denied} client=\"app\" operation=\"get\"");
     let json = format!("{{\"message\":\"{denied}\",\"client\":\"app\",\"operation\":\"get\"");
     let long = "secret".repeat(1 << 20);
@@ -91,4 +92,24 @@ fn denied_keys_are_in_neither_the_log_nor_the_bundle() {
     assert!(output.status.success(), "{output:?}");
     let collected = std::fs::read_to_string(bundle.join("server-1.log")).expect("it is collected");
     assert!(collected == format!("{text}\n{json}}}\nend\n"), "{collected:.500}");
+}
+
+#[test]
+fn a_failover_is_logged_as_one_line_for_all_key_sets() {
+    let mut made = TestCluster::start(&Plan { spawn: false, key_sets: 64, ..Plan::default() });
+    let client = client(&made);
+    let status = until_whole(&client);
+    let victim = status.servers[0].id;
+    let configurations = status.sets.iter().filter_map(|it| it.configuration.as_ref());
+    let primaries = configurations.filter(|it| it.primary.server == victim).count();
+    made.cluster.kill(tandem_local::Role::Server(victim)).expect("a running server");
+    let path = made.cluster.directory().join("logs/meta.log");
+    let log = wait::until("summaries of all promotions", WHOLE, || {
+        let log = std::fs::read_to_string(&path).expect("the metaserver has a log");
+        let words = log.lines().filter(|it| it.contains("promoted")).flat_map(|it| it.split(' '));
+        let counts = words.filter_map(|it| it.strip_prefix("count=")?.parse::<usize>().ok());
+        if counts.sum::<usize>() >= primaries { Ok(log) } else { Err(log) }
+    });
+    assert!(log.matches("promoted").count() < primaries / 2, "{log}");
+    assert!(!log.contains(" set="), "{log}");
 }

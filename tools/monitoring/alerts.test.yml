@@ -26,7 +26,7 @@ tests:
         exp_alerts:
           - exp_labels: { job: shop, severity: critical }
             exp_annotations: &down
-              summary: "The metaserver does not answer: failures are not repaired"
+              summary: "No metaserver is active: automatic failover is unavailable"
           - exp_labels: { job: pods, cluster: "y", severity: critical }
             exp_annotations: *down
   - name: no metaserver was ever scraped

@@ -1,4 +1,4 @@
-# Alerts for Prometheus. docs/operations.md says under "Alerts" what to do about each.
+# Alerts for Prometheus. The manual's monitoring page describes how to respond to each alert.
 groups:
   - name: tandem
     rules:
@@ -7,12 +7,12 @@ groups:
         for: 15s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} key sets are not served"
+          summary: "{{ $value }} key sets are unavailable"
       - alert: TandemKeySetsLost
         expr: tandem_key_sets{state="lost"} > 0
         labels: { severity: critical }
         annotations:
-          summary: "No copy is left of {{ $value }} key sets"
+          summary: "{{ $value }} key sets have lost all of their replicas"
       - alert: TandemWritesLost
         expr: tandem_key_sets_with_lost_writes > 0
         labels: { severity: critical }
@@ -39,13 +39,13 @@ groups:
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "The metaserver does not answer: failures are not repaired"
+          summary: "No metaserver is active: automatic failover is unavailable"
       - alert: TandemServerFull
         expr: tandem_server_space_used_ratio >= 0.95
         for: 15s
         labels: { severity: critical }
         annotations:
-          summary: "Server {{ $labels.server }} refuses writes that need space"
+          summary: "Server {{ $labels.server }} is full and rejects writes that need more space"
       - alert: TandemServerFilling
         expr: tandem_server_space_used_ratio >= 0.85
         for: 5m
@@ -57,25 +57,25 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "The metaserver does not hear server {{ $labels.server }}"
+          summary: "Server {{ $labels.server }} is down: the metaserver receives no heartbeats"
       - alert: TandemStandbyMissing
         expr: tandem_metaserver_up == 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "Metaserver {{ $labels.metaserver }} is not standing by, so it cannot take over"
+          summary: "Metaserver {{ $labels.metaserver }} is not registered as a standby and cannot take over"
       - alert: TandemCopiesMissing
         expr: tandem_key_sets_missing_copies > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} key sets have fewer copies than wanted"
+          summary: "{{ $value }} key sets have fewer replicas than configured"
       - alert: TandemCertificateEnds
         expr: tandem_certificate_ends_seconds - time() < 14 * 86400
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "A certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
+          summary: "A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
       - alert: TandemBackupOld
         expr: time() - tandem_last_backup_seconds > 2 * 86400
         for: 1m

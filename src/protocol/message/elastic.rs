@@ -120,20 +120,21 @@ impl std::fmt::Display for Decision {
             f.write_str("dry run: ")?;
         }
         let (server, what, pressure, of_load, of_count) = match self.choice {
-            Choice::Activate(server, why) => (server, "gets key sets", why, "above `high`", "few"),
+            Choice::Activate(server, why) => (server, "is activated", why, "above `high`", "few"),
             Choice::Retire(server, why) => (server, "becomes a spare", why, "below `low`", "many"),
             Choice::Relieve { set, load, from, to } => {
                 let (set, from, to) = (set.0, from.0, to.0);
                 return write!(
                     f,
-                    "server {to} leads key set {set} (load {load}): server {from} has the most load"
+                    "the primary of key set {set} (load {load}) moves to server {to}: server \
+                     {from} has the highest load"
                 );
             }
         };
         write!(f, "server {} {what}: ", server.0)?;
         match pressure {
-            Pressure::Load(load) => write!(f, "a load of {load} a server is {of_load}"),
-            Pressure::Space => f.write_str("the servers are beyond `space_soft`"),
+            Pressure::Load(load) => write!(f, "the load of {load} per server is {of_load}"),
+            Pressure::Space => f.write_str("space usage is above `space_soft`"),
             Pressure::Count(count) => write!(f, "{count} servers are too {of_count}"),
         }
     }

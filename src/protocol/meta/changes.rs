@@ -29,7 +29,10 @@ impl MetaServer {
         kind: ChangeKind,
     ) -> bool {
         if self.speaker(link) != Some(id.member) || usize::from(set.0) >= self.watches.len() {
-            self.misbehaved(link, "asks for a change in another's name, or of no key set");
+            self.misbehaved(
+                link,
+                "configuration change requested for another server or an unknown key set",
+            );
             return false;
         }
         let outcome = self.judge(id, set, epoch, kind);

@@ -234,7 +234,7 @@ impl MetaServer {
         let (member, worker) = (known.member, known.worker);
         let workers = self.ledger.server(member.server).map_or(0, |row| row.entry.workers.len());
         if usize::from(worker.0) >= workers {
-            self.misbehaved(link, "heartbeats of a worker that it did not register");
+            self.misbehaved(link, "heartbeat from an unregistered worker");
             return false;
         }
         let message = ToServer::HeartbeatEcho { sequence };

@@ -54,7 +54,7 @@ impl MetaServer {
     pub(super) fn close_unregistered(&mut self, link: LinkId) {
         if self.links.get(&link).is_some_and(|it| it.member.incarnation == Incarnation(0)) {
             self.links.remove(&link);
-            let reason = "the server has not registered on this link; it has to dial again";
+            let reason = "the server is not registered on this connection and must reconnect";
             self.outbox.push(MetaEffect::CloseLink { link, reason });
         }
     }
@@ -111,7 +111,7 @@ impl MetaServer {
         let Some(health) = self.server_health.change(&member.server) else { return };
         if let Some(older) = health.links.insert(worker, link).filter(|&older| older != link) {
             self.links.remove(&older);
-            let reason = "a newer link of this worker took its place";
+            let reason = "replaced by a newer connection from the same worker";
             self.outbox.push(MetaEffect::CloseLink { link: older, reason });
         }
     }
@@ -138,7 +138,7 @@ impl MetaServer {
         if !self.registers_itself(link, registration) {
             self.misbehaved(
                 link,
-                "registers another server, without workers, or not from worker 0",
+                "invalid registration: wrong server ID, no workers, or not sent by worker 0",
             );
             return false;
         }

@@ -75,7 +75,7 @@ impl Replica {
             return;
         }
         if accepted > prepared || sent > ctx.now {
-            return ctx.misbehaved(peer, link, "an acknowledgement of what was never sent");
+            return ctx.misbehaved(peer, link, "acknowledgement of a write that was never sent");
         }
         follower.greeted = true;
         follower.heard = ctx.now;

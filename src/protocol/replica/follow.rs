@@ -104,11 +104,7 @@ impl Replica {
         ask: LeaseAsk,
     ) {
         if configuration.primary != peer {
-            return ctx.misbehaved(
-                peer,
-                link,
-                "first message of an epoch from another than its primary",
-            );
+            return ctx.misbehaved(peer, link, "epoch started by a server that is not its primary");
         }
         if configuration.epoch < self.epoch() {
             // The feed of a complete run continues when its primary changes to a new epoch, on a
@@ -124,7 +120,7 @@ impl Replica {
         }
         self.learn(ctx, configuration);
         if self.configuration.as_ref() != Some(configuration) {
-            return ctx.misbehaved(peer, link, "two configurations of one epoch");
+            return ctx.misbehaved(peer, link, "conflicting configurations for the same epoch");
         }
         match &mut self.role {
             // This secondary's disk is older than its last process (rule 10): it lacks writes that
@@ -167,7 +163,7 @@ impl Replica {
             }
             Role::Learner(_) | Role::Outside => {}
             Role::Primary(_) => {
-                ctx.misbehaved(peer, link, "first message of an epoch to its primary")
+                ctx.misbehaved(peer, link, "start of an epoch sent to that epoch's primary")
             }
         }
     }
@@ -228,7 +224,7 @@ impl Replica {
                 continue;
             }
             if entry.op != following.accepted.next() || !self.log.place(entry.clone()) {
-                return ctx.misbehaved(peer, link, "a gap in the writes");
+                return ctx.misbehaved(peer, link, "gap in the replication log");
             }
             following.accepted = entry.op;
             fresh.push(entry);
@@ -369,7 +365,11 @@ impl Replica {
         ask: LeaseAsk,
     ) {
         if configuration.primary != peer || configuration.contains(ctx.me) {
-            return ctx.misbehaved(peer, link, "a copy run that is not its sender's to start");
+            return ctx.misbehaved(
+                peer,
+                link,
+                "copy started by a server that is not entitled to send it",
+            );
         }
         let takes_any = planted(Mutant::HeirWiped);
         if configuration.epoch < self.epoch() && !takes_any {
@@ -382,7 +382,7 @@ impl Replica {
         let known = self.configuration.as_ref() == Some(configuration);
         let member = matches!(self.role, Role::Primary(_) | Role::Secondary(_));
         if (!known || member) && !takes_any {
-            return ctx.misbehaved(peer, link, "a copy run to a member");
+            return ctx.misbehaved(peer, link, "copy sent to a server that is already a member");
         }
         self.start_as_learner(ctx, committed, dedup);
         if !self.base.is_empty() {
@@ -507,7 +507,7 @@ impl Replica {
             Role::Learner(_) | Role::Primary(_) | Role::Secondary(_) | Role::Outside => return,
         }
         if self.expiries.bytes() > ctx.limits.copied_expiries_bytes_max() {
-            return ctx.misbehaved(peer, link, "more expiries than there may be");
+            return ctx.misbehaved(peer, link, "too many keys with a TTL");
         }
         self.expiries.extend(&keys);
         ctx.effect(StoreEffect::Expire { set, keys });

@@ -463,7 +463,7 @@ impl Replica {
     pub fn on_message(&mut self, ctx: &mut Context<'_>, sender: Sender, message: PeerMessage) {
         let Sender { member: peer, link } = sender;
         if message.ask().is_some_and(|ask| !ctx.allows(ask)) {
-            return ctx.misbehaved(peer, link, "a lease longer than any");
+            return ctx.misbehaved(peer, link, "lease duration exceeds the maximum");
         }
         match message {
             PeerMessage::NewEpoch { configuration, committed, prepared, ask, .. } => {
@@ -519,7 +519,7 @@ impl Replica {
             | PeerMessage::Clock { .. }
             | PeerMessage::AskPoint { .. }
             | PeerMessage::Point { .. } => {
-                ctx.misbehaved(peer, link, "a datagram's message on a lane");
+                ctx.misbehaved(peer, link, "datagram message received on a stream");
             }
         }
     }

@@ -133,10 +133,10 @@ impl fmt::Display for SettingsError {
         match self {
             SettingsError::Conflict { version } => write!(
                 f,
-                "the cluster settings are now at version {version}; review them with `tandem \
-                 admin config diff` and try again"
+                "the cluster settings have changed and are now at version {version}; review them \
+                 with `tandem admin config diff` and retry"
             ),
-            SettingsError::NoServers => f.write_str("the settings would list no server"),
+            SettingsError::NoServers => f.write_str("the settings must list at least one server"),
             SettingsError::TooManyKeyRules => {
                 write!(f, "the settings would have more than {KEY_RULES_MAX} [[keys]] entries")
             }

@@ -78,7 +78,7 @@ impl Worker {
             PeerMessage::Beacon { ask, .. }
                 if ask.lease > Span::from_millis(self.limits.lease_ms_max) =>
             {
-                let reason = "a beacon for a lease longer than any";
+                let reason = "beacon's lease duration exceeds the maximum";
                 effects.push(WorkerEffect::Note { note: Note::Misbehaved { peer, reason } });
                 effects.push(WorkerEffect::CloseLink { link, reason });
             }
@@ -112,7 +112,7 @@ impl Worker {
                 });
                 let ours = placement::worker(set, self.workers) == self.worker;
                 if known.is_none() && self.me.is_some() && !ours {
-                    let reason = "a message about a key set of another worker";
+                    let reason = "message for a key set that belongs to another worker";
                     effects.push(WorkerEffect::Note { note: Note::Misbehaved { peer, reason } });
                     effects.push(WorkerEffect::CloseLink { link, reason });
                 }

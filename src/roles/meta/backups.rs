@@ -63,7 +63,9 @@ impl Backups {
     fn store(&self, at: u64) -> io::Result<()> {
         let path = &self.path;
         if path.try_exists()? && read(path).is_none() {
-            return Err(io::Error::other("it does not contain the time of a backup: move it away"));
+            return Err(io::Error::other(
+                "the file does not contain a backup timestamp: move it elsewhere",
+            ));
         }
         persist::replace(path, &format!("at {at}\n"), Access::All, Lasting::Durable)
     }

@@ -98,7 +98,10 @@ impl Gauge {
 
     fn measure(&self) -> OwnSpace {
         let usage = files::usage(&self.directory).unwrap_or_else(|error| {
-            tracing::warn!("cannot measure {}: {error}", self.directory.display());
+            tracing::warn!(
+                "cannot measure the disk usage of {}: {error}",
+                self.directory.display()
+            );
             Usage { used: 0, capacity: u64::MAX }
         });
         let waits = self.is_full();
@@ -180,7 +183,7 @@ fn answer(connection: &Connection, id: u64, answer: ClusterAnswer) {
         wire::encode_cluster_answer(buffer, limits, id, &answer)
     });
     if let Err(error) = sent {
-        tracing::debug!("an answer was not sent: {error}");
+        tracing::debug!("cannot send a response: {error}");
     }
 }
 
@@ -234,7 +237,7 @@ impl FrameHandler for ClientReader {
     }
 
     fn on_datagram(&mut self, _: Frame<'_>) -> Result<(), CloseReason> {
-        Err(CloseReason::Misbehaved("a datagram from a client"))
+        Err(CloseReason::Misbehaved("unexpected datagram from a client"))
     }
 
     fn on_batch_end(&mut self) {}

@@ -159,11 +159,11 @@ pub async fn serve(control: Control, stop: impl Future<Output = ()>) -> Result<E
                         return Err(error);
                     }
                     return Err(error).context(
-                        "the metaserver's state cannot be made durable; it stops before it says \
-                         anything that is not. Repair the disk and start it again",
+                        "the metaserver cannot persist its state and is exiting. Repair the disk \
+                         and restart the metaserver",
                     );
                 }
-                None => bail!("the journal's thread ended"),
+                None => bail!("the journal thread exited unexpectedly"),
             },
             () = restarts.until_due() => break End::StartsOver,
             Some(asked) = requests.recv() => {
@@ -173,20 +173,20 @@ pub async fn serve(control: Control, stop: impl Future<Output = ()>) -> Result<E
             }
         }
     };
-    tracing::info!("metaserver stops; servers that it started go on");
+    tracing::info!("metaserver is shutting down; the servers that it spawned keep running");
     endpoint.shutdown().await;
     Ok(end)
 }
 
 /// Stops the metaserver after the whole cluster was stopped.
 async fn end_with_all(endpoint: &Endpoint, left: &[ServerId]) -> Result<End> {
-    tracing::info!("metaserver stops, as the whole cluster does");
+    tracing::info!("metaserver is shutting down with the cluster");
     endpoint.shutdown().await;
     if left.is_empty() {
         return Ok(End::Stopped);
     }
     let left: Vec<String> = left.iter().map(|server| server.0.to_string()).collect();
-    bail!("the cluster was stopped, but these servers may still run: {}", left.join(", "))
+    bail!("the cluster was stopped, but these servers may still be running: {}", left.join(", "))
 }
 
 fn take_told(driver: &Driver, waits: &AtomicBool, told: Told) {
@@ -268,7 +268,7 @@ impl Acceptor for Servers {
                 ServerReader { driver: driver_here, certified: certified_here, server, link };
             let reason = connection.run(reader).await;
             certified.on_link_end(server, link);
-            tracing::debug!(%member, "control link ended: {reason}");
+            tracing::debug!(%member, "control connection closed: {reason}");
             driver.with(|_, shell| {
                 shell.servers.remove(&link);
                 shell.sizes.on_link_end(link);

@@ -23,7 +23,7 @@ use crate::roles::{client, safety};
 /// How long the control thread may take for an answer.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-const NO_STATUS: &str = "the metaserver is busy or stops";
+const NO_STATUS: &str = "the metaserver is busy or shutting down";
 
 /// Asks the control thread, as clients do.
 pub struct Cluster {
@@ -65,13 +65,17 @@ fn label(name: &'static str, value: impl ToString) -> Vec<(&'static str, String)
 }
 
 fn add_causes(sheet: &mut Sheet, causes: &CausesReport) {
-    sheet.counter("recoveries", "Server failures, without planned work", causes.failures);
+    sheet.counter(
+        "recoveries",
+        "Recoveries from server failures, excluding planned work",
+        causes.failures,
+    );
     let total = |cause| causes.planned_totals.get(&cause).copied().unwrap_or(0);
     let totals = Cause::ALL.map(|it| (label("cause", it.name()), total(it)));
-    sheet.counters("planned_work", "Batches of planned work that were started", totals);
+    sheet.counters("planned_work", "Batches of planned work started", totals);
     let open = |cause| causes.planned.iter().filter(|it| it.cause == cause && !it.is_done).count();
     let open = Cause::ALL.map(|it| (label("cause", it.name()), open(it) as f64));
-    sheet.gauges("planned_work_in_progress", "Servers with unfinished planned work", open);
+    sheet.gauges("planned_work_in_progress", "Servers with planned work in progress", open);
     let help = "Servers that stopped gracefully and have not returned";
     sheet.gauge("servers_stopped", help, causes.stopped.len() as f64);
 }
@@ -84,10 +88,10 @@ impl Source for Cluster {
             certified.servers.iter().map(|(id, it)| (format!("server-{}", id.0), it.ends));
         let ends = processes.chain([("metaserver".to_owned(), certified.metaserver.ends)]);
         let ends = ends.map(|(process, ends)| (label("process", process), ends as f64));
-        let help = "When a process's certificate ends, in seconds since 1970";
+        let help = "Expiry time of a process's certificate, in seconds since the Unix epoch";
         sheet.gauges("certificate_ends_seconds", help, ends);
         if let Some(at) = self.backups.newest() {
-            let help = "When the cluster was last backed up, in seconds since 1970";
+            let help = "Time of the last backup, in seconds since the Unix epoch";
             sheet.gauge("last_backup_seconds", help, at as f64);
         }
         let metaservers = self.standbys.report().into_iter().map(|it| {
@@ -112,9 +116,13 @@ impl Source for Cluster {
         let up =
             |state| f64::from(u8::from(matches!(state, ServerState::Up | ServerState::Leaving)));
         let servers = status.servers.iter().map(|it| (label("server", it.id.0), up(it.state)));
-        sheet.gauges("server_up", "1 if the metaserver hears the server", servers);
+        sheet.gauges(
+            "server_up",
+            "1 if the metaserver is receiving heartbeats from the server",
+            servers,
+        );
         let led = status.servers.iter().map(|it| (label("server", it.id.0), it.primary_of.into()));
-        sheet.gauges("server_primaries", "Key sets that a server is primary of", led);
+        sheet.gauges("server_primaries", "Key sets for which the server is the primary", led);
 
         let count =
             |is: &dyn Fn(&SetStatus) -> bool| status.sets.iter().filter(|it| is(it)).count() as f64;
@@ -129,14 +137,18 @@ impl Source for Cluster {
         sheet.gauges("key_sets", "Key sets by state", states);
         sheet.gauge(
             "key_sets_unserved",
-            "Key sets without a primary that answers",
+            "Key sets without a responsive primary",
             count(&|it| !it.open),
         );
         let missing = count(&|it| !it.redundant);
-        sheet.gauge("key_sets_missing_copies", "Key sets with fewer copies than wanted", missing);
+        sheet.gauge(
+            "key_sets_missing_copies",
+            "Key sets with fewer replicas than configured",
+            missing,
+        );
 
         let unknown = status.sets.len().saturating_sub(overview.sizes.len()) as f64;
-        let help = "Key sets that tandem_keys and tandem_data_bytes do not include";
+        let help = "Key sets of unknown size, which tandem_keys and tandem_data_bytes exclude";
         sheet.gauge("key_sets_size_unknown", help, unknown);
         if !overview.sizes.is_empty() {
             let size: DataSize = overview.sizes.iter().map(|it| it.1).sum();
@@ -145,15 +157,19 @@ impl Source for Cluster {
                 "Keys in the cluster; estimated for large key sets",
                 size.keys as f64,
             );
-            let help =
-                "Length of all keys and values, without replicas; estimated for large key sets";
+            let help = "Total size of all keys and values before replication; estimated for large \
+                key sets";
             sheet.gauge("data_bytes", help, size.bytes as f64);
         }
 
         let epochs = status.sets.iter().filter_map(|it| Some(it.configuration.as_ref()?.epoch.0));
-        sheet.counter("epochs", "Configurations of key sets so far", epochs.sum());
+        sheet.counter(
+            "epochs",
+            "Configuration changes (epochs), summed over all key sets",
+            epochs.sum(),
+        );
         let silences = self.silences.load(Relaxed);
-        let help = "How often a server's heartbeats stopped, since this metaserver's start";
+        let help = "Server heartbeat timeouts since this metaserver started";
         sheet.counter("missed_heartbeats", help, silences);
 
         if let Some(causes) = &overview.causes {
@@ -166,16 +182,20 @@ impl Source for Cluster {
         let steps = ["invalidate", "copy-primary", "copy-secondary", "resume"];
         let took = last.into_iter().flat_map(|it| steps.into_iter().zip(it.took_ms));
         let took = took.filter_map(|(step, ms)| Some((label("step", step), ms? as f64 / 1e3)));
-        let help = "When each step of the last recovery was done, from its start";
+        let help = "Time from the start of the last recovery to the completion of each step";
         sheet.gauges("last_recovery_seconds", help, took);
 
         let used = overview
             .spaces
             .iter()
             .map(|(id, space)| (label("server", id.0), space.per_mille() as f64 / 1e3));
-        sheet.gauges("server_space_used_ratio", "How full a server is", used);
+        sheet.gauges(
+            "server_space_used_ratio",
+            "Used fraction of the server's fullest resource, from 0 to 1",
+            used,
+        );
         let gone = overview.losses.iter().filter(|it| it.gone.is_some()).count() as f64;
-        let help = "Key sets of which acknowledged writes are gone";
+        let help = "Key sets that have lost acknowledged writes";
         sheet.gauge("key_sets_with_lost_writes", help, gone);
         sheet
     }
@@ -206,7 +226,7 @@ impl Source for Cluster {
             (true, _) => Err("the cluster has no key sets yet".to_owned()),
             (false, 0) => Ok(()),
             (false, _) => {
-                Err(format!("{unserved} of {} key sets are not served", status.sets.len()))
+                Err(format!("{unserved} of {} key sets are unavailable", status.sets.len()))
             }
         }
     }

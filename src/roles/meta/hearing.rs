@@ -160,7 +160,7 @@ impl Hearing {
 fn take_in(rebuild: &mut Rebuild, server: ServerId, newcomer: Newcomer) -> Result<(), CloseReason> {
     let Registration { server: named, .. } = newcomer.registration;
     if named != server {
-        return Err(CloseReason::Misbehaved("registers another server"));
+        return Err(CloseReason::Misbehaved("registration with another server's ID"));
     }
     rebuild.on_newcomer(newcomer).map_err(CloseReason::Misbehaved)
 }
@@ -180,7 +180,7 @@ fn ask(connection: &Connection, round: u64) {
     let sent = connection
         .send(Lane::Control, |buffer, limits| wire::encode_to_server(buffer, limits, &message));
     if let Err(error) = sent {
-        tracing::debug!("a question was not sent: {error}");
+        tracing::debug!("cannot send a state request: {error}");
     }
 }
 
@@ -203,7 +203,7 @@ impl Acceptor for Hearing {
             let link = hearing.on_up(&connection);
             let speaker = Speaker { hearing: hearing.clone(), member, worker };
             let reason = connection.run(speaker).await;
-            tracing::debug!(%member, "control link ended: {reason}");
+            tracing::debug!(%member, "control connection closed: {reason}");
             hearing.on_down(link, member, worker);
         });
     }

@@ -24,7 +24,7 @@ pub fn exit_at(note: &MetaNote) {
     };
     let doomed = std::env::var_os("TANDEM_EXIT_IF").is_none_or(|file| Path::new(&file).exists());
     if entered == step && doomed {
-        tracing::error!(step, "the metaserver dies here, as the test asked");
+        tracing::error!(step, "test hook: killing the metaserver");
         kill_process(getpid(), Signal::KILL).expect("a process may kill itself");
         // Reached only if the kernel delivers the signal late.
         std::process::abort();

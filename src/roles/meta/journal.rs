@@ -73,13 +73,16 @@ fn commit(
     loop {
         match journal.commit(records) {
             Err(JournalError::Full { .. }) if journal.release_reserve()? => {
-                tracing::error!("the disk is full: going on with the room that was kept for that");
+                tracing::error!("the disk is full: continuing with the reserved space");
             }
             Err(error @ (JournalError::Full { .. } | JournalError::EtcdFull))
                 if !tell.is_closed() =>
             {
                 if !std::mem::replace(&mut full, true) {
-                    tracing::error!("{error}; nothing changes until then");
+                    tracing::error!(
+                        "{error}; failovers and configuration changes are blocked until space is \
+                         available"
+                    );
                     // The control thread is gone only when the process ends.
                     let _ = tell.send(Ok(Told::Full(journal.records())));
                 }
@@ -87,7 +90,7 @@ fn commit(
             }
             outcome => {
                 if full && outcome.is_ok() {
-                    tracing::info!("the metaserver's disk has room again");
+                    tracing::info!("the metaserver can write its state again");
                     let _ = tell.send(Ok(Told::Roomy));
                 }
                 return outcome;

@@ -67,11 +67,11 @@ pub(super) type SharedView = Arc<ArcSwap<View>>;
 /// The metaserver cannot start, or its durable state fails. The message says what to do.
 pub fn run(config: &ClusterConfig, id: Option<u16>) -> Result<()> {
     // A standby needs no reload: it follows its certificate files.
-    inherited::survive_hangup().context("cannot handle SIGHUP")?;
+    inherited::survive_hangup().context("cannot install the SIGHUP handler")?;
     open_files::raise();
     let credentials = credentials(config)?;
     process::remember_program();
-    let probes = probes::Probes::start(config).context("cannot serve probes")?;
+    let probes = probes::Probes::start(config).context("cannot start the health probe listener")?;
     let (standbys, standing_by) =
         standbys::Standbys::start(config, id).context("cannot register as a standby")?;
     let Rows { state, store, records, term } = Rows::open(config)?;
@@ -92,13 +92,13 @@ pub fn run(config: &ClusterConfig, id: Option<u16>) -> Result<()> {
         standbys,
     };
     probes.activate(config, cluster);
-    clients.start().context("cannot serve clients")?;
+    clients.start().context("cannot listen for clients")?;
     tracing::info!(process = std::process::id(), control = %config.meta().listen,
         clients = %config.meta().client_listen, "metaserver starts");
     let ended = control::run(control);
     match (ended, term) {
         (Err(error), Some(_)) if is_deposed(&error) => {
-            tracing::warn!("{error:#}; it starts over, and stands by");
+            tracing::warn!("{error:#}; restarting as a standby");
             start_over()
         }
         (Ok(control::End::StartsOver), term) => {
@@ -115,7 +115,7 @@ pub fn run(config: &ClusterConfig, id: Option<u16>) -> Result<()> {
 /// Returns only if that fails.
 fn start_over() -> Result<()> {
     finish_logs();
-    Err(process::start_over()).context("the metaserver cannot start over")
+    Err(process::start_over()).context("cannot restart the metaserver")
 }
 
 fn is_deposed(error: &anyhow::Error) -> bool {
@@ -220,7 +220,8 @@ fn parts(
 fn new_cluster(config: &ClusterConfig) -> Result<ClusterId> {
     let mut random = [0; 16];
     std::io::Read::read_exact(
-        &mut std::fs::File::open("/dev/urandom").context("cannot draw the cluster's id")?,
+        &mut std::fs::File::open("/dev/urandom")
+            .context("cannot generate a cluster ID from /dev/urandom")?,
         &mut random,
     )?;
     Ok(ClusterId::from_random(random, config.hash_tags()))
@@ -256,23 +257,24 @@ fn report_differences(config: &ClusterConfig, records: &[MetaRecord]) -> Result<
         if let MetaRecord::Cluster(row) = record {
             ensure!(
                 row.sets == config.key_sets(),
-                "{path} says key_sets = {}, but the cluster was made with {}, which stays: write \
-                 key_sets = {} there",
+                "{path} has key_sets = {}, but the cluster was created with {} and the value \
+                 cannot be changed: set key_sets = {}",
                 config.key_sets(),
                 row.sets,
                 row.sets
             );
             ensure!(
                 row.cluster.has_tags() == config.hash_tags(),
-                "{path} says hash_tags = {}, but the cluster was made with {}, which stays: write \
-                 hash_tags = {} there",
+                "{path} has hash_tags = {}, but the cluster was created with {} and the value \
+                 cannot be changed: set hash_tags = {}",
                 config.hash_tags(),
                 row.cluster.has_tags(),
                 row.cluster.has_tags()
             );
             if usize::from(row.copies) != config.replicas() && !config.is_everywhere() {
                 tracing::warn!(
-                    "{path} says replicas = {}, but the cluster was created with {}, which stays",
+                    "ignoring replicas = {} in {path}: the cluster was created with {} and the \
+                     value cannot be changed",
                     config.replicas(),
                     row.copies
                 );

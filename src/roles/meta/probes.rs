@@ -58,14 +58,16 @@ impl Probes {
             }
             if !is_active && UnixDatagram::unbound().and_then(|it| it.connect_addr(claim)).is_ok() {
                 if listener.take().is_some() {
-                    tracing::info!(%address, "the active metaserver serves metrics here");
+                    tracing::info!(%address, "serving the active metaserver's metrics");
                 }
             } else if listener.is_none() {
                 let started = metrics::listen(address, shown.cloned(), self.clone());
                 failures = if started.is_ok() { 0 } else { failures.saturating_add(1) };
                 // A standby needs up to two intervals to release the address.
                 if let (Err(error), 4) = (&started, failures) {
-                    tracing::error!("no metrics: cannot listen on {address}: {error}; retrying");
+                    tracing::error!(
+                        "metrics are unavailable: cannot listen on {address}: {error}; retrying"
+                    );
                 }
                 listener = started.ok();
             }

@@ -67,10 +67,10 @@ impl Quotas {
         let over: BTreeSet<String> = over.map(|(name, _)| name.clone()).collect();
         for client in over.difference(&before) {
             let bytes = self.stored.get(client);
-            tracing::warn!(client, bytes, "has stored all that [access] allows it");
+            tracing::warn!(client, bytes, "storage quota exceeded");
         }
         for client in before.difference(&over) {
-            tracing::info!(client, "may store values again");
+            tracing::info!(client, "storage usage is within the quota again");
         }
         self.over.replace(over) != self.over
     }

@@ -43,7 +43,7 @@ pub fn run(
 ) -> Result<Exit> {
     if let Some(unknown) = without.iter().find(|&&it| config.server(it).is_none()) {
         // A mistyped number would have no effect, and look as if it had.
-        tracing::warn!(server = unknown.0, "cluster.toml lists no such server");
+        tracing::warn!(server = unknown.0, "server is not listed in cluster.toml");
     }
     let credentials = super::credentials(config)?;
     let Rows { state, store: mut journal, records, term } = Rows::open(config)?;
@@ -77,7 +77,9 @@ pub fn run(
         let judged = hearing.judge(wait, |heard| progress.show(heard)).await;
         progress.end();
         if let Ok(rebuilt) = &judged {
-            journal.commit(&rebuilt.records).context("nothing is rebuilt")?;
+            journal
+                .commit(&rebuilt.records)
+                .context("cannot write the rebuilt state; nothing was rebuilt")?;
         }
         let exit = report(config, format, &judged)?;
         clients.shutdown().await;
@@ -96,7 +98,7 @@ async fn start_silent(config: ClusterConfig, hearing: Hearing) {
     for server in config.servers().iter().filter(|it| it.spawn && silent.contains(&it.id)) {
         match Launch::server(config.path(), server.id, server.state.clone()) {
             Ok(launch) => drop(launches.insert(server.id, launch)),
-            Err(error) => say(format_args!("tandem: cannot find this program's file: {error}")),
+            Err(error) => say(format_args!("tandem: cannot locate the tandem binary: {error}")),
         }
     }
     let started: Vec<ServerId> = launches.keys().copied().collect();
@@ -104,7 +106,7 @@ async fn start_silent(config: ClusterConfig, hearing: Hearing) {
     for server in started {
         match spawner.start(server) {
             Ok(process) => {
-                say(format_args!("tandem: server {} was started, process {process}", server.0));
+                say(format_args!("tandem: started server {} as process {process}", server.0));
             }
             Err(error) => say(format_args!("tandem: {error}")),
         }
@@ -112,7 +114,7 @@ async fn start_silent(config: ClusterConfig, hearing: Hearing) {
     loop {
         let ended = spawner.exited().await;
         let status = ended.status.map_or("ended".to_owned(), |it| it.to_string());
-        say(format_args!("tandem: server {} does not run: {status}", ended.server.0));
+        say(format_args!("tandem: server {} exited: {status}", ended.server.0));
     }
 }
 
@@ -138,8 +140,9 @@ fn is_empty(records: &[MetaRecord]) -> bool {
 
 fn not_empty(config: &ClusterConfig) -> String {
     format!(
-        "{} holds the state of a metaserver, which is not rebuilt over: start the metaserver with \
-         it; only if you know that it is not the newest move it away, and never use it again",
+        "{} already contains metaserver state, which rebuild does not overwrite: start the \
+         metaserver with that state. Only if you know that the state is stale, move it elsewhere \
+         and never use it again",
         Rows::place(config)
     )
 }
@@ -154,7 +157,7 @@ impl Progress {
     fn new() -> Progress {
         let bar = io::stderr().is_terminal().then(|| {
             let bar = ProgressBar::new(0);
-            match ProgressStyle::with_template("{bar:40} {pos}/{len} servers answered; {msg}") {
+            match ProgressStyle::with_template("{bar:40} {pos}/{len} servers responded; {msg}") {
                 Ok(style) => bar.with_style(style),
                 Err(_) => bar,
             }
@@ -170,7 +173,7 @@ impl Progress {
         }
         let waits: Vec<String> = silent.iter().map(|it| it.0.to_string()).collect();
         let words = match waits.as_slice() {
-            [] => "asking again".to_owned(),
+            [] => "retrying".to_owned(),
             waits => format!("waiting for server {}", waits.join(", ")),
         };
         let answered = expected - silent.len();
@@ -180,7 +183,9 @@ impl Progress {
                 bar.set_position(answered as u64);
                 bar.set_message(words);
             }
-            None => say(format_args!("tandem: {answered} of {expected} servers answered; {words}")),
+            None => {
+                say(format_args!("tandem: {answered} of {expected} servers responded; {words}"))
+            }
         }
         self.shown = Some(silent);
     }
@@ -212,7 +217,7 @@ fn report(
             for gap in gaps {
                 say(format_args!("tandem: {gap}"));
             }
-            say(format_args!("tandem: nothing was written; the servers go on as they were"));
+            say(format_args!("tandem: nothing was written, and the servers are unaffected"));
         }
     }
     Ok(exit)
@@ -222,7 +227,7 @@ fn say_rebuilt(out: &mut impl Write, config: &ClusterConfig, rebuilt: &Rebuilt) 
     let servers: Vec<String> = rebuilt.servers.iter().map(Member::to_string).collect();
     writeln!(
         out,
-        "the metaserver's state is rebuilt: cluster {}, {} key sets in {} copies, servers {}",
+        "rebuilt the metaserver's state: cluster {}, {} key sets with {} replicas each, servers {}",
         rebuilt.cluster,
         rebuilt.sets,
         rebuilt.copies,
@@ -231,29 +236,29 @@ fn say_rebuilt(out: &mut impl Write, config: &ClusterConfig, rebuilt: &Rebuilt) 
     if !rebuilt.below_floor.is_empty() {
         writeln!(
             out,
-            "{} had too few copies to take writes: until they are copied, only the members that \
-             they have now can save them",
+            "{} had too few replicas to accept writes: until re-replication completes, the data \
+             exists only on the current members",
             sets_in_words(&rebuilt.below_floor)
         )?;
     }
     let lost_before: Vec<KeySet> =
         rebuilt.lost.iter().filter(|it| !rebuilt.given_up.contains(it)).copied().collect();
     if !lost_before.is_empty() {
-        writeln!(out, "{} were LOST, and still are", sets_in_words(&lost_before))?;
+        writeln!(out, "{}: LOST before the rebuild, and still LOST", sets_in_words(&lost_before))?;
     }
     if !rebuilt.given_up.is_empty() {
         writeln!(
             out,
-            "{} are LOST, because a server with a copy is missing: once the metaserver runs, \
-             `tandem admin recover --all --from N --accept-loss` goes on from the copies of server \
-             N; `tandem status` says who has some",
+            "{}: LOST, because a server with a replica is missing. Once the metaserver is running, \
+             `tandem status` lists the servers with stale replicas, and `tandem admin recover \
+             --all --from N --accept-loss` recovers from the replicas on server N",
             sets_in_words(&rebuilt.given_up)
         )?;
     }
     writeln!(
         out,
-        "start the metaserver: tandem --role meta --config {}\n\
-         never start one again with the state that was lost, should it turn up",
+        "start the metaserver: tandem --role meta --config {}\nif the lost state is found later, \
+         never start a metaserver with it",
         config.path().display()
     )
 }

@@ -83,13 +83,14 @@ async fn can_restart() -> bool {
     let (tell, told) = oneshot::channel();
     std::thread::spawn(move || tell.send(process::check_restart()));
     let told = timeout(VERSION_WITHIN, told).await.ok().and_then(Result::ok);
-    match told.unwrap_or_else(|| Err("checking its program and configuration timed out".into())) {
+    match told.unwrap_or_else(|| Err("the check of its binary and configuration timed out".into()))
+    {
         Ok(version) => {
-            tracing::info!(%version, "asked to start over");
+            tracing::info!(%version, "restart requested");
             true
         }
         Err(error) => {
-            tracing::error!("asked to start over, and goes on as it is, because {error}");
+            tracing::error!("restart refused; the metaserver keeps running because {error}");
             false
         }
     }
@@ -113,7 +114,7 @@ fn restart(driver: &Driver, member: Member) -> ClusterAnswer {
                 ClusterAnswer::Refused(ClusterRefusal::Older)
             }
             Some((&link, _)) => {
-                tracing::info!(%member, "is to start over");
+                tracing::info!(%member, "requesting a server restart");
                 shell.send(link, &ToServer::StartOver, false);
                 ClusterAnswer::Noted
             }

@@ -38,8 +38,8 @@ impl Rows {
         if !config.is_meta_in_etcd() {
             ensure!(
                 !Journal::is_aside(path),
-                "the metaserver's state was moved from {} to etcd: write store = \"etcd\" in \
-                 [meta], or move it back with `tandem admin meta migrate --to file`",
+                "the metaserver's state was migrated from {} to etcd: set store = \"etcd\" in \
+                 [meta], or migrate it back with `tandem admin meta migrate --to file`",
                 path.display()
             );
             let (state, (journal, records)) = open_state(path)?;
@@ -52,8 +52,8 @@ impl Rows {
         if records.is_empty() && Journal::is_in(path) {
             term.resign();
             bail!(
-                "{} holds the metaserver's state, and etcd holds none: move it with `tandem admin \
-                 meta migrate --to etcd`",
+                "the metaserver's state is in {}, not in etcd: migrate it with `tandem admin meta \
+                 migrate --to etcd`",
                 path.display()
             );
         }
@@ -126,7 +126,7 @@ fn open_state(path: &Path) -> Result<(StateDir, (Journal, Vec<MetaRecord>))> {
     };
     let opened = open();
     if opened.as_ref().is_err_and(is_full) && release_reserve(path)? {
-        tracing::error!("the disk is full: starting with the room that was kept for that");
+        tracing::error!("the disk is full: starting with the reserved space");
         return open();
     }
     opened

@@ -100,7 +100,8 @@ impl FileWatcher {
             self.reload();
         }
         if !is_listed() {
-            tracing::warn!(%server, "is not in cluster.toml; if it stays, add it before a rebuild");
+            tracing::warn!(%server, "server is not listed in cluster.toml; if it is permanent, add \
+                it before any rebuild");
         }
     }
 
@@ -124,7 +125,7 @@ impl FileWatcher {
         let config = ClusterConfig::load(last.config.path()).map_err(|error| error.to_string())?;
         if config.name() != last.config.name() {
             let (path, name) = (config.path().display(), config.name());
-            return Err(format!("{path} now names the cluster '{name}'"));
+            return Err(format!("the cluster name in {path} has changed to '{name}'"));
         }
         // The spawner's task ends only with this process.
         let _ = self.spawner.send(config.clone());
@@ -159,8 +160,8 @@ pub fn log_change(version: u64, cause: SettingsCause, changes: &Difference) {
 
 pub fn log_ignored(changes: &Difference) {
     tracing::warn!(
-        "cluster.toml differs from the cluster settings, and these entries are not applied; use \
-         `tandem admin config apply` if they should be: {}",
+        "cluster.toml differs from the cluster settings; run `tandem admin config apply` to apply \
+         these entries: {}",
         listed(changes)
     );
 }
@@ -170,5 +171,5 @@ fn listed(changes: &Difference) -> String {
     if changes.len() > LOGGED_MAX {
         lines.push(format!("and {} more", changes.len() - LOGGED_MAX));
     }
-    if lines.is_empty() { "no entry differs".to_owned() } else { lines.join("; ") }
+    if lines.is_empty() { "no differences".to_owned() } else { lines.join("; ") }
 }

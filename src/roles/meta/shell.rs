@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::mpsc as queue;
+use tracing::Level;
 
 use super::SharedView;
 use super::clients::Reply;
@@ -21,7 +22,8 @@ use crate::protocol::message::{
 };
 use crate::protocol::meta::MetaServer;
 use crate::protocol::settings::VersionedSettings;
-use crate::protocol::types::{LinkId, ServerId, WorkerId};
+use crate::protocol::types::{Epoch, LinkId, ServerId, WorkerId};
+use crate::roles::summary;
 use crate::wire;
 
 /// What the metaserver's effects need.
@@ -97,7 +99,8 @@ impl MetaShell {
             } else if let Some(server) = hello.from.filter(|_| is_first_worker)
                 && self.access.grants.is_some()
             {
-                tracing::warn!(%server, "runs an older version that does not enforce [access]");
+                tracing::warn!(%server, "server runs an older version that does not enforce \
+                    [access]");
             }
         }
         self.tell_quotas(link);
@@ -146,7 +149,7 @@ impl MetaShell {
             })
         };
         if let Err(error) = sent {
-            tracing::debug!(%link, "a message to a server was not sent: {error}");
+            tracing::debug!(%link, "cannot send a message to a server: {error}");
         }
     }
 }
@@ -188,135 +191,162 @@ impl Shell<MetaServer> for MetaShell {
 }
 
 fn log_note(note: MetaNote) {
+    let changed = |set, epoch: Epoch, message| {
+        summary::record(Level::INFO, set, message, format_args!(" epoch={epoch}"));
+    };
+    // The changes of a recovery step are logged before the line that ends the step.
+    if matches!(
+        note,
+        MetaNote::RecoveryStep { .. }
+            | MetaNote::RecoveryDone { .. }
+            | MetaNote::StopEntered { .. }
+    ) {
+        summary::flush();
+    }
     match note {
-        MetaNote::Registered { member } => tracing::info!(%member, "registered"),
-        MetaNote::Suspected { member } => tracing::warn!(%member, "suspected: it fell silent"),
-        MetaNote::Heard { member } => tracing::info!(%member, "heard again"),
-        MetaNote::Dead { member } => tracing::warn!(%member, "proven dead"),
-        MetaNote::Stopped { member } => tracing::info!(%member, "stopped gracefully"),
+        MetaNote::Registered { member } => tracing::info!(%member, "server registered"),
+        MetaNote::Suspected { member } => {
+            tracing::warn!(%member, "server suspected: heartbeats timed out")
+        }
+        MetaNote::Heard { member } => tracing::info!(%member, "server heartbeats resumed"),
+        MetaNote::Dead { member } => tracing::warn!(%member, "server confirmed dead"),
+        MetaNote::Stopped { member } => tracing::info!(%member, "server stopped gracefully"),
         MetaNote::Promoted { set, epoch, primary } => {
-            tracing::info!(%set, %epoch, %primary, "promoted");
+            changed(set, epoch, format!("promoted {primary} to primary"));
         }
         MetaNote::Removed { set, epoch, member } => {
-            tracing::info!(%set, %epoch, %member, "removed");
+            changed(set, epoch, format!("removed the replicas on {member}"));
         }
         MetaNote::LetGo { set, epoch, member } => {
-            tracing::info!(%set, %epoch, %member, "let go: others hold the set");
+            changed(set, epoch, format!("released the surplus replicas on {member}"));
         }
-        MetaNote::Added { set, epoch, member } => tracing::info!(%set, %epoch, %member, "added"),
+        MetaNote::Added { set, epoch, member } => {
+            changed(set, epoch, format!("added replicas on {member}"));
+        }
         MetaNote::HandedOver { set, epoch, to } => {
-            tracing::info!(%set, %epoch, %to, "handed over");
+            changed(set, epoch, format!("handed over the primary role to {to}"));
         }
         MetaNote::Moving { set, from, to } => {
-            tracing::info!(%set, %from, %to, "moves to a server that has less");
+            let message = format!("rebalancing: moving replicas from {from} to {to}");
+            summary::record(Level::INFO, set, message, format_args!(""));
         }
         MetaNote::Replaced { server, sets } => {
-            tracing::warn!(%server, sets, "gone: its key sets get copies on other servers");
+            tracing::warn!(%server, sets, "server is down: re-replicating its key sets on other \
+                servers");
         }
         MetaNote::Vacated { server, sets } => {
-            tracing::info!(%server, sets, "draining: its replicas move to other servers");
+            tracing::info!(%server, sets, "draining server: moving its replicas to other servers");
         }
-        MetaNote::Lost { set } => tracing::error!(
-            %set,
-            "LOST: all copies are gone; `tandem --role client status` names servers that hold an \
-             old one, and what to do"
-        ),
+        MetaNote::Lost { set } => {
+            let message = "key sets LOST: no current replica is left; `tandem status` lists the \
+                           stale replicas and the recovery steps";
+            summary::record(Level::ERROR, set, message.to_owned(), format_args!(""));
+        }
         MetaNote::Raised { set, loss_epoch } => {
-            tracing::info!(%set, %loss_epoch, "revisions raised for a restore");
+            let message = "raised the revisions for a restore".to_owned();
+            summary::record(Level::INFO, set, message, format_args!(" loss_epoch={loss_epoch}"));
         }
+        // Data loss is not summarized: each line records which writes of its key set are affected.
         MetaNote::TakenBack { set, from, copy, committed } => tracing::warn!(
             %set, %from, op = copy.op.0, committed = committed.0,
-            "taken back from an old copy: writes above this op are gone, where there were any"
+            "key set recovered from a stale replica: any writes after this op are lost"
         ),
         MetaNote::Gone { set, primary, gone } => tracing::error!(
             %set, %primary, after = gone.after.0, through = gone.through.0,
-            "ACKNOWLEDGED WRITES ARE GONE: the copies that had them are no more, and a disk that \
-             is left was older than it said; `status` says so until `admin accept-loss`"
+            "ACKNOWLEDGED WRITES WERE LOST: the replicas that had them are gone, and a surviving \
+             disk was older than it reported. `tandem status` reports the loss until you run \
+             `tandem admin accept-loss`"
         ),
         MetaNote::LostWrite { set, epoch, op } => {
-            tracing::warn!(%set, %epoch, op = op.0, "an early write was lost in a failover");
+            tracing::warn!(%set, %epoch, op = op.0, "a write with primary-only acknowledgement was \
+                lost in a failover");
         }
         MetaNote::Decided { decision } => tracing::info!("{decision}"),
         MetaNote::SettingsChanged { version, cause, changes } => {
             super::settings_file::log_change(version, cause, &changes);
         }
         MetaNote::SettingsRejected { error } => {
-            tracing::warn!("cluster.toml is rejected, and the settings are unchanged: {error}");
+            tracing::warn!(
+                "cluster.toml was rejected; the cluster settings are unchanged: {error}"
+            );
         }
         MetaNote::SettingsFileIgnored { changes } => super::settings_file::log_ignored(&changes),
         MetaNote::Born { sets } => tracing::info!(sets, "key sets created"),
         MetaNote::RecoveryStarted { recovery, failed } => {
-            tracing::warn!(%recovery, %failed, "recovery starts");
+            tracing::warn!(%recovery, %failed, "recovery started");
         }
         MetaNote::Failed { recovery, member } => {
             tracing::warn!(%recovery, failed = %member, "server failed");
         }
         MetaNote::PlannedStarted { recovery, server, cause } => {
-            tracing::info!(%recovery, %server, cause = cause.name(), "planned work starts");
+            tracing::info!(%recovery, %server, cause = cause.name(), "planned work started");
         }
         MetaNote::RecoveryStep { recovery, step } => {
-            tracing::info!(%recovery, ?step, "recovery goes on");
+            tracing::info!(%recovery, ?step, "recovery entered the next step");
         }
         MetaNote::StopEntered { phase: StopPhase::Quiescing } => {
-            tracing::info!("the whole cluster is to stop: servers admit nothing more");
+            tracing::info!("stopping the cluster: servers no longer accept requests");
         }
         MetaNote::StopEntered { phase: StopPhase::Ending } => {
-            tracing::info!("servers end, and keep what they hold");
+            tracing::info!("stopping the cluster: servers are flushing their data and exiting");
         }
-        MetaNote::StopEntered { phase: StopPhase::Over } => tracing::info!("servers have ended"),
-        MetaNote::RecoveryDone { recovery } => tracing::info!(%recovery, "recovery done"),
+        MetaNote::StopEntered { phase: StopPhase::Over } => {
+            tracing::info!("stopping the cluster: servers have exited")
+        }
+        MetaNote::RecoveryDone { recovery } => tracing::info!(%recovery, "recovery completed"),
         MetaNote::Unfit { server, reason: RegistrationRefusal::MetaserverEmpty } => {
             tracing::error!(
                 %server,
-                "this metaserver's state is empty, and a server of a cluster that exists asks for \
-                 it: that one goes on alone. Stop this metaserver, and put its lost state back, or \
-                 make it again with `tandem --role meta rebuild`"
+                "this metaserver's state is empty, but a server of an existing cluster tried to \
+                 register; that server continues without a metaserver. Stop this metaserver, then \
+                 restore its state or run `tandem --role meta rebuild`"
             );
         }
         MetaNote::Unfit { server, reason } => tracing::warn!(
             %server,
             ?reason,
-            "a server goes on without this metaserver until its state is brought up to date"
+            "server continues without this metaserver until the metaserver's state is up to date"
         ),
         MetaNote::NeverIssued { member } => tracing::error!(
             %member,
-            "this metaserver's state is older than the cluster: a server was registered that it \
-             does not know. It decides nothing until its state is brought up to date, for which \
-             it asks all servers. If you have a newer state, start a metaserver with that"
+            "this metaserver's state is stale: it has no record of this server's registration. The \
+             metaserver makes no decisions until it has caught up from all servers. If you have \
+             newer state, start a metaserver with that state"
         ),
         MetaNote::Delayed { server, delay: Delay::Alive { member } } => tracing::warn!(
             %server,
-            "registers from another place while {member} may still run: it waits until that one \
-             is silent"
+            "registration delayed: the server connected from another location while {member} may \
+             still be running; waiting for the heartbeats of {member} to stop"
         ),
         MetaNote::Delayed { server, delay: Delay::Needed { member } } => tracing::warn!(
             %server,
-            "registers without the memory of {member}, and no server that answers has all that \
-             this one had: it waits for a server with another copy. If there is none, start this \
-             one with its newest state directory, or declare that lost with `admin fence`; what \
-             this one still holds can then be taken back with `admin recover`"
+            "registration delayed: the server lacks the data of {member}, and no reachable server \
+             has all of that data; waiting for a server with another replica. If there is none, \
+             start the server with its most recent state directory, or declare that directory lost \
+             with `tandem admin fence` and recover the remaining data with `tandem admin recover`"
         ),
         MetaNote::WentBack { member } => tracing::error!(
             %member,
-            "runs on a disk that was put back in time: it has to start again"
+            "the server's disk was rolled back to an earlier state: the server must restart"
         ),
         MetaNote::Outdated { member, set, epoch } => tracing::error!(
             %member, %set, %epoch,
-            "this metaserver's state is older than the cluster: a server reports a configuration \
-             that it never made. It decides nothing until its state is brought up to date, for \
-             which it asks all servers. If you have a newer state, start a metaserver with that"
+            "this metaserver's state is stale: a server reports a configuration that the \
+             metaserver has no record of. The metaserver makes no decisions until it has caught up \
+             from all servers. If you have newer state, start a metaserver with that state"
         ),
         MetaNote::StaysOutdated { gaps } => {
             for gap in gaps {
-                tracing::error!("this metaserver's state stays older than the cluster: {gap}");
+                tracing::error!("this metaserver's state is stale and cannot catch up yet: {gap}");
             }
         }
         MetaNote::CaughtUp { servers } => tracing::warn!(
             servers = servers.len(),
-            "this metaserver's state was brought up to date from what all servers said"
+            "this metaserver's state has caught up from the reports of all servers"
         ),
         MetaNote::Misbehaved { link, reason } => {
-            tracing::error!(%link, reason, "a server broke the protocol; its link is closed");
+            tracing::error!(%link, reason, "protocol violation by a server; closing the \
+                connection");
         }
     }
 }

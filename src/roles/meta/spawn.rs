@@ -48,7 +48,7 @@ impl Servers {
     fn list(&mut self, config: &ClusterConfig) -> Result<()> {
         for server in config.servers().iter().filter(|it| it.spawn) {
             let launch = Launch::server(config.path(), server.id, server.state.clone())
-                .context("cannot find this program's own file to start servers with")?;
+                .context("cannot locate the tandem binary, which is needed to spawn servers")?;
             self.spawner.list(server.id, launch);
             self.logs.insert(server.id, log_in(&server.state));
         }
@@ -59,9 +59,9 @@ impl Servers {
     pub fn find(&mut self) {
         if !self.logs.is_empty() && notify::ends_with_children() {
             tracing::warn!(
-                "servers with `spawn = true` may end with this metaserver, as all of a systemd \
-                 service or container does: better write `spawn = false`, and run each as a \
-                 service (tools/packaging/README.md)"
+                "servers with `spawn = true` may be killed when this metaserver exits, because \
+                 they share its systemd service or container: set `spawn = false` and run each \
+                 server as its own service (see docs/deploy.md)"
             );
         }
         for server in self.logs.keys().copied().collect::<Vec<_>>() {
@@ -95,7 +95,7 @@ impl Servers {
                 Some(()) = reaps => self.spawner.reap(),
                 Some(config) = listed.recv() => {
                     if let Err(error) = self.list(&config) {
-                        tracing::error!("new servers are not started: {error:#}");
+                        tracing::error!("cannot spawn newly added servers: {error:#}");
                     }
                 }
                 Some(server) = asked.recv() => self.start(server),
@@ -133,9 +133,10 @@ impl Servers {
         };
         if self.unclear.get(&server) != Some(&why) {
             tracing::warn!(
-                "server {id} may be alive, and is not declared dead nor started: {why}. It is left \
-                 to what the network says of it; if its process is gone, start it where its state \
-                 directory is (`tandem --role server --id {id}`)",
+                "server {id} may still be running, so the metaserver neither declares it dead nor \
+                 restarts it: {why}. Failure detection relies on heartbeats; if the process has \
+                 exited, run `tandem --role server --id {id}` on the host that has its state \
+                 directory",
                 id = server.0
             );
             self.unclear.insert(server, why);
@@ -148,7 +149,12 @@ impl Servers {
         let is_planned = was_asked && status.is_none_or(|it| it.success());
         let status = status.map_or("ended".to_owned(), |status| status.to_string());
         if is_planned {
-            tracing::info!(server = server.0, process, status, "a stopped server's process ended");
+            tracing::info!(
+                server = server.0,
+                process,
+                status,
+                "server process exited after a graceful stop"
+            );
         } else {
             self.note_end(server, process, status);
         }
@@ -169,13 +175,7 @@ impl Servers {
         // A process that never ran wrote nothing.
         let words = if process == 0 { String::new() } else { last_words(&log) };
         let log = log.display().to_string();
-        tracing::warn!(
-            server = server.0,
-            process,
-            status,
-            log,
-            "a server's process ended: {words}"
-        );
+        tracing::warn!(server = server.0, process, status, log, "server process exited: {words}");
         self.endings.on_end(Ending { server, process, status, words, log });
     }
 
@@ -186,7 +186,7 @@ impl Servers {
                 self.driver.submit(MetaInput::ProcessStarted { server, process });
             }
             Err(error) => {
-                self.note_end(server, 0, format!("it cannot be started: {error}"));
+                self.note_end(server, 0, format!("failed to start: {error}"));
                 self.driver.submit(MetaInput::ProcessExited { server, process: 0 });
             }
         }

@@ -144,7 +144,7 @@ fn follow(registry: &Registry, config: &ClusterConfig, known: &Mutex<Known>) {
         }
         let outcome = registry.list();
         if let Some(error) = outcome.as_ref().err().filter(|_| !is_failing) {
-            tracing::warn!("cannot read which standbys run: {error}; retrying");
+            tracing::warn!("cannot list the standbys in etcd: {error}; retrying");
         }
         is_failing = outcome.is_err();
         if let Ok(registered) = outcome {

@@ -133,7 +133,7 @@ impl Pass {
                 let client = self.name.as_deref().unwrap_or_default();
                 let operation = request.operation.name();
                 // Never log the key: it may be a secret, and logs go into debug bundles.
-                tracing::warn!(client, operation, "refused: [access] does not allow it");
+                tracing::warn!(client, operation, "permission denied by [access]");
             }
             return Err(Refusal::FORBIDDEN);
         }
@@ -203,7 +203,7 @@ pub async fn watch(driver: Driver, gate: Arc<Gate>) {
             over.iter().for_each(|it| it.close(CloseReason::Done));
             over.len()
         });
-        tracing::info!(closed, "the rules for clients have changed");
+        tracing::info!(closed, "access rules changed");
         before = now;
     }
 }

@@ -33,9 +33,13 @@ const FILE_BYTES: u64 = 1 << 20;
 /// # Errors
 /// A server runs on this directory, the directory is not a server's, or it cannot be read.
 pub fn run(state: &Path, prefix: &[u8], format: Format) -> Result<Exit> {
-    ensure!(state.is_dir(), "{} is no directory", state.display());
+    ensure!(state.is_dir(), "{} is not a directory", state.display());
     let Some(_held) = StateDir::take(state)? else {
-        bail!("a server runs on {}: read its keys through the cluster", state.display());
+        bail!(
+            "{} is in use by a running server: stop the server, or read the keys with `tandem \
+             export`",
+            state.display()
+        );
     };
     let workers = workers(state)?;
     ensure!(!workers.is_empty(), "{} is not the state directory of a server", state.display());
@@ -62,15 +66,16 @@ pub fn run(state: &Path, prefix: &[u8], format: Format) -> Result<Exit> {
     out.flush()?;
     if !left_out.is_empty() {
         let sets = crate::protocol::meta::rebuild::sets_in_words(&left_out);
-        say(format_args!("tandem: {sets}: no whole copy here, left out"));
+        say(format_args!("tandem: skipped {sets}: no complete replica in this directory"));
     }
-    say(format_args!("tandem: {keys} keys"));
+    say(format_args!("tandem: exported {keys} keys"));
     Ok(Exit::Done)
 }
 
 /// The folders of the server's workers.
 fn workers(state: &Path) -> Result<Vec<PathBuf>> {
-    let entries = std::fs::read_dir(state).with_context(|| format!("in {}", state.display()))?;
+    let entries =
+        std::fs::read_dir(state).with_context(|| format!("cannot list {}", state.display()))?;
     let is_workers = |path: &PathBuf| {
         let name = path.file_name().and_then(|it| it.to_str()).unwrap_or_default();
         let number = name.strip_prefix("worker-").unwrap_or_default();

@@ -186,14 +186,15 @@ impl Source for Server {
         };
         let requests =
             rows(&Operation::NAMES, "operation", &|kind| self.sum(|it| &it.requests[kind]));
-        sheet.counters("requests", "Clients' requests by operation", requests);
+        sheet.counters("requests", "Client requests by operation", requests);
         let answers = rows(&Answer::NAMES, "outcome", &|kind| self.sum(|it| &it.answers[kind]));
-        sheet.counters("answers", "Answers to clients by outcome", answers);
-        let help = "From a request's arrival to its answer; one request in 64 is timed";
+        sheet.counters("answers", "Responses to clients by outcome", answers);
+        let help = "Server-side request latency, sampled from 1 in 64 requests";
         let waits = &self.0.figures[0].waits;
         let by_operation = Operation::NAMES.iter().zip(&waits.requests);
         sheet.waits("request_seconds", help, "operation", by_operation);
-        let help = "From the first write that waits for the disk until it is there";
+        let help = "Disk commit latency, from the first write of a batch until the batch is \
+            durable";
         sheet.waits("sync_seconds", help, "of", [(&"log", &waits.syncs)]);
         let sent = [
             (vec![("for", "replication".to_owned())], self.sum(|it| &it.replicated)),
@@ -206,25 +207,33 @@ impl Source for Server {
             ("learner", self.sum(|it| &it.learners)),
         ];
         let roles = roles.map(|(role, count)| (vec![("role", role.to_owned())], count as f64));
-        sheet.gauges("replicas", "Key sets of which this server has a copy, by role", roles);
+        sheet.gauges("replicas", "Replicas on this server, by role", roles);
         let open = self.sum(|it| &it.open) as f64;
-        sheet.gauge("replicas_open", "Key sets that this server answers for", open);
+        sheet.gauge("replicas_open", "Key sets that this server is serving as primary", open);
         let pauses = self.sum(|it| &it.pauses);
-        sheet.counter("lease_pauses", "Key sets that paused because a lease ran out", pauses);
+        sheet.counter(
+            "lease_pauses",
+            "Times that a key set paused because a lease expired",
+            pauses,
+        );
         let clients = self.sum(|it| &it.clients) as f64;
-        sheet.gauge("clients", "Connections of clients", clients);
+        sheet.gauge("clients", "Open client connections", clients);
         let up = self.0.figures[0].has_metaserver.load(Relaxed) as f64;
-        sheet.gauge("metaserver_connected", "1 if the metaserver is connected", up);
+        sheet.gauge("metaserver_connected", "1 if the server is connected to the metaserver", up);
         let space = &self.0.figures[0];
         sheet.gauge(
             "space_used_bytes",
-            "What the fullest resource holds",
+            "Bytes used of the server's fullest resource",
             space.used.load(Relaxed) as f64,
         );
         let capacity = space.capacity.load(Relaxed) as f64;
-        sheet.gauge("space_capacity_bytes", "What the fullest resource can hold", capacity);
+        sheet.gauge(
+            "space_capacity_bytes",
+            "Capacity of the server's fullest resource, in bytes",
+            capacity,
+        );
         let ends = self.0.credentials.now().facts().ends;
-        let help = "When this process's certificate ends, in seconds since 1970";
+        let help = "Expiry time of this process's certificate, in seconds since the Unix epoch";
         sheet.gauge("certificate_ends_seconds", help, ends as f64);
         sheet
     }
@@ -238,7 +247,9 @@ impl Source for Server {
         }
         let (primaries, open) = (self.sum(|it| &it.primaries), self.sum(|it| &it.open));
         if open < primaries {
-            return Err(format!("answers for {open} of the {primaries} key sets that it leads"));
+            return Err(format!(
+                "serving only {open} of the {primaries} key sets for which this server is primary"
+            ));
         }
         Ok(())
     }

@@ -33,8 +33,8 @@ pub fn tables(server: ServerId, workers: usize, allowed: usize) -> Result<usize>
     if tables < TABLES_MIN {
         let needed = PROCESS + workers * (WORKER + TABLES_MIN);
         bail!(
-            "server {} has {workers} workers and needs {needed} open files, and this process may \
-             have {allowed}: raise the hard limit (ulimit -Hn; LimitNOFILE= in a systemd unit)",
+            "server {} has {workers} workers and needs {needed} open files, but the limit is \
+             {allowed}: raise the hard limit (`ulimit -Hn`, or LimitNOFILE= in a systemd unit)",
             server.0
         );
     }

@@ -133,10 +133,10 @@ pub fn run(config: &ClusterConfig, id: ServerId) -> Result<()> {
             // Its next process locks the state directory.
             drop(main);
             finish_logs();
-            return Err(process::start_over()).context("the server cannot start over");
+            return Err(process::start_over()).context("cannot restart the server");
         }
     }
-    bail!("all workers of server {} ended", id.0)
+    bail!("all workers of server {} have exited", id.0)
 }
 
 /// Test builds only: like `run`, but within the current `LocalSet` and as process number `process`.
@@ -203,7 +203,7 @@ impl Main {
             let known: Vec<String> =
                 config.servers().iter().map(|it| it.id.0.to_string()).collect();
             bail!(
-                "{} lists no server {}; it lists {}",
+                "{} does not list server {}; the listed servers are {}",
                 config.path().display(),
                 id.0,
                 known.join(", ")
@@ -246,7 +246,7 @@ impl Main {
                     stored.sort_unstable_by_key(|it| it.set);
                     self.workers.register(self.inherits, stored);
                     notify::ready();
-                    notify::status("asks the metaserver to be registered");
+                    notify::status("registering with the metaserver");
                 }
             }
             Report::Registered { member, cluster, view, clock } => {
@@ -256,7 +256,7 @@ impl Main {
                 let memory = memory.unwrap_or(member.incarnation);
                 self.state.store_identity(OwnIdentity { member, memory })?;
                 tracing::info!(%member, %cluster, "registered");
-                notify::status(&format!("serves as {member}"));
+                notify::status(&format!("serving as {member}"));
                 let inherits = self.inherits;
                 self.workers.attach(&worker::Identified { member, cluster, view, inherits, clock });
             }
@@ -264,7 +264,7 @@ impl Main {
                 self.state.store_cluster(KnownCluster { cluster, highest_epoch: epoch })?;
             }
             Report::MayExit { worker } => {
-                tracing::info!(worker = worker.0, "worker serves nothing any more");
+                tracing::info!(worker = worker.0, "worker stopped serving");
                 // Workers that wait for an identity serve nothing either.
                 self.waiting -= 1 + self.workers.remove_surplus();
                 self.tend_last_age();
@@ -276,23 +276,23 @@ impl Main {
             Report::GrowsOlder { worker, .. } => self.grow_older(worker),
             Report::HeldUp { sets } => tracing::warn!(
                 sets = sets.len(),
-                "still serving: these key sets have no other copy to take over; a second signal \
-                 stops at once and may lose them"
+                "shutdown delayed: no other replica can take over these key sets; a second signal \
+                 forces an immediate exit and may lose their data"
             ),
             Report::Settings(current) => settings::store(&self.state, &current),
             Report::Deposed { reason } => bail!(deposed(reason)),
             // It hands over already, and no new process is to follow.
             Report::StopAsked if self.starts_over => {
                 self.starts_over = false;
-                tracing::info!("asked to stop");
+                tracing::info!("shutdown requested");
                 notify::stopping();
             }
-            Report::StopAsked if self.stopping => bail!("stopped at once by a second signal"),
+            Report::StopAsked if self.stopping => bail!("shutdown forced by a second signal"),
             // The process is not registered yet, and a worker may be waiting for disk space.
             Report::StopAsked if self.found.len() < self.waiting => return Ok(true),
             Report::StopAsked => {
                 self.stopping = true;
-                tracing::info!("asked to stop: handing over");
+                tracing::info!("shutdown requested: handing over key sets");
                 notify::stopping();
                 self.workers.stop();
             }
@@ -300,12 +300,12 @@ impl Main {
             Report::StartOverAsked { version: Ok(version) } => {
                 // To a service manager, the process goes on.
                 (self.stopping, self.starts_over) = (true, true);
-                tracing::info!(%version, "asked to start over: handing over");
-                notify::status("hands over, and starts again");
+                tracing::info!(%version, "restart requested: handing over key sets");
+                notify::status("handing over key sets before a restart");
                 self.workers.stop();
             }
             Report::StartOverAsked { version: Err(error) } => {
-                tracing::error!("asked to start over, and goes on as it is, because {error}");
+                tracing::error!("restart refused; the server keeps running because {error}");
             }
             Report::Failed { worker, error } => {
                 return Err(error.context(format!("worker {} of server {}", worker.0, self.id.0)));
@@ -328,7 +328,9 @@ impl Main {
         let next = Age(self.age.0 + 1);
         match self.state.store_age(next, clock::wall_clock().unix_timestamp()) {
             Ok(()) => self.age = next,
-            Err(error) => tracing::warn!("the state directory keeps its age: {error}"),
+            Err(error) => tracing::warn!(
+                "cannot update the generation counter (age) in the state directory: {error}"
+            ),
         }
         let aged = |asked| worker::Order::Aged { age: self.age, asked };
         self.workers.tell(worker, aged(true));
@@ -342,7 +344,7 @@ impl Main {
     fn past(&self) -> Result<Option<Incarnation>> {
         match self.state.identity() {
             Err(error @ StateError::Damaged { .. }) => {
-                tracing::error!("{error}; what this server held is copied again");
+                tracing::error!("{error}; resyncing this server's data from other replicas");
                 Ok(None)
             }
             read => {
@@ -377,29 +379,29 @@ fn past(
 fn deposed(reason: RegistrationRefusal) -> String {
     match reason {
         RegistrationRefusal::UnknownServer => {
-            "the metaserver does not list this server: add it to the metaserver's cluster.toml, \
-             or run `tandem admin servers allow` with its number if it is forbidden"
+            "the metaserver does not list this server: add the server to the metaserver's \
+             cluster.toml or, if it is forbidden, run `tandem admin servers allow` with its ID"
                 .to_owned()
         }
         RegistrationRefusal::OtherCluster { ours } => format!(
-            "this server's state directory belongs to another cluster than the metaserver's \
-             ({ours}): point it to an empty directory, or to its own metaserver"
+            "this server's state directory belongs to another cluster ({ours}) than the \
+             metaserver: use an empty state directory, or configure that cluster's metaserver"
         ),
         RegistrationRefusal::MetaserverEmpty => {
-            "the metaserver has lost its state, but this server knows a cluster: stop the \
-             metaserver, and put its state directory back, or make it again with `tandem --role \
-             meta rebuild`"
+            "the metaserver has lost its state, but this server belongs to an existing cluster: \
+             stop the metaserver, then restore its state directory or run `tandem --role meta \
+             rebuild`"
                 .to_owned()
         }
         RegistrationRefusal::MetaserverOutdated => {
-            "the metaserver's state is older than what this server knows: it has to be brought up \
-             to date from all servers; if it does not say so in its log, stop it and start the one \
-             with the newest state"
+            "the metaserver's state is older than this server's and must catch up from all \
+             servers; if the metaserver's log does not report a catch-up, stop it and start the \
+             metaserver that has the most recent state"
                 .to_owned()
         }
         RegistrationRefusal::Superseded => {
-            "this incarnation was declared dead or replaced: start the server again, it comes \
-             back as a new one"
+            "this incarnation of the server was declared dead or replaced: restart the server to \
+             rejoin as a new incarnation"
                 .to_owned()
         }
     }

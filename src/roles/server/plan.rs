@@ -175,23 +175,23 @@ fn check_kept(config: &ClusterConfig, server: &ServerConfig, state: &StateDir) -
     let id = server.id.0;
     match state.identity() {
         Ok(Some(OwnIdentity { member, .. })) if member.server != server.id => bail!(
-            "{folder} is the state directory of server {}, not of server {id}: are two disks, or \
-             two `state` lines in {file}, exchanged? Nothing was changed",
+            "{folder} is the state directory of server {}, not of server {id}: check whether two \
+             disks, or two `state` settings in {file}, were swapped. Nothing was changed",
             member.server.0
         ),
         // A damaged file is reported and replaced where it is used.
         Ok(_) | Err(_) => {}
     }
-    let or = "or, while all of it has copies elsewhere, move that directory away, and everything \
-              is copied again";
+    let or = "or, if all of its key sets have replicas on other servers, move the directory \
+        elsewhere and the server will resync";
     match (config.engine(), state.workers()?) {
         (Engine::Durable, Some(kept)) if kept != count => bail!(
-            "{file} lists {count} in `workers` of server {id}, but what {folder} holds is divided \
-             among {kept}: list {kept} again; {or}"
+            "{file} lists {count} `workers` for server {id}, but the data in {folder} is \
+             partitioned for {kept}: list {kept} workers again; {or}"
         ),
         (Engine::Memory, Some(_)) => bail!(
-            "{file} says engine = \"memory\", but {folder} holds what server {id} kept on the \
-             disk: write engine = \"durable\" again; {or}"
+            "{file} has engine = \"memory\", but {folder} contains durable data of server {id}: \
+             set engine = \"durable\" again; {or}"
         ),
         (Engine::Durable, None) => Ok(state.store_workers(count)?),
         (Engine::Durable, Some(_)) | (Engine::Memory, None) => Ok(()),

@@ -16,7 +16,7 @@ use crate::protocol::types::{ClusterId, WorkerId};
 /// Enforces the stored settings from the start. The metaserver replaces a damaged copy.
 pub fn load(plan: &Plan, state: &StateDir) {
     let stored = state.settings().unwrap_or_else(|_| {
-        tracing::warn!("the stored cluster settings are unreadable; using the metaserver's");
+        tracing::warn!("cannot read the cached cluster settings; using the metaserver's settings");
         None
     });
     let stored: Option<VersionedSettings> = stored.and_then(|it| postcard::from_bytes(&it).ok());
@@ -33,7 +33,9 @@ pub fn store(state: &StateDir, current: &VersionedSettings) {
     }
     match state.store_settings(&encoded) {
         Ok(()) => tracing::info!(version = current.version, "cluster settings stored"),
-        Err(error) => tracing::warn!("the cluster settings are in effect, but not stored: {error}"),
+        Err(error) => tracing::warn!(
+            "the cluster settings are in effect, but cannot be saved to disk: {error}"
+        ),
     }
 }
 

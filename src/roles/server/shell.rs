@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc as queue;
 use tokio::task::spawn_local;
+use tracing::Level;
 
 use super::failovers::FailoverWaiters;
 use super::figures::Figures;
@@ -31,6 +32,7 @@ use crate::protocol::message::{Answer, ClusterAnswer, Delay, PeerMessage, Refusa
 use crate::protocol::types::{Epoch, KeySet, LinkId, Member, WorkerId};
 use crate::protocol::view::View;
 use crate::protocol::worker::Worker;
+use crate::roles::summary;
 use crate::store::durable::base::BaseError;
 use crate::wire;
 
@@ -70,8 +72,8 @@ pub struct ServerShell {
     pub meta: Option<Connection>,
     /// Followers that links are kept to.
     pub wanted: BTreeMap<Member, Rc<dial::Wanted>>,
-    /// Key sets that paused in this turn. They are logged in one line.
-    paused: Vec<KeySet>,
+    /// Key sets that paused in this turn.
+    paused: usize,
     /// The last read was of a range, so a page that follows is a scan's and not a watch's.
     read_range: bool,
     /// What is left of `SLOW_PAGES`.
@@ -110,7 +112,7 @@ impl ServerShell {
             clients: BTreeMap::new(),
             meta: None,
             wanted: BTreeMap::new(),
-            paused: Vec::new(),
+            paused: 0,
             read_range: false,
             slow_pages: 0,
             knows_epoch: false,
@@ -213,7 +215,7 @@ impl ServerShell {
         self.slow_pages = if is_scan { self.slow_pages.saturating_sub(1) } else { SLOW_PAGES };
         let sent = if is_scan && self.slow_pages > 0 { connection.take_time(send) } else { send() };
         if let Err(error) = sent {
-            tracing::debug!("an answer was not sent: {error}");
+            tracing::debug!("cannot send a response: {error}");
         }
     }
 
@@ -231,7 +233,7 @@ impl ServerShell {
             })
         };
         if let Err(error) = sent {
-            tracing::debug!("a message to the metaserver was not sent: {error}");
+            tracing::debug!("cannot send a message to the metaserver: {error}");
         }
     }
 
@@ -259,10 +261,11 @@ impl ServerShell {
             // Later messages on its lane would follow a gap, so the link is closed and has to start
             // from scratch.
             (Lane::Set(_), Some(connection)) if matches!(error, net::SendError::Frame(_)) => {
-                tracing::error!(%link, "a message to a peer cannot be sent: {error}");
-                connection.close(CloseReason::Misbehaved("a message that cannot be sent"));
+                tracing::error!(%link, "cannot send a message to a peer; closing the connection: \
+                    {error}");
+                connection.close(CloseReason::Misbehaved("failed to send a message"));
             }
-            _ => tracing::debug!(%link, "a message to a peer was not sent: {error}"),
+            _ => tracing::debug!(%link, "cannot send a message to a peer: {error}"),
         }
     }
 
@@ -329,8 +332,8 @@ impl ServerShell {
         let (ours, theirs) = (usize::from(self.plan.key_sets), view.sets.len());
         if theirs != 0 && theirs != ours {
             self.fail(anyhow::anyhow!(
-                "cluster.toml says key_sets = {ours}, but the cluster was made with {theirs}: \
-                 write key_sets = {theirs} there"
+                "cluster.toml has key_sets = {ours}, but the cluster was created with {theirs}: \
+                 set key_sets = {theirs}"
             ));
         }
     }
@@ -408,15 +411,13 @@ impl Shell<Worker> for ServerShell {
     }
 
     fn is_due(&self) -> bool {
-        self.engine.is_due() || !self.paused.is_empty()
+        self.engine.is_due() || self.paused > 0
     }
 
     fn settle(&mut self) {
         self.engine.settle();
-        if let Some(first) = self.paused.first() {
-            tracing::warn!(%first, sets = self.paused.len(), "paused: leases ran out");
-            self.figures.on_paused(self.paused.len());
-            self.paused.clear();
+        if self.paused > 0 {
+            self.figures.on_paused(std::mem::take(&mut self.paused));
         }
     }
 }
@@ -444,41 +445,68 @@ pub fn queue(
     }
 }
 
-fn log_note(note: Note, paused: &mut Vec<KeySet>) {
+fn log_note(note: Note, paused: &mut usize) {
+    let changed = |level, set, epoch: Epoch, message: &str| {
+        summary::record(level, set, message.to_owned(), format_args!(" epoch={epoch}"));
+    };
     match note {
-        Note::Opened { set, epoch } => tracing::info!(%set, %epoch, "open"),
-        Note::Paused { set, .. } => paused.push(set),
-        Note::Resigned { set, epoch } => tracing::info!(%set, %epoch, "resigned"),
-        Note::Adopted { set, epoch, role } => tracing::info!(%set, %epoch, role, "adopted"),
-        Note::RunStarted { set, learner } => tracing::info!(%set, %learner, "copy starts"),
+        Note::Opened { set, epoch } => {
+            changed(Level::INFO, set, epoch, "serving key sets as primary")
+        }
+        Note::Paused { set, epoch } => {
+            *paused += 1;
+            changed(Level::WARN, set, epoch, "key sets paused: leases expired");
+        }
+        Note::Resigned { set, epoch } => {
+            changed(Level::INFO, set, epoch, "stepped down as primary")
+        }
+        Note::Adopted { set, epoch, role } => {
+            changed(
+                Level::INFO,
+                set,
+                epoch,
+                &format!("applied a new configuration (role: {role})"),
+            );
+        }
+        Note::RunStarted { set, learner } => {
+            let message = format!("started copying key sets to {learner}");
+            summary::record(Level::INFO, set, message, format_args!(""));
+        }
         Note::RunEnded { set, learner, complete, copied: Copied { keys, bytes, base } } => {
-            let since = base.map(|op| op.0);
-            tracing::info!(%set, %learner, complete, keys, bytes, since, "copy ends");
+            let outcome = if complete { "finished" } else { "aborted" };
+            let since = base.map(|op| format!(" since={}", op.0)).unwrap_or_default();
+            summary::record(
+                Level::INFO,
+                set,
+                format!("{outcome} copying key sets to {learner}"),
+                format_args!(" keys={keys} bytes={bytes}{since}"),
+            );
         }
         Note::Unheeded { reason } => {
-            tracing::error!("goes on without this metaserver: {}", super::deposed(reason));
+            tracing::error!("continuing without this metaserver: {}", super::deposed(reason));
         }
-        Note::Disowned { set } => tracing::error!(
-            %set,
-            "this disk lacks writes that were acknowledged: the key set is copied again"
-        ),
+        Note::Disowned { set } => {
+            let message = "this disk is missing acknowledged writes; resyncing from other replicas";
+            summary::record(Level::ERROR, set, message.to_owned(), format_args!(""));
+        }
         Note::Kept { sets } => tracing::warn!(
             sets,
-            "no other server takes over these key sets: this server ends, and serves them again \
-             once it is started"
+            "no other server can take over these key sets: they are unavailable until this server \
+             is restarted"
         ),
         Note::Delayed { delay: Delay::Alive { member } } => tracing::warn!(
-            "not registered yet: {member}, this server's last process, runs elsewhere, as far as \
-             the cluster knows. Is this server started twice, or its disk a copy?"
+            "registration delayed: the previous incarnation of this server, {member}, appears to \
+             be running elsewhere. Check whether the server was started twice or its disk was \
+             cloned"
         ),
         Note::Delayed { delay: Delay::Needed { member } } => tracing::warn!(
-            "not registered yet: this is not the newest disk of this server, and no server that \
-             answers has all that {member} had. It waits for a server with another copy. If there \
-             is none, start this one with its newest state directory; if that is lost for good, \
-             say so with `tandem --role client admin fence {member}`"
+            "registration delayed: this state directory is stale, and no reachable server has all \
+             the data of {member}; waiting for a server with another replica. If there is none, \
+             start this server with its most recent state directory or, if that directory is \
+             permanently lost, run `tandem admin fence {member}`"
         ),
         Note::Misbehaved { peer, reason } => {
-            tracing::error!(%peer, reason, "a peer broke the protocol; its link is closed");
+            tracing::error!(%peer, reason, "protocol violation by a peer; closing the connection");
         }
     }
 }

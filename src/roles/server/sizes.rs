@@ -53,7 +53,7 @@ async fn recount(driver: &Driver, end: Time, unreadable: &mut BTreeSet<KeySet>) 
                 return;
             }
             // A statistic must not stop a server. A request that needs these rows does.
-            tracing::error!(%set, "cannot count the size of this key set: {error:#}");
+            tracing::error!(%set, "cannot compute the size of the key set: {error:#}");
             unreadable.insert(set);
         }
     }

@@ -90,7 +90,7 @@ impl Gauge {
                 [Some(space(Resource::Memory, Usage { used, capacity })), None]
             }
             Engine::Durable => {
-                let shown = || format!("cannot measure {}", self.state.display());
+                let shown = || format!("cannot measure the disk usage of {}", self.state.display());
                 let all = files::usage(&self.state).with_context(shown)?;
                 let own = match self.disk_capacity {
                     Some(capacity) => {
@@ -154,14 +154,20 @@ fn tell(before: Level, space: &Space) {
     let (percent, of, capacity) = (space.per_mille() / 10, space.of, space.capacity);
     match space.level {
         level if level == before => {}
-        Level::Ok => tracing::info!(percent, ?of, capacity, "there is room again"),
-        Level::Soft => tracing::warn!(percent, ?of, capacity, "filling up"),
-        Level::High => tracing::warn!(percent, ?of, capacity, "nearly full: no new copies"),
+        Level::Ok => tracing::info!(percent, ?of, capacity, "space usage is back to normal"),
+        Level::Soft => tracing::warn!(percent, ?of, capacity, "space usage is high"),
+        Level::High => tracing::warn!(
+            percent,
+            ?of,
+            capacity,
+            "server is nearly full: not accepting new replicas"
+        ),
         Level::Hard => tracing::error!(
             percent,
             ?of,
             capacity,
-            "full: writes that grow are refused until keys are deleted or there is more room"
+            "server is full: writes that need more space are rejected until keys are deleted or \
+             capacity is added"
         ),
     }
 }

@@ -94,7 +94,7 @@ impl Tried {
             return Ok(Some(answer.clone()));
         }
         state.lacking = Some(question);
-        Err(BaseError::Io("it is being read".to_owned()))
+        Err(BaseError::Io("a read is still in progress".to_owned()))
     }
 }
 

@@ -25,14 +25,15 @@ pub enum BaseError {
 impl fmt::Display for BaseError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            BaseError::Damaged(detail) => write!(f, "the store is damaged: {detail}"),
+            BaseError::Damaged(detail) => write!(f, "the store is corrupt: {detail}"),
             BaseError::Foreign(found) => write!(
                 f,
-                "the store has format {found}: start the version of the program that wrote it"
+                "the store has an unsupported format, {found}: run the version of Tandem that \
+                 wrote it"
             ),
             BaseError::InUse => f.write_str("the store is in use by another process"),
-            BaseError::Io(detail) => write!(f, "the store cannot be read or written: {detail}"),
-            BaseError::Full(detail) => write!(f, "there is no room for the store: {detail}"),
+            BaseError::Io(detail) => write!(f, "cannot read or write the store: {detail}"),
+            BaseError::Full(detail) => write!(f, "no disk space is left for the store: {detail}"),
         }
     }
 }

@@ -155,7 +155,7 @@ pub fn encode_row(recovered_replica: &RecoveredReplica, tombstones: &Tombstones)
 /// prove that a row is what was written. So a row is of a later version if it does not decode, or
 /// continues after its known parts.
 pub fn decode_row(row: &[u8]) -> Result<(RecoveredReplica, Tombstones), String> {
-    let unknown = |error: postcard::Error| format!("does not decode: {error}");
+    let unknown = |error: postcard::Error| format!("cannot be decoded: {error}");
     let ((mut recovered_replica, tombstones), rest): ((RecoveredReplica, Tombstones), &[u8]) =
         postcard::take_from_bytes(row).map_err(unknown)?;
     recovered_replica.history =
@@ -171,7 +171,7 @@ pub fn decode_row(row: &[u8]) -> Result<(RecoveredReplica, Tombstones), String> 
     let (history, rest) = postcard::take_from_bytes(rest).map_err(unknown)?;
     recovered_replica.history = history;
     if !rest.is_empty() {
-        return Err("goes on after its history".to_owned());
+        return Err("has trailing bytes after its history".to_owned());
     }
     Ok((recovered_replica, tombstones))
 }

@@ -61,10 +61,10 @@ pub(super) fn header_with(number: u64, end_before: u64, marks: u32) -> [u8; HEAD
 /// Checks a file's header.
 pub fn read_header(name: &str, number: u64, bytes: &[u8]) -> Result<Before, LogError> {
     let Some(header) = bytes.get(..HEADER_BYTES) else {
-        return Err(LogError::damaged(name, "it is shorter than its header"));
+        return Err(LogError::damaged(name, "the header is truncated"));
     };
     if checksum(number, 0, &header[..32]) != word(header, 32) || header[..8] != MAGIC {
-        return Err(LogError::damaged(name, "its header does not match its checksum"));
+        return Err(LogError::damaged(name, "header checksum mismatch"));
     }
     let small = |at: usize| u32::from_le_bytes([0, 1, 2, 3].map(|byte| header[at + byte]));
     let (format, marks) = (small(8), small(12));
@@ -74,7 +74,7 @@ pub fn read_header(name: &str, number: u64, bytes: &[u8]) -> Result<Before, LogE
     if marks & !SETTLED != 0 {
         return Err(LogError::Unknown {
             file: name.to_owned(),
-            detail: format!("marks {marks:#x}"),
+            detail: format!("unknown header flags {marks:#x}"),
         });
     }
     Ok(Before { end: word(header, 24), settled: marks & SETTLED != 0 })

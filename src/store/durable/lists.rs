@@ -59,7 +59,7 @@ fn mend_tree(folder: &Path) -> io::Result<()> {
     let Some(mended) = spread(&list[start..end]) else { return Ok(()) };
     tracing::warn!(
         folder = %folder.display(),
-        "the store has more runs of tables than its list can record: they are merged first"
+        "the store has more table runs than its manifest can record; compacting them first"
     );
     list[start..end].copy_from_slice(&mended);
     let next = number + 1;

@@ -74,21 +74,24 @@ impl fmt::Display for LogError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             LogError::Damaged { file, detail } => {
-                write!(f, "the log file {file} is damaged: {detail}")
+                write!(f, "the log file {file} is corrupt: {detail}")
             }
             LogError::Foreign { file, found } => write!(
                 f,
-                "the log file {file} has format {found}, and this program reads format {FORMAT}: \
-                 start the version of the program that wrote it"
+                "the log file {file} has format {found}, but this version reads format {FORMAT}: \
+                 run the version of Tandem that wrote it"
             ),
             LogError::Unknown { file, detail } => write!(
                 f,
-                "another version of the program wrote the log file {file}, and this one does not \
-                 know what it says ({detail}): start that version; nothing was changed"
+                "the log file {file} was written by another version of Tandem, and this version \
+                 cannot read it ({detail}): run that version; nothing was changed"
             ),
-            LogError::Io { file, error } => write!(f, "the log file {file}: {error}"),
+            LogError::Io { file, error } => write!(f, "I/O error on the log file {file}: {error}"),
             LogError::Full { file, bytes } => {
-                write!(f, "there is no room for the log file {file}, which takes {bytes} bytes")
+                write!(
+                    f,
+                    "no disk space is left for the log file {file}, which needs {bytes} bytes"
+                )
             }
         }
     }
@@ -156,7 +159,7 @@ impl Log {
         file_bytes: u64,
         found: impl FnMut(&[u8]) -> Result<(), Refused>,
     ) -> Result<Log, LogError> {
-        let names = folder.names().map_err(|error| io_error("(its folder)", error))?;
+        let names = folder.names().map_err(|error| io_error("(log directory)", error))?;
         // A reserve that was cut short, or made for smaller files, has no space for a file.
         let reserved = folder.length(RESERVE_NAME).is_ok_and(|it| it >= file_bytes);
         let numbers = numbers(&names);
@@ -359,7 +362,7 @@ fn check_complete(kept: &[u64], from: u64) -> Result<(), LogError> {
         [first, ..] if *first != from => Some(from),
         kept => kept.windows(2).find(|pair| pair[1] != pair[0] + 1).map(|pair| pair[0] + 1),
     };
-    missing.map_or(Ok(()), |number| Err(LogError::damaged(&name_of(number), "it is missing")))
+    missing.map_or(Ok(()), |number| Err(LogError::damaged(&name_of(number), "the file is missing")))
 }
 
 /// Writes the file's header and gives the file its name, both durably. It uses `spare`, or

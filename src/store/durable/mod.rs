@@ -90,8 +90,8 @@ impl fmt::Display for DurableError {
             DurableError::Base(error) => error.fmt(f),
             DurableError::KeySets { found, said } => write!(
                 f,
-                "it holds key set {found}, and cluster.toml says key_sets = {said}: write the \
-                 number that the cluster was made with"
+                "the store contains key set {found}, but cluster.toml has key_sets = {said}: set \
+                 the value that the cluster was created with"
             ),
         }
     }
@@ -205,7 +205,7 @@ impl DurableEngine {
         for (set, encoded) in meta.sets {
             let (recovered_replica, tombstones) = decode_row(&encoded).map_err(|detail| {
                 BaseError::Foreign(format!(
-                    "of another version (its row of key set {set} {detail})"
+                    "from another version (the metadata of key set {set} {detail})"
                 ))
             })?;
             let Some(kept) = replay.kept.get_mut(usize::from(set.0)) else {
@@ -245,7 +245,7 @@ impl DurableEngine {
             sets.map(|(set, kept)| kept.recovered_replica(set)).collect();
         if let Some(gap) = recovered_replica.iter().find(|it| !it.is_contiguous()) {
             let detail =
-                format!("the log of key set {} does not follow op {}", gap.set, gap.committed);
+                format!("the log of key set {} has a gap after op {}", gap.set, gap.committed);
             return Err(BaseError::Damaged(detail).into());
         }
         let is_known = |it: &&RecoveredReplica| **it != Kept::default().recovered_replica(it.set);
@@ -433,7 +433,9 @@ impl Replay {
                 let kept = &mut sets[place(set)];
                 let Some(entry) = kept.entry(revision.op) else {
                     let detail = format!("op {} of key set {set} is committed", revision.op);
-                    return Err(BaseError::Damaged(format!("{detail} and not in the log")).into());
+                    return Err(
+                        BaseError::Damaged(format!("{detail} but missing from the log")).into()
+                    );
                 };
                 let mut entry = (**entry).clone();
                 entry.epoch = epoch;

@@ -102,7 +102,7 @@ impl Opened {
             }
             settled_before = settled;
         }
-        folder.sync().map_err(|error| io_error("(its folder)", error))
+        folder.sync().map_err(|error| io_error("(log directory)", error))
     }
 }
 
@@ -114,7 +114,7 @@ impl Part {
         let end = usize::try_from(self.end).unwrap_or(usize::MAX);
         // Pages that are not in the cache are read from the disk, and may differ.
         if bytes.get(..end).is_none_or(|it| xxh3_64(it) != self.checksum) {
-            return Err(std::io::Error::other("it changed while it was read"));
+            return Err(std::io::Error::other("the file changed while it was being read"));
         }
         bytes[..HEADER_BYTES].copy_from_slice(&header(self.number, before));
         let until = if is_newest { written(&bytes).max(end) } else { end };
@@ -156,7 +156,7 @@ fn replay(
     let limit = until.map_or(bytes.len() as u64, |it| it.end);
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     let Some(bytes) = bytes.get(..limit) else {
-        let detail = format!("it is shorter than the {limit} bytes written");
+        let detail = format!("the file is truncated: {limit} bytes were written");
         return Err(LogError::damaged(name, detail));
     };
     let mut at = HEADER_BYTES;
@@ -169,7 +169,7 @@ fn replay(
             Frame::End if until.is_none() || at == limit => return Ok(at),
             torn => {
                 let end = if matches!(torn, Frame::Bad) { None } else { lost(at)? };
-                let detail = || format!("what is written at byte {at} is not whole");
+                let detail = || format!("incomplete record at byte {at}");
                 return end.ok_or_else(|| LogError::damaged(name, detail()));
             }
         }

@@ -166,7 +166,7 @@ impl LogRecord {
         let mut records = Vec::new();
         while !batch.is_empty() {
             let (record, rest) = postcard::take_from_bytes(batch)
-                .map_err(|error| format!("a record does not decode: {error}"))?;
+                .map_err(|error| format!("cannot decode a record: {error}"))?;
             records.push(record);
             batch = rest;
         }

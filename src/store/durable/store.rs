@@ -230,7 +230,7 @@ impl Base for Store {
 }
 
 fn closed() -> BaseError {
-    BaseError::Full("it cannot be opened again".to_owned())
+    BaseError::Full("cannot reopen the store".to_owned())
 }
 
 #[cfg(test)]

@@ -87,7 +87,7 @@ impl Tables {
             .with_compaction_filter_factories(Arc::new(move |_: &str| Some(steady.clone())));
         let database = builder.open().map_err(|error| match outside(error) {
             BaseError::Foreign(_) if !has_mark(path) => {
-                BaseError::Damaged("its version file does not begin as one".to_owned())
+                BaseError::Damaged("the version file has an invalid header".to_owned())
             }
             error => error,
         })?;
@@ -96,7 +96,7 @@ impl Tables {
     }
 
     pub fn view(&self) -> Result<StoreView, BaseError> {
-        let other = || BaseError::Damaged("its rows are kept in another way".to_owned());
+        let other = || BaseError::Damaged("unexpected table layout".to_owned());
         StoreView::of(&self.rows).ok_or_else(other)
     }
 
@@ -124,7 +124,7 @@ impl Tables {
         // The tables' checksums prove that this is what was written.
         let unknown = |what| BaseError::Foreign(format!("unknown ({what})"));
         let Ok((Head { log_from, identity }, [])) = postcard::take_from_bytes(encoded) else {
-            return Err(unknown("its head"));
+            return Err(unknown("cannot decode the header"));
         };
         let mut sets = Vec::new();
         for row in self.rows.prefix(&KEPT_PREFIX[..2]) {
@@ -132,7 +132,7 @@ impl Tables {
             let set = match *key {
                 [0xff, 0xff, 1, high, low] => KeySet(u16::from_be_bytes([high, low])),
                 _ if *key == HEAD_KEY || *key == OUTSIZED_KEY => continue,
-                _ => return Err(unknown("a row of a kind that is not known")),
+                _ => return Err(unknown("unrecognized row type")),
             };
             sets.push((set, kept.to_vec()));
         }
@@ -196,7 +196,7 @@ impl Tables {
 pub fn outsized(view: &StoreView) -> Result<Vec<(KeySet, Record)>, BaseError> {
     let Some(stored) = view.get(&OUTSIZED_KEY).map_err(storage)? else { return Ok(Vec::new()) };
     postcard::from_bytes(&stored)
-        .map_err(|error| BaseError::Damaged(format!("its long keys do not decode: {error}")))
+        .map_err(|error| BaseError::Damaged(format!("cannot decode the long keys: {error}")))
 }
 
 /// Whether the store's version file has the mark of all versions, and names one.

@@ -191,7 +191,7 @@ fn damage_is_reported_with_file_and_remedy() {
         let error = Journal::open(scratch.path()).expect_err("damage must not pass for a state");
         assert!(matches!(error, JournalError::Damaged { .. }), "{error:?}");
         let text = error.to_string();
-        assert!(text.contains(FILE) && text.contains("put back an intact copy"), "{text}");
+        assert!(text.contains(FILE) && text.contains("restore an intact copy"), "{text}");
         assert_eq!(fs::read(&path).expect("reads").is_empty(), damaged.is_empty());
     }
     fs::write(&path, &intact).expect("writes");
@@ -209,11 +209,15 @@ fn rows_of_another_format_or_place_are_refused() {
     let forgotten = encoded(FORMAT, &MetaRecord::RecoveryForgotten(RecoveryId(1)));
     let cases = [
         ((3, 1), encoded(FORMAT + 1, &set(1, 1)), "has format 3"),
-        ((3, 2), encoded(FORMAT, &set(1, 1)), "row 2 of kind 3 holds another row"),
-        ((3, 1), long, "goes on after its record"),
-        ((3, 1), vec![FORMAT, 200], "does not decode"),
+        (
+            (3, 2),
+            encoded(FORMAT, &set(1, 1)),
+            "row 2 of kind 3 contains the record of a different row",
+        ),
+        ((3, 1), long, "has trailing bytes"),
+        ((3, 1), vec![FORMAT, 200], "cannot be decoded"),
         ((3, 1), Vec::new(), "is empty"),
-        ((4, 1), forgotten, "holds no row"),
+        ((4, 1), forgotten, "is not a row"),
     ];
     for (key, value, message) in cases {
         let (journal, _) = Journal::open(scratch.path()).expect("opens");
@@ -362,5 +366,5 @@ fn a_journal_with_a_table_of_a_later_version_is_refused() {
     drop(journal);
     let error = Journal::open(scratch.path()).expect_err("it is not known");
     assert!(matches!(error, JournalError::Unknown { .. }), "{error}");
-    assert!(error.to_string().contains("start that version"), "{error}");
+    assert!(error.to_string().contains("run that version"), "{error}");
 }

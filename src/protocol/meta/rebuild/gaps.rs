@@ -149,9 +149,9 @@ impl Gap {
 /// What to do if the memory of a server is missing.
 fn remedy(server: ServerId) -> String {
     format!(
-        "start it on its newest state directory. If that is lost for good add `--without {}` to \
-         `tandem --role meta rebuild`: these key sets are LOST then, until `admin recover` goes on \
-         from the copies of others",
+        "start the server with its most recent state directory. If that directory is permanently \
+         lost, add `--without {}` to `tandem --role meta rebuild`; these key sets are then LOST \
+         until `tandem admin recover` restores them from stale replicas on other servers",
         server.0
     )
 }
@@ -166,64 +166,64 @@ impl fmt::Display for Gap {
                 for (cluster, those) in clusters {
                     write!(f, " {} to {cluster};", servers(those))?;
                 }
-                f.write_str(" end those that do not belong here, then ask again")
+                f.write_str(" stop the servers that do not belong to this cluster, then retry")
             }
             Gap::KeySets { counts } => {
-                f.write_str("the servers differ about the number of key sets:")?;
+                f.write_str("the servers disagree on the number of key sets:")?;
                 for (count, those) in counts {
-                    write!(f, " {} say {count};", servers(those))?;
+                    write!(f, " {count} on {};", servers(those))?;
                 }
-                f.write_str(" end those that do not belong here, then ask again")
+                f.write_str(" stop the servers that do not belong to this cluster, then retry")
             }
             Gap::KeySetsSaid { said, found } => write!(
                 f,
-                "cluster.toml says key_sets = {said}, but the servers know {found}: write there \
-                 what the cluster was created with"
+                "cluster.toml has key_sets = {said}, but the servers report {found}: set the value \
+                 that the cluster was created with"
             ),
             Gap::Copies { said, fewest } => write!(
                 f,
-                "cluster.toml says replicas = {said}, but every key set has {fewest} copies or \
-                 more: write there what the cluster was created with"
+                "cluster.toml has replicas = {said}, but every key set has at least {fewest} \
+                 replicas: set the value that the cluster was created with"
             ),
             Gap::Silent { server, sets } => write_silent(f, *server, sets),
             Gap::StartedAnew { member, .. } => write!(
                 f,
-                "server {} was started without the memory of {member}, which is needed for \
+                "server {} was started without the data of {member}, which is needed for \
                  {held_up}: {}",
                 member.server.0,
                 remedy(member.server)
             ),
             Gap::OtherMemory { member, found, .. } => write!(
                 f,
-                "server {} was started with the memory of {found}, but that of {member} is needed \
-                 for {held_up}: {}",
+                "server {} was started with the data of {found}, but the data of {member} is \
+                 needed for {held_up}: {}",
                 member.server.0,
                 remedy(member.server)
             ),
             Gap::Replaced { member, by, .. } => write!(
                 f,
-                "{member} is needed for {held_up}, but server {} is {by} now: {}",
+                "{member} is needed for {held_up}, but server {} now runs as {by}: {}",
                 member.server.0,
                 remedy(member.server)
             ),
             Gap::CalledDead { member, .. } => write!(
                 f,
-                "{member} is needed for {held_up}, and answers, but was declared dead: start \
-                 server {} again, then ask again",
+                "{member} is needed for {held_up} and is responding, but was declared dead: \
+                 restart server {}, then retry",
                 member.server.0
             ),
             Gap::NoCopy { member, .. } => write!(
                 f,
-                "{member} is needed for {held_up}, but what it holds of them is no copy: {}",
+                "{member} is needed for {held_up}, but has no complete replica: {}",
                 remedy(member.server)
             ),
             Gap::Unknown { .. } => write!(
                 f,
-                "no answer says who holds {held_up}: start all servers on their newest state \
-                 directories, then ask again"
+                "no server reported the replicas of {held_up}: start all servers with their most \
+                 recent state directories, then retry"
             ),
             Gap::Unsettled => {
-                f.write_str("what the servers know of each other kept changing: ask again")
+                f.write_str("the cluster membership kept changing during the rebuild: retry")
             }
         }
     }
@@ -234,43 +234,44 @@ fn write_nothing(
     silent: &[ServerId],
     anew: &[ServerId],
 ) -> fmt::Result {
-    f.write_str("no server that answered knows a key set; ")?;
+    f.write_str("none of the servers that responded has a key set; ")?;
     if !silent.is_empty() {
         return write!(
             f,
-            "{} did not answer: start them, let them reach the metaserver's address, then ask \
-             again",
+            "{} did not respond: make sure that every server is running and can reach the \
+             metaserver's address, then retry",
             servers(silent)
         );
     }
     if !anew.is_empty() {
         return write!(
             f,
-            "started without memory after the metaserver was lost: {}. Start them on their newest \
-             state directories; if those are lost as well, begin a new cluster and restore a \
-             backup",
+            "{} started without data after the metaserver was lost. Restart with the most recent \
+             state directories; if those are also lost, create a new cluster and restore a backup",
             servers(anew)
         );
     }
     f.write_str(
-        "all servers have answered, so that nothing was ever stored: end them, move their state \
-         directories aside, and start the metaserver and them again",
+        "all servers responded, so the cluster never stored any data: stop the servers, move their \
+         state directories elsewhere, and restart the metaserver and the servers",
     )
 }
 
 fn write_silent(f: &mut fmt::Formatter<'_>, server: ServerId, sets: &[KeySet]) -> fmt::Result {
-    write!(f, "server {} did not answer, ", server.0)?;
+    write!(f, "server {} did not respond, ", server.0)?;
     if sets.is_empty() {
         return write!(
             f,
-            "and may know more than the others: start it, or let it reach the metaserver's \
-             address. If it is gone for good make sure that its process is, and add `--without {}`",
+            "and may have newer state than the others: make sure that it is running and can reach \
+             the metaserver's address. If the server is permanently lost, make sure that its \
+             process has exited and add `--without {}`",
             server.0
         );
     }
     write!(
         f,
-        "but is needed for {}: if it runs let it reach the metaserver's address; if not, {}",
+        "but is needed for {}: if it is running, make sure that it can reach the metaserver's \
+         address; otherwise, {}",
         sets_in_words(sets),
         remedy(server)
     )

@@ -224,7 +224,7 @@ impl Rebuild {
         let fresh = || Witness { member, words: BTreeMap::new() };
         let witness = self.witnesses.entry(member.server).or_insert_with(fresh);
         if witness.member.incarnation > member.incarnation {
-            return Err("a newer incarnation of this server has answered");
+            return Err("a newer incarnation of this server has already responded");
         }
         if witness.member != member {
             *witness = fresh();
@@ -518,24 +518,24 @@ impl Rebuild {
 fn check(member: Member, worker: WorkerId, it: &StateReport) -> Result<(), &'static str> {
     let ordered = it.sets.iter().zip(0..).all(|(entry, set)| entry.set.0 == set);
     if !ordered || it.sets.len() > usize::from(u16::MAX) {
-        return Err("reports key sets out of order");
+        return Err("state report lists key sets out of order");
     }
     let own = it.servers.iter().find(|it| it.member() == member);
     let Some(own) = own.filter(|own| usize::from(worker.0) < own.workers.len()) else {
-        return Err("reports its state without knowing itself");
+        return Err("state report omits the reporting server");
     };
     let high = |number: u64| number > u64::MAX / 2;
     let high_epoch = |it: &SetEntry| it.configuration.as_ref().is_some_and(|it| high(it.epoch.0));
     let high_server = it.servers.iter().any(|it| high(it.incarnation.0));
     if high(own.incarnation.0) || high_server || high(it.version.0) {
-        return Err("reports a number that is never reached");
+        return Err("state report has a counter out of range");
     }
     if it.dead.iter().any(|it| high(it.incarnation.0)) || it.sets.iter().any(high_epoch) {
-        return Err("reports a number that is never reached");
+        return Err("state report has a counter out of range");
     }
     let mut configurations = it.sets.iter().filter_map(|it| it.configuration.as_ref());
     if configurations.any(|it| names_twice(it) || it.members().any(|it| high(it.incarnation.0))) {
-        return Err("reports a configuration that cannot be");
+        return Err("state report has an invalid configuration");
     }
     Ok(())
 }

@@ -18,17 +18,17 @@ impl Newcomer {
     pub fn check(&self) -> Result<(), &'static str> {
         let sets = self.memory.iter().flat_map(|(_, sets)| sets);
         if !sets.clone().is_sorted_by(|one, next| one.set < next.set) {
-            return Err("its disk has key sets twice, or out of order");
+            return Err("disk report has duplicate or unordered key sets");
         }
         let high = |number: u64| number > u64::MAX / 2;
         let configurations = sets.filter_map(|it| it.configuration.as_ref());
         if configurations.clone().any(|it| high(it.epoch.0))
             || self.incarnations().any(|it| high(it.0))
         {
-            return Err("its disk has a number that is never reached");
+            return Err("disk report has a counter out of range");
         }
         if configurations.clone().any(super::names_twice) {
-            return Err("its disk has a configuration that cannot be");
+            return Err("disk report has an invalid configuration");
         }
         Ok(())
     }

@@ -167,7 +167,7 @@ fn nothing_is_made_while_a_server_is_missing() {
     words.remove(&2);
     let gap = Gap::Silent { server: ServerId(2), sets: vec![SET] };
     assert_eq!(judge(words), Err(vec![gap.clone()]));
-    assert!(gap.may_pass() && gap.to_string().contains("server 2 did not answer"), "{gap}");
+    assert!(gap.may_pass() && gap.to_string().contains("server 2 did not respond"), "{gap}");
     // The same if it holds nothing: only it may know of a later configuration.
     let mut words = all_well();
     words.remove(&3);

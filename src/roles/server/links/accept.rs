@@ -44,7 +44,7 @@ impl LinkAcceptor {
             driver.submit(WorkerInput::PeerAccepted { peer, link });
             let reader = PeerReader::new(driver.clone(), link);
             let reason = connection.run(reader).await;
-            tracing::debug!(%peer, "accepted link ended: {reason}");
+            tracing::debug!(%peer, "inbound replication connection closed: {reason}");
             driver.with(|_, shell| shell.peers.remove(&link));
             driver.submit(WorkerInput::PeerDown { link });
         });
@@ -54,7 +54,7 @@ impl LinkAcceptor {
         let reader = BulkReader { driver: Some(self.driver.clone()), peer: Some(peer) };
         tokio::task::spawn_local(async move {
             let reason = connection.run(reader).await;
-            tracing::debug!(%peer, "accepted bulk link ended: {reason}");
+            tracing::debug!(%peer, "inbound bulk connection closed: {reason}");
         });
     }
 
@@ -77,7 +77,7 @@ impl LinkAcceptor {
                 turn: Turn::default(),
             };
             let reason = connection.run(reader).await;
-            tracing::debug!(party, "client link ended: {reason}");
+            tracing::debug!(party, "client connection closed: {reason}");
             driver.with(|_, shell| {
                 shell.clients.remove(&link);
                 shell.failover_waiters.forget_link(link);
@@ -122,7 +122,7 @@ impl Acceptor for LinkAcceptor {
             (Purpose::Bulk, Some(peer)) => self.on_bulk(connection, peer),
             (Purpose::Client, _) => self.on_client(connection),
             (Purpose::Control, _) | (Purpose::Replication | Purpose::Bulk, None) => {
-                connection.close(CloseReason::Misbehaved("a connection for nothing here"));
+                connection.close(CloseReason::Misbehaved("unsupported connection type"));
             }
         }
     }
@@ -177,13 +177,15 @@ impl FrameHandler for BulkReader {
     fn on_frame(&mut self, _: net::Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let message = wire::decode_peer(frame).map_err(CloseReason::Wire)?;
         let (Some(driver), Some(peer)) = (&self.driver, self.peer) else {
-            return Err(CloseReason::Misbehaved("a message to the sending side of a bulk link"));
+            return Err(CloseReason::Misbehaved(
+                "unexpected message to the sender of a bulk connection",
+            ));
         };
         let is_chunk = |it: &PeerMessage| {
             matches!(it, PeerMessage::CopyChunk { .. } | PeerMessage::CopyChanges { .. })
         };
         if !is_chunk(&message) {
-            return Err(CloseReason::Misbehaved("anything but a chunk on a bulk link"));
+            return Err(CloseReason::Misbehaved("unexpected message on a bulk connection"));
         }
         // Without its replication link the copy has ended, and the chunk is dropped.
         if let Some(link) = driver.with(|_, shell| shell.accepted_link(peer)) {
@@ -193,7 +195,7 @@ impl FrameHandler for BulkReader {
     }
 
     fn on_datagram(&mut self, _: Frame<'_>) -> Result<(), CloseReason> {
-        Err(CloseReason::Misbehaved("a datagram on a bulk link"))
+        Err(CloseReason::Misbehaved("unexpected datagram on a bulk connection"))
     }
 
     fn on_batch_end(&mut self) {
@@ -289,7 +291,7 @@ pub fn send_cluster_answer(connection: &Connection, request: u64, answer: &Clust
         wire::encode_cluster_answer(buffer, limits, request, answer)
     });
     if let Err(error) = sent {
-        tracing::debug!("an answer was not sent: {error}");
+        tracing::debug!("cannot send a response: {error}");
     }
 }
 
@@ -306,7 +308,7 @@ impl ClientReader {
 impl FrameHandler for ClientReader {
     fn on_frame(&mut self, lane: net::Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
         if lane != net::Lane::Control {
-            return Err(CloseReason::Misbehaved("a client on a key set's lane"));
+            return Err(CloseReason::Misbehaved("client message on a replication stream"));
         }
         if frame.kind == Kind::ClusterRequest {
             return self.answer(frame);
@@ -339,7 +341,7 @@ impl FrameHandler for ClientReader {
     }
 
     fn on_datagram(&mut self, _: Frame<'_>) -> Result<(), CloseReason> {
-        Err(CloseReason::Misbehaved("a datagram from a client"))
+        Err(CloseReason::Misbehaved("unexpected datagram from a client"))
     }
 
     fn on_batch_end(&mut self) {

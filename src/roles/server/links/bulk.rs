@@ -57,7 +57,7 @@ async fn feed_bulk(driver: Driver, link: LinkId, connection: Connection) {
 
 fn send_chunk(connection: &Connection, set: KeySet, message: &PeerMessage) {
     if let Err(error) = queue(connection, net::Lane::Set(set), message) {
-        tracing::debug!(%set, "a copy chunk was not sent: {error}");
+        tracing::debug!(%set, "cannot send a copy chunk: {error}");
     }
 }
 
@@ -71,7 +71,7 @@ pub async fn keep_bulk_link(driver: Driver, beside: Connection, link: LinkId) {
         tokio::select! {
             biased;
             reason = connection.clone().run(BulkReader::sender()) => {
-                tracing::debug!(%peer, "bulk link ended: {reason}");
+                tracing::debug!(%peer, "bulk connection closed: {reason}");
             }
             // The replication link is gone.
             () = feeder => connection.close(CloseReason::Done),

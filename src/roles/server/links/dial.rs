@@ -137,14 +137,14 @@ pub async fn keep_control_link(
                 driver.with(|_, shell| shell.meta = None);
                 driver.submit(WorkerInput::MetaDown);
                 if reason.is_shutdown() {
-                    tracing::info!("link to the metaserver ended: {reason}");
+                    tracing::info!("connection to the metaserver closed: {reason}");
                 } else {
-                    tracing::warn!("link to the metaserver ended: {reason}");
+                    tracing::warn!("connection to the metaserver closed: {reason}");
                 }
             }
             Err(error) if let Some(reason) = error.revocation() => {
                 if reported_revocation.as_ref() != Some(&reason) {
-                    tracing::error!("the metaserver refuses this server: {reason}");
+                    tracing::error!("the metaserver rejected this server: {reason}");
                     reported_revocation = Some(reason);
                 }
                 pause(PAUSE_REVOKED).await;
@@ -153,7 +153,9 @@ pub async fn keep_control_link(
                 if !reported {
                     reported = true;
                     let addresses = addresses.join(" and ");
-                    tracing::warn!("no link to the metaserver at {addresses}: {error}; trying on");
+                    tracing::warn!(
+                        "cannot connect to the metaserver at {addresses}: {error}; retrying"
+                    );
                 }
             }
         }
@@ -241,7 +243,7 @@ pub async fn keep_peer_link(driver: Driver, peer: Member, wanted: Rc<Wanted>) {
                         CloseReason::Done
                     }
                 };
-                tracing::debug!(%peer, "replication link ended: {reason}");
+                tracing::debug!(%peer, "replication connection closed: {reason}");
                 driver.with(|_, shell| {
                     shell.peers.remove(&link);
                     shell.bulk.remove(&link);
@@ -256,7 +258,7 @@ pub async fn keep_peer_link(driver: Driver, peer: Member, wanted: Rc<Wanted>) {
                         Duration::from(span).as_secs()
                     );
                 } else {
-                    tracing::debug!(%peer, "no link: {error:#}");
+                    tracing::debug!(%peer, "cannot connect: {error:#}");
                 }
                 wanted.pause(backoff.next()).await;
             }
@@ -266,7 +268,7 @@ pub async fn keep_peer_link(driver: Driver, peer: Member, wanted: Rc<Wanted>) {
 
 pub async fn dial_peer(driver: &Driver, peer: Member, purpose: Purpose) -> Option<Connection> {
     let dialled = try_dial_peer(driver, peer, purpose).await;
-    dialled.inspect_err(|error| tracing::debug!(%peer, "no link: {error:#}")).ok()
+    dialled.inspect_err(|error| tracing::debug!(%peer, "cannot connect: {error:#}")).ok()
 }
 
 async fn try_dial_peer(driver: &Driver, peer: Member, purpose: Purpose) -> Result<Connection> {
@@ -275,7 +277,7 @@ async fn try_dial_peer(driver: &Driver, peer: Member, purpose: Purpose) -> Resul
         (shell.endpoint.clone(), shell.member, shell.worker(), shell.view.clone(), cluster)
     });
     let address = view.server(peer.server).and_then(|it| it.workers.get(usize::from(worker.0)));
-    let address = *address.context("the metaserver has not announced its address")?;
+    let address = *address.context("the metaserver has not announced the peer's address")?;
     let identity = Identity::new(&cluster, PartyRole::Server, &peer.server.0.to_string())?;
     let from = from.context("this server is not registered")?;
     let hello = hello(view.cluster, purpose, from, worker, Some(peer));

@@ -65,7 +65,7 @@ impl Memory {
         if self.identity().is_none() {
             return Ok(self);
         }
-        tracing::warn!("what this worker kept cannot be used: everything is copied again");
+        tracing::warn!("this worker's stored data is unusable; resyncing from other replicas");
         drop(self);
         opening::discard(&folder(plan, worker))?;
         Memory::open(plan, worker)

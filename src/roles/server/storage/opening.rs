@@ -36,7 +36,7 @@ pub fn open(
     files: usize,
 ) -> Result<Found> {
     if folder.join(CONDEMNED).exists() {
-        tracing::error!("damage was found; it is put aside, and everything is copied again");
+        tracing::error!("corrupt data quarantined; resyncing from other replicas");
         discard(folder)?;
     }
     let mut opened = open_once(folder, key_sets, limits, file_bytes, files);
@@ -51,7 +51,7 @@ pub fn open(
     }
     match opened {
         Err(error) if error.is_damage() => {
-            tracing::error!("{error}; it is put aside, and everything is copied again");
+            tracing::error!("{error}; quarantining the data and resyncing from other replicas");
             discard(folder)?;
             open_once(folder, key_sets, limits, file_bytes, files).map_err(Error::from)
         }
@@ -71,7 +71,8 @@ impl Awaited {
     pub fn wait(&mut self, folder: &Path, error: &dyn std::fmt::Display) {
         if !std::mem::replace(&mut self.told, true) {
             tracing::error!(
-                "{error}: free some space on the disk of {}, and the server starts by itself",
+                "{error}: free some space on the disk that holds {}; startup then resumes \
+                 automatically",
                 folder.display()
             );
         }
@@ -122,7 +123,7 @@ fn release_reserve(folder: &Path) -> Result<bool> {
     let reserve = folder.join("log").join(RESERVE_NAME);
     match std::fs::remove_file(&reserve) {
         Ok(()) => {
-            tracing::error!("the disk is full: starting with the room that was kept for that");
+            tracing::error!("the disk is full: starting with the reserved space");
             Ok(true)
         }
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
@@ -139,7 +140,7 @@ pub fn condemn(folder: &Path) -> Result<()> {
         File::create(folder.join(CONDEMNED))?.sync_all()?;
         persist::sync_folder(folder)
     };
-    mark().with_context(|| format!("cannot mark {} as damaged", folder.display()))
+    mark().with_context(|| format!("cannot mark {} as corrupt", folder.display()))
 }
 
 /// Puts a worker's data aside, so that no process recovers from it. Data that was put aside earlier
@@ -157,5 +158,5 @@ pub fn discard(folder: &Path) -> Result<()> {
         std::fs::rename(folder, &aside)?;
         persist::sync_folder(persist::parent(folder))
     };
-    discard().with_context(|| format!("cannot put {} aside", folder.display()))
+    discard().with_context(|| format!("cannot quarantine {}", folder.display()))
 }

@@ -77,11 +77,15 @@ impl Disk {
         let (merges, awaited) = mpsc::channel();
         let merger = told.clone();
         let thread = std::thread::Builder::new().name("fjall:merge".to_owned());
-        thread.spawn(move || merge(&*base, &awaited, &merger)).context("cannot start a thread")?;
+        thread
+            .spawn(move || merge(&*base, &awaited, &merger))
+            .context("cannot start the compaction thread")?;
         let thread = std::thread::Builder::new().name("log".to_owned());
         let teller = told.clone();
         let writer = Writer { log, told, merges, waiting: VecDeque::new(), full: false, syncs };
-        thread.spawn(move || writer.run(&inbox)).context("cannot start a thread")?;
+        thread
+            .spawn(move || writer.run(&inbox))
+            .context("cannot start the storage writer thread")?;
         Ok(Disk { work, told: teller, hold_max })
     }
 
@@ -111,7 +115,7 @@ impl Disk {
         std::thread::Builder::new()
             .name("read".to_owned())
             .spawn(read)
-            .context("cannot start a thread")?;
+            .context("cannot start a storage reader thread")?;
         Ok(())
     }
 
@@ -138,7 +142,7 @@ fn merge(base: &dyn Base, awaited: &mpsc::Receiver<bool>, told: &queue::Unbounde
         let reclaimed = if reclaims { base.reclaim() } else { Ok(()) };
         if let Err(error) = reclaimed.and_then(|()| base.merge()) {
             // The worker is gone only when the process ends.
-            let _ = told.send(Told::Failed(Error::from(error).context("merging tables failed")));
+            let _ = told.send(Told::Failed(Error::from(error).context("compaction failed")));
             return;
         }
         let Ok(first) = awaited.recv() else { return };
@@ -206,7 +210,9 @@ impl Writer {
                 Ok(number) => last = number.or(last),
                 Err(error @ LogError::Full { .. }) => {
                     if !std::mem::replace(&mut self.full, true) {
-                        tracing::error!("the disk is full: writes wait for room: {error}");
+                        tracing::error!(
+                            "the disk is full: writes are blocked until space is available: {error}"
+                        );
                     }
                     self.waiting.push_front(work);
                     break;
@@ -220,7 +226,7 @@ impl Writer {
                 Work::Write(..) => {}
             }
             if std::mem::take(&mut self.full) {
-                tracing::info!("the disk has room again");
+                tracing::info!("disk space is available again");
             }
         }
         if last.is_some() {
@@ -267,12 +273,12 @@ impl Writer {
                     // The log keeps everything until the checkpoint is written.
                     Err(BaseError::Full(detail)) if !told.is_closed() => {
                         if !std::mem::replace(&mut put_off, true) {
-                            tracing::error!(detail, "a checkpoint is put off: the disk is full");
+                            tracing::error!(detail, "checkpoint postponed: the disk is full");
                         }
                         std::thread::sleep(FULL_RETRY);
                     }
                     Err(error) => {
-                        break Told::Failed(Error::from(error).context("a checkpoint failed"));
+                        break Told::Failed(Error::from(error).context("checkpoint failed"));
                     }
                 }
             };
@@ -281,7 +287,7 @@ impl Writer {
             let _ = told.send(outcome);
             let _ = merges.send(checkpoint.reclaims());
         };
-        thread.spawn(write).context("cannot start a thread")?;
+        thread.spawn(write).context("cannot start the checkpoint thread")?;
         Ok(())
     }
 }

@@ -115,7 +115,7 @@ fn files_of_a_later_version_are_refused_and_unchanged() {
         let before: Vec<_> = content();
         let error = Log::open(folder(), 1, FILE_BYTES, unknown).expect_err("it is not known");
         assert!(matches!(error, LogError::Unknown { .. }), "{error}");
-        assert!(error.to_string().contains("start that version"), "{error}");
+        assert!(error.to_string().contains("run that version"), "{error}");
         assert_eq!(content(), before);
     }
 }
@@ -129,7 +129,7 @@ fn a_record_of_a_later_version_is_not_damage() {
     drop(found);
     let error = lives::open(&disk).err().expect("a kind that is not known");
     assert!(!error.is_damage() && !error.is_full(), "{error}");
-    assert!(error.to_string().contains("another version of the program"), "{error}");
+    assert!(error.to_string().contains("another version of Tandem"), "{error}");
 }
 
 /// Start after start on the same full disk. The log uses the file that was allocated ahead, then

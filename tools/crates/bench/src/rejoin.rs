@@ -72,6 +72,7 @@ pub fn run(setup: &Setup, options: &Options) -> Result<()> {
         key_sets: options.key_sets,
         durable: true,
         spawn: false,
+        logs_each_key_set: true,
         ..Plan::default()
     };
     let mut scene = Scene::start(setup, &plan, options.keys, options.value, Peers::None)?;
@@ -136,8 +137,8 @@ fn copied(stage: &Stage, away: &ServerStatus) -> Result<Amount> {
     let mut amount = Amount::default();
     for log in std::fs::read_dir(&logs).context("the servers' logs")?.flatten() {
         let text = std::fs::read_to_string(log.path()).context("a server's log")?;
-        let to = format!("learner=s{}.", away.id.0);
-        for line in text.lines().filter(|it| it.contains("copy ends") && it.contains(&to)) {
+        let to = format!("copying key sets to s{}.", away.id.0);
+        for line in text.lines().filter(|it| it.contains(&to)) {
             amount.keys += number(line, "keys=").unwrap_or(0);
             amount.bytes += number(line, "bytes=").unwrap_or(0);
         }
@@ -194,7 +195,7 @@ mod tests {
 
     #[test]
     fn figures_are_found() {
-        let line = "INFO copy ends set=k0 learner=s1.4 complete=true keys=30 bytes=6353 since=356";
+        let line = "DEBUG finished copying key sets to s1.4 keys=30 bytes=6353 since=356 set=k0";
         assert_eq!((number(line, "keys="), number(line, "bytes=")), (Some(30), Some(6_353)));
         assert_eq!(number(line, "lines="), None);
     }

@@ -28,6 +28,9 @@ const SHOWN_MAX: Span = Span::from_millis(1_000);
 /// processes, and a second one those that it started at that moment.
 const STOP_ROUNDS_MAX: usize = 5;
 
+/// The default log filter, plus the debug lines that summary lines aggregate.
+const LOG_EACH_KEY_SET: &str = "info,fjall=warn,lsm_tree=warn,tandem::roles::summary=debug";
+
 /// Environment variables of a test build: the step at which the metaserver dies, and the file that
 /// must exist for that.
 const EXIT_AT: &str = "TANDEM_EXIT_AT";
@@ -73,7 +76,9 @@ impl Cluster {
             config,
             children: Vec::new(),
             ended: Vec::new(),
-            environment: Vec::new(),
+            environment: Vec::from_iter(
+                plan.logs_each_key_set.then(|| ("TANDEM_LOG".to_owned(), LOG_EACH_KEY_SET.into())),
+            ),
             keep: false,
         })
     }

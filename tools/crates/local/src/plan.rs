@@ -41,6 +41,8 @@ pub struct Plan {
     pub settings: Vec<String>,
     /// Further lines of servers, by their number, such as `memory_capacity = "1GiB"`.
     pub of_servers: Vec<(u16, String)>,
+    /// Whether processes log a debug line for each key set that changes, besides the summaries.
+    pub logs_each_key_set: bool,
 }
 
 /// Where the processes listen.
@@ -69,6 +71,7 @@ impl Default for Plan {
             etcd: Vec::new(),
             settings: Vec::new(),
             of_servers: Vec::new(),
+            logs_each_key_set: false,
         }
     }
 }
