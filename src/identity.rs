@@ -189,21 +189,25 @@ impl fmt::Display for IdentityError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             IdentityError::Shape { found } => {
-                write!(f, "{found:?} is no identity; expected {SCHEME}<cluster>/<role>/<id>")
+                write!(f, "invalid identity {found:?}; expected {SCHEME}<cluster>/<role>/<id>")
             }
             IdentityError::Role { found } => {
-                write!(f, "{found:?} is no role; expected meta, server, client or admin")
+                write!(f, "invalid role {found:?}; expected meta, server, client or admin")
             }
             IdentityError::Name { found } => write!(
                 f,
-                "{found:?} is no name; use 1 to {NAME_BYTES_MAX} letters, digits, '-', '_' or \
-                 '.', a letter or digit first"
+                "invalid name {found:?}; use 1 to {NAME_BYTES_MAX} letters, digits, '-', '_' or \
+                 '.', starting with a letter or digit"
             ),
             IdentityError::MetaId { found } => {
-                write!(f, "{found:?} is no metaserver's id; it is always {META_ID:?}")
+                write!(
+                    f,
+                    "invalid metaserver ID {found:?}; all metaservers use the certificate ID \
+                     {META_ID:?}"
+                )
             }
             IdentityError::ServerId { found } => {
-                write!(f, "{found:?} is no server's id; use a number from 1 to 65535")
+                write!(f, "invalid server ID {found:?}; use a number from 1 to 65535")
             }
         }
     }
@@ -273,6 +277,6 @@ mod tests {
     #[test]
     fn a_refusal_says_what_to_write_instead() {
         let error = Identity::new("demo", PartyRole::Server, "x").expect_err("no number");
-        assert_eq!(error.to_string(), "\"x\" is no server's id; use a number from 1 to 65535");
+        assert_eq!(error.to_string(), "invalid server ID \"x\"; use a number from 1 to 65535");
     }
 }

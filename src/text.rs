@@ -116,7 +116,7 @@ pub fn read(word: &[u8]) -> Result<Cow<'_, [u8]>, String> {
     while let Some(byte) = rest.next() {
         bytes.push(match byte {
             b'\\' => unescape(&mut rest)?,
-            CLOSE => return Err("a quote between $' and ' is written \\'".to_owned()),
+            CLOSE => return Err("unescaped quote inside $'...'; write it as \\'".to_owned()),
             byte => byte,
         });
     }
@@ -125,8 +125,8 @@ pub fn read(word: &[u8]) -> Result<Cow<'_, [u8]>, String> {
 
 /// The byte that stands behind a backslash.
 fn unescape(rest: &mut impl Iterator<Item = u8>) -> Result<u8, String> {
-    const KNOWN: &str = "between $' and ' there are \\n, \\r, \\t, \\e, \\\\, \\', \\\" and \\xHH \
-                         with two hexadecimal digits";
+    const KNOWN: &str =
+        "$'...' supports \\n, \\r, \\t, \\e, \\\\, \\', \\\" and \\xHH (two hexadecimal digits)";
     let byte = match rest.next() {
         Some(byte @ (b'\\' | b'\'' | b'"')) => Some(byte),
         Some(b'n') => Some(b'\n'),
@@ -139,7 +139,7 @@ fn unescape(rest: &mut impl Iterator<Item = u8>) -> Result<u8, String> {
         }
         Some(_) | None => None,
     };
-    byte.ok_or_else(|| format!("a backslash begins no known escape: {KNOWN}"))
+    byte.ok_or_else(|| format!("invalid escape sequence: {KNOWN}"))
 }
 
 /// The text of a file that a person saved: UTF-8 with or without a byte order mark, or UTF-16 with
@@ -281,7 +281,7 @@ mod tests {
         let wrong = [r"$'\q'", r"$'\x4'", r"$'\xg0'", "$'a'b'", r"$'\'", "$'''"];
         for word in wrong {
             let words = read(word.as_bytes()).expect_err("it has no meaning");
-            assert!(words.contains("between $' and '"), "{words}");
+            assert!(words.contains("$'...'"), "{words}");
         }
         for word in ["$'", "$'a", "$"] {
             assert_eq!(read(word.as_bytes()).as_deref(), Ok(word.as_bytes()));

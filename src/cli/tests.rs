@@ -227,7 +227,7 @@ fn mistyped_flags_are_refused_with_what_to_write() {
         ("put k --tll 5s v", "did you mean --ttl?"),
         ("put k --text", "tandem put -- KEY VALUE"),
         ("put k two words", "put quotes around one with spaces"),
-        ("put k $'\\q'", "VALUE: a backslash begins no known escape"),
+        ("put k $'\\q'", "VALUE: invalid escape sequence"),
         ("get --k", "'-- --k'"),
         ("scan --keysonly", "'--keys-only'"),
         ("cas k --expect --absent v", "written --expect=VALUE"),

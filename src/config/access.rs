@@ -38,16 +38,17 @@ pub(super) fn access(
             root.source.error(&name.span(), &format!("access.{client}"), problem, remedy)
         };
         if client != OTHERS && identity::check_name(client).is_err() {
-            let remedy = format!("write the name of a [[client]], or \"{OTHERS}\" for all others");
-            return Err(wrong("this is no client's name", remedy));
+            let remedy =
+                format!("use the name of a [[client]], or \"{OTHERS}\" for all other clients");
+            return Err(wrong("invalid client name", remedy));
         }
         if client != OTHERS && clients.iter().all(|it| *it.get_ref() != client) {
-            let remedy = "correct the name, or add the client".to_owned();
+            let remedy = "correct the name, or add a [[client]] section".to_owned();
             warnings.push(wrong("no [[client]] has this name", remedy).to_string());
         }
         let Some(entry) = value.get_ref().as_table() else {
-            let remedy = format!("write such as {client:?} = {{ write = [\"{client}/\"] }}");
-            return Err(wrong("this does not say what the client may do", remedy));
+            let remedy = format!("for example, {client:?} = {{ write = [\"{client}/\"] }}");
+            return Err(wrong("expected a table of permissions", remedy));
         };
         let grant = grant(&Section::new(root.source, "access", GRANT, entry, value.span())?)?;
         bytes += ENTRY_BYTES + client.len();
@@ -55,8 +56,8 @@ pub(super) fn access(
         grants.insert(client.to_owned(), grant);
     }
     if bytes > TEXT_BYTES_MAX {
-        let problem = format!("its names and prefixes take {} MiB", bytes >> 20);
-        let remedy = format!("at most {} MiB are allowed", TEXT_BYTES_MAX >> 20);
+        let problem = format!("the client names and prefixes total {} MiB", bytes >> 20);
+        let remedy = format!("the limit is {} MiB", TEXT_BYTES_MAX >> 20);
         return Err(root.error("access", &span, problem, remedy));
     }
     Ok(Access { grants: Some(grants) })
@@ -118,10 +119,10 @@ mod tests {
     #[test]
     fn mistakes_are_named() {
         for (access, words) in [
-            ("[access]\n\"a b\" = {}", "no client's name"),
-            ("[access]\napp = \"all\"", "what the client may do"),
+            ("[access]\n\"a b\" = {}", "invalid client name"),
+            ("[access]\napp = \"all\"", "a table of permissions"),
             ("[access]\napp = { reads = [] }", "did you mean `read`?"),
-            ("[access]\napp = { read = \"x\" }", "a list of texts"),
+            ("[access]\napp = { read = \"x\" }", "a list of quoted strings"),
             ("[access]\napp = { requests = 0 }", "from 1 to"),
             ("access = 1", "unknown key"),
         ] {

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 /// The longest name that the domain name system has.
 const NAME_BYTES_MAX: usize = 253;
 
-/// Where a process listens, or is dialled. A name is looked up whenever it is needed.
+/// A host name or IP address with a port. Host names are resolved on each use.
 #[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub struct Address(Kind);
 
@@ -17,7 +17,7 @@ enum Kind {
 }
 
 impl Address {
-    /// Understands `127.0.0.1:4711`, `[::1]:4711` and `meta.example.org:4711`.
+    /// Parses an address such as `127.0.0.1:4711`, `[::1]:4711` or `meta.example.org:4711`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Address> {
         let text = text.trim();
@@ -38,7 +38,7 @@ impl Address {
         }
     }
 
-    /// The IP address; none for a name.
+    /// The socket address, or `None` if the host is a name.
     #[must_use]
     pub fn ip(&self) -> Option<SocketAddr> {
         match &self.0 {
@@ -53,7 +53,7 @@ impl Address {
         matches!(&self.0, Kind::Name { host, .. } if host.rsplit('.').next() != Some("localhost"))
     }
 
-    /// The same host at another port.
+    /// Returns the same host with a different port.
     #[must_use]
     pub fn at(&self, port: u16) -> Address {
         match &self.0 {
@@ -62,7 +62,7 @@ impl Address {
         }
     }
 
-    /// The IP address; for a name, 0.0.0.0 with its port.
+    /// The socket address, with `0.0.0.0` in place of a host name.
     #[must_use]
     pub fn or_unspecified(&self) -> SocketAddr {
         let unspecified = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), self.port());

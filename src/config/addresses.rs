@@ -96,12 +96,12 @@ fn check_pair(source: Source<'_>, earlier: &Party, party: &Party) -> Result<(), 
             &party.state.span(),
             &format!("{}.state", party.section),
             format!(
-                "{} is the folder of {} in line {}",
+                "{} is already the state directory of {} on line {}",
                 party.state.get_ref().display(),
                 earlier.name,
                 source.line(&earlier.state.span())
             ),
-            "give each process its own folder",
+            "give each process its own directory",
         ));
     }
     Ok(())
@@ -148,7 +148,7 @@ fn taken_error(
         &claim.1.span(),
         &format!("{}.{}", party.section, claim.0),
         format!(
-            "{} is taken by {} in line {}",
+            "{} is already used by {} on line {}",
             claim.1.get_ref(),
             earlier.name,
             source.line(&taken.1.span())

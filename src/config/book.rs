@@ -7,18 +7,18 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use super::{Address, ClusterConfig, Stamp};
 use crate::protocol::types::ServerId;
 
-/// A process to dial.
+/// A process whose address can be looked up in an [`AddressBook`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Party {
-    /// The metaserver, as servers reach it.
+    /// The metaserver's port for servers.
     Meta,
-    /// The metaserver, as clients reach it.
+    /// The metaserver's port for clients.
     MetaForClients,
     /// The first worker of a server.
     Server(ServerId),
 }
 
-/// The addresses of a `cluster.toml`, which is read again once it has changed.
+/// The addresses in a `cluster.toml`. The file is reloaded when it changes.
 #[derive(Debug)]
 pub struct AddressBook {
     path: PathBuf,
@@ -40,14 +40,14 @@ impl AddressBook {
         AddressBook { path, known: Mutex::new(known) }
     }
 
-    /// Where `party` is dialled; none if it is not listed. A file that cannot be read, or is of
-    /// another cluster, changes nothing.
+    /// The advertised address of `party`, or `None` if it is not listed. If the file has become
+    /// invalid or names a different cluster, the previous addresses remain in use.
     #[must_use]
     pub fn find(&self, party: Party) -> Option<Address> {
         self.find_all(party).into_iter().next()
     }
 
-    /// Like `find`, for a party that may be one of several: only the active metaserver answers.
+    /// Like [`find`](Self::find), but includes standby metaservers. Only the active one responds.
     #[must_use]
     pub fn find_all(&self, party: Party) -> Vec<Address> {
         let known = self.current();

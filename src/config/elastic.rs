@@ -21,8 +21,9 @@ pub(super) fn elastic(root: &Section<'_>, is_everywhere: bool) -> Result<Elastic
     let is_automatic = section.choice("balance", [("auto", true), ("manual", false)])?;
     let scaling = scaling(&section)?;
     if scaling.is_some() && is_everywhere {
-        let problem = "with replicas = \"all\" there are no spares";
-        let remedy = "write a number of replicas, or leave scaling out";
+        let problem =
+            "automatic scaling needs spare servers, but replicas = \"all\" uses every server";
+        let remedy = "set `replicas` to a number, or remove the scaling settings";
         return Err(section.error("high", &section.span_of("high"), problem, remedy));
     }
     Ok(Elastic {
@@ -46,8 +47,8 @@ fn scaling(section: &Section<'_>) -> Result<Option<Scaling>, ConfigError> {
     let high = section.required("high", high)?;
     let low = low.unwrap_or(high / 3);
     if low > high / 2 {
-        let problem = "so near to `high`, servers would come and go in turn";
-        let remedy = format!("write at most {}", high / 2);
+        let problem = "too close to `high`, so the cluster would repeatedly scale up and down";
+        let remedy = format!("set it to at most {}", high / 2);
         return Err(section.error("low", &section.span_of("low"), problem, remedy));
     }
     let (min, max) = (min.map_or(1, |it| it as u16), max.map_or(u16::MAX, |it| it as u16));

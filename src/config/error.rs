@@ -4,17 +4,17 @@ use std::fmt;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-/// Why a configuration file is refused.
+/// An error from loading a configuration file.
 #[derive(Debug)]
 pub enum ConfigError {
     /// The file cannot be read.
     Unreadable { path: PathBuf, cause: std::io::Error },
-    /// The file was read, and has a mistake.
+    /// The file is invalid.
     Wrong {
         path: PathBuf,
-        /// From 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// From 1, in characters.
+        /// The column in characters, starting at 1.
         column: usize,
         /// The key with its section, such as `cluster.grace`; empty if the text is not valid TOML.
         key: String,
@@ -28,8 +28,8 @@ impl fmt::Display for ConfigError {
         match self {
             ConfigError::Unreadable { path, cause } => write!(
                 f,
-                "cannot read the cluster's configuration {}: {cause}; name the file with \
-                 --config, or copy the example cluster.toml there",
+                "cannot read the configuration file {}: {cause}; pass its path with --config, or \
+                 create a file with `tandem example-config`",
                 path.display()
             ),
             ConfigError::Wrong { path, line, column, key, problem, remedy } => {
@@ -48,10 +48,16 @@ impl std::error::Error for ConfigError {}
 
 /// Characters that word processors and web pages use in place of those of TOML, and the remedy.
 const STRAY: &[(&str, &str)] = &[
-    ("\u{201c}\u{201d}\u{201e}\u{201f}\u{ab}\u{bb}\u{2033}", "write plain quotes here: \""),
-    ("\u{2018}\u{2019}\u{201a}\u{201b}\u{2032}\u{b4}", "write plain quotes here: '"),
-    ("\u{a0}\u{2007}\u{202f}\u{200b}\u{3000}", "a space here is of another kind: type it again"),
-    ("\u{2010}\u{2011}\u{2012}\u{2013}\u{2014}\u{2212}", "write a plain hyphen here: -"),
+    (
+        "\u{201c}\u{201d}\u{201e}\u{201f}\u{ab}\u{bb}\u{2033}",
+        "replace the typographic quotes with \"",
+    ),
+    ("\u{2018}\u{2019}\u{201a}\u{201b}\u{2032}\u{b4}", "replace the typographic quotes with '"),
+    ("\u{a0}\u{2007}\u{202f}\u{200b}\u{3000}", "replace the Unicode space with an ASCII space"),
+    (
+        "\u{2010}\u{2011}\u{2012}\u{2013}\u{2014}\u{2212}",
+        "replace the dash with an ASCII hyphen (-)",
+    ),
 ];
 
 /// The text of a configuration and its path, to turn byte ranges into lines and columns.

@@ -21,27 +21,27 @@ const PREFIX: &str = "/tandem/";
 /// The most metaservers that a file lists.
 const METASERVERS_MAX: u64 = 9;
 
-/// The etcd that holds the metaserver's state.
+/// The `[etcd]` section: the etcd cluster that stores the metaserver's state.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Etcd {
-    /// URLs of its members.
+    /// The client URLs of the etcd members.
     pub endpoints: Vec<String>,
-    /// What the names of all keys begin with.
+    /// The prefix of all keys that Tandem stores in etcd.
     pub prefix: String,
-    /// One of etcd's own users, and the file with the password.
+    /// The etcd user name and the path of its password file.
     pub user: Option<(String, PathBuf)>,
-    /// The authority that issued its members' certificates; none = the cluster's own.
+    /// The CA certificate for verifying etcd. `None` selects the Tandem cluster's CA.
     pub ca: Option<PathBuf>,
-    /// What the metaserver shows it; none = nothing.
+    /// The client certificate that the metaserver presents to etcd, if any.
     pub credentials: Option<CredentialFiles>,
 }
 
-/// A further metaserver, which takes over when the active one dies.
+/// A standby metaserver, which can take over when the active metaserver fails.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Standby {
-    /// From 2 on; the one of `[meta]` is number 1.
+    /// The metaserver's ID, starting at 2. The metaserver in `[meta]` has ID 1.
     pub id: u16,
     pub config: MetaConfig,
     pub addresses: MetaAddresses,
@@ -70,17 +70,17 @@ pub(super) fn metaservers(
             return Err(meta.error(
                 "store",
                 &meta.span_of("store"),
-                format!("there is no store {other:?}"),
-                "write \"file\" (in the folder `state`) or \"etcd\"",
+                format!("unknown store {other:?}"),
+                "use \"file\" (in the state directory) or \"etcd\"",
             ));
         }
     };
     if in_etcd && etcd.is_none() {
-        let remedy = "add a section [etcd] with its `endpoints`";
+        let remedy = "add an [etcd] section with `endpoints`";
         return Err(meta.error(
             "store",
             &meta.span_of("store"),
-            "there is no section [etcd]",
+            "the [etcd] section is missing",
             remedy,
         ));
     }
@@ -92,16 +92,16 @@ pub(super) fn metaservers(
             return Err(section.error(
                 "id",
                 &section.span_of("id"),
-                "only one metaserver can use a state in files",
-                "write store = \"etcd\" in [meta], or remove this section",
+                "standby metaservers require etcd",
+                "set store = \"etcd\" in [meta], or remove this section",
             ));
         }
         if standbys.iter().any(|it| it.id == standby.id) {
             return Err(section.error(
                 "id",
                 &section.span_of("id"),
-                format!("there are two metaservers {}", standby.id),
-                "give each its own id",
+                format!("metaserver {} is defined twice", standby.id),
+                "give each metaserver a unique id",
             ));
         }
         standbys.push(standby);
@@ -121,8 +121,8 @@ fn etcd(root: &Section<'_>) -> Result<Option<Etcd>, ConfigError> {
     let section = Section::new(root.source, "etcd", ETCD, table, span)?;
     let endpoints = section.required("endpoints", section.texts("endpoints")?)?;
     if endpoints.get_ref().is_empty() {
-        let remedy = "list the URLs of etcd's members";
-        return Err(section.error("endpoints", &endpoints.span(), "no endpoint", remedy));
+        let remedy = "list the client URLs of the etcd members";
+        return Err(section.error("endpoints", &endpoints.span(), "the list is empty", remedy));
     }
     let urls = endpoints.into_inner().into_iter();
     let endpoints = urls.map(|it| endpoint(&section, &it)).collect::<Result<_, _>>()?;
@@ -135,7 +135,7 @@ fn etcd(root: &Section<'_>) -> Result<Option<Etcd>, ConfigError> {
         (there, _) => {
             let names = ["user", "password_file"];
             let [there, missing] = if there.is_some() { names } else { [names[1], names[0]] };
-            let problem = format!("no `{missing}` beside it");
+            let problem = format!("requires `{missing}`");
             let remedy = format!("add `{missing}`");
             return Err(section.error(there, &section.span_of(there), problem, remedy));
         }
@@ -151,8 +151,8 @@ fn endpoint(section: &Section<'_>, text: &Spanned<&str>) -> Result<String, Confi
     let scheme = scheme.to_ascii_lowercase();
     let is_place = !place.is_empty() && !place.contains(['/', ' ', '@', '?', '#']);
     if !is_place || !matches!(scheme.as_str(), "http" | "https") {
-        let remedy = "write such as \"https://10.0.0.5:2379\"";
-        return Err(section.error("endpoints", &text.span(), "this is no URL of etcd", remedy));
+        let remedy = "use a URL such as \"https://10.0.0.5:2379\"";
+        return Err(section.error("endpoints", &text.span(), "invalid etcd URL", remedy));
     }
     let has_port = place.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     Ok(if has_port { format!("{scheme}://{place}") } else { format!("{scheme}://{place}:2379") })
@@ -199,13 +199,16 @@ mod tests {
         let wrong = |meta, rest: String| parse(meta, &rest).expect_err("it is wrong");
         let cases = [
             (wrong("store = \"etcd\"", String::new()), "[etcd]"),
-            (wrong("store = \"redis\"", String::new()), "no store \"redis\""),
-            (wrong("", format!("{ETCD}{STANDBY}")), "only one metaserver"),
-            (wrong("store = \"etcd\"", format!("{ETCD}{STANDBY}{STANDBY}")), "two metaservers 2"),
-            (wrong("", "[etcd]\nendpoints = []".to_owned()), "no endpoint"),
-            (wrong("", "[etcd]\nendpoints = [\"ftp://a\"]".to_owned()), "no URL of etcd"),
-            (wrong("", format!("{ETCD}key = \"k.pem\"")), "no `certificate` beside it"),
-            (wrong("", format!("{ETCD}user = \"a\"")), "no `password_file` beside it"),
+            (wrong("store = \"redis\"", String::new()), "unknown store \"redis\""),
+            (wrong("", format!("{ETCD}{STANDBY}")), "require etcd"),
+            (
+                wrong("store = \"etcd\"", format!("{ETCD}{STANDBY}{STANDBY}")),
+                "metaserver 2 is defined twice",
+            ),
+            (wrong("", "[etcd]\nendpoints = []".to_owned()), "the list is empty"),
+            (wrong("", "[etcd]\nendpoints = [\"ftp://a\"]".to_owned()), "invalid etcd URL"),
+            (wrong("", format!("{ETCD}key = \"k.pem\"")), "requires `certificate`"),
+            (wrong("", format!("{ETCD}user = \"a\"")), "requires `password_file`"),
         ];
         for (error, words) in cases {
             assert!(error.contains(words), "{error}");

@@ -20,19 +20,20 @@ pub(super) fn key_rules(root: &Section<'_>) -> Result<KeyRules, ConfigError> {
         let prefix = section.required("prefix", section.text("prefix")?)?;
         let prefix = Key::copy_from_slice(prefix.get_ref().as_bytes());
         if rules.len() == KEY_RULES_MAX || prefix.len() > PREFIX_BYTES_MAX {
-            let remedy =
-                format!("write up to {KEY_RULES_MAX} prefixes of {PREFIX_BYTES_MAX} bytes");
-            return wrong("prefix", "too many prefixes, or too long a one", &remedy);
+            let remedy = format!(
+                "use at most {KEY_RULES_MAX} prefixes of up to {PREFIX_BYTES_MAX} bytes each"
+            );
+            return wrong("prefix", "too many prefixes, or the prefix is too long", &remedy);
         }
         if rules.iter().any(|it| it.0 == prefix) {
-            return wrong("prefix", "an earlier entry has this prefix", "remove one of them");
+            return wrong("prefix", "duplicate prefix", "remove one of the [[keys]] sections");
         }
         let is_early = section.choice("ack", [("every", false), ("primary", true)])?;
         let is_early = section.required("ack", is_early)?;
         let on_pending = section
             .choice("on_pending", [("wait", OnPending::Wait), ("refuse", OnPending::Refuse)])?;
         if on_pending.is_some() && !is_early {
-            return wrong("on_pending", "it needs ack = \"primary\"", "remove this line");
+            return wrong("on_pending", "requires ack = \"primary\"", "remove this line");
         }
         rules.push((prefix, is_early.then_some(on_pending.unwrap_or(OnPending::Wait))));
     }
@@ -79,8 +80,8 @@ mod tests {
         for (entries, words) in [
             (&["ack = 'primary'"][..], "prefix"),
             (&["prefix = 'a'\nack = 'one'"], "\"every\" or \"primary\""),
-            (&["prefix = 'a'\nack = 'every'\non_pending = 'wait'"], "it needs ack"),
-            (&["prefix = 'a'\nack = 'every'"; 2], "an earlier entry"),
+            (&["prefix = 'a'\nack = 'every'\non_pending = 'wait'"], "requires ack"),
+            (&["prefix = 'a'\nack = 'every'"; 2], "duplicate prefix"),
         ] {
             let error = parse(entries).expect_err("it is wrong");
             assert!(error.contains(words), "{entries:?}: {error}");

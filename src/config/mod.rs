@@ -1,9 +1,8 @@
-//! `cluster.toml`: what a cluster is made of, read once and checked in full.
+//! Loading and validation of `cluster.toml`.
 //!
-//! The file starts a cluster; afterwards the metaserver's durable view counts. Reading returns a
-//! `ClusterConfig`, or one error that names file, line, column, key and remedy. A `ClusterConfig`
-//! is always valid, because its fields are private and only `parse` makes one. So no caller checks
-//! it again.
+//! [`ClusterConfig::load`] returns either a fully validated configuration or an error with the
+//! file, line, column, key and remedy. The file bootstraps a cluster. Once the cluster exists, the
+//! state that the metaserver has stored takes precedence.
 
 mod access;
 mod address;
@@ -49,24 +48,24 @@ use crate::text;
 /// The longest file that is read. The largest possible cluster needs far less.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
-/// The default number of key sets. There are enough to spread those of a lost server over a dozen
-/// others, and few enough that the writes of a turn share messages.
+/// The default number of key sets (shards). It is high enough to spread a failed server's key sets
+/// over a dozen other servers, and low enough for writes to be batched.
 pub const KEY_SETS: u16 = 64;
 
-/// The most workers that a server may have.
+/// The maximum number of workers per server.
 pub const WORKERS_MAX: usize = 64;
 
-/// The default number of bytes in a worker's log between two checkpoints.
+/// The default number of bytes that a worker writes to its log between checkpoints.
 pub const CHECKPOINT_LOG: u32 = 64 << 20;
 
-/// The default time after which other servers take over the copies of one that is away. It is
-/// longer than the restart of a process, because copies are expensive.
+/// The default time that a server can be down before its replicas are rebuilt on other servers. It
+/// is longer than a process restart, because copying data is expensive.
 pub const REPLACE_AFTER: Span = Span::from_millis(60_000);
 
-/// The default time without requests after which a worker is idle.
+/// The default time without requests after which a worker enters idle mode.
 pub const IDLE_AFTER: Span = Span::from_millis(5_000);
 
-/// A cluster as its `cluster.toml` describes it.
+/// A validated `cluster.toml`.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ClusterConfig {
     path: PathBuf,
@@ -103,17 +102,17 @@ pub struct ClusterConfig {
     warnings: Vec<String>,
 }
 
-/// Where servers keep their data.
+/// The storage engine of the servers.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum Engine {
-    /// On the disk, and synced before it is acknowledged.
+    /// Data is stored on disk. Writes are synced before they are acknowledged.
     #[default]
     Durable,
-    /// In memory: a server that stops has lost its copies.
+    /// Data is stored in RAM. A server loses its replicas when it exits.
     Memory,
 }
 
-/// The sizes beyond which keys and values are refused.
+/// The maximum sizes of keys and values, in bytes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Limits {
     pub key_bytes_max: u32,
@@ -126,7 +125,7 @@ impl Default for Limits {
     }
 }
 
-/// Where each process listens and is dialled, by name or by IP address.
+/// The listen and advertised addresses of all processes, as host names or IP addresses.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Addresses {
@@ -134,7 +133,7 @@ pub struct Addresses {
     pub servers: BTreeMap<ServerId, ServerAddresses>,
 }
 
-/// The addresses of the metaserver, as in `MetaConfig`.
+/// A metaserver's addresses, with host names preserved. [`MetaConfig`] describes the fields.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct MetaAddresses {
@@ -144,7 +143,7 @@ pub struct MetaAddresses {
     pub client_advertise: Address,
 }
 
-/// The addresses of a server, one for each worker, as in `ServerConfig`.
+/// A server's addresses, one per worker, with host names preserved. See [`ServerConfig`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct ServerAddresses {
@@ -152,41 +151,41 @@ pub struct ServerAddresses {
     pub advertise: Vec<Address>,
 }
 
-/// The metaserver. Servers and clients have separate ports, so that a flood of clients cannot
-/// starve heartbeats. A host name in the file is 0.0.0.0 here: see `Addresses`.
+/// A metaserver's settings. Servers and clients use separate ports, so that client load cannot
+/// delay heartbeats. A host name appears here as `0.0.0.0`; [`Addresses`] has the name.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct MetaConfig {
-    /// Where it accepts the servers' control connections.
+    /// The UDP address on which the metaserver accepts servers.
     pub listen: SocketAddr,
-    /// Where servers dial it.
+    /// The address that servers connect to.
     pub advertise: SocketAddr,
-    /// Where it accepts clients.
+    /// The UDP address on which the metaserver accepts clients.
     pub client_listen: SocketAddr,
-    /// Where clients dial it.
+    /// The address that clients connect to.
     pub client_advertise: SocketAddr,
-    /// The folder of its durable state.
+    /// The state directory.
     pub state: PathBuf,
 }
 
-/// One server. A host name in the file is 0.0.0.0 here: see `Addresses`.
+/// A server's settings. A host name appears here as `0.0.0.0`; [`Addresses`] has the name.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ServerConfig {
     pub id: ServerId,
-    /// Where each worker listens; at least one.
+    /// The UDP listen address of each worker. Never empty.
     pub workers: Vec<SocketAddr>,
-    /// Where each worker is dialled; as many as `workers`.
+    /// The advertised address of each worker, in the same order as `workers`.
     pub advertise: Vec<SocketAddr>,
-    /// Whether the metaserver starts this server, on its own machine.
+    /// Whether the metaserver starts this server as a child process.
     pub spawn: bool,
-    /// The folder of its lock, its log and its durable state.
+    /// The state directory, which contains the server's lock file, log and data.
     pub state: PathBuf,
-    /// Bytes that it may keep there; none = all that its file system has.
+    /// The maximum size of the state directory in bytes. `None` allows the whole file system.
     pub disk_capacity: Option<u64>,
-    /// Bytes of keys and values that an engine in memory may hold; none = not limited.
+    /// The maximum bytes of keys and values with the memory engine. `None` means unlimited.
     pub memory_capacity: Option<u64>,
 }
 
-/// Where a party's certificate and private key are.
+/// The paths of a certificate and its private key.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct CredentialFiles {
     pub certificate: PathBuf,
@@ -194,10 +193,10 @@ pub struct CredentialFiles {
 }
 
 impl ClusterConfig {
-    /// Reads and checks the file at `path`.
+    /// Reads and validates the file at `path`.
     ///
     /// # Errors
-    /// The file cannot be read or is invalid; the error names the first mistake.
+    /// Fails if the file is unreadable or invalid. The error describes the first problem.
     pub fn load(path: impl AsRef<Path>) -> Result<ClusterConfig, ConfigError> {
         let path = path.as_ref();
         let unreadable = |cause| ConfigError::Unreadable { path: path.to_path_buf(), cause };
@@ -205,7 +204,7 @@ impl ClusterConfig {
         let file = File::open(path).map_err(unreadable)?;
         file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(unreadable)?;
         if bytes.len() as u64 > FILE_BYTES_MAX {
-            let words = format!("it is longer than {} MiB", FILE_BYTES_MAX >> 20);
+            let words = format!("the file is larger than {} MiB", FILE_BYTES_MAX >> 20);
             return Err(unreadable(io::Error::other(words)));
         }
         let text = text::of_file(bytes).map_err(|line| ConfigError::Wrong {
@@ -213,45 +212,47 @@ impl ClusterConfig {
             line,
             column: 1,
             key: String::new(),
-            problem: "this is neither UTF-8 nor UTF-16".to_owned(),
+            problem: "the file is not valid UTF-8 or UTF-16".to_owned(),
             remedy: "save the file as UTF-8".to_owned(),
         })?;
         ClusterConfig::parse(&text, path)
     }
 
-    /// Checks the `text` of the file at `path`. Messages and relative paths in the file use `path`.
+    /// Parses and validates `text`. `path` appears in error messages, and relative paths are
+    /// resolved against its directory.
     ///
     /// # Errors
-    /// The text is invalid; the error names the first mistake.
+    /// Fails if the text is invalid. The error describes the first problem.
     pub fn parse(text: &str, path: impl AsRef<Path>) -> Result<ClusterConfig, ConfigError> {
         parse::cluster(error::Source { path: path.as_ref(), text })
     }
 
-    /// The file that this was read from.
+    /// The path of the configuration file.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The cluster's name, as in every identity of it.
+    /// The cluster name, which is part of every certificate identity.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The number of key sets: 1 to `KEY_SETS_MAX`.
+    /// The number of key sets (shards), from 1 to [`KEY_SETS_MAX`].
     #[must_use]
     pub fn key_sets(&self) -> u16 {
         self.key_sets
     }
 
-    /// Where this process serves its metrics, once it has its own place.
+    /// The address of this process's metrics endpoint. `None` until a metaserver or server has
+    /// resolved its own addresses, or if metrics are disabled.
     #[must_use]
     pub fn metrics(&self) -> Option<SocketAddr> {
         self.own_metrics
     }
 
-    /// The certificate and the key with which metrics are served over TLS.
+    /// The certificate and key for serving metrics over HTTPS.
     #[must_use]
     pub fn metrics_credentials(&self) -> Option<&CredentialFiles> {
         self.metrics_credentials.as_ref()
@@ -269,26 +270,25 @@ impl ClusterConfig {
         ClusterConfig { own_metrics: address, ..self.clone() }
     }
 
-    /// Whether keys with the same tag in braces are in one key set.
+    /// Whether keys that contain the same `{tag}` are placed in the same key set.
     #[must_use]
     pub fn hash_tags(&self) -> bool {
         self.hash_tags
     }
 
-    /// Copies of each key set: 1 to the number of servers.
+    /// The number of replicas of each key set, from 1 to the number of servers.
     #[must_use]
     pub fn replicas(&self) -> usize {
         self.replicas
     }
 
-    /// Whether every server has a copy of every key set: `replicas = "all"`.
+    /// Whether every server has a replica of every key set (`replicas = "all"`).
     #[must_use]
     pub fn is_everywhere(&self) -> bool {
         self.is_everywhere
     }
 
-    /// The number of each server's zone, for those that have one. Servers of one zone fail
-    /// together.
+    /// The zone (failure domain) of each server that has a zone, as a number.
     #[must_use]
     pub fn zones(&self) -> BTreeMap<ServerId, u16> {
         let names: BTreeSet<&String> = self.zones.values().collect();
@@ -296,23 +296,26 @@ impl ClusterConfig {
         self.zones.iter().map(|(&server, name)| (server, numbers[name])).collect()
     }
 
-    /// A key set with fewer members refuses writes: 1 to `replicas`.
+    /// The minimum number of replicas that a key set needs to accept writes, from 1 to `replicas`.
     #[must_use]
     pub fn min_write_copies(&self) -> usize {
         self.min_write_copies
     }
 
+    /// The storage engine.
     #[must_use]
     pub fn engine(&self) -> Engine {
         self.engine
     }
 
-    /// Bytes by which a worker's log grows before the next checkpoint; for the durable engine.
+    /// The number of bytes that a worker writes to its log between checkpoints (durable engine
+    /// only).
     #[must_use]
     pub fn checkpoint_log(&self) -> u32 {
         self.checkpoint_log
     }
 
+    /// The heartbeat interval, lease duration and timeouts.
     #[must_use]
     pub fn timing(&self) -> Timing {
         // A server that handles a large value sends no heartbeats.
@@ -320,25 +323,26 @@ impl ClusterConfig {
         Timing { suspect, ..self.timing }
     }
 
-    /// The time after which other servers take over the copies of one that is away.
+    /// The time that a server can be down before its replicas are rebuilt on other servers.
     #[must_use]
     pub fn replace_after(&self) -> Span {
         self.replace_after
     }
 
-    /// The time without requests after which a worker is idle.
+    /// The time without requests after which a worker enters idle mode.
     #[must_use]
     pub fn idle_after(&self) -> Span {
         // The metaserver has to hear the last change before that.
         self.idle_after.max(self.timing().suspect.scaled(2, 1))
     }
 
+    /// The maximum sizes of keys and values.
     #[must_use]
     pub fn limits(&self) -> Limits {
         self.limits
     }
 
-    /// All limits of servers' machines, which follow from those of the file.
+    /// The limits of the servers' state machines, derived from this configuration.
     #[must_use]
     pub fn machine_limits(&self) -> limits::Limits {
         let usual = limits::Limits::default();
@@ -353,48 +357,49 @@ impl ClusterConfig {
         }
     }
 
-    /// When a server counts as filling up, nearly full and full.
+    /// The storage usage thresholds: `space_soft`, `space_high` and `space_hard`.
     #[must_use]
     pub fn thresholds(&self) -> Thresholds {
         self.thresholds
     }
 
+    /// The metaserver in the `[meta]` section.
     #[must_use]
     pub fn meta(&self) -> &MetaConfig {
         &self.meta
     }
 
-    /// The etcd that holds the metaserver's state, or is to hold it.
+    /// The `[etcd]` section, if present. It is also used to migrate the metaserver's state to etcd.
     #[must_use]
     pub fn etcd(&self) -> Option<&Etcd> {
         self.metaservers.etcd.as_ref()
     }
 
-    /// Whether the metaserver's state is in etcd, and not in a file.
+    /// Whether the metaserver stores its state in etcd instead of a local file.
     #[must_use]
     pub fn is_meta_in_etcd(&self) -> bool {
         self.metaservers.in_etcd
     }
 
-    /// The metaservers beside that of `[meta]`. One of all of them is active.
+    /// The metaservers in `[[standby]]` sections. Only one metaserver is active at a time.
     #[must_use]
     pub fn standbys(&self) -> &[Standby] {
         &self.metaservers.standbys
     }
 
-    /// Where each process listens and is dialled.
+    /// The listen and advertised addresses of all processes.
     #[must_use]
     pub fn addresses(&self) -> &Addresses {
         &self.addresses
     }
 
-    /// The same configuration with the addresses and the folder that the metaserver's process uses.
+    /// Returns this configuration with the metaserver's addresses and state directory replaced.
     #[must_use]
     pub fn with_meta(&self, meta: MetaConfig) -> ClusterConfig {
         ClusterConfig { meta, ..self.clone() }
     }
 
-    /// The same configuration with the addresses and the folder that a server's process uses.
+    /// Returns this configuration with `server` in place of the server that has the same ID.
     #[must_use]
     pub fn with_server(&self, server: ServerConfig) -> ClusterConfig {
         let mut config = self.clone();
@@ -406,43 +411,44 @@ impl ClusterConfig {
         config
     }
 
-    /// All servers, by id; at least one.
+    /// All servers, sorted by ID. Never empty.
     #[must_use]
     pub fn servers(&self) -> &[ServerConfig] {
         &self.servers
     }
 
+    /// The server with this ID, if the file lists it.
     #[must_use]
     pub fn server(&self, id: ServerId) -> Option<&ServerConfig> {
         let index = self.servers.binary_search_by_key(&id, |server| server.id).ok()?;
         Some(&self.servers[index])
     }
 
-    /// The names of the clients, in the order of the file.
+    /// The client names, in file order.
     #[must_use]
     pub fn clients(&self) -> &[String] {
         &self.clients
     }
 
-    /// The names of the admins, in the order of the file; none is a client's name too.
+    /// The admin names, in file order. No name is both a client and an admin.
     #[must_use]
     pub fn admins(&self) -> &[String] {
         &self.admins
     }
 
-    /// Whether key sets and the number of servers follow the load.
+    /// The `[elastic]` settings for automatic rebalancing and scaling.
     #[must_use]
     pub fn elastic(&self) -> Elastic {
         self.elastic
     }
 
-    /// Which writes are answered once their primary has them.
+    /// The `[[keys]]` rules, which enable primary-only acknowledgement for key prefixes.
     #[must_use]
     pub fn key_rules(&self) -> &KeyRules {
         &self.key_rules
     }
 
-    /// What each client may do.
+    /// The `[access]` rules: the permissions and quotas of each client.
     #[must_use]
     pub fn access(&self) -> &Access {
         &self.access
@@ -464,13 +470,14 @@ impl ClusterConfig {
         settings.normalized()
     }
 
-    /// Settings that are accepted but should be changed, each with its place and remedy.
+    /// Warnings about settings that are valid but should be changed, each with a location and
+    /// remedy.
     #[must_use]
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }
 
-    /// The client or admin called `name`.
+    /// The identity of the client or admin called `name`, if the file lists that name.
     #[must_use]
     pub fn client_or_admin(&self, name: &str) -> Option<Identity> {
         let role = if self.clients.iter().any(|client| client == name) {
@@ -489,13 +496,13 @@ impl ClusterConfig {
         self.party(PartyRole::Meta, META_ID)
     }
 
-    /// The identity of a server, whether listed or not.
+    /// The identity of server `id`, even if the file does not list that server.
     #[must_use]
     pub fn server_identity(&self, id: ServerId) -> Identity {
         self.party(PartyRole::Server, &id.0.to_string())
     }
 
-    /// All parties that need a certificate: the metaserver, the servers, clients and admins.
+    /// All identities that need a certificate: the metaserver, servers, clients and admins.
     #[must_use]
     pub fn identities(&self) -> Vec<Identity> {
         let servers = self.servers.iter().map(|server| self.server_identity(server.id));
@@ -504,25 +511,25 @@ impl ClusterConfig {
         std::iter::once(self.meta_identity()).chain(servers).chain(clients).chain(admins).collect()
     }
 
-    /// The folder of the certificates.
+    /// The certificate directory.
     #[must_use]
     pub fn certs(&self) -> &Path {
         &self.certs
     }
 
-    /// The certificate of the cluster's CA, which all parties trust.
+    /// The path of the cluster's CA certificate.
     #[must_use]
     pub fn ca_file(&self) -> PathBuf {
         self.certs.join("ca.pem")
     }
 
-    /// The CA's private key; only `tools/certs` needs it.
+    /// The path of the CA's private key. Only `tandem-certs` needs this file.
     #[must_use]
     pub fn ca_key_file(&self) -> PathBuf {
         self.certs.join("ca.key")
     }
 
-    /// Where the certificate and the key of `identity` are.
+    /// The paths of the certificate and private key of `identity`.
     #[must_use]
     pub fn credential_files(&self, identity: &Identity) -> CredentialFiles {
         let stem = identity.file_stem();

@@ -87,7 +87,7 @@ pub(super) fn cluster(source: Source<'_>) -> Result<ClusterConfig, ConfigError> 
     let parsed = DeTable::parse(source.text).map_err(|error| {
         let problem = error.message().trim().replace('\n', ", ");
         let span = error.span().unwrap_or(0..0);
-        let remedy = source.stray(&span).unwrap_or("correct the TOML here");
+        let remedy = source.stray(&span).unwrap_or("fix the TOML syntax");
         source.error(&span, "", problem, remedy)
     })?;
     let root = Section::new(source, "", ROOT, parsed.get_ref(), 0..0)?;
@@ -165,7 +165,7 @@ fn section<'a>(
 ) -> Result<Section<'a>, ConfigError> {
     match root.table(name)? {
         Some((table, span)) => Section::new(root.source, name, known, table, span),
-        None => Err(root.error(name, &root.span(), "missing", format!("add a section [{name}]"))),
+        None => Err(root.error(name, &root.span(), "missing", format!("add a [{name}] section"))),
     }
 }
 
@@ -200,8 +200,8 @@ fn copies(
         return Err(cluster.error(
             "replicas",
             &span,
-            format!("{replicas} copies do not fit on {servers} servers"),
-            format!("write at most {servers}, or add a [[server]]"),
+            format!("{replicas} replicas need {replicas} servers, but the file lists {servers}"),
+            format!("set it to at most {servers}, or add a [[server]] section"),
         ));
     }
     let floor = cluster.number("min_write_copies", 1, u64::from(u16::MAX))?;
@@ -210,8 +210,8 @@ fn copies(
         return Err(cluster.error(
             "min_write_copies",
             &floor.span(),
-            format!("{} is more than the {replicas} replicas", floor.get_ref()),
-            format!("write a number from 1 to {replicas}, or raise `replicas`"),
+            format!("{} exceeds the number of replicas ({replicas})", floor.get_ref()),
+            format!("use a number from 1 to {replicas}, or increase `replicas`"),
         ));
     }
     Ok((replicas as usize, floor.into_inner() as usize))
@@ -225,8 +225,8 @@ fn engine(cluster: &Section<'_>) -> Result<Engine, ConfigError> {
         other => Err(cluster.error(
             "engine",
             &text.span(),
-            format!("there is no engine {other:?}"),
-            "write \"durable\" (on the disk) or \"memory\" (gone when a server stops)",
+            format!("unknown engine {other:?}"),
+            "use \"durable\" (on disk) or \"memory\" (a server loses its data when it exits)",
         )),
     }
 }
@@ -247,8 +247,12 @@ fn thresholds(cluster: &Section<'_>) -> Result<Thresholds, ConfigError> {
             return Err(cluster.error(
                 key,
                 &upper.span(),
-                format!("{} is less than the {} before it", upper.get_ref(), lower.get_ref()),
-                "write space_soft, space_high and space_hard in ascending order",
+                format!(
+                    "{} is below the preceding threshold ({})",
+                    upper.get_ref(),
+                    lower.get_ref()
+                ),
+                "the thresholds must satisfy space_soft <= space_high <= space_hard",
             ));
         }
     }
@@ -269,15 +273,15 @@ fn timing(cluster: &Section<'_>, warnings: &mut Vec<String>) -> Result<Timing, C
     if timing != asked {
         let floor = words(Timing::grace_floor(asked.lease));
         let (short, long) = (words(asked.grace), words(asked.lease));
-        let remedy = format!("write at least {floor:?}, or shorten `lease`");
+        let remedy = format!("set it to at least {floor:?}, or shorten `lease`");
         let wrong = |problem| cluster.error("grace", &grace.span(), problem, remedy);
         if asked.grace <= asked.lease.scaled(GRACE_RATIO_MIN.0, GRACE_RATIO_MIN.1) {
-            return Err(wrong(format!("{short} does not cover the lease of {long}")));
+            return Err(wrong(format!("{short} is too short for a lease of {long}")));
         }
         let used = words(timing.lease);
         let problem = format!(
-            "{short} does not cover the lease of {long} while clocks are slewed, so that leases \
-             are cut to {used}"
+            "{short} leaves too little margin for clock drift with a lease of {long}, so the \
+             lease is shortened to {used}"
         );
         warnings.push(wrong(problem).to_string());
     }
@@ -286,8 +290,8 @@ fn timing(cluster: &Section<'_>, warnings: &mut Vec<String>) -> Result<Timing, C
         return Err(cluster.error(
             "suspect",
             &suspect.span(),
-            format!("{} is not even two heartbeats", words(*suspect.get_ref())),
-            format!("write at least {:?}", words(timing.heartbeat.scaled(2, 1))),
+            format!("{} is shorter than two heartbeat intervals", words(*suspect.get_ref())),
+            format!("set it to at least {:?}", words(timing.heartbeat.scaled(2, 1))),
         ));
     }
     timing.suspect = suspect.into_inner();
@@ -311,8 +315,8 @@ fn limits(root: &Section<'_>, engine: Engine) -> Result<Limits, ConfigError> {
         return Err(limits.error(
             "key_bytes_max",
             &limits.span_of("key_bytes_max"),
-            format!("the store on the disk takes no keys of {}", size_text(bytes)),
-            format!("write at most {KEY_BYTES_MAX}"),
+            format!("the durable engine does not support keys of {}", size_text(bytes)),
+            format!("set it to at most {KEY_BYTES_MAX}"),
         ));
     }
     let value = limits.size("value_bytes_max", 1, VALUE_BYTES_BOUND)?;
@@ -334,8 +338,11 @@ fn check_spawned(
         Some(server) => Err(root.error(
             "standby",
             &root.span_of("standby"),
-            format!("server {} is started by the metaserver, and there are several", server.id.0),
-            "write spawn = false, and start servers by a service manager",
+            format!(
+                "server {} has spawn = true, which is not supported with standby metaservers",
+                server.id.0
+            ),
+            "set spawn = false and start the servers with a service manager",
         )),
     }
 }
@@ -395,11 +402,14 @@ fn advertised_address(
         return Ok(dialled);
     }
     let (key, remedy) = if given {
-        (advertise_key, "write the address at which the others reach this machine".to_owned())
+        (advertise_key, "use the address at which other machines reach this machine".to_owned())
     } else {
         (listen_key, format!("add `{advertise_key}` with the address of this machine"))
     };
-    let problem = format!("no process can dial {}", dialled.get_ref());
+    let problem = format!(
+        "{} is a wildcard address, which other processes cannot connect to",
+        dialled.get_ref()
+    );
     Err(section.error(key, &dialled.span(), problem, remedy))
 }
 
@@ -419,8 +429,12 @@ fn servers(
             return Err(section.error(
                 "id",
                 &id.span(),
-                format!("server {} is already in line {}", number.0, root.source.line(&first)),
-                "give each server its own id",
+                format!(
+                    "server {} is already defined on line {}",
+                    number.0,
+                    root.source.line(&first)
+                ),
+                "give each server a unique id",
             ));
         }
         let (config, of_server) = server(&section, number, parties)?;
@@ -431,7 +445,7 @@ fn servers(
         addresses.servers.insert(number, of_server);
     }
     if servers.is_empty() {
-        return Err(root.error("server", &root.span(), "missing", "add a section [[server]]"));
+        return Err(root.error("server", &root.span(), "missing", "add a [[server]] section"));
     }
     servers.sort_by_key(|server| server.id);
     Ok(servers)
@@ -448,8 +462,8 @@ fn server(
         return Err(section.error(
             "workers",
             &workers.span(),
-            format!("{count} workers"),
-            format!("list 1 to {WORKERS_MAX} addresses, one for each worker"),
+            format!("{count} addresses are listed"),
+            format!("list 1 to {WORKERS_MAX} addresses, one per worker"),
         ));
     }
     let advertise = dialled_workers(section, &workers)?;
@@ -493,8 +507,8 @@ fn dialled_workers(
         return Err(section.error(
             "advertise",
             &given.span(),
-            format!("{} addresses beside {count} in `workers`", given.get_ref().len()),
-            "list one for each worker, in the same order",
+            format!("{} addresses are listed, but `workers` has {count}", given.get_ref().len()),
+            "list one address per worker, in the same order",
         ));
     }
     let mut given = given.map(Spanned::into_inner).unwrap_or_default().into_iter();
@@ -539,8 +553,12 @@ fn check_names(
             return Err(source.error(
                 &name.span(),
                 key,
-                format!("{:?} is already in line {}", name.get_ref(), source.line(&first.span())),
-                "give each client and admin its own name",
+                format!(
+                    "{:?} is already defined on line {}",
+                    name.get_ref(),
+                    source.line(&first.span())
+                ),
+                "give each client and admin a unique name",
             ));
         }
     }

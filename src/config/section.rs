@@ -52,7 +52,7 @@ impl<'a> Section<'a> {
                 let found = key.get_ref().as_ref();
                 let remedy = match text::nearest(found, known.iter().copied()) {
                     Some(near) => format!("did you mean `{near}`?"),
-                    None => format!("known here are {}", known.join(", ")),
+                    None => format!("valid keys are {}", known.join(", ")),
                 };
                 Err(source.error(&key.span(), &section.path(found), "unknown key", remedy))
             }
@@ -68,8 +68,8 @@ impl<'a> Section<'a> {
             self.source.error(
                 span,
                 &self.path(key),
-                "not a list of sections",
-                format!("write [[{key}]] above the keys of each"),
+                "expected an array of tables",
+                format!("start each entry with a [[{key}]] header"),
             )
         };
         let Some(value) = self.value(key) else { return Ok(Vec::new()) };
@@ -93,8 +93,8 @@ impl<'a> Section<'a> {
             None => Err(self.source.error(
                 &value.span(),
                 &self.path(key),
-                "not a section",
-                format!("write [{key}] above its keys"),
+                "expected a table",
+                format!("start the section with a [{key}] header"),
             )),
         }
     }
@@ -104,7 +104,7 @@ impl<'a> Section<'a> {
         let Some(value) = self.value(key) else { return Ok(None) };
         match value.get_ref().as_str() {
             Some(text) => Ok(Some(Spanned::new(value.span(), text))),
-            None => Err(self.wrong_type(key, value, "a text in quotes")),
+            None => Err(self.wrong_type(key, value, "a quoted string")),
         }
     }
 
@@ -123,8 +123,8 @@ impl<'a> Section<'a> {
         let Some(text) = self.text(key)? else { return Ok(None) };
         let meant = words.iter().find(|it| text.get_ref().trim().eq_ignore_ascii_case(it.0));
         meant.map(|it| Some(it.1)).ok_or_else(|| {
-            let remedy = format!("write {:?} or {:?}", words[0].0, words[1].0);
-            self.error(key, &text.span(), format!("{:?} is no choice here", text.get_ref()), remedy)
+            let remedy = format!("use {:?} or {:?}", words[0].0, words[1].0);
+            self.error(key, &text.span(), format!("invalid value {:?}", text.get_ref()), remedy)
         })
     }
 
@@ -136,9 +136,10 @@ impl<'a> Section<'a> {
             Err(_) => Err(self.error(
                 key,
                 &name.span(),
-                format!("{:?} cannot stand in a certificate's URI", name.get_ref()),
+                format!("invalid name {:?}", name.get_ref()),
                 format!(
-                    "use 1 to {} letters, digits, '-', '_' or '.', a letter or digit first",
+                    "use 1 to {} letters, digits, '-', '_' or '.', starting with a letter or \
+                     digit",
                     identity::NAME_BYTES_MAX
                 ),
             )),
@@ -154,7 +155,7 @@ impl<'a> Section<'a> {
     ) -> Result<Option<Spanned<u64>>, ConfigError> {
         let Some(value) = self.value(key) else { return Ok(None) };
         let Some(digits) = value.get_ref().as_integer() else {
-            return Err(self.wrong_type(key, value, "a whole number"));
+            return Err(self.wrong_type(key, value, "an integer"));
         };
         match u64::from_str_radix(digits.as_str(), digits.radix()) {
             Ok(number) if (min..=max).contains(&number) => {
@@ -164,7 +165,7 @@ impl<'a> Section<'a> {
                 key,
                 &value.span(),
                 format!("{digits} is out of range"),
-                format!("write a number from {min} to {max}"),
+                format!("use a number from {min} to {max}"),
             )),
         }
     }
@@ -187,9 +188,9 @@ impl<'a> Section<'a> {
             None => Err(self.error(
                 key,
                 &value.span(),
-                "not a size within its bounds",
+                "invalid or out-of-range size",
                 format!(
-                    "write bytes as a number or a text such as \"64KiB\", from {} to {}",
+                    "use a number of bytes or a string such as \"64KiB\", from {} to {}",
                     size_text(min),
                     size_text(max)
                 ),
@@ -214,9 +215,9 @@ impl<'a> Section<'a> {
             None => Err(self.error(
                 key,
                 &value.span(),
-                "not a capacity",
+                "invalid capacity",
                 format!(
-                    "write bytes as a number or a text such as \"20GiB\", from {} on",
+                    "use a number of bytes or a string such as \"20GiB\", at least {}",
                     size_text(CAPACITY_MIN)
                 ),
             )),
@@ -244,13 +245,13 @@ impl<'a> Section<'a> {
                 key,
                 &value.span(),
                 "out of range",
-                format!("write a duration from \"1ms\" to \"{}h\"", max.as_secs() / 3_600),
+                format!("use a duration from \"1ms\" to \"{}h\"", max.as_secs() / 3_600),
             )),
             None => Err(self.error(
                 key,
                 &value.span(),
-                "not a duration",
-                "write a number and its unit in quotes, such as \"50ms\" or \"2s\"",
+                "invalid duration",
+                "use a quoted number with a unit, such as \"50ms\" or \"2s\"",
             )),
         }
     }
@@ -275,7 +276,7 @@ impl<'a> Section<'a> {
         key: &'static str,
     ) -> Result<Option<Spanned<Vec<Spanned<&'a str>>>>, ConfigError> {
         let Some(value) = self.value(key) else { return Ok(None) };
-        let wrong = || self.wrong_type(key, value, "a list of texts in quotes");
+        let wrong = || self.wrong_type(key, value, "a list of quoted strings");
         let list = value.get_ref().as_array().ok_or_else(wrong)?;
         let text = |item: &'a Spanned<DeValue<'a>>| {
             item.get_ref().as_str().map(|text| Spanned::new(item.span(), text)).ok_or_else(wrong)
@@ -310,7 +311,7 @@ impl<'a> Section<'a> {
                 key,
                 &text.span(),
                 "empty path",
-                format!("name a folder, such as {default:?}, or leave the key out"),
+                format!("specify a directory such as {default:?}, or omit the key"),
             ));
         }
         let base = self.source.path.parent().unwrap_or(Path::new(""));
@@ -328,7 +329,7 @@ impl<'a> Section<'a> {
     /// The files `certificate` and `key`: both, or neither.
     pub fn credentials(&self) -> Result<Option<CredentialFiles>, ConfigError> {
         let alone = |there: &'static str, missing: &str| {
-            let problem = format!("no `{missing}` beside it");
+            let problem = format!("requires `{missing}`");
             self.error(there, &self.span_of(there), problem, format!("add `{missing}`"))
         };
         match (self.file("certificate")?, self.file("key")?) {
@@ -382,9 +383,8 @@ impl<'a> Section<'a> {
 
     fn wrong_type(&self, key: &str, value: &Spanned<DeValue<'_>>, wanted: &str) -> ConfigError {
         let found = value.get_ref().type_str();
-        let article = if found.starts_with(['a', 'i']) { "an" } else { "a" };
-        let problem = format!("{article} {found} stands here");
-        self.error(key, &value.span(), problem, format!("write {wanted}"))
+        let problem = format!("unexpected {found}");
+        self.error(key, &value.span(), problem, format!("expected {wanted}"))
     }
 
     fn address_of(
@@ -396,17 +396,16 @@ impl<'a> Section<'a> {
             return Err(self.error(
                 key,
                 &value.span(),
-                "not an address with a port",
-                "write an IP address or a name, and a port, in quotes, such as \"127.0.0.1:4711\" \
-                 or \"meta:4711\"",
+                "invalid address",
+                "use a quoted \"host:port\", such as \"127.0.0.1:4711\" or \"meta:4711\"",
             ));
         };
         if address.port() == 0 || address.ip().is_some_and(|it| it.ip().is_multicast()) {
             return Err(self.error(
                 key,
                 &value.span(),
-                format!("{address} cannot be dialled"),
-                "write the address of one machine and a port from 1 to 65535",
+                format!("cannot connect to {address}"),
+                "use a unicast address and a port from 1 to 65535",
             ));
         }
         Ok(Spanned::new(value.span(), address))

@@ -155,8 +155,8 @@ fn the_log_between_checkpoints_has_bounds() {
     let error = parse(&with("\"1KiB\"")).expect_err("far too often").to_string();
     assert!(
         error.ends_with(
-            "cluster.checkpoint_log: not a size within its bounds; write bytes as a number or a \
-             text such as \"64KiB\", from 16KiB to 1024MiB"
+            "cluster.checkpoint_log: invalid or out-of-range size; use a number of bytes or a \
+             string such as \"64KiB\", from 16KiB to 1024MiB"
         ),
         "{error}"
     );
@@ -167,9 +167,8 @@ fn a_missing_file_is_named_with_the_remedy() {
     let error = ClusterConfig::load("/nowhere/cluster.toml").expect_err("no such file");
     assert_eq!(
         error.to_string(),
-        "cannot read the cluster's configuration /nowhere/cluster.toml: No such file or \
-         directory (os error 2); name the file with --config, or copy the example cluster.toml \
-         there"
+        "cannot read the configuration file /nowhere/cluster.toml: No such file or directory (os \
+         error 2); pass its path with --config, or create a file with `tandem example-config`"
     );
 }
 
@@ -177,7 +176,7 @@ fn a_missing_file_is_named_with_the_remedy() {
 fn the_error_for_invalid_toml_names_its_place() {
     let text = message("name = \"demo\"", "name = demo");
     assert!(text.starts_with("2:8: "), "{text}");
-    assert!(text.ends_with("; correct the TOML here"), "{text}");
+    assert!(text.ends_with("; fix the TOML syntax"), "{text}");
 }
 
 #[test]
@@ -188,8 +187,8 @@ fn unknown_keys_are_refused_with_the_nearest_known_one() {
     );
     assert_eq!(
         message("spawn = true", "autostart = true"),
-        "14:1: server.autostart: unknown key; known here are id, workers, advertise, spawn, state, \
-         disk_capacity, memory_capacity, zone"
+        "14:1: server.autostart: unknown key; valid keys are id, workers, advertise, spawn, \
+         state, disk_capacity, memory_capacity, zone"
     );
     assert_eq!(
         message("[[client]]", "[[clients]]"),
@@ -209,36 +208,37 @@ fn missing_keys_and_sections_are_named() {
     );
     assert_eq!(message("id = 2\n", ""), "16:1: server.id: missing; add it to [[server]]");
     let error = parse("[meta]\n").expect_err("no cluster").to_string();
-    assert!(error.ends_with("1:1: cluster: missing; add a section [cluster]"), "{error}");
+    assert!(error.ends_with("1:1: cluster: missing; add a [cluster] section"), "{error}");
     let alone = &GOOD[..GOOD.find("[[server]]").expect("servers")];
     let error = parse(alone).expect_err("no servers").to_string();
-    assert!(error.ends_with("1:1: server: missing; add a section [[server]]"), "{error}");
+    assert!(error.ends_with("1:1: server: missing; add a [[server]] section"), "{error}");
 }
 
 #[test]
 fn durations_must_fit_one_another() {
     assert_eq!(
         message("grace = \"200ms\"", "grace = \"151ms\""),
-        "5:9: cluster.grace: 151ms does not cover the lease of 150ms; write at least \"188ms\", \
-         or shorten `lease`"
+        "5:9: cluster.grace: 151ms is too short for a lease of 150ms; set it to at least \
+         \"188ms\", or shorten `lease`"
     );
     assert_eq!(
         message("lease = \"150ms\"", "lease = \"1s\""),
-        "5:9: cluster.grace: 200ms does not cover the lease of 1s; write at least \"1s 248ms\", or \
-         shorten `lease`"
+        "5:9: cluster.grace: 200ms is too short for a lease of 1s; set it to at least \"1s \
+         248ms\", or shorten `lease`"
     );
     assert_eq!(
         message("lease =", "suspect = \"99ms\"\nlease ="),
-        "4:11: cluster.suspect: 99ms is not even two heartbeats; write at least \"100ms\""
+        "4:11: cluster.suspect: 99ms is shorter than two heartbeat intervals; set it to at least \
+         \"100ms\""
     );
     assert_eq!(
         message("\"50ms\"", "50"),
-        "3:13: cluster.heartbeat: not a duration; write a number and its unit in quotes, such as \
+        "3:13: cluster.heartbeat: invalid duration; use a quoted number with a unit, such as \
          \"50ms\" or \"2s\""
     );
     assert_eq!(
         message("\"50ms\"", "\"0s\""),
-        "3:13: cluster.heartbeat: out of range; write a duration from \"1ms\" to \"1h\""
+        "3:13: cluster.heartbeat: out of range; use a duration from \"1ms\" to \"1h\""
     );
 }
 
@@ -252,9 +252,9 @@ fn a_grace_barely_above_the_lease_shortens_the_lease() {
     assert_eq!((config.timing().grace, config.timing().lease.as_millis()), (ms(154), 123));
     assert_eq!(
         config.warnings(),
-        ["/etc/tandem/cluster.toml:5:9: cluster.grace: 154ms does not cover the lease of 150ms \
-          while clocks are slewed, so that leases are cut to 124ms; write at least \"188ms\", or \
-          shorten `lease`"]
+        ["/etc/tandem/cluster.toml:5:9: cluster.grace: 154ms leaves too little margin for clock \
+          drift with a lease of 150ms, so the lease is shortened to 124ms; set it to at least \
+          \"188ms\", or shorten `lease`"]
     );
     let config = with("188ms");
     assert_eq!((config.timing().lease, config.warnings()), (ms(150), &[][..]));
@@ -265,33 +265,31 @@ fn counts_are_bounded() {
     for wrong in ["0", "4097", "-1"] {
         assert_eq!(
             message("lease =", &format!("key_sets = {wrong}\nlease =")),
-            format!(
-                "4:12: cluster.key_sets: {wrong} is out of range; write a number from 1 to 4096"
-            )
+            format!("4:12: cluster.key_sets: {wrong} is out of range; use a number from 1 to 4096")
         );
     }
     assert_eq!(
         message("lease =", "replicas = 3\nlease ="),
-        "4:12: cluster.replicas: 3 copies do not fit on 2 servers; write at most 2, or add a \
-         [[server]]"
+        "4:12: cluster.replicas: 3 replicas need 3 servers, but the file lists 2; set it to at \
+         most 2, or add a [[server]] section"
     );
     assert_eq!(
         message("lease =", "min_write_copies = 3\nlease ="),
-        "4:20: cluster.min_write_copies: 3 is more than the 2 replicas; write a number from 1 to \
-         2, or raise `replicas`"
+        "4:20: cluster.min_write_copies: 3 exceeds the number of replicas (2); use a number from \
+         1 to 2, or increase `replicas`"
     );
     assert_eq!(
         message("id = 1", "id = 0"),
-        "12:6: server.id: 0 is out of range; write a number from 1 to 65535"
+        "12:6: server.id: 0 is out of range; use a number from 1 to 65535"
     );
     assert_eq!(
         message("[\"127.0.0.1:4721\"]", "[]"),
-        "18:11: server.workers: 0 workers; list 1 to 64 addresses, one for each worker"
+        "18:11: server.workers: 0 addresses are listed; list 1 to 64 addresses, one per worker"
     );
     assert_eq!(
         message("\n[meta]", "\n[limits]\nvalue_bytes_max = \"65MiB\"\n[meta]"),
-        "8:19: limits.value_bytes_max: not a size within its bounds; write bytes as a number or a \
-         text such as \"64KiB\", from 1B to 64MiB"
+        "8:19: limits.value_bytes_max: invalid or out-of-range size; use a number of bytes or a \
+         string such as \"64KiB\", from 1B to 64MiB"
     );
 }
 
@@ -304,10 +302,10 @@ fn the_key_length_is_limited_by_the_engine() {
     };
     assert_eq!(with("durable", "65533").ok(), Some(65_533));
     let path =
-        "/etc/tandem/cluster.toml:9:17: limits.key_bytes_max: the store on the disk takes no";
+        "/etc/tandem/cluster.toml:9:17: limits.key_bytes_max: the durable engine does not support";
     for (bytes, words) in [("65534", "65534B"), ("\"64KiB\"", "64KiB")] {
         let error = with("durable", bytes).expect_err("too long for the disk").to_string();
-        assert_eq!(error, format!("{path} keys of {words}; write at most 65533"));
+        assert_eq!(error, format!("{path} keys of {words}; set it to at most 65533"));
         assert!(with("memory", bytes).is_ok(), "{bytes}");
     }
 }
@@ -316,19 +314,19 @@ fn the_key_length_is_limited_by_the_engine() {
 fn types_are_checked() {
     assert_eq!(
         message("spawn = true", "spawn = \"yes\""),
-        "14:9: server.spawn: a string stands here; write true or false, without quotes"
+        "14:9: server.spawn: unexpected string; expected true or false, without quotes"
     );
     assert_eq!(
         message("id = 1", "id = \"1\""),
-        "12:6: server.id: a string stands here; write a whole number"
+        "12:6: server.id: unexpected string; expected an integer"
     );
     assert_eq!(
         message("[\"127.0.0.1:4721\"]", "\"127.0.0.1:4721\""),
-        "18:11: server.workers: a string stands here; write a list such as [\"127.0.0.1:4711\"]"
+        "18:11: server.workers: unexpected string; expected a list such as [\"127.0.0.1:4711\"]"
     );
     assert_eq!(
         message("[[client]]", "[client]"),
-        "21:1: client: not a list of sections; write [[client]] above the keys of each"
+        "21:1: client: expected an array of tables; start each entry with a [[client]] header"
     );
 }
 
@@ -336,12 +334,13 @@ fn types_are_checked() {
 fn names_must_fit_a_certificate() {
     assert_eq!(
         message("\"demo\"", "\"my demo\""),
-        "2:8: cluster.name: \"my demo\" cannot stand in a certificate's URI; use 1 to 48 letters, \
-         digits, '-', '_' or '.', a letter or digit first"
+        "2:8: cluster.name: invalid name \"my demo\"; use 1 to 48 letters, digits, '-', '_' or \
+         '.', starting with a letter or digit"
     );
     assert_eq!(
         message("\"ops\"", "\"app\""),
-        "25:8: admin.name: \"app\" is already in line 22; give each client and admin its own name"
+        "25:8: admin.name: \"app\" is already defined on line 22; give each client and admin a \
+         unique name"
     );
 }
 
@@ -349,25 +348,25 @@ fn names_must_fit_a_certificate() {
 fn ids_and_addresses_and_folders_are_not_shared() {
     assert_eq!(
         message("id = 2", "id = 1"),
-        "17:6: server.id: server 1 is already in line 12; give each server its own id"
+        "17:6: server.id: server 1 is already defined on line 12; give each server a unique id"
     );
     let taken = |place: &str, line: u32, by: &str| {
         format!(
-            "{place}: 127.0.0.1:4711 is taken by {by} in line {line}; give each listener its own \
-             address or port"
+            "{place}: 127.0.0.1:4711 is already used by {by} on line {line}; give each listener \
+             its own address or port"
         )
     };
     assert_eq!(message(":4712", ":4711"), taken("13:30: server.workers", 13, "server 1"));
     assert_eq!(message(":4721", ":4711"), taken("18:12: server.workers", 13, "server 1"));
     assert_eq!(
         message(":4701", ":4700"),
-        "9:17: meta.client_listen: 127.0.0.1:4700 is taken by the metaserver in line 8; give each \
-         listener its own address or port"
+        "9:17: meta.client_listen: 127.0.0.1:4700 is already used by the metaserver on line 8; \
+         give each listener its own address or port"
     );
     assert_eq!(
         message(":4721\"]", ":4721\"]\nstate = \"state/server-1\""),
-        "19:9: server.state: /etc/tandem/state/server-1 is the folder of server 1 in line 11; \
-         give each process its own folder"
+        "19:9: server.state: /etc/tandem/state/server-1 is already the state directory of server \
+         1 on line 11; give each process its own directory"
     );
 }
 
@@ -376,8 +375,8 @@ fn a_wildcard_takes_its_port_on_one_machine_only() {
     let wild = "[\"0.0.0.0:4711\"]\nadvertise = [\"10.0.0.2:4711\"]";
     assert_eq!(
         message("[\"127.0.0.1:4721\"]", wild),
-        "18:12: server.workers: 0.0.0.0:4711 is taken by server 1 in line 13; give each listener \
-         its own address or port"
+        "18:12: server.workers: 0.0.0.0:4711 is already used by server 1 on line 13; give each \
+         listener its own address or port"
     );
     let apart = GOOD.replacen("[\"127.0.0.1:4721\"]\nspawn = true", wild, 1);
     let config = parse(&apart).expect("server 2 is on another machine");
@@ -389,33 +388,33 @@ fn a_wildcard_takes_its_port_on_one_machine_only() {
 fn addresses_that_cannot_be_dialled_are_refused() {
     assert_eq!(
         message("127.0.0.1:4700", "0.0.0.0:4700"),
-        "8:10: meta.listen: no process can dial 0.0.0.0:4700; add `advertise` with the address of \
-         this machine"
+        "8:10: meta.listen: 0.0.0.0:4700 is a wildcard address, which other processes cannot \
+         connect to; add `advertise` with the address of this machine"
     );
     assert_eq!(
         message("client_listen", "advertise = \"0.0.0.0:4700\"\nclient_listen"),
-        "9:13: meta.advertise: no process can dial 0.0.0.0:4700; write the address at which the \
-         others reach this machine"
+        "9:13: meta.advertise: 0.0.0.0:4700 is a wildcard address, which other processes cannot \
+         connect to; use the address at which other machines reach this machine"
     );
     assert_eq!(
         message(":4721\"]", ":4721\"]\nadvertise = [\"10.0.0.2:1\", \"10.0.0.2:2\"]"),
-        "19:13: server.advertise: 2 addresses beside 1 in `workers`; list one for each worker, in \
-         the same order"
+        "19:13: server.advertise: 2 addresses are listed, but `workers` has 1; list one address \
+         per worker, in the same order"
     );
     assert_eq!(
         message(":4721\"]", ":4721\"]\nadvertise = [\"127.0.0.1:4700\"]"),
-        "19:14: server.advertise: 127.0.0.1:4700 is taken by the metaserver in line 8; give each \
-         listener its own address or port"
+        "19:14: server.advertise: 127.0.0.1:4700 is already used by the metaserver on line 8; \
+         give each listener its own address or port"
     );
     assert_eq!(
         message("127.0.0.1:4721", "localhost"),
-        "18:12: server.workers: not an address with a port; write an IP address or a name, and a \
-         port, in quotes, such as \"127.0.0.1:4711\" or \"meta:4711\""
+        "18:12: server.workers: invalid address; use a quoted \"host:port\", such as \
+         \"127.0.0.1:4711\" or \"meta:4711\""
     );
     assert_eq!(
         message("127.0.0.1:4721", "127.0.0.1:0"),
-        "18:12: server.workers: 127.0.0.1:0 cannot be dialled; write the address of one machine \
-         and a port from 1 to 65535"
+        "18:12: server.workers: cannot connect to 127.0.0.1:0; use a unicast address and a port \
+         from 1 to 65535"
     );
 }
 
@@ -434,7 +433,10 @@ fn space_thresholds_ascend_and_tiny_capacities_are_refused() {
     assert_eq!(config.servers()[0].disk_capacity, Some(20 << 30));
     assert_eq!(config.servers()[0].memory_capacity, Some(2 << 20));
     let error = parse(&with("space_hard = 80\n", "")).expect_err("out of order").to_string();
-    assert!(error.contains("cluster.space_hard: 80 is less than the 90 before it"), "{error}");
+    assert!(
+        error.contains("cluster.space_hard: 80 is below the preceding threshold (90)"),
+        "{error}"
+    );
     let error = parse(&with("", "disk_capacity = \"1KiB\"")).expect_err("too small").to_string();
-    assert!(error.contains("server.disk_capacity: not a capacity"), "{error}");
+    assert!(error.contains("server.disk_capacity: invalid capacity"), "{error}");
 }

@@ -104,7 +104,7 @@ impl fmt::Display for Moment {
         let format = format_description!("[year]-[month]-[day] [hour]:[minute]:[second] UTC");
         match OffsetDateTime::from_unix_timestamp(self.0).map(|it| it.format(&format)) {
             Ok(Ok(text)) => f.write_str(&text),
-            Ok(Err(_)) | Err(_) => write!(f, "second {} of 1970", self.0),
+            Ok(Err(_)) | Err(_) => write!(f, "Unix time {}", self.0),
         }
     }
 }
@@ -144,21 +144,29 @@ pub enum Fault {
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Fault::Expired => "it has expired; issue a new one with `tools/certs issue`",
-            Fault::NotYetValid => "it is not valid yet; set the clocks of both machines",
+            Fault::Expired => "the certificate has expired; renew it with `tandem-certs issue`",
+            Fault::NotYetValid => {
+                "the certificate is not valid yet; check the clocks of both machines"
+            }
             Fault::ForeignAuthority => {
-                "it is not signed by this cluster's authority; issue it with the `tools/certs` \
-                 of this cluster"
+                "the certificate is not signed by this cluster's CA; reissue it from that CA \
+                 with `tandem-certs issue`"
             }
-            Fault::Revoked => "it is revoked; issue a new one with `tools/certs issue`",
+            Fault::Revoked => {
+                "the certificate is revoked; issue a new certificate with `tandem-certs issue`"
+            }
             Fault::NoParty => {
-                "it does not name one party of this cluster; check the cluster's name and issue \
-                 it with `tools/certs`"
+                "the certificate must contain exactly one identity, from this cluster; check the \
+                 cluster name and reissue the certificate with `tandem-certs issue`"
             }
-            Fault::WrongParty => "it belongs to another party; check the address",
-            Fault::Removed => "its holder was removed from the cluster settings",
-            Fault::RetiredAuthority => "its CA is no longer trusted",
-            Fault::Other(words) => return write!(f, "{words}; issue it with `tools/certs`"),
+            Fault::WrongParty => {
+                "the certificate belongs to a different identity; check the address"
+            }
+            Fault::Removed => "the certificate's identity was removed from the cluster settings",
+            Fault::RetiredAuthority => "the certificate's CA is no longer trusted",
+            Fault::Other(words) => {
+                return write!(f, "{words}; reissue the certificate with `tandem-certs issue`");
+            }
         })
     }
 }
@@ -193,13 +201,13 @@ impl CertificateRefusal {
 
 impl fmt::Display for CertificateRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the other side's certificate is refused (")?;
+        f.write_str("rejected the peer's certificate (")?;
         match &self.certificate {
             Some(certificate) => fmt::Display::fmt(certificate, f)?,
             None => f.write_str("unreadable")?,
         }
         let (fault, expected, clock) = (&self.fault, &self.expected, Moment(self.clock));
-        write!(f, "): {fault}. Expected {expected}; this machine's clock says {clock}")
+        write!(f, "): {fault}. Expected {expected}; the local time is {clock}")
     }
 }
 

@@ -90,10 +90,10 @@ pub enum SendError {
 impl fmt::Display for SendError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            SendError::Closed(reason) => write!(f, "the connection is closed: {reason}"),
-            SendError::Frame(error) => write!(f, "not sent: {error}"),
+            SendError::Closed(reason) => write!(f, "connection closed: {reason}"),
+            SendError::Frame(error) => write!(f, "cannot send {error}"),
             SendError::DatagramTooLarge { bytes, bytes_max } => {
-                write!(f, "a datagram of {bytes} bytes is not sent; {bytes_max} fit a packet")
+                write!(f, "cannot send a datagram of {bytes} bytes; the limit is {bytes_max} bytes")
             }
         }
     }
@@ -446,7 +446,7 @@ impl Shared {
         let side = if self.dialled { Side::Accepter } else { Side::Dialler };
         let fault = self.trust.until_lost(&self.quinn, side).await;
         let remote = self.quinn.remote_address();
-        tracing::debug!(%remote, "closing a connection of {}: {fault}", self.party);
+        tracing::debug!(%remote, "closing the connection with {}: {fault}", self.party);
         let refusal =
             Witness::new(self.party.to_string()).refuse(certificate_of(&self.quinn), fault);
         self.close(CloseReason::Party(Box::new(refusal)))

@@ -141,7 +141,11 @@ pub struct BindError {
 impl fmt::Display for BindError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let BindError { address, cause } = self;
-        write!(f, "cannot listen on UDP {address}: {cause}; is another process using it?")
+        write!(
+            f,
+            "cannot listen on UDP {address}: {cause}; check that the address belongs to this \
+             machine and that no other process uses the port"
+        )
     }
 }
 
@@ -222,8 +226,8 @@ impl Endpoint {
         let own = self.address().map_err(|error| not_started(error.to_string()))?;
         if !can_reach(own, address) {
             return Err(not_started(format!(
-                "{address} cannot be reached from {own}, which has another IP version; listen on \
-                 [::] to use both"
+                "cannot reach {address} from {own}: the IP versions differ; listen on [::] to \
+                 use both IPv4 and IPv6"
             )));
         }
         let tls = credentials
@@ -313,7 +317,8 @@ impl Endpoint {
         let (remote, patience) = (remote_of(&incoming), Patience::of(&incoming));
         let credentials = self.credentials.now();
         let cluster = &credentials.identity().cluster;
-        let witness = Witness::new(format!("a party of cluster {cluster}, tandem://{cluster}/..."));
+        let witness =
+            Witness::new(format!("an identity in cluster {cluster} (tandem://{cluster}/...)"));
         let started = credentials
             .accepting(witness.clone())
             .map_err(|error| error.to_string())
@@ -420,7 +425,11 @@ impl RefusalLog {
         self.logged.set(0);
         let (failed, turned_away) = (self.unlogged.take(), self.turned_away.take());
         if failed + turned_away > 0 {
-            tracing::warn!(failed, turned_away, "more handshakes than are logged or let in");
+            tracing::warn!(
+                failed,
+                turned_away,
+                "additional handshakes failed or were rejected in the last second"
+            );
         }
     }
 }

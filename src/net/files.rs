@@ -31,7 +31,8 @@ impl std::error::Error for CredentialsError {}
 
 /// The error for a file that has to be replaced by another one.
 pub(super) fn fault(file: &Path, what: &str) -> CredentialsError {
-    let what = format!("{what}; make it with `tools/certs`, or name another file");
+    let what =
+        format!("{what}; create the file with `tandem-certs`, or configure a different path");
     CredentialsError { file: file.to_owned(), what }
 }
 
@@ -59,7 +60,7 @@ impl PemFiles {
     /// A file cannot be read.
     pub(super) fn read(&self) -> Result<Contents, CredentialsError> {
         let read = |file: &Path| {
-            fs::read(file).map_err(|error| fault(file, &format!("cannot be read: {error}")))
+            fs::read(file).map_err(|error| fault(file, &format!("cannot read the file: {error}")))
         };
         Ok(Contents {
             authority: read(&self.authority)?,
@@ -86,8 +87,8 @@ impl PemFiles {
             format!(" of {name:?}")
         });
         let what = format!(
-            "holds the certificate{holder}, which is no authority's: no certificate can be checked \
-             with it; put the certificate of the CA there that signed it"
+            "contains the certificate{holder}, which is not a CA certificate; replace the file \
+             with the certificate of the issuing CA"
         );
         Err(CredentialsError { file: self.authority.clone(), what })
     }
@@ -139,10 +140,12 @@ fn certificates(
 
 fn unreadable(file: &Path, error: &Error) -> CredentialsError {
     let what = match error {
-        Error::NoItemsFound => "holds nothing of this kind in PEM form".to_owned(),
-        Error::MissingSectionEnd { .. } => "ends within a part, as if half written".to_owned(),
+        Error::NoItemsFound => {
+            "does not contain the expected certificate or key in PEM format".to_owned()
+        }
+        Error::MissingSectionEnd { .. } => "the PEM data is truncated".to_owned(),
         // The library may add further errors.
-        other => format!("cannot be read: {other}"),
+        other => format!("invalid PEM data: {other}"),
     };
     fault(file, &what)
 }

@@ -50,7 +50,7 @@ fn client_certificate(certificate: &Path, key: &Path) -> Result<ClientCert, Stri
     let (chain, private) = (certificates(certificate)?, private_key(key)?);
     let chain_der = chain.iter().map(|it| CertificateDer::from(it.der().to_vec())).collect();
     let unusable = |error: &dyn std::fmt::Display| {
-        format!("{} cannot be used with {}: {error}", certificate.display(), key.display())
+        format!("cannot use {} with {}: {error}", certificate.display(), key.display())
     };
     let key_der = PrivateKeyDer::try_from(private.der().to_vec()).map_err(|it| unusable(&it))?;
     CertifiedKey::from_der(chain_der, key_der, &tls::provider()).map_err(|it| unusable(&it))?;
@@ -69,15 +69,16 @@ fn certificates(path: &Path) -> Result<Vec<Certificate<'static>>, String> {
     });
     let found: Vec<_> = found.collect();
     if found.is_empty() {
-        return Err(format!("{} has no certificate in PEM", path.display()));
+        return Err(format!("{} contains no certificate in PEM format", path.display()));
     }
     Ok(found)
 }
 
 fn private_key(path: &Path) -> Result<PrivateKey<'static>, String> {
     let text = read(path)?;
-    PrivateKey::from_pem(&text)
-        .map_err(|error| format!("{} has no private key in PEM: {error}", path.display()))
+    PrivateKey::from_pem(&text).map_err(|error| {
+        format!("{} contains no private key in PEM format: {error}", path.display())
+    })
 }
 
 /// The certificate that is shown to callers. It is reloaded when its file or its key changes.
@@ -95,7 +96,7 @@ impl Shown {
     fn load(&self) -> Result<TlsAcceptor, String> {
         let Shown { certificate, key } = self;
         let wrong = |path: &Path, error: &dyn std::fmt::Display| {
-            format!("{} cannot be used: {error}", path.display())
+            format!("cannot use {}: {error}", path.display())
         };
         let chain = CertificateDer::pem_slice_iter(&read(certificate)?).collect::<Result<_, _>>();
         let chain = chain.map_err(|error| wrong(certificate, &error))?;
@@ -152,7 +153,10 @@ impl Door {
                 }
                 // A renewal may have replaced only one file so far. The next connection retries.
                 Err(error) if loaded.warned.as_ref() != Some(&error) => {
-                    tracing::warn!("keeping the loaded [metrics] certificate: {error}");
+                    tracing::warn!(
+                        "cannot reload the [metrics] certificate; keeping the previous \
+                         certificate: {error}"
+                    );
                     loaded.warned = Some(error);
                 }
                 Err(_) => {}

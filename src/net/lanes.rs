@@ -104,7 +104,7 @@ fn start<H: FrameHandler + 'static>(
 /// Opens a lane's stream and sends the name of the lane.
 async fn open(shared: Rc<Shared>, lane: Lane) -> Ended {
     let Lane::Set(set) = lane else {
-        return Ended::Failed(CloseReason::Misbehaved("the control lane is opened once"));
+        return Ended::Failed(CloseReason::Misbehaved("the control stream was opened twice"));
     };
     let mut name = BytesMut::new();
     let opened = match shared.quinn.open_bi().await {

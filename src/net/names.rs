@@ -25,7 +25,7 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 pub async fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
     let found: Vec<SocketAddr> = tokio::net::lookup_host(address).await?.collect();
     if found.is_empty() {
-        return Err(io::Error::other("the name has no address"));
+        return Err(io::Error::other("the host name resolves to no address"));
     }
     Ok(found)
 }
@@ -61,7 +61,7 @@ async fn race<T>(
 ) -> Result<T, HandshakeError> {
     let mut waiting = addresses.iter();
     let mut running = FuturesUnordered::new();
-    let mut failure = HandshakeError::NotStarted("the name has no address".to_owned());
+    let mut failure = HandshakeError::NotStarted("the host name resolves to no address".to_owned());
     loop {
         running.extend(waiting.next().map(|&address| dial(address)));
         tokio::select! {

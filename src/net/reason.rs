@@ -108,22 +108,22 @@ impl From<ConnectionError> for CloseReason {
 impl fmt::Display for CloseReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            CloseReason::Done => f.write_str("not needed any more"),
-            CloseReason::Shutdown => f.write_str("the process stops"),
+            CloseReason::Done => f.write_str("the connection is no longer needed"),
+            CloseReason::Shutdown => f.write_str("the process is shutting down"),
             CloseReason::Misbehaved(reason) => write!(f, "protocol violation: {reason}"),
             CloseReason::Wire(error) => write!(f, "received {error}"),
             CloseReason::SlowPeer { queued_bytes } => {
-                write!(f, "the peer does not read: {queued_bytes} bytes are queued for it")
+                write!(f, "the peer is reading too slowly: {queued_bytes} bytes are queued for it")
             }
             CloseReason::Refused(refusal) => write!(f, "refused: {refusal}"),
             CloseReason::Party(refusal) => fmt::Display::fmt(refusal, f),
-            CloseReason::StreamEnded => f.write_str("the peer ended a stream"),
+            CloseReason::StreamEnded => f.write_str("the peer closed a stream unexpectedly"),
             CloseReason::ByPeer { code, text } => {
-                write!(f, "closed by the peer ({code}): {text:?}")
+                write!(f, "closed by the peer (code {code}): {text:?}")
             }
-            CloseReason::TimedOut => f.write_str("the peer fell silent"),
+            CloseReason::TimedOut => f.write_str("the connection timed out"),
             CloseReason::Restarted => f.write_str("the peer restarted"),
-            CloseReason::Transport(words) => write!(f, "QUIC failed: {words}"),
+            CloseReason::Transport(words) => write!(f, "QUIC error: {words}"),
         }
     }
 }
@@ -167,19 +167,21 @@ impl fmt::Display for HandshakeError {
             HandshakeError::Certificate(refusal) => fmt::Display::fmt(refusal, f),
             HandshakeError::OwnCertificate { alert, own, clock } => write!(
                 f,
-                "the other side refuses this side's certificate ({own}): {}; this machine's \
-                 clock says {}, the other side's log says what it expected",
+                "the peer rejected this process's certificate ({own}): {}; the local time is {}; \
+                 see the peer's log for details",
                 alert_words(*alert),
                 Moment(*clock)
             ),
             HandshakeError::Refused(refusal) => write!(f, "refused: {refusal}"),
             HandshakeError::Wire(error) => write!(f, "received {error}"),
-            HandshakeError::TimedOut => {
-                f.write_str("no answer in time; check the address, and that the other side runs")
-            }
-            HandshakeError::TurnedAway => {
-                f.write_str("no room for another connection now: it starts, stops or is busy")
-            }
+            HandshakeError::TimedOut => f.write_str(
+                "the handshake timed out; check the address, that the peer is running, and that \
+                 UDP is not blocked",
+            ),
+            HandshakeError::TurnedAway => f.write_str(
+                "the peer is not accepting connections: it is starting, shutting down or \
+                 overloaded",
+            ),
             HandshakeError::Ended(reason) => fmt::Display::fmt(reason, f),
             HandshakeError::NotStarted(words) => write!(f, "cannot connect: {words}"),
         }
@@ -192,12 +194,13 @@ impl std::error::Error for HandshakeError {}
 fn alert_words(alert: u8) -> String {
     match alert {
         // The same alert stands for both (RFC 8446, section 6.2).
-        45 => "it has expired, or is not valid yet, by the other side's clock; compare the clocks \
-               of both machines, and renew it with `tools/certs issue` if it has expired"
+        45 => "the certificate has expired or is not valid yet according to the peer's clock; \
+               check the clocks of both machines, and renew an expired certificate with \
+               `tandem-certs issue`"
             .to_owned(),
-        44 => "it is revoked".to_owned(),
-        48 | 51 => "the other side has another authority; use certificates of one cluster".into(),
-        116 => "it was not shown".to_owned(),
-        _ => format!("TLS alert {alert}; issue it again with `tools/certs issue`"),
+        44 => "the certificate is revoked".to_owned(),
+        48 | 51 => "the peer trusts a different CA; use certificates from the same cluster".into(),
+        116 => "no certificate was presented".to_owned(),
+        _ => format!("TLS alert {alert}; reissue the certificate with `tandem-certs issue`"),
     }
 }

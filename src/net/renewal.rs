@@ -145,8 +145,8 @@ fn follow(followed: Followed) {
         match thread::Builder::new().name("certificates".to_owned()).spawn(look_at_all) {
             Ok(started) => follower.thread = Some(started.thread().clone()),
             Err(error) => tracing::warn!(
-                "no thread can be started to read renewed certificates: they take a restart \
-                 ({error})"
+                "cannot start the certificate reload thread ({error}); renewed certificates will \
+                 require a restart"
             ),
         }
     }
@@ -239,15 +239,14 @@ impl Followed {
             .and_then(|renewed| self.fits(&before, &renewed, now).map(|()| renewed));
         match (renewed, print) {
             (Ok(renewed), Ok(print)) => {
-                tracing::info!("certificates are renewed: {}", renewed.certificate());
+                tracing::info!("reloaded certificates: {}", renewed.certificate());
                 (self.used, self.found, self.told) = (print, None, None);
                 current.credentials.send_replace(Arc::new(renewed));
             }
             (Err(error), _) | (Ok(_), Err(error)) => {
                 if self.told.as_ref() != Some(&error) {
                     tracing::warn!(
-                        "the certificates have changed and cannot be used, so that those before \
-                         stay in use: {error}"
+                        "cannot reload certificates; keeping the previous certificates: {error}"
                     );
                     self.told = Some(error);
                 }
@@ -267,18 +266,22 @@ impl Followed {
         let facts = renewed.facts();
         if renewed.identity() != before.identity() {
             let (theirs, ours) = (renewed.identity(), before.identity());
-            return Err(fault(file, &format!("is of {theirs}, and this is {ours}")));
+            return Err(fault(
+                file,
+                &format!("was issued to {theirs}, but this process is {ours}"),
+            ));
         }
         if own.valid_from > now {
-            let what = format!("is not valid before {}; set this clock", Moment(own.valid_from));
+            let what =
+                format!("is not valid before {}; check the system clock", Moment(own.valid_from));
             return Err(CredentialsError { file: file.clone(), what });
         }
         if facts.ends < now {
-            return Err(fault(file, &format!("has expired {}", Moment(facts.ends))));
+            return Err(fault(file, &format!("expired at {}", Moment(facts.ends))));
         }
         if facts.authority_ends.is_none() && before.facts().authority_ends.is_some() {
             let ca = self.files.authority.display();
-            return Err(fault(file, &format!("is not signed by an authority that {ca} holds")));
+            return Err(fault(file, &format!("is not signed by a CA in {ca}")));
         }
         Ok(())
     }
@@ -296,8 +299,8 @@ impl Followed {
         if soon(&ends) {
             self.warned = Some(asked);
             tracing::warn!(
-                "the certificate of {identity} ends {}, in {} days: renew it with `tools/certs \
-                 issue {} {} --force`; it is read without a restart",
+                "the certificate of {identity} expires at {}, in {} days; renew it with \
+                 `tandem-certs issue {} {} --force` (no restart is needed)",
                 Moment(ends),
                 days(ends),
                 identity.role,
@@ -307,8 +310,8 @@ impl Followed {
         if let Some(end) = authority_ends.filter(soon) {
             self.warned = Some(asked);
             tracing::warn!(
-                "the authority that signed the certificate of {identity} ends {}, in {} days: \
-                 replace it as certs/README.md says",
+                "the CA that signed the certificate of {identity} expires at {}, in {} days; \
+                 rotate the CA (see `tandem-certs add-ca --help`)",
                 Moment(end),
                 days(end)
             );

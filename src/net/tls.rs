@@ -83,20 +83,24 @@ impl Credentials {
         let private = files.private_key(contents)?;
         let own = chain.first().and_then(|leaf| PeerCertificate::parse(leaf));
         let Some((own, identity)) = own.and_then(|own| Some((own.clone(), own.identity()?))) else {
-            return Err(fault(&files.certificate, "does not name one party as tandem://..."));
+            return Err(fault(
+                &files.certificate,
+                "must contain exactly one tandem:// identity URI",
+            ));
         };
         let provider = Arc::new(provider());
         let shown = CertifiedKey::from_der(chain.clone(), private, &provider).map_err(|error| {
-            fault(&files.key, &format!("does not fit the certificate: {error}"))
+            fault(&files.key, &format!("does not match the certificate: {error}"))
         })?;
         let ca = &files.authority;
         let mut store = RootCertStore::empty();
         for root in &roots {
             let added = store.add(root.clone());
-            added.map_err(|error| fault(ca, &format!("is no authority: {error}")))?;
+            added.map_err(|error| fault(ca, &format!("is not a valid CA certificate: {error}")))?;
         }
         let store = Arc::new(store);
-        let no_authority = |error| fault(ca, &format!("holds no authority: {error}"));
+        let no_authority =
+            |error| fault(ca, &format!("contains no usable CA certificate: {error}"));
         let diallers = WebPkiClientVerifier::builder_with_provider(store.clone(), provider.clone())
             .build()
             .map_err(no_authority)?;

@@ -257,8 +257,8 @@ pub(super) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
     if bytes < SOCKET_BUFFER_BYTES_MIN {
         tracing::warn!(
             bytes,
-            "the system keeps socket buffers small; raise net.core.rmem_max and \
-             net.core.wmem_max to {SOCKET_BUFFER_BYTES}"
+            "the kernel limits the size of UDP socket buffers, which can cause packet loss; \
+             raise net.core.rmem_max and net.core.wmem_max to {SOCKET_BUFFER_BYTES}"
         );
     }
     Ok(socket.into())

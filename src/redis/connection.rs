@@ -119,7 +119,7 @@ impl Connection {
     /// Waits until the client sends or reads, or a subscription has messages.
     async fn wait(&mut self) {
         if !self.hold.hold(self.input.buffered_bytes()) {
-            let message = "ERR too many unfinished commands are held; try again later";
+            let message = "ERR the sidecar's buffer for incomplete commands is full; retry later";
             return self.close_with(Reply::error(message));
         }
         self.update_hold();
@@ -189,7 +189,8 @@ impl Connection {
                 client = self.id,
                 buffered_bytes = self.output.buffer.len(),
                 limit_bytes = self.port.options.reply_bytes_max,
-                "closing a Redis connection that does not read its replies (--resp-reply-buffer)"
+                "closing a Redis connection that is not reading its replies (see \
+                 --resp-reply-buffer)"
             );
             self.abort();
         }

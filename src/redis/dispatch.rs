@@ -35,7 +35,7 @@ impl Connection {
             Received::Command(words) => words,
             Received::TooLong => {
                 let bytes_max = self.port.options.value_bytes_max;
-                let message = "ERR string exceeds maximum allowed size: the cluster takes";
+                let message = "ERR string exceeds maximum allowed size: the limit is";
                 return self.reject(Reply::Error(format!("{message} {bytes_max} bytes"))).await;
             }
         };
@@ -189,7 +189,7 @@ impl Connection {
             }
             Plan::Each(steps, join) => multi_key::run(&self.port, &self.session, steps, join).await,
             Plan::Keys(Keys::DeleteAll) if !self.port.options.may_flush => Err(Reply::error(
-                "ERR this command deletes all keys and is disabled; --resp-flush enables it",
+                "ERR this command deletes all keys and is disabled; enable it with --resp-flush",
             )),
             Plan::Keys(keys) => keyspace::run(&self.session, &self.port.cursors, &keys).await,
             Plan::Together(_) | Plan::Eval(_) => self.commit_one(command, words).await,

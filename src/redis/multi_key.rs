@@ -85,8 +85,8 @@ pub fn combine(mut errors: Vec<Reply>, changed: usize) -> Reply {
     let is_unknown = |it: &Reply| matches!(it, Reply::Error(it) if it.starts_with("UNCERTAIN"));
     match errors.swap_remove(errors.iter().position(is_unknown).unwrap_or(0)) {
         Reply::Error(cause) if changed > 0 => Reply::Error(format!(
-            "UNCERTAIN the command was partly applied, to at least {changed} keys; for the others: \
-             {cause}"
+            "UNCERTAIN the command was partly applied: at least {changed} keys changed; error \
+             for the remaining keys: {cause}"
         )),
         error => error,
     }

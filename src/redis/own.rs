@@ -159,7 +159,7 @@ impl Connection {
             [word, how] if is(word, "reply") && is(how, "on") => Ok(Reply::OK),
             [word, ..] => {
                 let word = String::from_utf8_lossy(word);
-                Err(Reply::Error(format!("ERR CLIENT {word} is not offered")))
+                Err(Reply::Error(format!("ERR CLIENT {word} is not supported")))
             }
             [] => Err(wrong_count("client")),
         }
@@ -244,9 +244,7 @@ fn config(words: &[Bytes]) -> Result<Reply, Reply> {
         // Programs switch notifications on before they subscribe. They are always on.
         [word, name, _] if is(word, "set") && is(name, "notify-keyspace-events") => Ok(Reply::OK),
         [word] if is(word, "resetstat") => Ok(Reply::OK),
-        _ => {
-            Err(Reply::error("ERR settings are those of cluster.toml; only CONFIG GET is offered"))
-        }
+        _ => Err(Reply::error("ERR only CONFIG GET is supported; change settings in cluster.toml")),
     }
 }
 

@@ -130,7 +130,7 @@ pub async fn draft(plan: &Plan, draft: &mut Transaction) -> Result<Reply, Error>
         Plan::Together(it) => it.draft(draft).await?,
         Plan::Eval(script) => script.run(draft).await?,
         Plan::Keys(_) | Plan::Own(..) => {
-            Reply::error("ERR this command cannot be part of a transaction")
+            Reply::error("ERR this command is not allowed in a transaction")
         }
     })
 }

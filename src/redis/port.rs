@@ -165,7 +165,7 @@ impl Port {
                 }),
             };
             if let Err(error) = accepted {
-                tracing::warn!("cannot accept a client: {error}");
+                tracing::warn!("cannot accept a Redis connection: {error}");
                 tokio::time::sleep(REST).await;
             }
         }
@@ -190,7 +190,7 @@ impl Port {
         let mut connection =
             Connection::new(self.clone(), self.last_id.get(), session.clone(), reader, writer);
         if let Err(error) = connection.serve().await {
-            tracing::debug!(client = connection.id, "a client's connection broke: {error}");
+            tracing::debug!(client = connection.id, "a Redis connection failed: {error}");
         }
         drop(connection);
         self.sessions.borrow_mut().push(session);
@@ -265,7 +265,9 @@ impl Port {
             return Ok(());
         }
         let cause = if key.is_empty() { "empty" } else { "too large" };
-        Err(Reply::Error(format!("ERR the key is {cause}; a key has 1 to {bytes_max} bytes")))
+        Err(Reply::Error(format!(
+            "ERR the key is {cause}; keys must be 1 to {bytes_max} bytes long"
+        )))
     }
 
     /// # Errors

@@ -161,7 +161,9 @@ impl Requests {
         }
         if length <= self.sizes.word_bytes_max && begin + length > self.sizes.command_bytes_max {
             let most = self.sizes.command_bytes_max;
-            return Err(fault(&format!("a command has at most {most} bytes; send several")));
+            return Err(fault(&format!(
+                "the command exceeds the limit of {most} bytes; split it into smaller commands"
+            )));
         }
         Ok(())
     }
@@ -383,7 +385,7 @@ mod tests {
         assert_eq!(all(b"*11\r\n$900\r\n"), Ok(vec![]));
         let word = [&b"$900\r\n"[..], &[b'x'; 900], b"\r\n"].concat();
         let many = [&b"*12\r\n"[..], &word.repeat(12)].concat();
-        assert!(all(&many).is_err_and(|it| it.0.contains("at most 10000 bytes")));
+        assert!(all(&many).is_err_and(|it| it.0.contains("limit of 10000 bytes")));
     }
 
     #[test]

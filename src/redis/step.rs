@@ -164,7 +164,7 @@ impl Deed {
                 UpdateAnswer::Unmet { .. } => Outcome::Unmet,
             }),
         };
-        outcome.ok_or_else(|| Reply::error("ERR the server's answer does not fit the question"))
+        outcome.ok_or_else(|| Reply::error("ERR the server's response does not match the request"))
     }
 
     #[must_use]
@@ -186,7 +186,7 @@ pub fn failed(error: &Error) -> Reply {
             _ if error.is_over_quota() => "OOM",
             Refusal::ValueTooLarge { bytes_max } => {
                 let words = "ERR string exceeds maximum allowed size";
-                return Reply::Error(format!("{words}: the cluster takes {bytes_max} bytes"));
+                return Reply::Error(format!("{words}: the limit is {bytes_max} bytes"));
             }
             Refusal::KeyTooLarge { .. }
             | Refusal::EmptyKey
@@ -222,9 +222,9 @@ pub fn commit_failed(error: &CommitError) -> Reply {
         )),
         CommitError::Failed(error) => failed(error),
         CommitError::Apart { .. } => Reply::Error(format!(
-            "CROSSSLOT Keys in request don't hash to the same slot: {error}. Give them one \
-                 {{tag}} in a cluster with hash_tags = true, or let --resp-split run a MULTI \
-                 without atomicity"
+            "CROSSSLOT Keys in request don't hash to the same slot: {error}. Use the same \
+             {{tag}} in all keys (requires hash_tags = true), or start the sidecar with \
+             --resp-split to run MULTI without atomicity"
         )),
     }
 }
@@ -297,7 +297,7 @@ impl Tell {
             (Tell::Done, Outcome::Done(_)) => Reply::Number(1),
             (Tell::Done | Tell::Number, Outcome::Unmet) => Reply::Number(0),
             (Tell::Number, Outcome::Done(number)) => Reply::Number(number),
-            (_, _) => Reply::error("ERR this outcome has no words"),
+            (_, _) => Reply::error("ERR internal error: unexpected result for this command"),
         }
     }
 }

@@ -70,7 +70,8 @@ impl Place {
     fn take(port: &Rc<Port>) -> Result<Place, Reply> {
         if port.subscriptions.get() >= SUBSCRIPTIONS_MAX {
             return Err(Reply::Error(format!(
-                "ERR a side-car has at most {SUBSCRIPTIONS_MAX} subscriptions; use a pattern"
+                "ERR the sidecar has reached its limit of {SUBSCRIPTIONS_MAX} subscriptions; \
+                 subscribe to a pattern instead"
             )));
         }
         port.subscriptions.update(|it| it + 1);
@@ -102,19 +103,22 @@ impl Subscriptions {
         name: &[u8],
     ) -> Result<Reply, Reply> {
         if name.len() > NAME_BYTES_MAX {
-            return Err(Reply::Error(format!("ERR a channel has at most {NAME_BYTES_MAX} bytes")));
+            return Err(Reply::Error(format!(
+                "ERR the channel name exceeds the limit of {NAME_BYTES_MAX} bytes"
+            )));
         }
         let name = Bytes::copy_from_slice(name);
         if !self.0.iter().any(|it| it.topic == topic && it.name == name) {
             let place = Place::take(port)?;
             let mut watch = watch(session, topic, &name).ok_or_else(|| {
                 Reply::error(
-                    "ERR the only channels are __keyspace@0__:KEY, __keyevent@0__:set and \
-                     __keyevent@0__:del",
+                    "ERR unsupported channel; only __keyspace@0__:KEY, __keyevent@0__:set and \
+                     __keyevent@0__:del are supported",
                 )
             })?;
             let begun = tokio::time::timeout(port.options.timeout, watch.ready()).await;
-            let begun = begun.map_err(|_| Reply::error("TRYAGAIN the cluster does not answer"))?;
+            let begun =
+                begun.map_err(|_| Reply::error("TRYAGAIN timed out waiting for the cluster"))?;
             begun.map_err(|error| failed(&error))?;
             let next = |mut watch: Watch| async move { Some((watch.next().await, watch)) };
             let events = stream::unfold(watch, next).boxed_local();
@@ -152,7 +156,8 @@ impl Subscriptions {
                 let Poll::Ready(Some(event)) = it.events.poll_next_unpin(context) else { continue };
                 let WatchEvent::Changed { key, value, .. } = event.map_err(|it| failed(&it))?
                 else {
-                    let words = "ERR notifications were missed; subscribe again, and read the keys";
+                    let words =
+                        "ERR notifications were missed; subscribe again and reread the keys";
                     return Poll::Ready(Err(Reply::error(words)));
                 };
                 let event = EVENTS[usize::from(value.is_none())].into();

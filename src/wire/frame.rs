@@ -133,22 +133,25 @@ impl fmt::Display for WireError {
         match self {
             WireError::UnknownKind { number } => write!(
                 f,
-                "a frame of unknown kind {number}; the other side may run a newer version"
+                "a frame of unknown type {number}; the peer may be running a newer version"
             ),
             WireError::TooShort { length } => {
-                write!(f, "a frame that claims {length} bytes; it has at least {FIXED_BYTES}")
+                write!(
+                    f,
+                    "a frame with the invalid length {length}; the minimum is {FIXED_BYTES} bytes"
+                )
             }
             WireError::TooLong { kind, length, length_max } => write!(
                 f,
-                "a {kind} frame of {length} bytes; the limit is {length_max}, check that both \
-                 sides have the same limits on keys and values"
+                "a {kind} frame of {length} bytes, which exceeds the limit of {length_max}; \
+                 check that both sides have the same [limits] in cluster.toml"
             ),
-            WireError::Malformed { kind } => write!(f, "a {kind} frame that does not decode"),
+            WireError::Malformed { kind } => write!(f, "a malformed {kind} frame"),
             WireError::Trailing { kind, extra } => {
-                write!(f, "a {kind} frame with {extra} bytes after its message")
+                write!(f, "a {kind} frame with {extra} trailing bytes")
             }
             WireError::Truncated { received } => {
-                write!(f, "a frame that ends early, after {received} bytes")
+                write!(f, "a frame truncated after {received} bytes")
             }
             WireError::Unexpected { kind, expected } => {
                 write!(f, "a {kind} frame where {expected} was expected")

@@ -63,38 +63,46 @@ impl fmt::Display for HelloRefusal {
         match self {
             HelloRefusal::Version { min, max } => write!(
                 f,
-                "no common version: the accepting side speaks {min} to {max}; update the older \
-                 side"
+                "no common protocol version: the listener supports {min} to {max}; \
+                 upgrade the older process"
             ),
             HelloRefusal::OtherCluster { ours } => write!(
                 f,
-                "the accepting side belongs to cluster {ours}, the dialler to another; check \
-                 its configuration and state directory"
+                "cluster ID mismatch: the listener belongs to cluster {ours}; check the \
+                 configuration and state directory of the connecting process"
             ),
             HelloRefusal::Role { role, purpose } => write!(
                 f,
-                "a {role} certificate does not allow {purpose:?} connections; use a \
-                 certificate of the right role"
+                "a certificate with the role {role} cannot open {purpose:?} connections; use a \
+                 certificate with the required role"
             ),
             HelloRefusal::WrongSender { certificate, claimed } => write!(
                 f,
-                "the certificate is of {certificate}, but the Hello claims to be {}",
+                "the certificate was issued to {certificate}, but the connecting process \
+                 identifies as {}",
                 Named(*claimed)
             ),
             HelloRefusal::WrongDestination { ours, meant } => write!(
                 f,
-                "the dialler means to reach {}, this is {}; it needs a newer view",
+                "the connection was meant for {}, but reached {}; the connecting process has an \
+                 outdated view of the cluster",
                 Named(*meant),
                 Named(*ours)
             ),
             HelloRefusal::WrongPurpose { purpose } => {
-                write!(f, "{purpose:?} connections are not accepted here; check the address")
+                write!(f, "this port does not accept {purpose:?} connections; check the address")
             }
             HelloRefusal::Superseded { member } => {
-                write!(f, "{member} has a successor or is proven dead; start it again")
+                write!(
+                    f,
+                    "{member} was replaced by a newer process or confirmed dead; restart the \
+                     server"
+                )
             }
-            HelloRefusal::Full => f.write_str("too many connections; try again later"),
-            HelloRefusal::NotReady => f.write_str("not ready, or about to stop; try again later"),
+            HelloRefusal::Full => f.write_str("too many connections; retry later"),
+            HelloRefusal::NotReady => {
+                f.write_str("the process is not ready or is shutting down; retry later")
+            }
         }
     }
 }
@@ -108,7 +116,7 @@ impl fmt::Display for Named {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Some(member) => fmt::Display::fmt(&member, f),
-            None => f.write_str("no server"),
+            None => f.write_str("a process that is not a server"),
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Goal: no request fails and no server is replaced, although retiring the old CA closes all
 //! connections that were opened with its certificates. Old certificates are refused afterwards.
-//! Method: the three steps that `tools/certs add-ca --help` describes. Each begins once all
+//! Method: the three steps that `tandem-certs add-ca --help` describes. Each begins once all
 //! processes report the files of the step before. Clients write and read all the time, under a
 //! ledger; one client keeps the old files.
 
@@ -66,6 +66,11 @@ fn with_files_of_now(made: &TestCluster, folder: &Path) -> ClientOptions {
     options
 }
 
+/// Whether a connection failed because one side does not trust the other's CA.
+fn is_other_ca(error: &str) -> bool {
+    error.contains("not signed by this cluster's CA") || error.contains("trusts a different CA")
+}
+
 #[test]
 fn a_new_authority_and_new_certificates_fail_no_request() {
     let plan = Plan { durable: true, spawn: false, workers: 2, ..Plan::default() };
@@ -100,7 +105,7 @@ fn a_new_authority_and_new_certificates_fail_no_request() {
     until_progress(&load, 100);
     wait::until("the end of the old CA's connections", WHOLE, || {
         match block_on(session.with_timeout(Duration::from_millis(500)).get("old")) {
-            Err(_) if connected.last_failure().is_some_and(|it| it.contains("authority")) => Ok(()),
+            Err(_) if connected.last_failure().is_some_and(|it| is_other_ca(&it)) => Ok(()),
             other => Err(format!("{other:?}")),
         }
     });
@@ -109,7 +114,7 @@ fn a_new_authority_and_new_certificates_fail_no_request() {
     let refused = block_on(late.session().with_timeout(Duration::from_secs(2)).get("old"));
     assert!(matches!(refused, Err(Error::NotDone { .. })), "{refused:?}");
     let words = late.last_failure().expect("a dial failed");
-    assert!(words.contains("authority"), "{words}");
+    assert!(is_other_ca(&words), "{words}");
 
     assert_eq!(made.cluster.processes().expect("a list"), processes, "a process was restarted");
     // Restarted processes connect with the new files, and all others accept them.

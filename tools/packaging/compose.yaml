@@ -1,5 +1,5 @@
-# A cluster of one metaserver and three servers, each in a container of its own, so that a restart
-# of one ends no other. README.md beside this file says how to start it.
+# One metaserver and three servers in separate containers, so that they restart independently.
+# See README.md in this directory for instructions.
 name: tandem
 
 x-process: &process
@@ -7,9 +7,9 @@ x-process: &process
   build:
     context: ../..
     dockerfile: tools/packaging/Containerfile
-  # "on-failure" does not survive a reboot. README.md says how to stop the cluster.
+  # "on-failure" does not survive a reboot. See README.md for how to stop the cluster.
   restart: always
-  # A server hands over what it is primary of before it ends.
+  # Allows a server to hand over its primary replicas before it exits.
   stop_grace_period: 5m
   read_only: true
   cap_drop: [ALL]

@@ -218,7 +218,7 @@ mod tests {
                 "{input}"
             );
         }
-        assert!(commands(r"get $'\q'").is_err_and(|it| it.contains("no known escape")));
+        assert!(commands(r"get $'\q'").is_err_and(|it| it.contains("invalid escape sequence")));
     }
 
     #[test]

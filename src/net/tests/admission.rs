@@ -122,11 +122,11 @@ fn an_expired_leaf_is_refused_with_all_that_a_person_needs() {
         assert_eq!(fault(&server), &Fault::Expired);
         assert_eq!(alert(&dialler), 45);
         let words = server.to_string();
-        for part in ["CN=a test's leaf", SERVER_2, "2021-12-31", "expired", "clock says 20"] {
+        for part in ["CN=a test's leaf", SERVER_2, "2021-12-31", "expired", "local time is 20"] {
             assert!(words.contains(part), "{part:?} is missing in: {words}");
         }
         let words = dialler.to_string();
-        for part in [SERVER_2, "2021-12-31", "expired", "not valid yet", "clock says 20"] {
+        for part in [SERVER_2, "2021-12-31", "expired", "not valid yet", "local time is 20"] {
             assert!(words.contains(part), "{part:?} is missing in: {words}");
         }
     });
@@ -201,7 +201,7 @@ fn a_leaf_is_refused_as_an_authority() {
     let leaf = authority.leaf(SERVER_1, 2_100);
     authority.pem = leaf.certificate.clone();
     let refused = authority.try_show(&leaf).expect_err("it can verify no certificate");
-    for part in ["ca.pem", SERVER_1, "no authority's", "put the certificate of the CA there"] {
+    for part in ["ca.pem", SERVER_1, "not a CA certificate", "the certificate of the issuing CA"] {
         assert!(refused.to_string().contains(part), "{part:?} is missing in: {refused}");
     }
 }

@@ -151,8 +151,8 @@ fn the_reason_for_a_refused_renewal_is_logged_once() {
         assert!(party.settles());
     });
     let log = String::from_utf8(log.0.lock().expect("one thread").clone()).expect("text");
-    assert_eq!(log.matches("leaf.key: does not fit the certificate").count(), 1, "{log}");
-    assert_eq!(log.matches("renewed").count(), 1, "{log}");
+    assert_eq!(log.matches("leaf.key: does not match the certificate").count(), 1, "{log}");
+    assert_eq!(log.matches("reloaded certificates").count(), 1, "{log}");
     assert_eq!(log.lines().count(), 2, "{log}");
 }
 

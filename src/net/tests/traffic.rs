@@ -252,7 +252,7 @@ fn shutdown_tells_the_other_side() {
         let mut at_dialler = tap(pair.dialled);
         let _at_accepter = tap(pair.accepted);
         pair.server.endpoint.shutdown().await;
-        let text = "the process stops".to_owned();
+        let text = "the process is shutting down".to_owned();
         assert_eq!(end(&mut at_dialler).await, CloseReason::ByPeer { code: 1, text });
     });
 }

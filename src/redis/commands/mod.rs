@@ -243,7 +243,8 @@ pub fn unknown(words: &[Bytes]) -> Reply {
     let is_it = |(_, names): &&(&str, &str)| names.split(' ').any(|it| is(&words[0], it));
     if let Some((what, _)) = OTHERS.iter().find(is_it) {
         let name = String::from_utf8_lossy(&words[0]).to_uppercase();
-        let message = format!("ERR {name} is not supported: Tandem has only strings, not {what}");
+        let message =
+            format!("ERR {name} is not supported: Tandem supports only strings, not {what}");
         return Reply::Error(message);
     }
     let rest: String = words[1..].iter().take(8).map(|it| format!("'{}' ", quoted(it))).collect();
@@ -425,7 +426,7 @@ fn ping(words: &[Bytes]) -> Planned {
 fn object(words: &[Bytes]) -> Planned {
     let Some(key) = words.get(2) else {
         return Err(Reply::error(
-            "ERR object takes ENCODING, REFCOUNT, IDLETIME or FREQ, and a key",
+            "ERR syntax error; use OBJECT ENCODING|REFCOUNT|IDLETIME|FREQ key",
         ));
     };
     let step = |deed, tell| Ok(Plan::One(Step::new(key, deed, tell)));
@@ -452,7 +453,7 @@ fn function(words: &[Bytes]) -> Planned {
     if is(&words[1], "list") {
         return Ok(Plan::Reply(Reply::List(Vec::new())));
     }
-    Err(Reply::error("ERR functions are not offered"))
+    Err(Reply::error("ERR functions are not supported"))
 }
 
 fn scan(words: &[Bytes]) -> Planned {
@@ -538,8 +539,12 @@ mod tests {
             ("MSET a 1 b", "ERR wrong number of arguments for 'mset' command"),
             ("INCRBY k 1.5", "ERR value is not an integer or out of range"),
             ("SELECT 1", "ERR DB index is out of range"),
-            ("LPUSH k v", "ERR LPUSH is not supported: Tandem has only strings, not lists"),
-            ("PUBLISH c m", "ERR PUBLISH is not supported: Tandem has only strings, not channels"),
+            ("LPUSH k v", "ERR LPUSH is not supported: Tandem supports only strings, not lists"),
+            (
+                "PUBLISH c m",
+                "ERR PUBLISH is not supported: Tandem supports only strings, not \
+                             channels",
+            ),
             ("FROB a b", "ERR unknown command 'FROB', with args beginning with: 'a' 'b' "),
             (
                 "EXPIRE k 1 NX GT",

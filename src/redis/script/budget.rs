@@ -62,10 +62,12 @@ impl Limit {
     pub fn reply(self) -> Reply {
         let (milliseconds, mebibytes) = (TIME_MAX.as_millis(), BYTES_MAX >> 20);
         let cause = match self {
-            Limit::Time => format!("ran for too long (over {milliseconds} ms of processor time)"),
+            Limit::Time => format!("ran for too long (over {milliseconds} ms of CPU time)"),
             Limit::Memory => format!("needs over {mebibytes} MiB of memory"),
             Limit::ReplyBytes => format!("returned a reply of over {mebibytes} MiB"),
-            Limit::ReplyDepth => format!("returned a reply of over {REPLY_DEPTH_MAX} levels"),
+            Limit::ReplyDepth => {
+                format!("returned a reply nested over {REPLY_DEPTH_MAX} levels deep")
+            }
             Limit::WrittenBytes => format!("wrote over {mebibytes} MiB"),
             Limit::UndeclaredKeys => format!(
                 "reads too many keys that are not in KEYS (over {UNDECLARED_KEYS_MAX} keys or \

@@ -106,7 +106,9 @@ fn flush() -> Reply {
 /// The digest of a source and its program, which is compiled unless it is cached.
 fn load(source: &[u8], origin: Origin) -> Result<(String, Arc<Program>), Reply> {
     if source.len() > SOURCE_BYTES_MAX {
-        return Err(Reply::Error(format!("ERR a script has at most {SOURCE_BYTES_MAX} bytes")));
+        return Err(Reply::Error(format!(
+            "ERR the script exceeds the limit of {SOURCE_BYTES_MAX} bytes"
+        )));
     }
     let digest = sha1_smol::Sha1::from(source).digest().to_string();
     CACHE.with_borrow_mut(|cache| {

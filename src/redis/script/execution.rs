@@ -110,7 +110,7 @@ impl Execution {
         match command.plan(words)? {
             Plan::Own(..) | Plan::Eval(_) => Err(not_allowed()),
             Plan::Keys(_) => Err(Reply::Error(format!(
-                "ERR {} covers all keys, and is not allowed from script",
+                "ERR {} operates on the whole keyspace and is not allowed from script",
                 command.name.to_uppercase()
             ))),
             plan => Ok(plan),

@@ -213,7 +213,7 @@ fn peers_agree_on_the_newest_common_minor_version() {
     };
     let refused = HelloRefusal::Version { min: VERSION_MIN, max: VERSION_MAX };
     let older = local.admit(&of(0, VERSION_MIN - 1, 0)).expect_err("it speaks none of ours");
-    assert!(older == refused && older.to_string().contains("update the older side"), "{older}");
+    assert!(older == refused && older.to_string().contains("upgrade the older process"), "{older}");
     assert_eq!(local.admit(&of(VERSION_MAX + 1, VERSION_MAX + 3, 0)), Err(refused));
     // A newer peer also speaks our version, and has unknown features. The answer has the common
     // ones.

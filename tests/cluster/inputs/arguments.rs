@@ -65,7 +65,7 @@ pub const CASES: &[Case] = &[
     ("tandem put \"$(printf 'two\\nlines')\" \"$(printf 'a\\tb')\"", 0, "stored"),
     ("tandem scan two", 0, "=$'two\\nlines'\t$'a\\tb'\n"),
     ("tandem put ' spaced ' v; tandem scan ' sp'", 0, "$' spaced '\tv\n"),
-    ("tandem get \"\\$'\\\\q'\"", 2, "KEY: a backslash begins no known escape"),
+    ("tandem get \"\\$'\\\\q'\"", 2, "KEY: invalid escape sequence"),
     ("tandem put k \"\\$'hunter\\\\q'\"", 2, "!hunter"),
     ("tandem put -k -v; tandem get -k", 0, "-v"),
     ("tandem get -- --help", 1, "no key \"--help\""),

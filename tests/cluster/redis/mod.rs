@@ -259,7 +259,7 @@ fn a_subscriber_is_told_every_change_across_a_failover() {
     };
     let is_refused = |it: OwnedFrame, why| matches!(it, OwnedFrame::Error(it) if it.contains(why));
     let (pattern, channel) = ("__keyspace@0__:job-*-state", "__keyevent@0__:del");
-    assert!(is_refused(keys.ask(&["SUBSCRIBE", "news"]), "the only channels"));
+    assert!(is_refused(keys.ask(&["SUBSCRIBE", "news"]), "unsupported channel"));
     assert_eq!(keys.ask(&["PSUBSCRIBE", pattern]), counted("psubscribe", pattern, 1));
     assert_eq!(deletes.ask(&["SUBSCRIBE", channel]), counted("subscribe", channel, 1));
     for number in 0..100 {

@@ -38,11 +38,11 @@ impl Validity {
     pub fn from_now(length: Duration) -> Result<Validity> {
         ensure!(
             (Duration::from_secs(1)..=VALIDITY_MAX).contains(&length),
-            "a validity of {} is out of range; ask for \"1s\" to \"36500d\"",
+            "a validity of {} is out of range; use \"1s\" to \"36500d\"",
             humantime::format_duration(length)
         );
         let now = OffsetDateTime::from_unix_timestamp(tandem::clock::wall_clock().unix_timestamp())
-            .context("the system's clock is out of range; set it")?;
+            .context("the system clock is out of range; set the correct time")?;
         Ok(Validity { not_before: now - BACKDATE, not_after: now + length })
     }
 }
@@ -69,8 +69,11 @@ impl Authority {
     /// The certificate is no CA, or the key does not belong to it.
     pub fn from_pem(pem: Pem) -> Result<Authority> {
         let first = Facts::read(&pem.certificate)?;
-        ensure!(first.ca, "the certificate is not a CA's; put the cluster's CA there");
-        let key = KeyPair::from_pem(&pem.key).context("the CA's private key cannot be read")?;
+        ensure!(
+            first.ca,
+            "not a CA certificate; replace the file with the cluster's CA certificate"
+        );
+        let key = KeyPair::from_pem(&pem.key).context("cannot parse the CA's private key")?;
         let mut found = None;
         for section in sections(&pem.certificate) {
             let facts = Facts::read(section)?;
@@ -79,13 +82,10 @@ impl Authority {
             }
         }
         let Some((certificate, facts)) = found else {
-            bail!(
-                "the CA's key does not belong to its certificate; put back the pair that was made \
-                 together"
-            );
+            bail!("the CA's key does not match its certificate; restore the matching pair");
         };
         let issuer = Issuer::from_ca_cert_pem(&certificate, key)
-            .context("the CA's certificate cannot sign")?;
+            .context("cannot sign with the CA certificate")?;
         let pem = Pem { certificate, ..pem };
         Ok(Authority { pem, issuer, cluster: facts.cluster, not_after: facts.not_after })
     }
@@ -113,7 +113,7 @@ pub fn make_ca(cluster: &str, validity: Validity) -> Result<Authority> {
     let mut params = parameters(cluster, &format!("{cluster} CA"), validity)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let certificate = params.self_signed(&key).context("the CA's certificate cannot be made")?;
+    let certificate = params.self_signed(&key).context("cannot create the CA certificate")?;
     Authority::from_pem(Pem { certificate: certificate.pem(), key: key.serialize_pem() })
 }
 
@@ -124,21 +124,22 @@ pub fn make_ca(cluster: &str, validity: Validity) -> Result<Authority> {
 pub fn issue_leaf(ca: &Authority, identity: &Identity, validity: Validity) -> Result<Pem> {
     if identity.cluster != ca.cluster {
         bail!(
-            "the CA is of cluster {:?} and cannot sign for {identity}; use the cluster's own CA",
+            "the CA belongs to cluster {:?} and cannot sign for {identity}; use that identity's \
+             CA",
             ca.cluster
         );
     }
     ensure!(
         validity.not_after <= ca.not_after,
-        "{identity} would be valid until {}, longer than its CA, which ends {}; ask for a shorter \
-         --validity, or make a new CA",
+        "the certificate of {identity} would expire at {}, after its CA ({}); use a shorter \
+         --validity, or rotate the CA with `tandem-certs add-ca`",
         words(validity.not_after),
         words(ca.not_after)
     );
     let key = new_key()?;
     let mut params = parameters(&identity.cluster, &identity.file_stem(), validity)?;
-    let uri = identity.to_string().try_into().context("the identity is no ASCII text")?;
-    let node = NODE_NAME.try_into().context("the node name is no ASCII text")?;
+    let uri = identity.to_string().try_into().context("the identity is not ASCII")?;
+    let node = NODE_NAME.try_into().context("the node name is not ASCII")?;
     params.subject_alt_names = vec![SanType::URI(uri), SanType::DnsName(node)];
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -151,7 +152,7 @@ pub fn issue_leaf(ca: &Authority, identity: &Identity, validity: Validity) -> Re
     params.use_authority_key_identifier_extension = true;
     let certificate = params
         .signed_by(&key, &ca.issuer)
-        .with_context(|| format!("the certificate of {identity} cannot be signed"))?;
+        .with_context(|| format!("cannot sign the certificate of {identity}"))?;
     Ok(Pem { certificate: certificate.pem(), key: key.serialize_pem() })
 }
 
@@ -159,9 +160,9 @@ pub fn issue_leaf(ca: &Authority, identity: &Identity, validity: Validity) -> Re
 /// public key.
 fn new_key() -> Result<KeyPair> {
     let Ok(key) = Ed25519KeyPair::generate_pkcs8v1(&SystemRandom::new()) else {
-        bail!("a private key cannot be made; try again");
+        bail!("cannot generate a private key; retry the command");
     };
-    KeyPair::try_from(key.as_ref()).context("a private key cannot be made")
+    KeyPair::try_from(key.as_ref()).context("cannot generate a private key")
 }
 
 /// The parameters that the CA and its leaves share.
@@ -181,7 +182,7 @@ fn parameters(cluster: &str, name: &str, validity: Validity) -> Result<Certifica
 fn random_serial() -> Result<SerialNumber> {
     let mut bytes = [0; 16];
     if aws_lc_rs::rand::fill(&mut bytes).is_err() {
-        bail!("the system gives no random numbers for a serial; try again");
+        bail!("cannot generate a random serial number; retry the command");
     }
     bytes[0] = (bytes[0] & 0x3f) | 0x40;
     Ok(SerialNumber::from_slice(&bytes))
@@ -262,7 +263,7 @@ mod tests {
         let ca = make_ca("demo", day).expect("a CA");
         let identity: Identity = "tandem://demo/server/1".parse().expect("an identity");
         let error = issue_leaf(&ca, &identity, year()).err().expect("it would outlive the CA");
-        assert!(error.to_string().contains("longer than its CA"), "{error}");
+        assert!(error.to_string().contains("after its CA"), "{error}");
         let foreign: Identity = "tandem://other/server/1".parse().expect("an identity");
         let error = issue_leaf(&ca, &foreign, day).err().expect("another cluster");
         assert!(error.to_string().contains("cannot sign for tandem://other/server/1"), "{error}");
@@ -274,6 +275,6 @@ mod tests {
         let certificate = one.expect("a CA").pem().certificate.clone();
         let key = two.expect("a CA").pem().key.clone();
         let error = Authority::from_pem(Pem { certificate, key }).err().expect("no pair");
-        assert!(error.to_string().contains("does not belong"), "{error}");
+        assert!(error.to_string().contains("does not match"), "{error}");
     }
 }

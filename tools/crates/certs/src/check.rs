@@ -76,7 +76,8 @@ impl Report<'_> {
         let files = ca_files(self.config);
         let init = self.command("init");
         let away = files.certificate.display();
-        let renew = format!("move {away} and its key away, then: {init} --force");
+        let renew =
+            format!("move {away} and its key out of the directory, then run: {init} --force");
         let found = self.certificates(&files.certificate, &init);
         let retire = self.command("retire-ca");
         let remedy = if found.len() > 1 { &retire } else { &renew };
@@ -84,16 +85,16 @@ impl Report<'_> {
         let mut good = Vec::new();
         for (facts, certificate) in &found {
             if !facts.ca {
-                let problem = "this is no CA's certificate, and no process starts with it";
+                let problem = "not a CA certificate, so no process can start with this file";
                 let put = format!(
-                    "put the certificate of the CA there that signed the others; if it is lost, \
+                    "replace the file with the certificate of the issuing CA; if that is lost, \
                      {renew}"
                 );
                 self.problem(&files.certificate, problem.to_owned(), &put);
             }
             if facts.cluster != name && facts.is_ca_of_cluster() {
                 let problem =
-                    format!("this is the CA of cluster {:?}, not of {name:?}", facts.cluster);
+                    format!("the CA belongs to cluster {:?}, not {name:?}", facts.cluster);
                 self.problem(&files.certificate, problem, remedy);
             }
             if self.time(facts, &files.certificate, remedy) && facts.ca {
@@ -114,11 +115,15 @@ impl Report<'_> {
         match kept(&files) {
             Kept::None => {
                 let init = self.command("init");
-                self.problem(&files.certificate, "it is missing, and its key".to_owned(), &init);
+                self.problem(
+                    &files.certificate,
+                    "the certificate and its key are missing".to_owned(),
+                    &init,
+                );
                 return;
             }
             Kept::Half if !files.key.exists() => {
-                self.problem(&files.key, "it is missing".to_owned(), &renew);
+                self.problem(&files.key, "the file is missing".to_owned(), &renew);
             }
             Kept::Half | Kept::Both => {}
         }
@@ -126,7 +131,8 @@ impl Report<'_> {
         let Some(((facts, certificate), between)) = found.split_first() else { return };
         let between: Vec<_> = between.iter().map(|(_, it)| it.clone()).collect();
         if facts.uris != [identity.to_string()] {
-            let problem = format!("it is of {:?}, not of {identity}", facts.uris);
+            let problem =
+                format!("the certificate was issued to {:?}, not to {identity}", facts.uris);
             self.problem(&files.certificate, problem, &renew);
         }
         let good_time = self.time(facts, &files.certificate, &renew);
@@ -144,7 +150,7 @@ impl Report<'_> {
     /// The certificates at `path`; none if one cannot be read.
     fn certificates(&mut self, path: &Path, remedy: &str) -> Vec<(Facts, CertificateDer<'static>)> {
         if !path.exists() {
-            self.problem(path, "it is missing".to_owned(), remedy);
+            self.problem(path, "the file is missing".to_owned(), remedy);
             return Vec::new();
         }
         certificates(path).unwrap_or_else(|error| {
@@ -158,12 +164,18 @@ impl Report<'_> {
         let now = self.now;
         let (from, until, clock) = (words(facts.not_before), words(facts.not_after), words(now));
         if facts.not_after < now {
-            self.problem(path, format!("it expired {until} (this clock: {clock})"), remedy);
+            self.problem(
+                path,
+                format!("the certificate expired at {until} (the local time is {clock})"),
+                remedy,
+            );
         } else if facts.not_before > now {
-            let problem = format!("it is valid only from {from} (this clock: {clock})");
-            self.problem(path, problem, "set this machine's clock");
+            let problem =
+                format!("the certificate is not valid before {from} (the local time is {clock})");
+            self.problem(path, problem, "check the system clock");
         } else if facts.days_left(now) < WARN_DAYS {
-            let problem = format!("it expires {until}, in {} days", facts.days_left(now));
+            let problem =
+                format!("the certificate expires at {until}, in {} days", facts.days_left(now));
             self.add(Level::Warning, path, problem, remedy);
         }
         (facts.not_before..=facts.not_after).contains(&now)
@@ -174,7 +186,8 @@ impl Report<'_> {
         match loose_mode(&files.key) {
             Ok(None) => {}
             Ok(Some(mode)) => {
-                let problem = format!("others may use this private key (mode {mode:03o})");
+                let problem =
+                    format!("the private key is accessible to other users (mode {mode:03o})");
                 let remedy = format!("chmod 600 {}", files.key.display());
                 self.problem(&files.key, problem, &remedy);
             }
@@ -193,9 +206,9 @@ impl Report<'_> {
     fn command(&self, arguments: &str) -> String {
         let path = self.config.path();
         if path == Path::new("cluster.toml") {
-            format!("tools/certs {arguments}")
+            format!("tandem-certs {arguments}")
         } else {
-            format!("tools/certs {arguments} --config {}", path.display())
+            format!("tandem-certs {arguments} --config {}", path.display())
         }
     }
 }
@@ -207,7 +220,7 @@ fn certificates(path: &Path) -> Result<Vec<(Facts, CertificateDer<'static>)>> {
     Facts::read(&text)?;
     let each = sections(&text).into_iter().map(|section| {
         let certificate = CertificateDer::from_pem_slice(section.as_bytes())
-            .map_err(|error| anyhow!("there is no certificate in PEM form: {error}"))?;
+            .map_err(|error| anyhow!("no certificate in PEM format: {error}"))?;
         Ok((Facts::read(section)?, certificate))
     });
     each.collect()
@@ -219,7 +232,7 @@ pub(crate) fn is_signed_by(leaf: &Path, ca: &Pem) -> Result<bool> {
     let Some(((facts, certificate), between)) = found.split_first() else { return Ok(false) };
     let between: Vec<_> = between.iter().map(|(_, it)| it.clone()).collect();
     let ca = CertificateDer::from_pem_slice(ca.certificate.as_bytes())
-        .map_err(|error| anyhow!("there is no certificate in PEM form: {error}"))?;
+        .map_err(|error| anyhow!("no certificate in PEM format: {error}"))?;
     // Verified at a time when both are valid, so that an expired certificate passes too.
     let begins = found.iter().map(|(it, _)| it.not_before).max().unwrap_or(facts.not_before);
     Ok(client_judge(&[ca], certificate, &between, begins).is_ok())
@@ -227,10 +240,10 @@ pub(crate) fn is_signed_by(leaf: &Path, ca: &Pem) -> Result<bool> {
 
 fn key_fits(path: &Path, certificate: &CertificateDer<'_>) -> Result<()> {
     let key = PrivateKeyDer::from_pem_slice(read(path)?.as_bytes())
-        .map_err(|error| anyhow!("there is no private key in PEM form: {error}"))?;
+        .map_err(|error| anyhow!("no private key in PEM format: {error}"))?;
     CertifiedKey::from_der(vec![certificate.clone().into_owned()], key, &default_provider())
         .map(drop)
-        .context("the key does not belong to its certificate")
+        .context("the key does not match its certificate")
 }
 
 /// Checks that peers that trust `authorities` accept the certificate for its role, and for no
@@ -243,20 +256,20 @@ fn judge(
     now: OffsetDateTime,
 ) -> Result<()> {
     client_judge(authorities, certificate, between, now)
-        .context("peers that are dialled refuse it")?;
-    let name = ServerName::try_from(NODE_NAME).context("the node name is no DNS name")?;
+        .context("not valid for TLS client authentication")?;
+    let name = ServerName::try_from(NODE_NAME).context("the node name is not a valid DNS name")?;
     let provider = Arc::new(default_provider());
     let accepted = WebPkiServerVerifier::builder_with_provider(roots(authorities)?, provider)
         .build()
-        .context("the CA cannot be trusted")?
+        .context("invalid CA certificate")?
         .verify_server_cert(certificate, between, &name, &[], unix_time(now)?);
     match role {
         PartyRole::Meta | PartyRole::Server => {
-            accepted.map(drop).context("peers that dial refuse it")
+            accepted.map(drop).context("not valid for TLS server authentication")
         }
-        PartyRole::Client | PartyRole::Admin if accepted.is_ok() => {
-            Err(anyhow!("it may accept connections, which a {role} must not"))
-        }
+        PartyRole::Client | PartyRole::Admin if accepted.is_ok() => Err(anyhow!(
+            "valid for TLS server authentication, which is not allowed for the role {role}"
+        )),
         PartyRole::Client | PartyRole::Admin => Ok(()),
     }
 }
@@ -271,7 +284,7 @@ fn client_judge(
     let provider = Arc::new(default_provider());
     WebPkiClientVerifier::builder_with_provider(roots(authorities)?, provider)
         .build()
-        .context("the CA cannot be trusted")?
+        .context("invalid CA certificate")?
         .verify_client_cert(certificate, between, unix_time(now)?)?;
     Ok(())
 }
@@ -279,12 +292,12 @@ fn client_judge(
 fn roots(authorities: &[CertificateDer<'static>]) -> Result<Arc<RootCertStore>> {
     let mut roots = RootCertStore::empty();
     for authority in authorities {
-        roots.add(authority.clone()).context("the CA cannot be trusted")?;
+        roots.add(authority.clone()).context("invalid CA certificate")?;
     }
     Ok(Arc::new(roots))
 }
 
 fn unix_time(now: OffsetDateTime) -> Result<UnixTime> {
-    let seconds = u64::try_from(now.unix_timestamp()).context("this clock is before 1970")?;
+    let seconds = u64::try_from(now.unix_timestamp()).context("the system clock is before 1970")?;
     Ok(UnixTime::since_unix_epoch(Duration::from_secs(seconds)))
 }

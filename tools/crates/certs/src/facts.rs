@@ -46,16 +46,16 @@ impl Facts {
     /// There is no certificate, or it cannot be read.
     pub fn read(pem: &str) -> Result<Facts> {
         let der = CertificateDer::from_pem_slice(pem.as_bytes())
-            .map_err(|error| anyhow!("there is no certificate in PEM form: {error}"))?;
+            .map_err(|error| anyhow!("no certificate in PEM format: {error}"))?;
         let (_, certificate) =
-            X509Certificate::from_der(&der).context("the certificate cannot be read")?;
+            X509Certificate::from_der(&der).context("cannot parse the certificate")?;
         let (uris, dns_names) = names(&certificate)?;
         let usage = certificate
             .extended_key_usage()
-            .context("the certificate's usage cannot be read")?
+            .context("cannot parse the certificate's key usage")?
             .map(|extension| extension.value);
         let cluster = certificate.subject().iter_organization().next();
-        let id = PeerCertificate::parse(&der).context("the certificate cannot be read")?.id;
+        let id = PeerCertificate::parse(&der).context("cannot parse the certificate")?.id;
         Ok(Facts {
             id: id.to_string(),
             subject: certificate.subject().to_string(),
@@ -105,7 +105,7 @@ pub(crate) fn words(time: OffsetDateTime) -> String {
 fn names(certificate: &X509Certificate<'_>) -> Result<(Vec<String>, Vec<String>)> {
     let names = certificate
         .subject_alternative_name()
-        .context("the certificate's alternative names cannot be read")?;
+        .context("cannot parse the certificate's subject alternative names")?;
     let (mut uris, mut dns_names) = (Vec::new(), Vec::new());
     for name in names.iter().flat_map(|extension| &extension.value.general_names) {
         match name {

@@ -51,20 +51,23 @@ impl Folder {
             .recursive(true)
             .mode(FOLDER_MODE)
             .create(path)
-            .with_context(|| format!("cannot make the folder {}", path.display()))?;
+            .with_context(|| format!("cannot create the directory {}", path.display()))?;
         let handle = File::open(path)
-            .with_context(|| format!("cannot open the folder {}", path.display()))?;
+            .with_context(|| format!("cannot open the directory {}", path.display()))?;
         for _ in 0..LOCK_TRIES {
             match handle.try_lock() {
                 Ok(()) => return Ok(Folder { path: path.to_path_buf(), handle }),
                 Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_PAUSE),
                 Err(TryLockError::Error(error)) => {
                     let show = path.display();
-                    return Err(error).with_context(|| format!("cannot lock the folder {show}"));
+                    return Err(error).with_context(|| format!("cannot lock the directory {show}"));
                 }
             }
         }
-        bail!("another process writes to {}; try again when it is done", path.display())
+        bail!(
+            "{} is locked by another process; retry when that process has finished",
+            path.display()
+        )
     }
 
     /// Writes a pair, the key first, so that a certificate never exists without its key.
@@ -127,8 +130,8 @@ pub(crate) fn kept(files: &CredentialFiles) -> Kept {
 
 /// The mode of the key at `path` if others than its owner may use it; otherwise none.
 pub(crate) fn loose_mode(path: &Path) -> Result<Option<u32>> {
-    let metadata =
-        fs::metadata(path).with_context(|| format!("cannot look at {}", path.display()))?;
+    let metadata = fs::metadata(path)
+        .with_context(|| format!("cannot read the permissions of {}", path.display()))?;
     let mode = metadata.permissions().mode() & 0o777;
     Ok((mode & 0o077 != 0).then_some(mode))
 }

@@ -82,8 +82,8 @@ fn check_orphans(config: &ClusterConfig, identities: &[Identity], options: Issue
     let mut leaves = identities.iter().map(|identity| config.credential_files(identity));
     match leaves.find(|files| kept(files) != Kept::None) {
         Some(orphan) if !options.force => bail!(
-            "{} is there but its CA is not; put {} and its key back, or replace all certificates \
-             with --force",
+            "{} exists, but its CA is missing; restore {} and its key, or replace all \
+             certificates with --force",
             orphan.certificate.display(),
             config.ca_file().display()
         ),
@@ -100,7 +100,7 @@ pub fn issue(config: &ClusterConfig, identity: &Identity, options: Issue) -> Res
     let files = config.credential_files(identity);
     ensure!(
         options.force || kept(&files) == Kept::None,
-        "{} or its key is there already; replace both with --force",
+        "{} or its key already exists; use --force to replace both",
         files.certificate.display()
     );
     check_cluster(config)?;
@@ -122,8 +122,8 @@ fn wanted<'a>(
         match kept(&files) {
             Kept::Both if !options.force => {}
             Kept::Half if !options.force => bail!(
-                "of {} and {} only one is there; put the other back, or make both again with: \
-                 tools/certs issue {} {} --force",
+                "only one of {} and {} exists; restore the missing file, or replace both with: \
+                 tandem-certs issue {} {} --force",
                 files.certificate.display(),
                 files.key.display(),
                 identity.role,
@@ -144,12 +144,12 @@ pub(crate) fn ca_files(config: &ClusterConfig) -> CredentialFiles {
 pub(crate) fn check_cluster(config: &ClusterConfig) -> Result<()> {
     let path = config.ca_file();
     let text = read(&path).with_context(|| {
-        format!("there is no CA at {}; make it with: tools/certs init", path.display())
+        format!("no CA certificate at {}; create a CA with: tandem-certs init", path.display())
     })?;
     let facts = Facts::read(&text).with_context(|| format!("{}", path.display()))?;
     ensure!(
         facts.cluster == config.name(),
-        "{} is the CA of cluster {:?}, not of {:?}; name another folder under [certs] in {}",
+        "{} is the CA of cluster {:?}, not {:?}; set a different directory under [certs] in {}",
         path.display(),
         facts.cluster,
         config.name(),
@@ -160,9 +160,8 @@ pub(crate) fn check_cluster(config: &ClusterConfig) -> Result<()> {
 
 pub(crate) fn load_ca(config: &ClusterConfig) -> Result<Authority> {
     let files = ca_files(config);
-    let key = read(&files.key).with_context(|| {
-        format!("the CA's key {} is needed to sign; put it back", files.key.display())
-    })?;
+    let key = read(&files.key)
+        .with_context(|| format!("signing requires the CA key; restore {}", files.key.display()))?;
     let pem = Pem { certificate: read(&files.certificate)?, key };
     Authority::from_pem(pem).with_context(|| format!("{}", files.certificate.display()))
 }

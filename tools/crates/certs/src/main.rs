@@ -16,16 +16,16 @@ use tandem::identity::{Identity, META_ID, PartyRole};
 use tandem_certs::{Facts, Issue, Level, add_ca, check, init, issue, retire_ca};
 use time::macros::format_description;
 
-/// Makes and checks the certificates of a Tandem cluster.
+/// Create and check the TLS certificates of a Tandem cluster.
 ///
-/// Every party of a cluster proves who it is with a certificate that the cluster's own CA signed.
-/// This tool makes the CA and one certificate for each party of cluster.toml, and finds what is
-/// wrong with them before a connection fails.
+/// Tandem uses mutual TLS: every metaserver, server, client and admin authenticates with a
+/// certificate signed by the cluster's certificate authority (CA). This tool creates the CA, issues
+/// a certificate for each identity in cluster.toml, checks certificates, and rotates the CA.
 #[derive(Parser)]
 #[command(
     name = "tandem-certs",
     version = VERSION,
-    bin_name = "tools/certs",
+    bin_name = "tandem-certs",
     after_help = EXAMPLES,
     arg_required_else_help = true
 )]
@@ -39,38 +39,41 @@ const VERSION: &str = include!(concat!(env!("OUT_DIR"), "/version.rs"));
 
 const EXAMPLES: &str = "\
 Examples:
-  tools/certs init                          make what cluster.toml needs and is not there yet
-  tools/certs init --force --validity 90d   renew every certificate; the CA stays
-  tools/certs issue server 4                one more server
-  tools/certs issue client app --force      renew one
-  tools/certs add-ca                        replace the CA: see its --help for the next steps
-  tools/certs check                         is all well? exits 1 if not, with the remedies
-  tools/certs show --all                    who is who, and until when
+  tandem-certs init                          Create the CA and all missing certificates
+  tandem-certs init --force --validity 90d   Renew all certificates, keeping the CA
+  tandem-certs issue server 4                Issue a certificate for a new server
+  tandem-certs issue client app --force      Renew one certificate
+  tandem-certs add-ca                        Start a CA rotation (see `add-ca --help`)
+  tandem-certs check                         Verify all certificates and keys
+  tandem-certs show --all                    List identities, expiry dates and certificate IDs
 
-Keep ca.key away from the cluster's machines; each needs ca.pem and its own pair only.";
+Do not copy ca.key to the cluster's machines. Each machine needs only ca.pem and its own
+certificate and key.
+
+Exit codes: 0 success, 1 failure, 2 usage error.";
 
 #[derive(Subcommand)]
 enum Command {
-    /// Make the CA if there is none, and the certificates that are missing.
+    /// Create the CA and all missing certificates.
     ///
-    /// Nothing that is there is replaced without --force, and the CA never: to start over, move
-    /// ca.pem and ca.key away first.
+    /// Existing certificates are kept unless --force is given. An existing CA is never replaced:
+    /// rotate it with `add-ca`, or move ca.pem and ca.key out of the directory and use --force.
     Init {
         #[command(flatten)]
         cluster: Cluster,
         #[command(flatten)]
         issuing: Issuing,
-        /// How long a new CA is valid.
+        /// Validity period of the CA, if a CA is created.
         #[arg(long, value_name = "DURATION", default_value = "3650d")]
         #[arg(value_parser = humantime::parse_duration)]
         ca_validity: Duration,
     },
-    /// Make the certificate of one party.
+    /// Issue or renew the certificate of one identity.
     Issue {
-        /// What the party is.
+        /// Role of the identity.
         #[arg(value_enum)]
         role: Role,
-        /// A server's number, or the name of a client or an admin; not needed for meta.
+        /// Server ID, client name or admin name. Omit it for meta.
         #[arg(required_if_eq_any([("role", "server"), ("role", "client"), ("role", "admin")]))]
         id: Option<String>,
         #[command(flatten)]
@@ -78,37 +81,48 @@ enum Command {
         #[command(flatten)]
         issuing: Issuing,
     },
-    /// Make a new CA beside the one that is there: the first of three steps to replace it.
+    /// Start a CA rotation by adding a new CA to ca.pem.
     ///
-    /// ca.pem then holds both, so that certificates of either are accepted. Bring it to every
-    /// machine; processes read it by themselves, and `tandem --role client status` shows how many
-    /// CAs each trusts. Then renew all certificates with `init --force`, and at last `retire-ca`.
+    /// A rotation has three steps and needs no restart, because processes reload changed files.
+    ///
+    /// 1. Run `add-ca` and copy ca.pem, which now contains both CAs, to every machine. Wait until
+    ///    `tandem status` shows that every process trusts two CAs.
+    ///
+    /// 2. Run `init --force` and distribute the new certificates and keys.
+    ///
+    /// 3. Run `retire-ca` and copy ca.pem to every machine again.
     AddCa {
         #[command(flatten)]
         cluster: Cluster,
-        /// How long the new CA is valid.
+        /// Validity period of the new CA.
         #[arg(long, value_name = "DURATION", default_value = "3650d")]
         #[arg(value_parser = humantime::parse_duration)]
         ca_validity: Duration,
     },
-    /// Trust only the newest CA from now on: the last step to replace one.
+    /// Finish a CA rotation by removing the old CA from ca.pem.
+    ///
+    /// Fails if the certificate of an identity in cluster.toml is still signed by the old CA.
+    /// Deletes the old CA's key, ca-before.key.
     RetireCa {
         #[command(flatten)]
         cluster: Cluster,
     },
-    /// Judge every certificate and key as the cluster will; exits 1 on any problem.
+    /// Verify the CA and all certificates and keys.
+    ///
+    /// Prints each problem with a remedy, and exits with 1 if there is a problem. A certificate
+    /// that expires within 30 days causes only a warning.
     Check {
         #[command(flatten)]
         cluster: Cluster,
         #[command(flatten)]
         output: Output,
     },
-    /// Show what certificates say.
+    /// Print the identity, validity period and ID of certificates.
     Show {
-        /// Certificate files.
+        /// Certificate files in PEM format.
         #[arg(required_unless_present = "all", value_name = "FILE")]
         files: Vec<PathBuf>,
-        /// The CA and all parties of cluster.toml.
+        /// Show the CA and the certificates of all identities in cluster.toml.
         #[arg(long, conflicts_with = "files")]
         all: bool,
         #[command(flatten)]
@@ -120,25 +134,26 @@ enum Command {
 
 #[derive(Args)]
 struct Cluster {
-    /// The cluster's configuration.
+    /// Path of the cluster configuration file.
     #[arg(long, value_name = "FILE", default_value = "cluster.toml")]
     config: PathBuf,
 }
 
 #[derive(Args)]
 struct Issuing {
-    /// How long certificates are valid, such as 90d or 12h.
+    /// Validity period of new certificates, such as 90d or 12h.
     #[arg(long, value_name = "DURATION", default_value = "365d")]
     #[arg(value_parser = humantime::parse_duration)]
     validity: Duration,
-    /// Replace certificates and keys that are there.
+    /// Replace existing certificates and keys. The old certificates stay valid until they expire
+    /// or are revoked.
     #[arg(long)]
     force: bool,
 }
 
 #[derive(Args)]
 struct Output {
-    /// For people or for scripts.
+    /// Output format.
     #[arg(short, long, value_enum, default_value = "table")]
     output: Format,
 }
@@ -172,7 +187,7 @@ fn main() -> ExitCode {
     match run(Arguments::parse().command) {
         Ok(code) => code,
         Err(error) => {
-            eprintln!("tools/certs: {error:#}");
+            eprintln!("tandem-certs: {error:#}");
             ExitCode::FAILURE
         }
     }
@@ -187,13 +202,13 @@ fn run(command: Command) -> Result<ExitCode> {
             let made = init(&config, Issue { validity, ca_validity, force })?;
             let mut out = std::io::stdout().lock();
             for file in &made {
-                let verb = if file.new { "made" } else { "kept" };
-                writeln!(out, "{verb}  {}", file.certificate.display())?;
+                let verb = if file.new { "created" } else { "kept" };
+                writeln!(out, "{verb:7}  {}", file.certificate.display())?;
                 if file.new {
                     print_ids(&mut out, &file.certificate, &before)?;
                 }
             }
-            writeln!(out, "Cluster {:?} has its certificates.", config.name())?;
+            writeln!(out, "The certificates for cluster {:?} are ready.", config.name())?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Issue { role, id, cluster, issuing } => {
@@ -204,10 +219,14 @@ fn run(command: Command) -> Result<ExitCode> {
             let before = ids(&config, std::slice::from_ref(&identity));
             let made = issue(&config, &identity, Issue { validity, force, ..Issue::default() })?;
             let mut out = std::io::stdout().lock();
-            writeln!(out, "made  {} for {identity}", made.certificate.display())?;
+            writeln!(out, "created  {} for {identity}", made.certificate.display())?;
             print_ids(&mut out, &made.certificate, &before)?;
             if !config.identities().contains(&identity) {
-                writeln!(out, "{} does not list this party yet", config.path().display())?;
+                writeln!(
+                    out,
+                    "Note: {} does not list this identity yet.",
+                    config.path().display()
+                )?;
             }
             Ok(ExitCode::SUCCESS)
         }
@@ -215,15 +234,23 @@ fn run(command: Command) -> Result<ExitCode> {
             let config = ClusterConfig::load(&cluster.config)?;
             add_ca(&config, ca_validity)?;
             let mut out = std::io::stdout().lock();
-            writeln!(out, "made  a new CA; {} holds both", config.ca_file().display())?;
-            writeln!(out, "When every machine has that file: tools/certs init --force")?;
+            writeln!(
+                out,
+                "Created a new CA. {} now contains both CAs.",
+                config.ca_file().display()
+            )?;
+            writeln!(out, "Copy that file to every machine, then run: tandem-certs init --force")?;
             Ok(ExitCode::SUCCESS)
         }
         Command::RetireCa { cluster } => {
             let config = ClusterConfig::load(&cluster.config)?;
             let retired = retire_ca(&config)?;
             let mut out = std::io::stdout().lock();
-            writeln!(out, "{} holds one CA; {retired} retired", config.ca_file().display())?;
+            writeln!(
+                out,
+                "Retired {retired} CA(s). {} now contains one CA.",
+                config.ca_file().display()
+            )?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Check { cluster, output } => {
@@ -251,10 +278,10 @@ fn ids(config: &ClusterConfig, identities: &[Identity]) -> BTreeMap<PathBuf, Str
 /// certificate stays valid, and without its file it can be revoked only by its ID.
 fn print_ids(out: &mut impl Write, file: &Path, before: &BTreeMap<PathBuf, String>) -> Result<()> {
     if let Some(id) = id_of(file) {
-        writeln!(out, "      ID {id}")?;
+        writeln!(out, "         ID {id}")?;
     }
     if let Some(id) = before.get(file) {
-        writeln!(out, "      replaces ID {id}")?;
+        writeln!(out, "         replaces ID {id}")?;
     }
     Ok(())
 }
@@ -276,7 +303,11 @@ fn report(config: &ClusterConfig, format: Format) -> Result<ExitCode> {
             }
             let count = config.identities().len() + 1;
             if findings.is_empty() {
-                writeln!(out, "All {count} certificates of cluster {:?} are good.", config.name())?;
+                writeln!(
+                    out,
+                    "All {count} certificates of cluster {:?} are valid.",
+                    config.name()
+                )?;
             }
         }
     }
@@ -292,7 +323,8 @@ fn all_files(config: &Path) -> Result<Vec<PathBuf>> {
     let files: Vec<PathBuf> =
         std::iter::once(config.ca_file()).chain(leaves).filter(|file| file.exists()).collect();
     if files.is_empty() {
-        bail!("{} has no certificates; make them with: tools/certs init", config.certs().display());
+        let directory = config.certs().display();
+        bail!("{directory} has no certificates; create them with: tandem-certs init");
     }
     Ok(files)
 }

@@ -40,7 +40,8 @@ pub fn add_ca(config: &ClusterConfig, validity: Duration) -> Result<()> {
     let count = sections(&old).len();
     ensure!(
         count == 1,
-        "{} holds {count} CAs already; end that change first: tools/certs retire-ca",
+        "{} already contains {count} CAs; finish the current rotation first with: tandem-certs \
+         retire-ca",
         files.certificate.display()
     );
     let old_key = files.key.exists().then(|| read(&files.key)).transpose()?;
@@ -48,7 +49,7 @@ pub fn add_ca(config: &ClusterConfig, validity: Duration) -> Result<()> {
     // An interrupted run leaves a copy of the current key. Any other key may be the only copy.
     ensure!(
         !saved.exists() || Some(read(&saved)?) == old_key,
-        "{} exists and is not the key of the current CA; move it away first",
+        "{} exists and is not the key of the current CA; move it out of the directory first",
         saved.display()
     );
     let new = make_ca(config.name(), Validity::from_now(validity)?)?;
@@ -73,8 +74,8 @@ pub fn retire_ca(config: &ClusterConfig) -> Result<usize> {
         let leaf = config.credential_files(&identity).certificate;
         if leaf.exists() && !is_signed_by(&leaf, authority.pem())? {
             bail!(
-                "{} is still signed by another CA, and no process would accept it then; first \
-                 renew it: tools/certs issue {} {} --force",
+                "{} is still signed by an old CA and would be rejected; renew it first with: \
+                 tandem-certs issue {} {} --force",
                 leaf.display(),
                 identity.role,
                 identity.id

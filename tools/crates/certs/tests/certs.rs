@@ -116,8 +116,8 @@ fn year() -> Validity {
 fn init_makes_every_file_and_check_finds_no_problem() {
     let place = Place::new("init_makes_everything");
     let printed = place.done(&["init"]);
-    assert_eq!(printed.matches("made  ").count(), 6, "{printed}");
-    assert_eq!(place.done(&["check"]), "All 6 certificates of cluster \"demo\" are good.\n");
+    assert_eq!(printed.matches("created  ").count(), 6, "{printed}");
+    assert_eq!(place.done(&["check"]), "All 6 certificates of cluster \"demo\" are valid.\n");
     assert_eq!(place.done(&["check", "-o", "json"]), "[]\n");
     assert_eq!(place.mode(""), 0o700);
     for stem in ["ca", "meta", "server-1", "server-2", "client-app", "admin-ops"] {
@@ -135,8 +135,8 @@ fn init_keeps_what_is_there_and_makes_what_is_missing() {
     fs::remove_file(place.certs("meta.pem")).expect("removed");
     fs::remove_file(place.certs("meta.key")).expect("removed");
     let printed = place.done(&["init"]);
-    assert!(printed.contains("made  certs/meta.pem"), "{printed}");
-    assert!(printed.contains("kept  certs/server-1.pem"), "{printed}");
+    assert!(printed.contains("created  certs/meta.pem"), "{printed}");
+    assert!(printed.contains("kept     certs/server-1.pem"), "{printed}");
     assert_eq!(place.read("server-1.pem"), before);
     place.done(&["check"]);
 }
@@ -158,18 +158,18 @@ fn init_refuses_half_a_pair_and_a_missing_ca() {
     let place = Place::filled("init_refuses");
     fs::remove_file(place.certs("server-1.key")).expect("removed");
     let said = place.failure(&["init"]);
-    assert!(said.contains("only one is there"), "{said}");
-    assert!(said.contains("tools/certs issue server 1 --force"), "{said}");
+    assert!(said.contains("only one of certs/server-1.pem and"), "{said}");
+    assert!(said.contains("tandem-certs issue server 1 --force"), "{said}");
     place.done(&["issue", "server", "1", "--force"]);
 
     fs::rename(place.certs("ca.key"), place.certs("kept")).expect("moved");
     place.done(&["init"]);
     let said = place.failure(&["issue", "client", "new"]);
-    assert!(said.contains("the CA's key certs/ca.key is needed to sign; put it back"), "{said}");
+    assert!(said.contains("requires the CA key; restore certs/ca.key"), "{said}");
 
     fs::remove_file(place.certs("ca.pem")).expect("removed");
     let said = place.failure(&["init"]);
-    assert!(said.contains("certs/meta.pem is there but its CA is not"), "{said}");
+    assert!(said.contains("certs/meta.pem exists, but its CA is missing"), "{said}");
     assert!(!place.certs("ca.pem").exists(), "a refusal changes nothing");
 }
 
@@ -177,12 +177,15 @@ fn init_refuses_half_a_pair_and_a_missing_ca() {
 fn issue_makes_one_leaf_and_replaces_none() {
     let place = Place::filled("issue_makes_one");
     let said = place.failure(&["issue", "server", "1"]);
-    assert!(said.contains("certs/server-1.pem or its key is there already"), "{said}");
+    assert!(said.contains("certs/server-1.pem or its key already exists"), "{said}");
     let printed = place.done(&["issue", "server", "7"]);
-    assert!(printed.contains("made  certs/server-7.pem for tandem://demo/server/7"), "{printed}");
-    assert!(printed.contains("cluster.toml does not list this party yet"), "{printed}");
+    assert!(
+        printed.contains("created  certs/server-7.pem for tandem://demo/server/7"),
+        "{printed}"
+    );
+    assert!(printed.contains("cluster.toml does not list this identity yet"), "{printed}");
     let said = place.failure(&["issue", "server", "x"]);
-    assert!(said.contains("\"x\" is no server's id"), "{said}");
+    assert!(said.contains("invalid server ID \"x\""), "{said}");
     let before = place.read("meta.pem");
     place.done(&["issue", "meta", "--force"]);
     assert_ne!(place.read("meta.pem"), before);
@@ -199,14 +202,17 @@ fn mistakes_on_the_command_line_are_named() {
     assert!(said.contains("configuration other.toml: "), "{said}");
     let said = place.failure(&["issue", "server", "1"]);
     assert!(
-        said.contains("there is no CA at certs/ca.pem; make it with: tools/certs init"),
+        said.contains("no CA certificate at certs/ca.pem; create a CA with: tandem-certs init"),
         "{said}"
     );
-    for (validity, problem) in [("0s", "out of range"), ("3651d", "longer than its CA")] {
+    for (validity, problem) in [("0s", "out of range"), ("3651d", "after its CA")] {
         let said = place.failure(&["init", "--validity", validity]);
         assert!(said.contains(problem), "{said}");
         let said = place.failure(&["show", "--all"]);
-        assert!(said.contains("has no certificates; make them with: tools/certs init"), "{said}");
+        assert!(
+            said.contains("has no certificates; create them with: tandem-certs init"),
+            "{said}"
+        );
     }
 }
 
@@ -218,10 +224,10 @@ fn check_finds_missing_files() {
     fs::remove_file(place.certs("meta.pem")).expect("removed");
     fs::remove_file(place.certs("meta.key")).expect("removed");
     let said = place.problems();
-    assert!(said.contains("certs/server-1.key: it is missing\n"), "{said}");
-    assert!(said.contains("certs/server-2.pem: it is missing\n"), "{said}");
-    assert!(said.contains("certs/meta.pem: it is missing, and its key\n"), "{said}");
-    assert!(said.contains("remedy: tools/certs issue server 1 --force"), "{said}");
+    assert!(said.contains("certs/server-1.key: the file is missing\n"), "{said}");
+    assert!(said.contains("certs/server-2.pem: the file is missing\n"), "{said}");
+    assert!(said.contains("certs/meta.pem: the certificate and its key are missing\n"), "{said}");
+    assert!(said.contains("remedy: tandem-certs issue server 1 --force"), "{said}");
     assert_eq!(said.matches("problem: ").count(), 3, "{said}");
 }
 
@@ -230,16 +236,19 @@ fn check_finds_keys_that_others_may_read_or_that_fit_nothing() {
     let place = Place::filled("check_keys");
     fs::set_permissions(place.certs("meta.key"), Permissions::from_mode(0o640)).expect("set");
     let said = place.problems();
-    assert!(said.contains("certs/meta.key: others may use this private key (mode 640)"), "{said}");
+    assert!(
+        said.contains("certs/meta.key: the private key is accessible to other users (mode 640)"),
+        "{said}"
+    );
     assert!(said.contains("remedy: chmod 600 certs/meta.key"), "{said}");
     fs::set_permissions(place.certs("meta.key"), Permissions::from_mode(0o600)).expect("set");
     place.done(&["check"]);
     fs::write(place.certs("meta.key"), place.read("server-1.key")).expect("written");
     let said = place.problems();
-    assert!(said.contains("meta.key: the key does not belong to its certificate"), "{said}");
+    assert!(said.contains("meta.key: the key does not match its certificate"), "{said}");
     fs::write(place.certs("meta.key"), "nonsense").expect("written");
     let said = place.problems();
-    assert!(said.contains("meta.key: there is no private key in PEM form"), "{said}");
+    assert!(said.contains("meta.key: no private key in PEM format"), "{said}");
 }
 
 #[test]
@@ -249,28 +258,31 @@ fn check_finds_wrong_identities_and_foreign_authorities() {
     place.put("server-1", &other.expect("a leaf"));
     let said = place.problems();
     assert!(
-        said.contains("it is of [\"tandem://demo/server/2\"], not of tandem://demo/server/1"),
+        said.contains("issued to [\"tandem://demo/server/2\"], not to tandem://demo/server/1"),
         "{said}"
     );
     let foreign = make_ca("demo", year()).expect("a CA");
     let leaf = issue_leaf(&foreign, &identity("tandem://demo/server/1"), year()).expect("a leaf");
     place.put("server-1", &leaf);
     let said = place.problems();
-    assert!(said.contains("certs/server-1.pem: peers that are dialled refuse it"), "{said}");
+    assert!(said.contains("certs/server-1.pem: not valid for TLS client authentication"), "{said}");
     // A server's certificate under a client's name may accept connections, and names the server.
     let server = issue_leaf(&place.authority(), &identity("tandem://demo/server/1"), year());
     let server = server.expect("a leaf");
     place.put("server-1", &server);
     place.put("client-app", &server);
     let said = place.problems();
-    assert!(said.contains("it may accept connections, which a client must not"), "{said}");
+    assert!(
+        said.contains("server authentication, which is not allowed for the role client"),
+        "{said}"
+    );
     // The reverse: a client's certificate cannot act as a server.
     let client = issue_leaf(&place.authority(), &identity("tandem://demo/client/app"), year());
     let client = client.expect("a leaf");
     place.put("client-app", &client);
     place.put("server-1", &client);
     let said = place.problems();
-    assert!(said.contains("certs/server-1.pem: peers that dial refuse it"), "{said}");
+    assert!(said.contains("certs/server-1.pem: not valid for TLS server authentication"), "{said}");
 }
 
 #[test]
@@ -278,9 +290,9 @@ fn check_finds_the_ca_of_another_cluster() {
     let place = Place::filled("check_other_cluster");
     place.put("ca", make_ca("other", year()).expect("a CA").pem());
     let said = place.problems();
-    assert!(said.contains("this is the CA of cluster \"other\", not of \"demo\""), "{said}");
+    assert!(said.contains("the CA belongs to cluster \"other\", not \"demo\""), "{said}");
     let said = place.failure(&["issue", "server", "3"]);
-    assert!(said.contains("is the CA of cluster \"other\", not of \"demo\""), "{said}");
+    assert!(said.contains("is the CA of cluster \"other\", not \"demo\""), "{said}");
 }
 
 #[test]
@@ -327,12 +339,12 @@ fn check_reports_what_expires_by_the_given_clock() {
     assert_eq!(late.len(), 5);
     for finding in &late {
         assert_eq!(finding.level, Level::Problem, "{finding:?}");
-        assert!(finding.problem.starts_with("it expired "), "{finding:?}");
+        assert!(finding.problem.starts_with("the certificate expired at "), "{finding:?}");
         assert!(finding.remedy.contains("--force --config "), "{finding:?}");
     }
     let early = check(&config, now - DAY);
     assert_eq!(early.len(), 6);
-    assert!(early[0].problem.starts_with("it is valid only from "), "{early:?}");
+    assert!(early[0].problem.starts_with("is not valid before "), "{early:?}");
 }
 
 #[test]
@@ -343,8 +355,8 @@ fn an_expired_leaf_is_found_and_renewed() {
     let leaf = issue_leaf(&place.authority(), &identity("tandem://demo/admin/ops"), past);
     place.put("admin-ops", &leaf.expect("a leaf"));
     let said = place.problems();
-    assert!(said.contains("certs/admin-ops.pem: it expired "), "{said}");
-    assert!(said.contains("remedy: tools/certs issue admin ops --force"), "{said}");
+    assert!(said.contains("certs/admin-ops.pem: the certificate expired at "), "{said}");
+    assert!(said.contains("remedy: tandem-certs issue admin ops --force"), "{said}");
     place.done(&["issue", "admin", "ops", "--force"]);
     place.done(&["check"]);
 }
@@ -359,7 +371,10 @@ fn a_renewal_prints_the_ids_of_the_old_and_the_new_certificate() {
     };
     for command in [&["issue", "server", "1", "--force"][..], &["init", "--force"]] {
         let (old, printed, new) = (id(), place.done(command), id());
-        assert!(printed.contains(&format!("  ID {new}\n      replaces ID {old}\n")), "{printed}");
+        assert!(
+            printed.contains(&format!("  ID {new}\n         replaces ID {old}\n")),
+            "{printed}"
+        );
         assert!(place.done(&["show", "--all"]).contains(&new));
     }
 }
@@ -376,7 +391,7 @@ fn show_prints_the_content_of_certificates() {
     assert_eq!(shown[0]["days_left"], 364);
     assert_eq!(shown[0]["ca"], false);
     let said = place.failure(&["show", "cluster.toml"]);
-    assert!(said.contains("there is no certificate in PEM form"), "{said}");
+    assert!(said.contains("no certificate in PEM format"), "{said}");
 }
 
 #[test]
@@ -384,7 +399,7 @@ fn two_processes_do_not_write_at_once() {
     let place = Place::filled("two_processes");
     let held = Folder::lock(place.config().certs()).expect("the lock");
     let said = place.failure(&["init"]);
-    assert!(said.contains("another process writes to certs; try again"), "{said}");
+    assert!(said.contains("certs is locked by another process; retry"), "{said}");
     drop(held);
     place.done(&["init"]);
 }
@@ -394,8 +409,11 @@ fn check_refuses_a_leaf_in_the_place_of_the_ca() {
     let place = Place::filled("leaf_as_ca");
     fs::copy(place.certs("server-1.pem"), place.certs("ca.pem")).expect("a copy");
     let said = place.problems();
-    assert!(said.contains("certs/ca.pem: this is no CA's certificate"), "{said}");
-    assert!(said.contains("remedy: put the certificate of the CA there that signed"), "{said}");
+    assert!(said.contains("certs/ca.pem: not a CA certificate"), "{said}");
+    assert!(
+        said.contains("remedy: replace the file with the certificate of the issuing CA"),
+        "{said}"
+    );
 }
 
 #[test]
@@ -411,10 +429,10 @@ fn a_ca_is_replaced_in_three_steps() {
     assert_ne!(place.read("ca.key"), key);
     place.done(&["check"]);
     let said = place.failure(&["add-ca"]);
-    assert!(said.contains("holds 2 CAs already"), "{said}");
+    assert!(said.contains("already contains 2 CAs"), "{said}");
     let said = place.failure(&["retire-ca"]);
-    assert!(said.contains("certs/meta.pem is still signed by another CA"), "{said}");
-    assert!(said.contains("tools/certs issue meta 1 --force"), "{said}");
+    assert!(said.contains("certs/meta.pem is still signed by an old CA"), "{said}");
+    assert!(said.contains("tandem-certs issue meta 1 --force"), "{said}");
     assert_eq!(place.read("ca.pem"), both);
     place.done(&["init", "--force"]);
     place.done(&["check"]);

@@ -129,7 +129,7 @@ fn good_tls(config: &ClusterConfig, target: &Target) -> Result<quinn::ClientConf
 fn name(error: &ConnectionError) -> String {
     let ConnectionError::ApplicationClosed(close) = error else { return error.to_string() };
     let text = String::from_utf8_lossy(&close.reason).into_owned();
-    let named = [("ends early", "truncated"), ("4294967295 bytes", "too long")];
+    let named = [("frame truncated", "truncated"), ("4294967295 bytes", "too long")];
     named
         .iter()
         .find(|(part, _)| text.contains(part))
