@@ -1,4 +1,4 @@
-//! Every duration of the protocol in one place, and the relations between them.
+//! The protocol's configurable durations, and the relations between them.
 //!
 //! Safety needs one relation only: a secondary's promise (`grace`) outlasts the primary's use of it
 //! (`lease`) at any clock rates within the stated drift. All other durations affect only how fast
