@@ -95,7 +95,10 @@ fn a_dry_run_tells_decisions_and_moves_nothing() {
     let before = cluster.status().sets;
     serve(&mut cluster, 20, |_| 1_000);
     let told: Vec<_> = report(&mut cluster).decisions.iter().map(|it| it.1.to_string()).collect();
-    assert_eq!(told, ["dry run: server 4 gets key sets: a load of 8000 a server is above `high`"]);
+    assert_eq!(
+        told,
+        ["dry run: server 4 is activated: the load of 8000 per server is above `high`"]
+    );
     assert_eq!(cluster.status().sets, before);
 }
 
