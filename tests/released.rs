@@ -1,7 +1,8 @@
-//! Programs that were written for version 0.1.0 still compile.
+//! Applications written for versions 0.1.0 and 0.1.1 still compile.
 //!
 //! Goal: the types that `tandem::client` and `tandem::config` hand out gain no variant or field.
-//! Method: a match without a wildcard, or a pattern without `..`, for each.
+//! Method: a match without a wildcard, or a pattern without `..`, for each. Renamed items are used
+//! under their old names, with deprecation warnings denied.
 
 use tandem::client::{
     Answer, AskError, ClientOptions, ConnectError, Error, Event, NotDone, Operation, Piece,
@@ -54,4 +55,47 @@ fields! {
     Status: cluster version servers sets recoveries;
     Timing: heartbeat lease grace suspect complain resign retry queue reconnect stop;
     View: cluster version sets servers dead;
+}
+
+/// The old names are aliases: they denote the same types, and cause no warnings.
+#[deny(deprecated)]
+mod old_names {
+    use std::time::Duration;
+
+    use tandem::client::Fate::{self, Kept, Lost, Pending};
+    use tandem::client::Lifetime::{self, Endless, Milliseconds};
+    use tandem::client::{
+        AskError, CasAnswer, Expect, Lease, Lock, Look, Measure, ReadWithTtl, Result, Session,
+        Stat, Ttl, Write, WriteStatus,
+    };
+    use tandem::protocol::message;
+
+    const _: [Ttl; 4] = [Endless, Milliseconds(1), Lifetime::Unchanged, message::Lifetime::Endless];
+    const _: [WriteStatus; 4] = [Kept, Pending, Lost, message::Fate::Unknown];
+    const _: Stat = Measure { length: None, expires_in: None };
+    const _: fn(Look) -> ReadWithTtl = |it| it;
+    const _: fn(&Lock) -> Duration = Lock::lifetime;
+    const _: fn(&Lease) -> Duration = Lease::lifetime;
+
+    variants! {
+        Fate: Kept Pending Lost Unknown;
+    }
+
+    fields! {
+        Look: position item expires_in;
+        Measure: length expires_in;
+    }
+
+    const _: fn(Session, Duration) = |session, ttl| {
+        fn is_send(_: impl Future<Output = Result<()>> + Send) {}
+        is_send(async move {
+            let written: Write = session.put_for("key", "value", ttl).await?;
+            let _: CasAnswer = session.cas_for("key", Expect::Absent, "value", ttl).await?;
+            let _: Look = session.look("key").await?;
+            let _: Measure = session.measure("key").await?;
+            let _: std::result::Result<Fate, AskError> =
+                session.fate("key", written.position).await;
+            Ok(())
+        });
+    };
 }

@@ -6,59 +6,65 @@ use crate::protocol::message::{Answer, Operation};
 use crate::protocol::session::{NotDone, Outcome, Unknown};
 use crate::protocol::types::{Position, Revision, Value, Written};
 
-/// A stored value.
+/// A stored value and its revision.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Item {
-    /// A slice of a network buffer. A small value that is kept holds up to 64 KiB in memory, unless
-    /// it is copied (`Value::copy_from_slice`).
+    /// The value, as a slice of a network buffer. Retaining a small value can keep up to 64 KiB
+    /// allocated, so copy long-lived values with `Value::copy_from_slice`.
     pub value: Value,
+    /// The revision of the write that stored the value.
     pub revision: Revision,
 }
 
-/// The answer to `get`.
+/// The result of [`Session::get`](super::Session::get).
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Read {
+    /// The key set's position when the read was served.
     pub position: Position,
-    /// None if the key is absent.
+    /// `None` if the key does not exist.
     pub item: Option<Item>,
 }
 
-/// The answer to `put`.
+/// The result of [`Session::put`](super::Session::put).
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Write {
+    /// The position of the write in the key set's history.
     pub position: Position,
 }
 
 impl Write {
-    /// The revision that the value has now.
+    /// Returns the key's new revision.
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.position.revision()
     }
 }
 
-/// The answer to `delete`.
+/// The result of [`Session::delete`](super::Session::delete).
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Deleted {
+    /// The key set's position after the delete.
     pub position: Position,
-    /// Whether there was something to delete.
+    /// Whether the key existed.
     pub existed: bool,
 }
 
-/// The answer to `cas`.
+/// The result of [`Session::cas`](super::Session::cas).
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum CasAnswer {
-    /// The key was as expected, and was changed.
+    /// The comparison succeeded and the write was applied.
     Swapped { position: Position },
-    /// The key was not as expected, and nothing changed. `found` is its revision, none if the key
-    /// is absent.
+    /// The comparison failed and nothing was written. `found` is the key's current revision, or
+    /// `None` if the key does not exist.
     Mismatch { position: Position, found: Option<Revision> },
 }
 
-/// The answer to `incr`.
+/// The result of [`Session::incr`](super::Session::incr).
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Count {
+    /// The position of the write in the key set's history.
     pub position: Position,
+    /// The value after the increment.
     pub value: i64,
 }
 

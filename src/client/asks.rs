@@ -17,12 +17,12 @@ use crate::protocol::types::LinkId;
 /// Pause between two dials to the metaserver.
 const REDIAL: Span = Span::from_millis(100);
 
-/// Why the metaserver gave no answer.
+/// The error of a status or administrative request.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum AskError {
-    /// The metaserver was never asked, or the question changes nothing.
+    /// There was no response, and the request had no effect: it was read-only or was never sent.
     Unanswered { reason: String },
-    /// The metaserver was asked to change the cluster. Whether it did is unknown.
+    /// A request that changes the cluster was sent, and its outcome is unknown.
     Unknown { reason: String },
 }
 

@@ -7,18 +7,22 @@ use crate::protocol::session::{NotDone, Unknown, Waiting};
 use crate::protocol::types::Position;
 use crate::text;
 
-/// Why an operation has no result. After `NotDone` nothing was changed, and nothing will be. After
-/// `Unknown` the change may have been made, or may still be made. The client never reports one as
-/// the other.
+/// The error of an operation.
+///
+/// An operation either failed with no effect and is safe to retry, or has an unknown outcome: the
+/// write may have been applied, or may still be applied later. [`Error::is_surely_not_done`]
+/// distinguishes the two. In every variant, `what` names the operation and its key for display.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Error {
-    /// Surely not done.
+    /// The operation failed with no effect.
     NotDone { what: String, why: NotDone },
-    /// It may or may not have been done.
+    /// The write may have been applied, or may still be applied later.
     Unknown { what: String, why: Unknown },
-    /// The operation was done and changes nothing: the stored value does not allow it.
+    /// The primary evaluated the operation at `position`, and the stored data does not allow it.
+    /// The operation had no effect.
     Rejected { what: String, position: Position, why: Rejection },
-    /// The client was closed; `sent` operations may or may not have been done.
+    /// The client was closed. The outcome is unknown if `sent` is true; otherwise the operation had
+    /// no effect.
     Closed { what: String, sent: bool },
 }
 
@@ -31,7 +35,8 @@ impl Error {
         matches!(self, Error::Unknown { why: Unknown::Earlier(_), .. })
     }
 
-    /// Whether it is certain that nothing was changed, and nothing will be.
+    /// Returns true if the operation had no effect and cannot take effect later, which makes it
+    /// safe to retry. Returns false if the outcome is unknown.
     #[must_use]
     pub fn is_surely_not_done(&self) -> bool {
         match self {
@@ -41,20 +46,21 @@ impl Error {
         }
     }
 
-    /// Whether the rules of the cluster (`[access]`) do not allow this client to do that, or the
-    /// client is revoked (`Client::revocation`).
+    /// Returns true if permission was denied: the `[access]` rules do not allow the operation, or
+    /// the client is revoked (see [`Client::revocation`](super::Client::revocation)).
     #[must_use]
     pub fn is_forbidden(&self) -> bool {
         self.refusal() == Some(&Refusal::FORBIDDEN)
     }
 
-    /// Whether this client has stored all that `[access]` allows it.
+    /// Returns true if the client has exceeded its storage quota (`stored` under `[access]`).
     #[must_use]
     pub fn is_over_quota(&self) -> bool {
         self.refusal() == Some(&Refusal::OVER_QUOTA)
     }
 
-    /// Whether no other copy had the key's last write yet, where `on_pending` refuses the next one.
+    /// Returns true if the write was refused because the previous write to the key is not
+    /// replicated yet. This depends on the `on_pending` setting in `cluster.toml`.
     #[must_use]
     pub fn is_pending(&self) -> bool {
         self.refusal() == Some(&Refusal::PENDING)

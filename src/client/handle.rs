@@ -23,8 +23,8 @@ use super::snapshot::Snapshot;
 use crate::clock;
 use crate::protocol::limits::KEY_SETS_MAX;
 use crate::protocol::message::{
-    Answer, CertificateId, ClusterAnswer, ClusterRefusal, ClusterRequest, Expect, Fate, MetaAnswer,
-    MetaRequest, Operation, Refusal,
+    Answer, CertificateId, ClusterAnswer, ClusterRefusal, ClusterRequest, Expect, MetaAnswer,
+    MetaRequest, Operation, Refusal, WriteStatus,
 };
 use crate::protocol::placement::Spread;
 use crate::protocol::session::{NotDone, Outcome, SessionSettings};
@@ -32,7 +32,10 @@ use crate::protocol::time::{Span, Time};
 use crate::protocol::types::{Key, KeySet, Position, SessionId, Value};
 use crate::protocol::view::View;
 
-/// A connection to a cluster. Clones share it; it closes when the last handle is dropped.
+/// A handle to a cluster. Run operations on a [`Session`] from [`Client::session`].
+///
+/// Clones are cheap and share the same connections. The client shuts down when the last clone and
+/// the last session are dropped.
 #[derive(Clone)]
 pub struct Client {
     pub(super) shared: Arc<Shared>,
@@ -56,10 +59,10 @@ impl Drop for Shared {
 }
 
 impl Client {
-    /// A new session.
+    /// Opens a new session. This does not contact the cluster.
     ///
     /// # Panics
-    /// After 16 million sessions of one client.
+    /// Panics if the client has opened more than about 16 million sessions in total.
     #[must_use]
     pub fn session(&self) -> Session {
         self.open(SessionUse::Operations)
@@ -81,20 +84,21 @@ impl Client {
         Session { open, timeout: self.shared.timeout, terms: Terms::default() }
     }
 
-    /// The newest view that the client knows; asks for one if it knows none.
+    /// Returns the latest cluster topology known to the client, and fetches it if none is cached.
     ///
     /// # Errors
-    /// No endpoint provided a view in time. The error says why the last one did not.
+    /// No endpoint responded within `timeout`. The message describes the last failure.
     pub async fn view(&self, timeout: Duration) -> std::result::Result<View, String> {
         let (reply, answer) = oneshot::channel();
         self.shared.mailbox.post(Command::View { by: by(timeout.into()), reply });
         answer.await.unwrap_or_else(|_| Err("the client was closed".to_owned()))
     }
 
-    /// Asks the metaserver.
+    /// Sends a status or administrative request to the metaserver. [`Client::request`] supports
+    /// more request types.
     ///
     /// # Errors
-    /// The metaserver did not answer in time. A refusal is an answer.
+    /// The metaserver did not respond within `timeout`. A refusal is returned as `Ok`.
     pub async fn ask(
         &self,
         request: MetaRequest,
@@ -104,10 +108,11 @@ impl Client {
         answer.ok_or_else(|| AskError::Unknown { reason: "unexpected type of response".to_owned() })
     }
 
-    /// Like `ask`, for all requests. Later versions add variants, so a `match` needs a wildcard.
+    /// Sends any status or administrative request to the metaserver. Later versions add response
+    /// variants, so a `match` needs a wildcard arm.
     ///
     /// # Errors
-    /// As for `ask`.
+    /// See [`Client::ask`].
     pub async fn request(
         &self,
         request: ClusterRequest,
@@ -138,30 +143,33 @@ impl Client {
         answer.await.unwrap_or_else(|_| closed())
     }
 
-    /// Why the last dial failed, if one did. This is the reason if an operation timed out because
-    /// it had no connection. After the client has stopped by itself, it is the reason for that.
+    /// Returns the most recent connection error, if any. Use it to diagnose an operation that timed
+    /// out while connecting. If the client has stopped itself, this returns the reason.
     #[must_use]
     pub fn last_failure(&self) -> Option<String> {
         self.shared.mailbox.failure()
     }
 
-    /// The cluster's explanation, if it refuses this client because its certificate is revoked or
-    /// its identity was removed. Operations then fail without waiting for their timeout, and
-    /// `Error::is_forbidden` is true. The next successful connection clears it.
+    /// Returns the cluster's message if this client's certificate is revoked or its identity was
+    /// removed. Operations then fail immediately, and
+    /// [`Error::is_forbidden`](super::Error::is_forbidden) returns true. The next successful
+    /// connection clears the message.
     #[must_use]
     pub fn revocation(&self) -> Option<String> {
         self.shared.mailbox.revocation()
     }
 
-    /// The ID of the certificate that the metaserver showed in the latest connection to it.
+    /// Returns the ID of the certificate that the metaserver presented on the latest connection.
     #[must_use]
     pub fn metaserver_certificate(&self) -> Option<CertificateId> {
         self.shared.mailbox.metaserver_certificate()
     }
 
-    /// Waits until the client has stopped, and returns why. A client stops by itself only if its
-    /// cluster was re-created: revisions, locks and watch positions of the old cluster mean nothing
-    /// in the new one. All its operations then fail with `Error::Closed`.
+    /// Waits until the client has stopped, and returns the reason.
+    ///
+    /// A client stops itself only if the cluster was re-created, because revisions, locks and watch
+    /// positions from the old cluster are invalid in the new cluster. All operations then fail with
+    /// [`Error::Closed`](super::Error::Closed).
     pub async fn stopped(&self) -> String {
         self.shared.mailbox.closed().await;
         self.last_failure().unwrap_or_else(|| "the client was closed".to_owned())
@@ -172,7 +180,8 @@ impl Client {
         self.shared.mailbox.is_closed()
     }
 
-    /// Closes the client and its connections; operations in flight end as `Error::Closed`.
+    /// Closes the client, its clones and its connections. Operations in flight fail with
+    /// [`Error::Closed`](super::Error::Closed).
     pub async fn close(self) {
         let (done, closed) = oneshot::channel();
         self.shared.mailbox.post(Command::Stop { done: Some(done) });
@@ -186,9 +195,9 @@ fn by(timeout: Span) -> Time {
     clock::now() + timeout
 }
 
-/// A lifetime as it is sent: at least a millisecond, because zero has no meaning.
-fn milliseconds(lifetime: Duration) -> u64 {
-    u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX).max(1)
+/// A ttl as it is sent: at least a millisecond, because zero has no meaning.
+fn milliseconds(ttl: Duration) -> u64 {
+    u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1)
 }
 
 /// A session that the client's loop knows, until the last handle is dropped.
@@ -206,12 +215,17 @@ impl Drop for Open {
     }
 }
 
-/// A session identifies a writer to the cluster. Clones are the same session. Operations may run
-/// concurrently; if one depends on another, the caller has to await that one first.
+/// Runs operations on a cluster.
 ///
-/// Dropping a future gives up its operation: it is not retried. If it is already on its way to a
-/// server, or waits in a batch or for the first connection, it may still be done, even after a
-/// later write. To rule that out, write with `cas` and the revision that was read.
+/// A session numbers its writes so that the servers can deduplicate retries. Clones, and the
+/// handles returned by the `with_*` methods, belong to the same session. Concurrent operations are
+/// not ordered: await an operation before starting another that depends on it.
+///
+/// # Cancellation
+///
+/// Dropping a future stops the retries of its operation. A write that was already sent, or that is
+/// queued for a batch or for the first connection, may still be applied, even after a later write.
+/// To prevent that, write with [`Session::cas`] and the revision that you read.
 #[derive(Clone)]
 pub struct Session {
     open: Arc<Open>,
@@ -219,34 +233,36 @@ pub struct Session {
     terms: Terms,
 }
 
-/// Which copies may answer the reads of a session's handle.
+/// Selects which replicas serve single-key reads. See [`Session::with_reads`].
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum ReadFrom {
-    /// The primary only.
+    /// Linearizable reads from the primary. This is the default.
     #[default]
     Primary,
-    /// Any copy. `get` then returns the state of a moment that is at most `age_max` before the call
-    /// began; with an age of zero it is linearizable, as at the primary. A session never sees an
-    /// older state than it has seen before, and always sees its own writes. Scans and writes go to
-    /// the primary.
+    /// Follower reads: any replica may respond. The value is at most `age_max` stale, measured from
+    /// the start of the call. With an `age_max` of zero, reads are linearizable. A session always
+    /// has monotonic reads and reads its own writes. Scans and writes still go to the primary.
     Any { age_max: Duration },
-    /// The primary, once all other copies have confirmed its role. `get` then relies on no clock,
-    /// and takes one more round trip. Servers of earlier versions refuse it.
+    /// Reads from the primary, which first confirms its role with all other replicas. This costs an
+    /// extra round trip and does not depend on clocks. Older servers refuse these reads.
     Confirmed,
 }
 
-/// Which copies have a write when it is done.
+/// Selects when a write is acknowledged. See [`Session::with_writes`].
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum WriteTo {
-    /// Every copy, except for unconditional writes under a `[[keys]]` rule with `ack = "primary"`.
+    /// After every replica has the write. This is the default. A `[[keys]]` rule with `ack =
+    /// "primary"` overrides it for unconditional writes.
     #[default]
     Every,
-    /// The primary only; the others get it a moment later. A write is lost if its server fails in
-    /// that moment, and nothing else is: `Session::fate` tells. Reads of the key see the write at
-    /// once, scans and reads at other copies once every copy has it. Write keys that may lose
-    /// something in this way alone: what others store under the same key may be lost with it.
+    /// Primary-only acknowledgement: the write is replicated asynchronously, and is lost if the
+    /// primary fails first. [`Session::write_status`] reports whether that happened.
+    ///
+    /// Reads from the primary see the write immediately. Scans and follower reads see it once every
+    /// replica has it. Use this mode only for keys that tolerate loss: other clients' writes to the
+    /// same key may be lost along with the write.
     Primary,
 }
 
@@ -256,7 +272,7 @@ impl Session {
         self.open.client.shared.value_bytes_max as usize
     }
 
-    /// The same session, whose operations end within `timeout`.
+    /// Returns a handle to the same session with a different operation timeout.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Session {
         Session { timeout: timeout.into(), ..self.clone() }
@@ -287,29 +303,29 @@ impl Session {
         self.open.client.open(SessionUse::Watch)
     }
 
-    /// The same session, whose single reads are answered by these copies.
+    /// Returns a handle to the same session that sends single-key reads to the given replicas.
     #[must_use]
     pub fn with_reads(&self, from: ReadFrom) -> Session {
         Session { terms: Terms { reads: from, ..self.terms }, ..self.clone() }
     }
 
-    /// The same session, whose writes are done once these copies have them.
+    /// Returns a handle to the same session with a different acknowledgement mode for writes.
     #[must_use]
     pub fn with_writes(&self, to: WriteTo) -> Session {
         let early = to == WriteTo::Primary;
         Session { terms: Terms { early, ..self.terms }, ..self.clone() }
     }
 
-    /// What became of a write to `key` that was done with `WriteTo::Primary`. `write` is the
-    /// position of its answer.
+    /// Reports whether a write to `key` that was acknowledged under [`WriteTo::Primary`] has been
+    /// replicated or lost. `write` is the position that the write returned.
     ///
     /// # Errors
-    /// The key set has no primary in time, or its server has an earlier version.
-    pub async fn fate(
+    /// The key set had no primary within the timeout, or the server is too old for this request.
+    pub async fn write_status(
         &self,
         key: impl Into<Key>,
         write: Position,
-    ) -> std::result::Result<Fate, AskError> {
+    ) -> std::result::Result<WriteStatus, AskError> {
         let (key, client) = (key.into(), &self.open.client);
         let unanswered = |reason: String| AskError::Unanswered { reason };
         let deadline = by(self.timeout);
@@ -352,57 +368,60 @@ impl Session {
         async { outcome.await.ok() }
     }
 
-    /// The value of a key.
+    /// Reads the value of a key. A missing key is not an error.
     ///
     /// # Errors
-    /// The read was surely not done; it changes nothing.
+    /// See [`Error`](super::Error). A failed read has no effect and is safe to retry.
     pub async fn get(&self, key: impl Into<Key>) -> Result<Read> {
         let operation = Operation::Get { key: key.into() };
         let subject = Subject::of(&operation);
         subject.read(self.submit(operation).await)
     }
 
-    /// Stores a value.
+    /// Sets the value of a key, and removes any TTL.
     ///
     /// # Errors
-    /// See `Error`.
+    /// See [`Error`](super::Error).
     pub async fn put(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<Write> {
         let operation = Operation::Put { key: key.into(), value: value.into() };
         let subject = Subject::of(&operation);
         subject.write(self.submit(operation).await)
     }
 
-    /// Stores a value that is deleted again after `lifetime`, by the clock of the key's primary.
-    /// Readers may see it for some tenths of a second more.
+    /// Sets the value of a key that expires after `ttl`, as measured by the primary's clock. The
+    /// TTL is rounded down to whole milliseconds, with a minimum of 1 ms. The key may remain
+    /// visible for a few tenths of a second after it expires.
     ///
     /// # Errors
-    /// See `Error`.
-    pub async fn put_for(
+    /// See [`Error`](super::Error).
+    pub async fn put_with_ttl(
         &self,
         key: impl Into<Key>,
         value: impl Into<Value>,
-        lifetime: Duration,
+        ttl: Duration,
     ) -> Result<Write> {
-        let (key, value, lifetime_ms) = (key.into(), value.into(), milliseconds(lifetime));
+        let (key, value, lifetime_ms) = (key.into(), value.into(), milliseconds(ttl));
         let operation = Operation::PutFor { key, value, lifetime_ms };
         let subject = Subject::of(&operation);
         subject.write(self.submit(operation).await)
     }
 
-    /// Deletes a key.
+    /// Deletes a key. A missing key is not an error.
     ///
     /// # Errors
-    /// See `Error`.
+    /// See [`Error`](super::Error).
     pub async fn delete(&self, key: impl Into<Key>) -> Result<Deleted> {
         let operation = Operation::Delete { key: key.into() };
         let subject = Subject::of(&operation);
         subject.deleted(self.submit(operation).await)
     }
 
-    /// Stores `value` if the key is as expected, or deletes the key if `value` is none.
+    /// Compare-and-swap: if the key matches `expect`, atomically sets it to `value`, or deletes it
+    /// if `value` is `None`.
     ///
     /// # Errors
-    /// See `Error`. A mismatch is not an error.
+    /// See [`Error`](super::Error). A failed comparison returns [`CasAnswer::Mismatch`], not an
+    /// error.
     pub async fn cas(
         &self,
         key: impl Into<Key>,
@@ -414,37 +433,41 @@ impl Session {
         subject.cas(self.submit(operation).await)
     }
 
-    /// Like `cas` with a value, which is deleted again after `lifetime`: for a lock that a dead
-    /// client does not keep.
+    /// Like [`Session::cas`], but the new value expires after `ttl`.
     ///
     /// # Errors
-    /// See `Error`. A mismatch is not an error.
-    pub async fn cas_for(
+    /// See [`Error`](super::Error). A failed comparison returns [`CasAnswer::Mismatch`], not an
+    /// error.
+    pub async fn cas_with_ttl(
         &self,
         key: impl Into<Key>,
         expect: Expect,
         value: impl Into<Value>,
-        lifetime: Duration,
+        ttl: Duration,
     ) -> Result<CasAnswer> {
-        let (key, value, lifetime_ms) = (key.into(), value.into(), milliseconds(lifetime));
+        let (key, value, lifetime_ms) = (key.into(), value.into(), milliseconds(ttl));
         let operation = Operation::CasFor { key, expect, value, lifetime_ms };
         let subject = Subject::of(&operation);
         subject.cas(self.submit(operation).await)
     }
 
-    /// Adds to a decimal number; an absent key counts as 0, and a key that expires keeps its time.
+    /// Atomically adds `by` to a value that is a decimal integer. A missing key counts as 0. The
+    /// key's TTL is preserved.
     ///
     /// # Errors
-    /// See `Error`.
+    /// [`Error::Rejected`](super::Error::Rejected) if the value is not a 64-bit integer or the
+    /// result would overflow. See also [`Error`](super::Error).
     pub async fn incr(&self, key: impl Into<Key>, by: i64) -> Result<Count> {
         let operation = Operation::Incr { key: key.into(), by };
         let subject = Subject::of(&operation);
         subject.count(self.submit(operation).await)
     }
 
-    /// Does many operations concurrently, in no order and not as a transaction. Returns a result
-    /// for each, in the order given. Operations beyond the session's limit wait for earlier ones to
-    /// end, also for those in batches of the session's other handles.
+    /// Runs operations concurrently, and returns their results in the order of `operations`.
+    ///
+    /// A batch is not atomic, and its operations may be applied in any order. It can have any size:
+    /// operations beyond the session's in-flight limit wait for earlier operations, including those
+    /// of other batches in the same session.
     pub async fn batch(&self, operations: Vec<Operation>) -> Vec<Result<Answer>> {
         let room = &self.open.room;
         let mut results: Vec<Option<Result<Answer>>> = operations.iter().map(|_| None).collect();
@@ -475,7 +498,8 @@ impl Session {
         results.into_iter().map(|result| result.expect("every operation ends")).collect()
     }
 
-    /// The cheapest way to keep many operations in flight from one task.
+    /// Creates a [`Pipeline`], the most efficient way to keep many operations in flight from one
+    /// task.
     #[must_use]
     pub fn pipeline(&self) -> Pipeline {
         Pipeline::new(self.clone())
@@ -487,39 +511,38 @@ impl Session {
         self.open.client.shared.mailbox.post(Command::Begin { slot, batch, terms, by });
     }
 
-    /// Submits one operation at once, before the future is first polled. So a program can keep many
-    /// in flight without tasks of its own.
-    ///
-    /// The future has the same errors as all operations: see `Error`.
+    /// Starts an operation immediately, without waiting for the returned future to be polled. This
+    /// lets an application keep many operations in flight without spawning tasks.
     pub fn begin(&self, operation: Operation) -> impl Future<Output = Result<Answer>> + use<> {
         let subject = Subject::of(&operation);
         let outcome = self.submit(operation);
         async move { subject.answer(outcome.await) }
     }
 
-    /// Reads all keys that start with `prefix`, in order over all key sets. Each page of a key
-    /// set is linearizable; there is no snapshot over pages or key sets.
+    /// Iterates over all keys that start with `prefix`, in key order across all key sets.
+    ///
+    /// Each page is a linearizable read of one key set. The scan as a whole is not a snapshot.
     #[must_use]
     pub fn scan(&self, prefix: impl Into<Bytes>, options: ScanOptions) -> Scan {
         Scan::new(self.clone(), prefix.into(), options, false)
     }
 
-    /// Like `scan`, but servers do not send the values: those of the records are empty.
+    /// Like [`Session::scan`], but does not transfer values. Each record has an empty value.
     #[must_use]
     pub fn scan_keys(&self, prefix: impl Into<Bytes>, options: ScanOptions) -> Scan {
         Scan::new(self.clone(), prefix.into(), options, true)
     }
 
-    /// Reads one key set as it is at one position, while writes to it go on.
+    /// Reads a consistent snapshot of one key set without blocking writes.
     #[must_use]
     pub fn snapshot(&self, set: KeySet) -> Snapshot {
         Snapshot::new(self.clone(), set)
     }
 
-    /// How many key sets the cluster has.
+    /// Returns the number of key sets (shards) in the cluster.
     ///
     /// # Errors
-    /// Neither the metaserver nor a server answers.
+    /// Neither a server nor the metaserver responded within the timeout.
     pub async fn key_sets(&self) -> Result<u16> {
         self.spread().await.map(|it| it.count)
     }
@@ -546,7 +569,7 @@ impl Session {
     }
 }
 
-/// Waits for `future` on this thread, without any runtime.
+/// Runs `future` to completion on the current thread. No async runtime is required.
 pub fn block_on<F: Future>(future: F) -> F::Output {
     /// Wakes a thread that parked.
     struct Unpark(Thread);

@@ -20,12 +20,15 @@ use crate::protocol::types::{Epoch, Key, Position, Revision, Value};
 /// A failover can shorten a TTL by this much (`docs/guarantees.md`).
 const FAILOVER_ERROR: Span = Span::from_millis(250);
 
-/// A lock that this program holds. If it is dropped without `release`, it expires after its TTL.
+/// A distributed lock held by this process. See [`Session::lock`].
+///
+/// The lock is not renewed automatically: call [`Lock::renew`] several times per TTL. A lock that
+/// is dropped without [`Lock::release`] expires after its TTL.
 pub struct Lock {
     session: Session,
     key: Key,
     token: u64,
-    lifetime: Duration,
+    ttl: Duration,
     /// The key's revision after this holder's last acknowledged write; none once the lock is lost.
     revision: Option<Revision>,
     /// No other client can acquire the lock before this time.
@@ -36,22 +39,24 @@ pub struct Lock {
 }
 
 impl Session {
-    /// Acquires the lock `key` if it is free. `holder` becomes the key's value, for other clients
-    /// to read; it need not be unique. The lock expires after `lifetime` unless it is renewed.
+    /// Acquires the lock `key`, or returns `None` if it is already held.
+    ///
+    /// `holder` is stored as the key's value for other clients to read, and need not be unique. The
+    /// lock expires after `ttl` unless it is renewed.
     ///
     /// # Errors
-    /// See `Error`. A lock that another client holds is not an error, but none. After
-    /// `Error::Unknown` the caller does not hold the lock, but the key may exist for one TTL.
+    /// See [`Error`]. After [`Error::Unknown`] the caller does not hold the lock, but the key may
+    /// block other clients for one TTL.
     pub async fn try_lock(
         &self,
         key: impl Into<Key>,
         holder: impl Into<Value>,
-        lifetime: Duration,
+        ttl: Duration,
     ) -> Result<Option<Lock>> {
         let (key, holder) = (key.into(), holder.into());
         let session = self.with_writes(WriteTo::Every);
         let begun = clock::now();
-        let taken = session.cas_for(key.clone(), Expect::Absent, holder.clone(), lifetime).await;
+        let taken = session.cas_with_ttl(key.clone(), Expect::Absent, holder.clone(), ttl).await;
         let revision = match taken {
             Ok(CasAnswer::Swapped { position }) => position.revision(),
             Ok(CasAnswer::Mismatch { .. }) => return Ok(None),
@@ -68,13 +73,13 @@ impl Session {
         };
         let token = fencing_token(revision);
         let lock = Lock {
-            renewals: Renewals::new(&session, lifetime),
+            renewals: Renewals::new(&session, ttl),
             session,
             key,
             token: token.unwrap_or(0),
-            lifetime,
+            ttl,
             revision: Some(revision),
-            until: begun + validity(lifetime),
+            until: begun + validity(ttl),
             renewing_since: None,
         };
         if token.is_none() {
@@ -84,21 +89,23 @@ impl Session {
         Ok(Some(lock))
     }
 
-    /// Waits until the lock is free, and acquires it. See `try_lock`.
+    /// Waits until the lock `key` is free, and acquires it. The session's timeout applies to each
+    /// request, not to the wait. Waiters are not queued. See [`Session::try_lock`] for the
+    /// arguments.
     ///
     /// # Errors
-    /// See `Error`.
+    /// See [`Error`].
     pub async fn lock(
         &self,
         key: impl Into<Key>,
         holder: impl Into<Value>,
-        lifetime: Duration,
+        ttl: Duration,
     ) -> Result<Lock> {
         let (key, holder) = (key.into(), holder.into());
         let mut watch = self.watch_key(key.clone(), WatchFrom::Now);
         watch.ready().await?;
         loop {
-            match self.try_lock(key.clone(), holder.clone(), lifetime).await {
+            match self.try_lock(key.clone(), holder.clone(), ttl).await {
                 Ok(Some(lock)) => return Ok(lock),
                 Ok(None) => {}
                 // If the attempt created the key, the key expires like that of any dead holder.
@@ -125,27 +132,29 @@ pub(crate) async fn vacancy(watch: &mut Watch) -> Result<()> {
 }
 
 impl Lock {
-    /// The fencing token, which is higher for each later holder of this lock. A resource that
-    /// refuses lower tokens than it has seen is safe from a holder that was paused for too long.
+    /// Returns the fencing token, which increases with each acquisition of this lock. The protected
+    /// resource should reject any token below the highest that it has seen; this stops a holder
+    /// that was paused past its TTL.
     #[must_use]
     pub fn token(&self) -> u64 {
         self.token
     }
 
-    /// The TTL that each renewal sets.
+    /// Returns the TTL that each renewal sets.
     #[must_use]
-    pub fn lifetime(&self) -> Duration {
-        self.lifetime
+    pub fn ttl(&self) -> Duration {
+        self.ttl
     }
 
-    /// Whether the lock cannot have expired yet. Check this right before each step that needs it.
+    /// Returns true if the lock cannot have expired yet. Check this immediately before each step
+    /// that requires the lock. This does not contact the cluster.
     #[must_use]
     pub fn is_held(&self) -> bool {
         !self.left().is_zero()
     }
 
-    /// How long the lock is certain not to expire. This is at most 80 % of the TTL, because the
-    /// clocks of the holder and the primary may run at different rates.
+    /// Returns the time for which the lock is guaranteed not to expire. This is at most 80% of the
+    /// TTL, to allow for clock drift between the holder and the primary.
     #[must_use]
     pub fn left(&self) -> Duration {
         self.until.since(clock::now()).into()
@@ -158,20 +167,19 @@ impl Lock {
 
     /// What `left` is when a renewal is sent.
     pub(crate) fn validity(&self) -> Span {
-        validity(self.lifetime)
+        validity(self.ttl)
     }
 
-    /// Resets the TTL; false if the lock is lost. Call this several times per TTL. The future may
-    /// be dropped at any point.
+    /// Resets the TTL. Returns false if the lock has been lost. This method is cancel safe.
     ///
     /// # Errors
-    /// The cluster did not answer in time, or refused. The lock is held for as long as `left`
-    /// says, and `renew` may be called again.
+    /// The request timed out or was refused. The lock remains valid for [`Lock::left`], and `renew`
+    /// can be called again.
     pub async fn renew(&mut self) -> Result<bool> {
         self.settle().await?;
         if let Some(revision) = self.revision {
             self.renewing_since = Some(clock::now());
-            self.renewals.submit(self.key.clone(), &renewal(revision, self.lifetime), 0);
+            self.renewals.submit(self.key.clone(), &renewal(revision, self.ttl), 0);
             self.settle().await?;
         }
         Ok(self.revision.is_some())
@@ -189,10 +197,10 @@ impl Lock {
         Ok(())
     }
 
-    /// Releases the lock. If it was lost, the key of its next holder is left alone.
+    /// Releases the lock. If the lock was already lost, the new holder is not affected.
     ///
     /// # Errors
-    /// The cluster did not answer: the lock expires after its TTL.
+    /// The request failed. The lock then expires after its TTL.
     pub async fn release(mut self) -> Result<()> {
         let settled = self.settle().await;
         if self.renewing_since.is_some() {

@@ -1,42 +1,36 @@
-//! `tandem::client`: the library with which programs use a Tandem cluster.
+//! The Rust client for a Tandem cluster.
 //!
-//! A `Client` owns a thread with the runtime and the connections. Its handles work from any async
-//! runtime, and without one (`block_on`). Many `Session`s share the connections: one to each worker
-//! of a server, unless `ClientOptions::connections` says otherwise. A session identifies a writer
-//! to the cluster, so that each of its writes is done exactly once, however often it has to be
-//! sent.
+//! Create one [`Client`] per process with [`Client::connect`], then run operations on a
+//! [`Session`]. The [crate documentation](crate) has a complete example.
 //!
-//! Every operation ends in exactly one of three ways: a result, an error that is surely not done,
-//! or an error whose outcome is unknown (`Error::is_surely_not_done`). Within its timeout an
-//! operation survives the failure of a server: it waits for the new primary and is sent again.
+//! | Task | Start with |
+//! |---|---|
+//! | Read and write | [`Session::get`], [`Session::put`], [`Session::delete`], [`Session::incr`] |
+//! | Conditional writes | [`Session::cas`], [`Session::update`] |
+//! | TTLs | [`Session::put_with_ttl`], [`Session::get_with_ttl`], [`Session::stat`] |
+//! | List keys | [`Session::scan`], [`Session::scan_keys`] |
+//! | Transactions | [`Session::transaction`] |
+//! | Watches | [`Session::watch`], [`Session::watch_key`] |
+//! | Locks and leases | [`Session::lock`], [`Session::grant_lease`] |
+//! | High throughput | [`Session::batch`], [`Session::pipeline`] |
+//! | Consistency options | [`Session::with_reads`], [`Session::with_writes`] |
 //!
-//! To keep many operations in flight from one task, use a `Pipeline`: it takes a fraction of the
-//! time that as many futures take.
+//! # Runtimes
 //!
-//! ```no_run
-//! use tandem::client::{Client, ClientOptions, block_on};
-//! use tandem::config::ClusterConfig;
+//! A client runs its network I/O on a background thread. Its futures work on any async runtime,
+//! or without a runtime through [`block_on`]. All sessions share the client's QUIC connections:
+//! by default, one to each worker of each server.
 //!
-//! fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     let config = ClusterConfig::load("cluster.toml")?;
-//!     let client = Client::connect(ClientOptions::from_config(&config, "app")?)?;
-//!     let session = client.session();
-//!     block_on(async {
-//!         let written = session.put("greeting", "hello").await?;
-//!         let read = session.get("greeting").await?;
-//!         let item = read.item.expect("it was just stored");
-//!         assert_eq!(item.value, "hello");
-//!         assert_eq!(item.revision, written.revision());
-//!         session.incr("visits", 1).await?;
-//!         Ok::<(), tandem::client::Error>(())
-//!     })?;
-//!     Ok(())
-//! }
-//! ```
+//! # Errors and retries
+//!
+//! Every operation succeeds, fails with no effect, or has an unknown outcome; see [`Error`]. The
+//! client retries automatically until the operation's timeout, including across a failover. The
+//! servers deduplicate these retries, so a write is applied at most once.
 
 mod answers;
 mod asks;
 mod batching;
+mod compat;
 mod dials;
 mod error;
 mod failovers;
@@ -82,12 +76,27 @@ pub use scan::{Scan, ScanOptions};
 pub use snapshot::{Piece, Snapshot};
 pub use transaction::{Commit, CommitError, Transaction};
 pub use transport::{Endpoint, Event, Events, Transport};
-pub use update::{Look, Measure, UpdateAnswer};
+#[doc(hidden)]
+pub use update::{ReadWithTtl as Look, Stat as Measure};
+pub use update::{ReadWithTtl, Stat, UpdateAnswer};
 pub(crate) use update::{measure, update_answer};
 pub use watch::{Watch, WatchEvent, WatchFrom};
 
+#[doc(inline)]
 pub use crate::protocol::message::{
-    Action, Answer, Expect, Fate, Lifetime, Only, Operation, Update, When,
+    Action, Answer, Expect, Only, Operation, Refusal, Rejection, Ttl, Update, When, WriteStatus,
 };
-pub use crate::protocol::session::{NotDone, Unknown};
+#[doc(hidden)]
+pub use crate::protocol::message::{Fate, Lifetime};
+#[doc(inline)]
+pub use crate::protocol::session::{NotDone, Unknown, Waiting};
+#[doc(inline)]
+pub use crate::protocol::types::{Key, KeySet, Position, Record, Revision, Value, Written};
+#[doc(inline)]
 pub use crate::protocol::watch::{RestartReason, WatchPosition};
+
+/// Compiles the examples in the manual.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/rust.md")]
+#[doc = include_str!("../../docs/errors.md")]
+struct ManualExamples;

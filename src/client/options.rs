@@ -11,46 +11,53 @@ use crate::config::{AddressBook, ClusterConfig, Party};
 use crate::identity::Identity;
 use crate::wire;
 
-/// The most connections of one client to each worker. A server accepts 4,096 in all.
+/// The upper limit for [`ClientOptions::connections`].
 pub const CONNECTIONS_MAX: u16 = 1_024;
 
-/// Where a client finds its cluster, and which credentials and limits it uses.
+/// Addresses, credentials and limits for a [`Client`](super::Client).
+///
+/// Create the options with [`ClientOptions::from_config`], then change fields as needed.
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
-    /// The cluster's name, as in its certificates.
+    /// The cluster name. It must match the name in the certificates.
     pub cluster: String,
-    /// The metaserver's address for clients.
+    /// The metaserver's client endpoint.
     pub metaserver: Endpoint,
-    /// The endpoints that provide the view: the servers, and the metaserver last.
+    /// The endpoints from which the client discovers the cluster topology: the servers, followed by
+    /// the metaserver.
     pub endpoints: Vec<Endpoint>,
-    /// The certificate of the authority that issues all parties' certificates, in PEM.
+    /// The path of the CA certificate (PEM).
     pub authority: PathBuf,
-    /// This client's certificate and its key, in PEM.
+    /// The path of the client's certificate (PEM).
     pub certificate: PathBuf,
+    /// The path of the client's private key (PEM).
     pub key: PathBuf,
-    /// The cluster's limits on keys and values.
+    /// The cluster's maximum key and value sizes.
     pub limits: wire::Limits,
-    /// The timeout of operations, unless a session has another.
+    /// The timeout of each operation, including retries. Default: 5 s.
+    /// [`Session::with_timeout`](super::Session::with_timeout) overrides it.
     pub timeout: Duration,
-    /// Operations that a session may have in flight.
+    /// The maximum number of operations in flight per session. Default: 4,096.
     pub outstanding_max: usize,
-    /// Connections to each worker of a server, 1 to `CONNECTIONS_MAX`. Session number i of the
-    /// client uses connection i modulo this, which is dialled when first needed. One connection is
-    /// best for most programs, because the requests of all sessions then leave together. More
-    /// connections help if sessions must not wait for one another: a connection delivers its bytes
-    /// in order, and is lost as a whole. Questions for the view and to the metaserver need no
-    /// connections of their own.
+    /// The number of connections to each server worker, from 1 to [`CONNECTIONS_MAX`]. Default: 1.
+    ///
+    /// Sessions are assigned to connections round-robin, and each connection is opened on first
+    /// use. One connection suits most applications, because requests from all sessions then share
+    /// packets. More connections avoid head-of-line blocking between sessions, and limit how many
+    /// sessions a lost connection affects. Topology and metaserver requests need no dedicated
+    /// connections.
     pub connections: u16,
 }
 
-/// Why a client could not be made.
+/// The error returned when a client cannot be created.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum ConnectError {
-    /// The configuration lists neither a client nor an admin of this name.
+    /// The configuration has no client or admin named `name`. `known` lists the defined names.
     UnknownName { name: String, known: Vec<String> },
-    /// `ClientOptions::connections` is 0 or beyond `CONNECTIONS_MAX`.
+    /// [`ClientOptions::connections`] is 0 or greater than [`CONNECTIONS_MAX`].
     Connections { asked: u16 },
-    /// The credentials cannot be used, or this machine refuses what the client needs.
+    /// The credentials are unusable, or the operating system denied a resource such as a thread or
+    /// a socket.
     NotStarted { reason: String },
 }
 
@@ -81,10 +88,10 @@ impl fmt::Display for ConnectError {
 }
 
 impl ClientOptions {
-    /// The client or admin called `name` in `config`.
+    /// Builds the options for the client or admin named `name` in `config`.
     ///
     /// # Errors
-    /// The configuration lists no client or admin of this name.
+    /// [`ConnectError::UnknownName`] if the configuration does not define `name`.
     pub fn from_config(config: &ClusterConfig, name: &str) -> Result<ClientOptions, ConnectError> {
         let identity: Identity = config.client_or_admin(name).ok_or_else(|| {
             let known = config.clients().iter().chain(config.admins()).cloned().collect();

@@ -23,18 +23,18 @@ use crate::protocol::message::{Answer, Operation, UPDATE, Update, WATCH, WITHOUT
 use crate::protocol::time::Time;
 use crate::protocol::types::{Key, Value};
 
-/// An operation's tag in its pipeline, and its result.
+/// A completed [`Pipeline`] operation: its tag and its result.
 pub type Ended = (u64, Result<Answer>);
 
-/// Keeps many operations of a session in flight from one task.
+/// Keeps many operations in flight from one task, with less overhead than one future each.
 ///
-/// The caller names each operation by a tag. Operations end in any order. Submitted operations are
-/// sent by the next `next_batch` or `poll_done`, and their timeout counts from then. Results are as
-/// for `Session::begin`. Operations beyond the session's limit of operations in flight end as
-/// `NotDone::TooMany`.
+/// The caller identifies each operation by a tag, because operations complete in any order.
+/// Submitted operations are sent by the next call to [`Pipeline::next_batch`] or
+/// [`Pipeline::poll_done`], which also starts their timeout. Operations beyond the session's
+/// in-flight limit fail with [`NotDone::TooMany`](super::NotDone::TooMany).
 ///
-/// Dropping a pipeline discards the operations that were not sent. Those that were sent may still
-/// be done.
+/// Dropping a pipeline discards its unsent operations. Operations that were already sent may still
+/// be applied.
 ///
 /// ```no_run
 /// # use tandem::client::{Operation, Session};
@@ -82,13 +82,13 @@ impl Pipeline {
         times.drain(..ended.len()).zip(ended).collect()
     }
 
-    /// Adds an operation, which the next `next_batch` or `poll_done` sends.
+    /// Queues an operation. Its result is returned with `tag`.
     pub fn submit(&mut self, operation: Operation, tag: u64) {
         self.push(Submitted { tag, operation, mark: None });
     }
 
-    /// Adds an update, as `Session::update` does it. Its result is `Answer::Written`, or
-    /// `Answer::Mismatch` if its condition does not hold.
+    /// Queues an update (see [`Session::update`]). The result is [`Answer::Written`], or
+    /// [`Answer::Mismatch`] if the condition is not met.
     pub fn submit_update(
         &mut self,
         key: impl Into<Key>,
@@ -100,7 +100,7 @@ impl Pipeline {
         self.push(Submitted { tag, operation, mark: Some(UPDATE) });
     }
 
-    /// Adds a read as `Session::measure` does it. `update::measure` reads its result.
+    /// Adds a read as `Session::stat` does it. `update::measure` reads its result.
     pub(crate) fn submit_measure(&mut self, key: impl Into<Key>, tag: u64) {
         let operation = Operation::Get { key: key.into() };
         self.push(Submitted { tag, operation, mark: Some(WITHOUT_VALUE) });
@@ -116,20 +116,20 @@ impl Pipeline {
         self.in_flight += 1;
     }
 
-    /// The number of submitted operations whose results were not taken yet.
+    /// Returns the number of submitted operations whose results have not been collected.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.in_flight
     }
 
-    /// Sends the submitted operations, waits until at least one operation has ended, and adds the
-    /// results to `into`. Returns at once if nothing is in flight. Dropping the future loses
-    /// nothing.
+    /// Sends the queued operations, waits until at least one operation completes, and appends all
+    /// available results to `into`. Returns immediately if nothing is in flight. This method is
+    /// cancel safe.
     pub async fn next_batch(&mut self, into: &mut Vec<Ended>) {
         std::future::poll_fn(|context| self.poll_done(context, into)).await;
     }
 
-    /// Does what `next_batch` does, as a poll.
+    /// The polling form of [`Pipeline::next_batch`].
     pub fn poll_done(&mut self, context: &mut Context<'_>, into: &mut Vec<Ended>) -> Poll<()> {
         self.flush();
         if self.in_flight == 0 {

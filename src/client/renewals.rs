@@ -11,7 +11,7 @@ use super::error::{Error, Result, describe};
 use super::handle::Session;
 use super::pipeline::Pipeline;
 use super::update::{UpdateAnswer, update_answer};
-use crate::protocol::message::{Action, Lifetime, Only, Update, When};
+use crate::protocol::message::{Action, Only, Ttl, Update, When};
 use crate::protocol::session::{Unknown, Waiting};
 use crate::protocol::types::{Key, Revision, Value};
 
@@ -61,8 +61,8 @@ pub(super) fn renewal(revision: Revision, ttl: Duration) -> Update {
 }
 
 /// A TTL as updates take it: at least a millisecond, because zero deletes the key.
-pub(super) fn expiry(ttl: Duration) -> Lifetime {
-    Lifetime::Milliseconds(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1))
+pub(super) fn expiry(ttl: Duration) -> Ttl {
+    Ttl::Milliseconds(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1))
 }
 
 /// The revision that a conditional update produced; none if its condition did not hold.

@@ -25,12 +25,12 @@ const PAGE_BYTES_MAX: u32 = 64 << 10;
 /// Bytes of the pages that are requested at a time, and of those that are kept.
 pub const HELD_BYTES_MAX: usize = 160 << 20;
 
-/// The options of a scan.
+/// Options for [`Session::scan`].
 #[derive(Clone, Debug)]
 pub struct ScanOptions {
-    /// The scan starts after this key.
+    /// Start after this key (exclusive). Default: start at the first key.
     pub after: Option<Key>,
-    /// The most records in a page of one key set.
+    /// The maximum number of records per request to one key set. Default: 64.
     pub page_items_max: u32,
 }
 
@@ -50,7 +50,7 @@ struct Part {
     more: bool,
 }
 
-/// A scan under way.
+/// An iterator over the keys with a prefix. See [`Session::scan`].
 pub struct Scan {
     session: Session,
     prefix: Bytes,
@@ -77,10 +77,10 @@ impl Scan {
         Scan { session, prefix, options, keys_alone, parts, firsts, unknown, held: 0 }
     }
 
-    /// The next record in the order of keys; none at the end.
+    /// Returns the next record in key order, or `None` when the scan is complete.
     ///
     /// # Errors
-    /// A page could not be read. Calling again reads that page again.
+    /// A page could not be read. Calling `next` again retries that page.
     pub async fn next(&mut self) -> Result<Option<Record>> {
         if self.parts.is_empty() {
             let count = self.session.key_sets().await?;

@@ -18,20 +18,21 @@ use crate::protocol::types::{Key, KeySet, Position, Record, Revision};
 const ITEMS_MAX: u32 = 4_096;
 const BYTES_MAX: u32 = 256 << 10;
 
-/// A piece of a key set. It replaces what earlier pieces say of the keys that it names.
+/// One part of a [`Snapshot`]. Apply the pieces in order: a later piece overrides earlier pieces
+/// for the same key.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Piece {
-    /// Records in the order of their keys, after the records of earlier pieces.
+    /// The next records, in key order.
     Records(Vec<Record>),
-    /// Keys that were written during the read, each once.
+    /// Keys that were written or deleted while the snapshot was being read. Each key appears once.
     Changes { records: Vec<Record>, deleted: Vec<Key> },
-    /// All earlier pieces are void: the key set is read from the start.
+    /// The snapshot has restarted. Discard all earlier pieces.
     Again,
-    /// The key set is complete, as of this revision.
+    /// The snapshot is complete, and consistent as of this revision.
     End(Revision),
 }
 
-/// Reads one key set.
+/// A consistent read of one whole key set. See [`Session::snapshot`].
 pub struct Snapshot {
     session: Session,
     set: KeySet,
@@ -43,10 +44,10 @@ impl Snapshot {
         Snapshot { session, set, progress: Progress::new() }
     }
 
-    /// The next piece; the last one is `Piece::End`.
+    /// Returns the next piece. The last piece is [`Piece::End`].
     ///
     /// # Errors
-    /// The piece could not be read. Calling again continues the read.
+    /// The piece could not be read. Calling `next` again resumes the snapshot.
     pub async fn next(&mut self) -> Result<Piece> {
         loop {
             let read = match self.progress.next() {

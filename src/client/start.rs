@@ -17,10 +17,11 @@ use crate::clock;
 use crate::net::{self, LiveCredentials};
 
 impl Client {
-    /// Starts a client. It dials nothing yet: operations do that when they need a connection.
+    /// Creates a client and starts its I/O thread. Connections are opened on first use, so this
+    /// succeeds even if the cluster is unreachable.
     ///
     /// # Errors
-    /// The options or the credentials cannot be used, or this machine refuses a thread or a socket.
+    /// The options or credentials are invalid, or a thread or socket cannot be created.
     pub fn connect(options: ClientOptions) -> Result<Client, ConnectError> {
         let transport = quic(&options, false, draw()?)?;
         Client::start(&options, transport)
@@ -36,13 +37,13 @@ impl Client {
         Client::start(&options, transport)
     }
 
-    /// A client without a thread of its own. Its loop is the returned future, which runs in the
-    /// caller's `LocalRuntime` or `LocalSet` beside the tasks that use the client.
+    /// Creates a client without an I/O thread. The returned future performs the I/O: spawn it on
+    /// the Tokio `LocalRuntime` or `LocalSet` that runs the tasks using the client.
     ///
-    /// This saves the way from thread to thread and back, which is most of what a single operation
-    /// costs beyond the network. It suits programs with one thread for each core. A task that keeps
-    /// the thread busy keeps the client waiting. The future ends once the client is closed. If the
-    /// future is dropped, operations in flight end as `Error::Closed`.
+    /// This avoids two thread handoffs per operation, which account for most of the latency outside
+    /// the network, and suits thread-per-core applications. A task that blocks the thread also
+    /// blocks the client. The future completes when the client is closed. Dropping the future fails
+    /// the operations in flight with [`Error::Closed`](super::Error::Closed).
     ///
     /// ```no_run
     /// # use tandem::client::{Client, ClientOptions, ConnectError};
@@ -55,7 +56,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// The options or the credentials cannot be used.
+    /// The options or credentials are invalid.
     pub fn connect_local(
         options: ClientOptions,
     ) -> Result<(Client, impl Future<Output = ()>), ConnectError> {
@@ -64,11 +65,11 @@ impl Client {
         Client::start_local(&options, random, transport)
     }
 
-    /// Test builds only: like `connect_local`, but with `random` in place of a number that is
-    /// drawn.
+    /// Like [`Client::connect_local`], but uses `random` instead of a random seed. Available only
+    /// in test builds.
     ///
     /// # Errors
-    /// The options or the credentials cannot be used.
+    /// The options or credentials are invalid.
     #[cfg(feature = "hooks")]
     pub fn connect_here(
         options: ClientOptions,
@@ -78,11 +79,10 @@ impl Client {
         Client::start_local(&options, random, transport)
     }
 
-    /// Starts a client's thread with the transport that `transport` makes on it.
+    /// Creates a client with a custom [`Transport`]. `transport` is called on the new I/O thread.
     ///
     /// # Errors
-    /// The options cannot be used, the thread or its runtime cannot be started, or `transport`
-    /// fails.
+    /// The options are invalid, the thread or its runtime cannot be started, or `transport` fails.
     pub fn start<T: Transport>(
         options: &ClientOptions,
         transport: impl FnOnce(Events) -> Result<T, String> + Send + 'static,

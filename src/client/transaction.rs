@@ -16,10 +16,10 @@ use futures_util::future::join_all;
 use super::answers::Subject;
 use super::error::{Error, Result};
 use super::handle::Session;
-use super::update::Look;
+use super::update::ReadWithTtl;
 use crate::clock;
 use crate::protocol::message::{
-    Action, Answer, KeyUpdate, Lifetime, Only, Present, Refusal, TRANSACTION, TRANSACTION_KEYS_MAX,
+    Action, Answer, KeyUpdate, Only, Present, Refusal, TRANSACTION, TRANSACTION_KEYS_MAX, Ttl,
     UPDATE, Update, Updated, transaction_operation,
 };
 use crate::protocol::session::{NotDone, Outcome, Unknown};
@@ -29,7 +29,10 @@ use crate::text;
 /// The most keys that `prefetch` reads concurrently.
 const PREFETCH_KEYS_MAX: usize = 256;
 
-/// A transaction under way. Dropping it changes nothing.
+/// An optimistic transaction on keys of one key set. See [`Session::transaction`].
+///
+/// Writes are buffered in the client until [`Transaction::commit`]. Dropping the transaction
+/// discards them.
 #[derive(Clone)]
 pub struct Transaction {
     session: Session,
@@ -51,24 +54,23 @@ struct Draft {
 
 type State = Option<(Value, Revision, Option<Expiry>)>;
 
-/// How a transaction ended.
+/// The result of [`Transaction::commit`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Commit {
-    /// All of it happened; without a position it changed nothing.
+    /// The transaction committed. `position` is `None` if it wrote nothing.
     Done { position: Option<Position> },
-    /// One of its keys changed meanwhile, and nothing happened.
+    /// One of the transaction's keys changed after it was read, and nothing was written. Retry the
+    /// transaction from the beginning.
     Conflict,
 }
 
-/// Why it is not known to have been done.
+/// The error of [`Transaction::commit`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum CommitError {
-    /// These keys are in different key sets. Nothing was done.
-    Apart {
-        one: Key,
-        other: Key,
-    },
+    /// The keys `one` and `other` are in different key sets. Nothing was written.
+    Apart { one: Key, other: Key },
+    /// The commit request failed. The inner error says whether the outcome is unknown.
     Failed(Error),
 }
 
@@ -112,16 +114,20 @@ fn as_read(outcome: Outcome) -> Outcome {
 }
 
 impl Session {
-    /// Begins a transaction.
+    /// Begins an optimistic transaction. It takes no locks; the commit fails with
+    /// [`Commit::Conflict`] if any of its keys has changed, and the caller retries.
+    ///
+    /// All keys must be in one key set. With `hash_tags = true` in `cluster.toml`, keys that
+    /// contain the same `{tag}` are in the same key set.
     ///
     /// ```no_run
-    /// # use tandem::client::{Commit, CommitError, Lifetime, Session};
+    /// # use tandem::client::{Commit, CommitError, Ttl, Session};
     /// # async fn example(session: Session) -> Result<(), CommitError> {
     /// loop {
     ///     let mut transaction = session.transaction();
-    ///     let Some(name) = transaction.get("user/7").await? else { break };
-    ///     transaction.put("user/8", name, Lifetime::Endless).await?;
-    ///     transaction.delete("user/7").await?;
+    ///     let Some(name) = transaction.get("{team}/lead").await? else { break };
+    ///     transaction.put("{team}/former-lead", name, Ttl::Endless).await?;
+    ///     transaction.delete("{team}/lead").await?;
     ///     if let Commit::Done { .. } = transaction.commit().await? {
     ///         break;
     ///     }
@@ -134,10 +140,10 @@ impl Session {
         Transaction { session: self.clone(), keys: BTreeMap::new(), guards: BTreeMap::new() }
     }
 
-    /// Whether one transaction can have all of these keys.
+    /// Returns true if all `keys` are in one key set, so that one transaction can use them.
     ///
     /// # Errors
-    /// Neither the metaserver nor a server answers.
+    /// Neither a server nor the metaserver responded within the timeout.
     pub async fn are_together(&self, keys: &[Key]) -> Result<bool> {
         let spread = self.spread().await?;
         let mut sets = keys.iter().map(|it| spread.key_set(it));
@@ -210,16 +216,16 @@ impl Session {
 }
 
 impl Transaction {
-    /// The value of a key, as this transaction has left it.
+    /// Reads a key, including the transaction's own uncommitted writes.
     ///
     /// # Errors
-    /// The read was surely not done.
+    /// See [`Error`]. A failed read has no effect and is safe to retry.
     pub async fn get(&mut self, key: impl Into<Key>) -> Result<Option<Value>> {
         let draft = self.draft(&key.into()).await?;
         Ok(draft.is.as_ref().map(|(value, ..)| value.clone()))
     }
 
-    /// Stores a value when the transaction commits.
+    /// Buffers a write. The key is read first, so a concurrent write to it causes a conflict.
     ///
     /// # Errors
     /// The key could not be read.
@@ -227,13 +233,13 @@ impl Transaction {
         &mut self,
         key: impl Into<Key>,
         value: impl Into<Value>,
-        lifetime: Lifetime,
+        ttl: Ttl,
     ) -> Result<()> {
-        let update = Update { only: Only::Always, action: Action::Put(lifetime) };
+        let update = Update { only: Only::Always, action: Action::Put(ttl) };
         self.update(&key.into(), &update, &value.into()).await.map(|_| ())
     }
 
-    /// Deletes a key when the transaction commits. Returns whether it is there.
+    /// Buffers a delete, and returns whether the key exists.
     ///
     /// # Errors
     /// The key could not be read.
@@ -305,7 +311,8 @@ impl Transaction {
     pub(crate) async fn prefetch(&mut self, keys: &[Key]) -> Result<()> {
         let unread: BTreeSet<&Key> = keys.iter().filter(|it| !self.has(it)).collect();
         for batch in Vec::from_iter(unread).chunks(PREFETCH_KEYS_MAX) {
-            let looks = join_all(batch.iter().map(|&key| self.session.look(key.clone()))).await;
+            let looks =
+                join_all(batch.iter().map(|&key| self.session.get_with_ttl(key.clone()))).await;
             for (&key, look) in batch.iter().zip(looks) {
                 self.keys.insert(key.clone(), Draft::read(look?));
             }
@@ -315,7 +322,7 @@ impl Transaction {
 
     async fn draft(&mut self, key: &Key) -> Result<&mut Draft> {
         if !self.keys.contains_key(key) {
-            let look = self.session.look(key.clone()).await?;
+            let look = self.session.get_with_ttl(key.clone()).await?;
             self.keys.insert(key.clone(), Draft::read(look));
         }
         Ok(self.keys.get_mut(key).expect("it was just read"))
@@ -334,10 +341,11 @@ impl Transaction {
         self.guards.is_empty() && self.keys.values().all(is_part)
     }
 
-    /// Makes all changes, if every key is still as it was read.
+    /// Atomically applies the buffered writes, provided that no key has changed since the
+    /// transaction read it.
     ///
     /// # Errors
-    /// See `CommitError`.
+    /// See [`CommitError`]. A conflict returns [`Commit::Conflict`], not an error.
     pub async fn commit(self) -> std::result::Result<Commit, CommitError> {
         let mut keys = self.keys.keys().chain(self.guards.keys());
         if let Some(one) = keys.next().filter(|_| self.keys.len() + self.guards.len() > 1) {
@@ -369,7 +377,7 @@ impl Transaction {
 }
 
 impl Draft {
-    fn read(look: Look) -> Draft {
+    fn read(look: ReadWithTtl) -> Draft {
         let until = |left: std::time::Duration| Expiry(now().0 + left.as_millis() as u64);
         let expiry = look.expires_in.map(until);
         let was = look.item.map(|item| (item.value, item.revision, expiry));
@@ -395,16 +403,14 @@ impl Draft {
         match self.is {
             _ if !self.is_changed => (Action::Check, Value::new()),
             // Unlike `Action::Delete`, a TTL of zero does not require the key to exist.
-            None if self.read_at.is_none() => {
-                (Action::Put(Lifetime::Milliseconds(0)), Value::new())
-            }
+            None if self.read_at.is_none() => (Action::Put(Ttl::Milliseconds(0)), Value::new()),
             None if self.was.is_none() => (Action::Check, Value::new()),
             None => (Action::Delete, Value::new()),
             Some((value, _, expiry)) => {
                 let lifetime = match expiry {
-                    _ if expiry == before && self.was.is_some() => Lifetime::Unchanged,
-                    Some(expiry) => Lifetime::Milliseconds(expiry.0.saturating_sub(now().0).max(1)),
-                    None => Lifetime::Endless,
+                    _ if expiry == before && self.was.is_some() => Ttl::Unchanged,
+                    Some(expiry) => Ttl::Milliseconds(expiry.0.saturating_sub(now().0).max(1)),
+                    None => Ttl::Endless,
                 };
                 (Action::Put(lifetime), value)
             }

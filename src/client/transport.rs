@@ -16,15 +16,17 @@ use crate::protocol::message::{
 };
 use crate::protocol::types::{ClusterId, KeySet, LinkId, Member, Revision, ServerId};
 
-/// An address to dial, and the identity that must answer there.
+/// A network address, and the identity that the peer at that address must present.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Endpoint {
+    /// The identity expected in the peer's certificate.
     pub identity: Identity,
+    /// The UDP address.
     pub address: SocketAddr,
 }
 
 impl Endpoint {
-    /// A worker of server `id` in the cluster called `cluster`.
+    /// Returns the endpoint of a worker of server `id` in the cluster named `cluster`.
     #[must_use]
     pub fn server(cluster: &str, id: ServerId, address: SocketAddr) -> Endpoint {
         let id = id.0.to_string();
@@ -33,59 +35,51 @@ impl Endpoint {
     }
 }
 
-/// Connections to servers and the metaserver. Only `shutdown` waits.
+/// The client's network layer. Implement this only to replace QUIC, for example in tests; see
+/// [`Client::start`](super::Client::start). No method may block.
 pub trait Transport {
-    /// Dials `endpoint`. This ends with `Event::Up` or `Event::Down`, in bounded time. `peer` is
-    /// given if a server is meant. If another incarnation of it answers, `Event::Up` names that
-    /// one.
+    /// Starts connecting to `endpoint`, and reports [`Event::Up`] or [`Event::Down`] within a
+    /// bounded time. `peer` is the expected server, if any. If a different incarnation of that
+    /// server responds, `Event::Up` names that incarnation.
     fn dial(&mut self, link: LinkId, endpoint: &Endpoint, peer: Option<Member>);
 
-    /// Sends a request. Its answer comes as `Event::Answer` with the same `id`. Requests of one
-    /// turn leave together. On a link that is not up this does nothing: `Event::Down` reports that.
+    /// Sends a request. The response is reported as [`Event::Answer`] with the same `id`. Requests
+    /// from one iteration of the event loop are sent together. If the link is not up, this does
+    /// nothing, and [`Event::Down`] reports the failure.
     fn send(&mut self, link: LinkId, id: u64, request: &Request);
 
-    /// Like `send`, for a question to the metaserver, or for a question for the view to any server.
+    /// Like [`Transport::send`], for a request to the metaserver or a topology request to any
+    /// server.
     fn ask(&mut self, link: LinkId, id: u64, request: &MetaRequest);
 
-    /// Like `ask`, for any request. By default, one that `ask` cannot carry stays unanswered.
+    /// Like [`Transport::ask`], for any request type. The default implementation drops requests
+    /// that `ask` cannot represent.
     fn request(&mut self, link: LinkId, id: u64, request: &ClusterRequest) {
         if let Some(request) = MetaRequest::of(request.clone()) {
             self.ask(link, id, &request);
         }
     }
 
-    /// Closes all links, and waits a short time for the other sides to learn of it.
+    /// Closes all links, and waits briefly so that the peers are notified.
     fn shutdown(&mut self) -> impl Future<Output = ()>;
 }
 
-/// What the network reports.
+/// An event that a [`Transport`] reports to the client.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Event {
-    /// The dial succeeded. `peer` is the server that answered, if it is one, and `bases` are those
-    /// that it named.
-    Up {
-        link: LinkId,
-        peer: Option<Member>,
-        bases: Vec<(KeySet, Revision)>,
-    },
-    /// The dial failed or the link is gone, for the reason given; the last event of its link.
-    Down {
-        link: LinkId,
-        reason: String,
-    },
-    Answer {
-        link: LinkId,
-        id: u64,
-        answer: Answer,
-    },
-    MetaAnswer {
-        link: LinkId,
-        id: u64,
-        answer: MetaAnswer,
-    },
+    /// The connection was established. `peer` identifies the server, if the peer is a server.
+    /// `bases` are the key set revisions from its handshake.
+    Up { link: LinkId, peer: Option<Member>, bases: Vec<(KeySet, Revision)> },
+    /// The connection attempt failed or the connection was lost. This is the last event for the
+    /// link.
+    Down { link: LinkId, reason: String },
+    /// The response to [`Transport::send`].
+    Answer { link: LinkId, id: u64, answer: Answer },
+    /// The response to [`Transport::ask`].
+    MetaAnswer { link: LinkId, id: u64, answer: MetaAnswer },
 }
 
-/// The events that the client's loop has not taken yet.
+/// The queue through which a [`Transport`] reports events to the client's event loop.
 #[derive(Clone, Debug, Default)]
 pub struct Events {
     queue: Rc<(RefCell<Vec<Event>>, Notify)>,
@@ -101,7 +95,7 @@ pub struct Events {
 }
 
 impl Events {
-    /// Reports an event and wakes the client's loop.
+    /// Queues an event and wakes the event loop.
     pub fn push(&self, event: Event) {
         let (queue, notify) = &*self.queue;
         let mut queue = queue.borrow_mut();
@@ -111,7 +105,7 @@ impl Events {
         queue.push(event);
     }
 
-    /// Reports the answer to a `Transport::request`, and wakes the client's loop.
+    /// Queues the response to [`Transport::request`] and wakes the event loop.
     pub fn answer(&self, link: LinkId, id: u64, answer: ClusterAnswer) {
         self.answers.borrow_mut().push((link, id, answer));
         self.queue.1.notify_one();

@@ -11,38 +11,42 @@ use crate::protocol::message::{
 use crate::protocol::session::{NotDone, Unknown};
 use crate::protocol::types::{Key, Position, Revision, Value, Written};
 
-/// The answer to `update`.
+/// The result of [`Session::update`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum UpdateAnswer {
-    /// It was done. `result` is the number that its action returns, 0 if it returns none.
+    /// The update was applied. `result` is the number that the [`Action`](super::Action) returns,
+    /// or 0 if it returns none.
     Done { position: Position, result: i64 },
-    /// Its condition does not hold, and nothing changed. `found` is the key's revision, none if the
-    /// key is absent.
+    /// The condition was not met and nothing was written. `found` is the key's current revision, or
+    /// `None` if the key does not exist.
     Unmet { position: Position, found: Option<Revision> },
 }
 
-/// The answer to `look`.
+/// The result of [`Session::get_with_ttl`].
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Look {
+pub struct ReadWithTtl {
+    /// The key set's position when the read was served.
     pub position: Position,
-    /// None if the key is absent.
+    /// `None` if the key does not exist.
     pub item: Option<Item>,
-    /// How long the key is there from now on; none if it does not expire.
+    /// The remaining TTL, or `None` if the key has no TTL or does not exist.
     pub expires_in: Option<Duration>,
 }
 
-/// The answer to `measure`: what there is to know of a key without its value.
+/// The result of [`Session::stat`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Measure {
-    /// The length of its value in bytes; none if the key is absent.
+pub struct Stat {
+    /// The size of the value in bytes, or `None` if the key does not exist.
     pub length: Option<u64>,
-    /// How long the key is there from now on; none if it does not expire.
+    /// The remaining TTL, or `None` if the key has no TTL or does not exist.
     pub expires_in: Option<Duration>,
 }
 
 impl Session {
-    /// Changes a key at its primary in one step: what it becomes may depend on what it is. Servers
-    /// of the version 0.1.0 refuse it as `Refusal::Unsupported`.
+    /// Runs an atomic read-modify-write on one key, such as an append, a TTL change or a
+    /// conditional put. `operand` is the data for actions that take a value.
+    ///
+    /// Servers of version 0.1.0 return [`Refusal::Unsupported`](super::Refusal::Unsupported).
     ///
     /// ```no_run
     /// # use tandem::client::{Action, Error, Only, Session, Update, UpdateAnswer};
@@ -57,7 +61,7 @@ impl Session {
     /// ```
     ///
     /// # Errors
-    /// See `Error`. An unmet condition is not an error.
+    /// See [`Error`]. An unmet condition returns [`UpdateAnswer::Unmet`], not an error.
     pub async fn update(
         &self,
         key: impl Into<Key>,
@@ -72,11 +76,11 @@ impl Session {
             .ok_or_else(|| Error::Unknown { what: subject.what(), why: Unknown::Misfit })
     }
 
-    /// The value of a key, and how long it is there.
+    /// Reads the value of a key and its remaining TTL.
     ///
     /// # Errors
-    /// The read was surely not done; it changes nothing.
-    pub async fn look(&self, key: impl Into<Key>) -> Result<Look> {
+    /// See [`Error`]. A failed read has no effect and is safe to retry.
+    pub async fn get_with_ttl(&self, key: impl Into<Key>) -> Result<ReadWithTtl> {
         let operation = Operation::Get { key: key.into() };
         let subject = Subject::of(&operation);
         let outcome = self.submit_marked(operation, Some(WITH_LIFETIME)).await;
@@ -84,11 +88,11 @@ impl Session {
             .ok_or_else(|| Error::NotDone { what: subject.what(), why: NotDone::Misfit })
     }
 
-    /// How long the value of a key is, and how long the key is there. The value stays where it is.
+    /// Reads the size of a key's value and its remaining TTL, without transferring the value.
     ///
     /// # Errors
-    /// The read was surely not done; it changes nothing.
-    pub async fn measure(&self, key: impl Into<Key>) -> Result<Measure> {
+    /// See [`Error`]. A failed read has no effect and is safe to retry.
+    pub async fn stat(&self, key: impl Into<Key>) -> Result<Stat> {
         let operation = Operation::Get { key: key.into() };
         let subject = Subject::of(&operation);
         let outcome = self.submit_marked(operation, Some(WITHOUT_VALUE)).await;
@@ -115,14 +119,14 @@ pub(crate) fn update_answer(answer: Answer) -> Option<UpdateAnswer> {
     })
 }
 
-fn look(answer: Answer) -> Option<Look> {
+fn look(answer: Answer) -> Option<ReadWithTtl> {
     match answer {
-        Answer::Absent { position } => Some(Look { position, item: None, expires_in: None }),
+        Answer::Absent { position } => Some(ReadWithTtl { position, item: None, expires_in: None }),
         Answer::Page { position, mut records, .. } => {
             let record = records.pop()?;
             let item = Some(Item { value: record.value, revision: record.revision });
             let expires_in = lifetime_of(&record.key)?.map(Duration::from_millis);
-            Some(Look { position, item, expires_in })
+            Some(ReadWithTtl { position, item, expires_in })
         }
         _ => None,
     }
@@ -130,11 +134,11 @@ fn look(answer: Answer) -> Option<Look> {
 
 /// What the answer to a pipeline's `submit_measure` means.
 #[must_use]
-pub(crate) fn measure(answer: Answer) -> Option<Measure> {
-    let Look { item, expires_in, .. } = look(answer)?;
+pub(crate) fn measure(answer: Answer) -> Option<Stat> {
+    let ReadWithTtl { item, expires_in, .. } = look(answer)?;
     let length = match item {
         Some(item) => Some(u64::from_le_bytes(item.value.as_ref().try_into().ok()?)),
         None => None,
     };
-    Some(Measure { length, expires_in })
+    Some(Stat { length, expires_in })
 }

@@ -25,43 +25,47 @@ const TIMEOUT: Duration = Duration::from_secs(70);
 /// The most queries that `watch_position` has in flight in its caller's session.
 const POSITION_QUERIES_MAX: usize = 256;
 
-/// Where a watch starts.
+/// The starting point of a watch.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum WatchFrom {
-    /// With the changes from now on.
+    /// Deliver only future changes. This is the default.
     #[default]
     Now,
-    /// With the existing keys, and the changes after them.
+    /// Deliver the existing keys as [`WatchEvent::Present`], followed by all later changes.
     State,
-    /// After the events that an earlier watch has delivered. If that watch was on another cluster
-    /// or did not cover the same keys, this one starts with `WatchEvent::Restarted`.
+    /// Resume from [`Watch::position`] of an earlier watch. If that watch ran on another cluster or
+    /// did not cover the same keys, the first event is [`WatchEvent::Restarted`].
     Position(WatchPosition),
 }
 
-/// What a watch delivers.
+/// An event delivered by a [`Watch`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum WatchEvent {
-    /// A key was stored, or deleted if `value` is none.
+    /// A key was written or deleted.
     Changed {
+        /// The key that changed.
         key: Key,
+        /// The new value, or `None` if the key was deleted or expired.
         value: Option<Value>,
+        /// The revision of the change.
         revision: Revision,
-        /// The commit time, by this machine's wall clock. It is late by the time that the server's
-        /// answer was in transit; see `Watch::with_precise_times`.
+        /// The commit time on the local wall clock. It is late by the network delay of the server's
+        /// response; see [`Watch::with_precise_times`].
         at: SystemTime,
-        /// The key's TTL as of `at`; none if the key does not expire.
+        /// The key's TTL as of `at`, or `None` if the key has no TTL.
         lifetime: Option<Duration>,
     },
-    /// The watch missed changes; `Watch::restart_reason` says why. Discard what it has delivered so
-    /// far: the existing keys follow.
+    /// The watch missed changes, for the reason in [`Watch::restart_reason`]. Discard any state
+    /// built from earlier events. The existing keys follow as [`WatchEvent::Present`].
     Restarted,
-    /// An existing key. A key that changes during the listing comes as `Changed` after it instead.
+    /// An existing key. A key that changes during the listing is instead delivered as
+    /// [`WatchEvent::Changed`] after the listing.
     Present { key: Key, value: Value, revision: Revision },
 }
 
-/// A running watch; see `Session::watch`.
+/// A stream of changes to a key or prefix. See [`Session::watch`].
 pub struct Watch {
     watcher: Watcher,
     /// Scans the existing keys.
@@ -74,10 +78,13 @@ pub struct Watch {
 }
 
 impl Session {
-    /// Watches the keys that start with `prefix`. The watch delivers each committed change exactly
-    /// once, in order for each key, across failovers. If it falls behind the servers' watch history
-    /// (`watch_history` in `cluster.toml`), it delivers `WatchEvent::Restarted`. Servers of version
-    /// 0.1.0 refuse it as `Refusal::Unsupported`.
+    /// Watches all keys that start with `prefix`. The watch starts on the first call to
+    /// [`Watch::next`] or [`Watch::ready`].
+    ///
+    /// Each committed change is delivered exactly once, in order for each key, including across
+    /// failovers. A watch that falls behind the servers' history (`watch_history` in
+    /// `cluster.toml`) delivers [`WatchEvent::Restarted`]. Servers of version 0.1.0 return
+    /// [`Refusal::Unsupported`](super::Refusal::Unsupported).
     ///
     /// ```no_run
     /// # use tandem::client::{Error, Session, WatchEvent, WatchFrom};
@@ -96,17 +103,18 @@ impl Session {
         Watch::new(self, Scope::Prefix(prefix.into()), from)
     }
 
-    /// Like `watch`, for one key.
+    /// Like [`Session::watch`], for a single key.
     #[must_use]
     pub fn watch_key(&self, key: impl Into<Key>, from: WatchFrom) -> Watch {
         Watch::new(self, Scope::Key(key.into()), from)
     }
 
-    /// The current position of all key sets. A watch from this position delivers the changes after
-    /// this call, and a watch that is past it has delivered all changes before this call.
+    /// Returns the current position of all key sets. A watch that starts from this position
+    /// delivers the changes after this call. A watch that [is past](WatchPosition::is_past) it has
+    /// delivered all changes before this call.
     ///
     /// # Errors
-    /// See `Watch::next`.
+    /// See [`Watch::next`].
     pub async fn watch_position(&self) -> Result<WatchPosition> {
         let watcher = Watcher::new(Scope::Prefix(Key::new()), Start::Now);
         let queries = self.with_timeout(TIMEOUT).pipeline().with_times();
@@ -136,20 +144,20 @@ impl Watch {
         Watch { watcher, session, scan: None, queries, queries_max, restart_reason: None }
     }
 
-    /// Makes commit times accurate even if this process is paused or an answer is delayed in the
-    /// network. A change after a pause then takes one more round trip to arrive.
+    /// Keeps commit times accurate even if this process is paused or a response is delayed. The
+    /// first change after a pause then takes an extra round trip.
     #[must_use]
     pub fn with_precise_times(mut self) -> Watch {
         self.watcher.use_precise_times();
         self
     }
 
-    /// Waits for the next event. Dropping the future loses nothing.
+    /// Waits for the next event. This method is cancel safe.
     ///
     /// # Errors
-    /// The client was closed, the servers refuse the watch, or a key set is lost. An outage is not
-    /// an error once the watch is ready. After an error, another call continues the watch without
-    /// skipping a change.
+    /// The client was closed, the servers refused the watch, or a key set is lost. Once the watch
+    /// has started, it waits through outages without an error. After an error, calling `next` again
+    /// resumes the watch without skipping changes.
     pub async fn next(&mut self) -> Result<WatchEvent> {
         loop {
             match self.watcher.next_event() {
@@ -159,10 +167,10 @@ impl Watch {
         }
     }
 
-    /// Waits until the watch has started: it delivers every change from then on.
+    /// Waits until the watch has started. Every later change is guaranteed to be delivered.
     ///
     /// # Errors
-    /// As for `next`.
+    /// See [`Watch::next`].
     pub async fn ready(&mut self) -> Result<()> {
         while !self.has_begun() {
             self.step().await?;
@@ -174,20 +182,20 @@ impl Watch {
         self.watcher.has_started()
     }
 
-    /// The position after the last delivered event. It is exact, also within a listing or a
-    /// transaction.
+    /// Returns the position after the last delivered event, for use with [`WatchFrom::Position`].
+    /// The position is exact, even in the middle of a listing or a transaction.
     #[must_use]
     pub fn position(&self) -> &WatchPosition {
         self.watcher.position()
     }
 
-    /// Whether the next event is another change of the same transaction as the last one.
+    /// Returns true if the next event belongs to the same transaction as the last event.
     #[must_use]
     pub fn is_in_transaction(&self) -> bool {
         self.watcher.is_in_transaction()
     }
 
-    /// The reason for the last `WatchEvent::Restarted`.
+    /// Returns the reason for the most recent [`WatchEvent::Restarted`].
     #[must_use]
     pub fn restart_reason(&self) -> Option<RestartReason> {
         self.restart_reason

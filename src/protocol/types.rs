@@ -32,7 +32,7 @@ number!(
     /// Identity of a server's memory, issued by the metaserver at each start; 0 = not registered.
     Incarnation(u64), "i");
 number!(
-    /// The unit of placement: `hash(key) mod K`.
+    /// A shard, numbered from 0. Keys are assigned to key sets by hash.
     KeySet(u16), "k");
 number!(
     /// Number of a configuration; fences all lower ones. 0 = no configuration yet.
@@ -186,8 +186,12 @@ impl Configuration {
 #[derive(
     Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize,
 )]
+/// The version of a value. Each write to a key produces a higher revision. Revisions from different
+/// key sets are unrelated.
 pub struct Revision {
+    /// Increases when the key set may have lost writes, so that revisions are never reused.
     pub loss_epoch: LossEpoch,
+    /// The write's sequence number in its key set.
     pub op: Op,
 }
 
@@ -195,14 +199,18 @@ pub struct Revision {
 #[derive(
     Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize,
 )]
+/// A point in a key set's history. Every response includes the position at which it was computed.
 pub struct Position {
+    /// See [`Revision::loss_epoch`].
     pub loss_epoch: LossEpoch,
+    /// The version of the key set's replica configuration.
     pub epoch: Epoch,
+    /// The sequence number of the latest write.
     pub op: Op,
 }
 
 impl Position {
-    /// The revision of a write executed here.
+    /// Returns the revision of the write at this position.
     #[must_use]
     pub fn revision(self) -> Revision {
         Revision { loss_epoch: self.loss_epoch, op: self.op }
@@ -225,10 +233,10 @@ pub struct LogId {
     pub op: Op,
 }
 
-/// A key: 1 byte to the cluster's limit (1 KiB by default), any bytes.
+/// A key: arbitrary bytes, from 1 byte up to the configured limit (1 KiB by default).
 pub type Key = Bytes;
 
-/// A value: 0 bytes to the cluster's limit (1 MiB by default), any bytes.
+/// A value: arbitrary bytes, up to the configured limit (1 MiB by default). It may be empty.
 pub type Value = Bytes;
 
 /// The request that a write comes from, so that a retry is recognised.
@@ -292,14 +300,14 @@ impl Change {
     }
 }
 
-/// The answer to a write.
+/// The effect of a successful write.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub enum Written {
-    /// A `put` or a successful `cas`.
+    /// A value was stored.
     Stored,
-    /// A `delete` of a key that was there.
+    /// An existing key was deleted.
     Deleted,
-    /// An `incr`: the new value.
+    /// The new value after an increment, or the number returned by an update.
     Counter(i64),
 }
 
@@ -376,7 +384,7 @@ pub struct Changes {
     pub through: Op,
 }
 
-/// A committed value with its key, as scans and copies carry it.
+/// A key with its committed value and revision, as returned by scans and snapshots.
 #[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub struct Record {
     pub key: Key,

@@ -82,7 +82,7 @@ pub struct Update {
     pub resigned: Vec<Resignation>,
 }
 
-/// A merged view.
+/// The cluster topology: the servers, and each key set's primary and replicas.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct View {
     pub cluster: ClusterId,

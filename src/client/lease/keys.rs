@@ -12,7 +12,7 @@ use crate::client::handle::Session;
 use crate::client::pipeline::Pipeline;
 use crate::client::renewals::{Renewals, expiry, renewal, unanswered};
 use crate::client::update::measure;
-use crate::protocol::message::{Action, Answer, Lifetime, Only, Refusal, Update, When};
+use crate::protocol::message::{Action, Answer, Only, Refusal, Ttl, Update, When};
 use crate::protocol::session::NotDone;
 use crate::protocol::types::{Key, LossEpoch, Op, Revision, Value};
 
@@ -142,7 +142,7 @@ pub(super) async fn delete(session: &Session, claims: &[(Key, Claim)]) -> Result
                 Update { only: Only::Revision(revision), action: Action::Delete }
             }
             Claim::Legacy => {
-                let action = Action::Expire(Lifetime::Milliseconds(0), When::Expiring);
+                let action = Action::Expire(Ttl::Milliseconds(0), When::Expiring);
                 Update { only: Only::Present, action }
             }
         };

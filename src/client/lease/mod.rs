@@ -19,9 +19,9 @@ use super::error::{Error, Result, describe};
 use super::handle::{ReadFrom, Session, WriteTo};
 use super::renewals::{expiry, new_revision, renewal};
 use super::scan::ScanOptions;
-use super::update::Look;
+use super::update::ReadWithTtl;
 use crate::clock;
-use crate::protocol::message::{Action, Expect, Lifetime, Only, Refusal, Update, When};
+use crate::protocol::message::{Action, Expect, Only, Refusal, Ttl, Update, When};
 use crate::protocol::session::{NotDone, Unknown, Waiting};
 use crate::protocol::time::{Span, Time};
 use crate::protocol::types::{Key, Revision, Value};
@@ -31,8 +31,11 @@ use record::{Claim, LeaseId, LeaseRecord};
 /// The prefix of all lease records.
 const LEASES: &str = "lease/";
 
-/// A handle of a lease; see `Session::grant_lease`. Several handles and processes may use one lease
-/// at the same time. A handle never acts on a later lease of the same name.
+/// A handle to a lease: a group of keys that expire unless the lease is renewed. See
+/// [`Session::grant_lease`].
+///
+/// Several handles and processes can use one lease concurrently. A handle never acts on a later
+/// lease with the same name.
 pub struct Lease {
     session: Session,
     name: Key,
@@ -47,21 +50,17 @@ pub struct Lease {
 }
 
 impl Session {
-    /// Creates the lease `name`. Unless it is kept alive, it expires after `lifetime`, together
-    /// with its keys.
+    /// Creates the lease `name`, or returns `None` if it already exists. The lease and its keys
+    /// expire after `ttl` unless [`Lease::keep_alive`] is called.
     ///
     /// # Errors
-    /// See `Error`. If a lease of this name exists, the result is none.
-    pub async fn grant_lease(
-        &self,
-        name: impl Into<Key>,
-        lifetime: Duration,
-    ) -> Result<Option<Lease>> {
+    /// See [`Error`].
+    pub async fn grant_lease(&self, name: impl Into<Key>, ttl: Duration) -> Result<Option<Lease>> {
         let name = name.into();
-        let record = LeaseRecord::new(Some(LeaseId(self.unique_id())), lifetime);
+        let record = LeaseRecord::new(Some(LeaseId(self.unique_id())), ttl);
         let mut lease = Lease::new(self, name.clone(), record);
         let value = lease.record.encode();
-        match lease.session.cas_for(key_of(&name), Expect::Absent, value, lifetime).await {
+        match lease.session.cas_with_ttl(key_of(&name), Expect::Absent, value, ttl).await {
             Ok(CasAnswer::Swapped { .. }) => lease.is_writable = true,
             Ok(CasAnswer::Mismatch { .. }) => return Ok(None),
             // The id shows whether the lease was created.
@@ -74,10 +73,10 @@ impl Session {
         Ok(Some(lease))
     }
 
-    /// The lease `name`; none if it has ended.
+    /// Returns the lease `name`, or `None` if it does not exist.
     ///
     /// # Errors
-    /// See `Error`.
+    /// See [`Error`]. A failed read has no effect and is safe to retry.
     pub async fn lease(&self, name: impl Into<Key>) -> Result<Option<Lease>> {
         let name = name.into();
         let item = self.get(key_of(&name)).await?.item;
@@ -85,11 +84,11 @@ impl Session {
         Ok(record.map(|record| Lease::new(self, name, record)))
     }
 
-    /// All leases, in the order of their names. Their `keys` omit the keys that were deleted or
-    /// that this client may not read.
+    /// Lists all leases, sorted by name. [`Lease::keys`] omits keys that were deleted or that this
+    /// client may not read.
     ///
     /// # Errors
-    /// See `Error`.
+    /// See [`Error`]. A failed read has no effect and is safe to retry.
     pub async fn leases(&self) -> Result<Vec<Lease>> {
         let mut scan = self.scan(LEASES, ScanOptions::default());
         let mut leases = Vec::new();
@@ -125,19 +124,20 @@ impl Lease {
         }
     }
 
+    /// Returns the name of the lease.
     #[must_use]
     pub fn name(&self) -> &Key {
         &self.name
     }
 
-    /// The TTL that each renewal sets.
+    /// Returns the TTL that each renewal sets.
     #[must_use]
-    pub fn lifetime(&self) -> Duration {
+    pub fn ttl(&self) -> Duration {
         self.record.ttl
     }
 
-    /// The attached keys, as of this handle's last operation. A key that was deleted or overwritten
-    /// is listed until the next `keep_alive`.
+    /// Returns the attached keys as of this handle's last operation. A deleted or overwritten key
+    /// is listed until the next [`Lease::keep_alive`].
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
         self.record.keys().keys()
     }
@@ -152,13 +152,14 @@ impl Lease {
         self.session = self.session.with_timeout(timeout);
     }
 
-    /// Stores a key that ends with the lease; false if the lease has ended. Nothing is stored then,
-    /// unless the lease ends during the call: the key is then stored and deleted again. The key
-    /// leaves the lease when it is deleted or written in any other way.
+    /// Writes a key and attaches it to the lease. Any other write or delete detaches the key.
+    ///
+    /// Returns false if the lease has expired or was revoked. Nothing is written in that case,
+    /// unless the lease disappears during the call: the key is then written and deleted again.
     ///
     /// # Errors
-    /// See `Error`. A refused put changes nothing. After `Error::Unknown` the key may be stored
-    /// without being attached, and then expires: repeat the put.
+    /// See [`Error`]. A refused put has no effect. After [`Error::Unknown`] the key may exist
+    /// without being attached, and will then expire; repeat the put.
     pub async fn put(&mut self, key: impl Into<Key>, value: impl Into<Value>) -> Result<bool> {
         let key = key.into();
         let Some(live) = self.refresh().await? else { return Ok(false) };
@@ -203,7 +204,7 @@ impl Lease {
             self.record.insert(key.clone(), claim);
             let (action, operand) = match known {
                 None => (Action::Append, record::line(key, claim)),
-                Some(_) => (Action::Put(Lifetime::Unchanged), self.record.encode()),
+                Some(_) => (Action::Put(Ttl::Unchanged), self.record.encode()),
             };
             if self.write_record(live, action, operand).await? {
                 return Ok(true);
@@ -224,13 +225,13 @@ impl Lease {
         }
     }
 
-    /// Resets the TTL of the lease and of its keys; false if the lease has ended. Call this several
-    /// times per TTL.
+    /// Resets the TTL of the lease and its keys. Returns false if the lease has expired or was
+    /// revoked. Call this several times per TTL.
     ///
     /// # Errors
-    /// The cluster did not answer, or refused. The other keys are renewed all the same. Call this
-    /// again on the same handle, also after dropping the future: only this handle may know the
-    /// keys' new revisions, and a key whose revision is lost leaves the lease.
+    /// A request timed out or was refused; the remaining keys are still renewed. After an error or
+    /// a dropped future, call `keep_alive` again on the same handle. Only this handle may know the
+    /// keys' new revisions, and a key whose revision is lost is detached from the lease.
     pub async fn keep_alive(&mut self) -> Result<bool> {
         let mut renewed = Ok(());
         if self.renew_record().await? {
@@ -276,7 +277,7 @@ impl Lease {
             self.revision = None;
             self.key_renewals.apply(&mut self.record);
             let value = self.record.encode();
-            if self.write_record(live, Action::Put(Lifetime::Unchanged), value).await? {
+            if self.write_record(live, Action::Put(Ttl::Unchanged), value).await? {
                 self.key_renewals.clear_results();
             } else {
                 self.check_deadline(give_up)?;
@@ -288,8 +289,8 @@ impl Lease {
     /// Deletes the lease's keys, and then the lease.
     ///
     /// # Errors
-    /// If this client may not write the lease or one of its keys, nothing is deleted. After
-    /// `Error::Unknown` some keys may be left: revoke the lease again, or let it expire.
+    /// Nothing is deleted if the client lacks write permission for the lease or any of its keys.
+    /// After [`Error::Unknown`] some keys may remain: revoke the lease again, or let it expire.
     pub async fn revoke(mut self) -> Result<()> {
         let record_key = key_of(&self.name);
         let mut deleted = BTreeSet::new();
@@ -324,7 +325,8 @@ impl Lease {
 
     /// Reads the record; none if this lease has ended.
     async fn refresh(&mut self) -> Result<Option<Live>> {
-        let Look { item, expires_in, .. } = self.session.look(key_of(&self.name)).await?;
+        let ReadWithTtl { item, expires_in, .. } =
+            self.session.get_with_ttl(key_of(&self.name)).await?;
         let Some(Item { value, revision }) = item else { return Ok(None) };
         if self.revision != Some(revision) {
             let record = LeaseRecord::parse(&value).filter(|it| it.is_same_lease(&self.record));

@@ -11,59 +11,29 @@ use crate::protocol::types::{
 /// takes it for one beyond its limit, and sends the values.
 pub const KEYS_ALONE: u32 = 0xb75e_41d3;
 
-/// What a client asks of a key set. Keys and values beyond the limits are refused, typed.
+/// A request to one key set, as used by batches and pipelines.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum Operation {
-    Get {
-        key: Key,
-    },
-    Put {
-        key: Key,
-        value: Value,
-    },
-    Delete {
-        key: Key,
-    },
-    /// Stores `value`, or deletes if none, where the key is as expected.
-    Cas {
-        key: Key,
-        expect: Expect,
-        value: Option<Value>,
-    },
-    /// Adds to a decimal number; an absent key counts as 0.
-    Incr {
-        key: Key,
-        by: i64,
-    },
-    /// Keys of `set` that start with `prefix`, in order, after `after`.
-    Scan {
-        set: KeySet,
-        prefix: Key,
-        after: Option<Key>,
-        items_max: u32,
-        bytes_max: u32,
-    },
-    /// What the keys of `set` are now that writes after `after` changed, in the order of their
-    /// first change since.
-    Changes {
-        set: KeySet,
-        after: Revision,
-        items_max: u32,
-        bytes_max: u32,
-    },
-    /// As `Put`, for so many milliseconds by the primary's clock.
-    PutFor {
-        key: Key,
-        value: Value,
-        lifetime_ms: u64,
-    },
-    /// As `Cas` that stores, for so many milliseconds by the primary's clock.
-    CasFor {
-        key: Key,
-        expect: Expect,
-        value: Value,
-        lifetime_ms: u64,
-    },
+    /// Reads a key.
+    Get { key: Key },
+    /// Sets a key, and removes any TTL.
+    Put { key: Key, value: Value },
+    /// Deletes a key.
+    Delete { key: Key },
+    /// If the key matches `expect`, sets it to `value`, or deletes it if `value` is `None`.
+    Cas { key: Key, expect: Expect, value: Option<Value> },
+    /// Adds to a decimal integer. A missing key counts as 0.
+    Incr { key: Key, by: i64 },
+    /// Reads one page of the keys in `set` that start with `prefix`, in key order, starting after
+    /// the key `after`.
+    Scan { set: KeySet, prefix: Key, after: Option<Key>, items_max: u32, bytes_max: u32 },
+    /// Reads the current state of the keys in `set` that changed after revision `after`, in the
+    /// order of their first change.
+    Changes { set: KeySet, after: Revision, items_max: u32, bytes_max: u32 },
+    /// Like `Put`, with a TTL of `lifetime_ms` milliseconds.
+    PutFor { key: Key, value: Value, lifetime_ms: u64 },
+    /// Like `Cas` with a value, with a TTL of `lifetime_ms` milliseconds.
+    CasFor { key: Key, expect: Expect, value: Value, lifetime_ms: u64 },
 }
 
 impl Operation {
@@ -186,11 +156,14 @@ impl Operation {
     }
 }
 
-/// What a `cas` expects to find.
+/// The condition of a compare-and-swap.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum Expect {
+    /// The key does not exist.
     Absent,
+    /// The key has this value.
     Value(Value),
+    /// The key has this revision.
     Revision(Revision),
 }
 
@@ -244,112 +217,84 @@ impl Request {
     }
 }
 
-/// Surely not done: this attempt was not admitted.
+/// The reason that a server refused a request. The refused attempt had no effect.
+///
+/// Some errors are encoded as a size limit of 0. Check `Error::is_forbidden`,
+/// `Error::is_over_quota` and `Error::is_pending` before matching on a variant.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum Refusal {
-    /// Asked the wrong server; the newest configuration that it knows.
-    NotPrimary {
-        configuration: Option<Configuration>,
-    },
-    /// A queue is full, or the request waited too long in one.
+    /// The server is not the key set's primary. `configuration` is the latest that it knows.
+    NotPrimary { configuration: Option<Configuration> },
+    /// The server is overloaded: a queue is full, or the request was queued for too long.
     Busy,
-    /// The write names no base revision of this set that the server can judge: send it again
-    /// with this one.
-    BaseNeeded {
-        base: Revision,
-    },
-    KeyTooLarge {
-        bytes_max: u32,
-    },
-    ValueTooLarge {
-        bytes_max: u32,
-    },
+    /// The server cannot deduplicate the write from its base revision. The client resends it with
+    /// `base`.
+    BaseNeeded { base: Revision },
+    /// The key is longer than `bytes_max`.
+    KeyTooLarge { bytes_max: u32 },
+    /// The value is longer than `bytes_max`.
+    ValueTooLarge { bytes_max: u32 },
+    /// The key is empty.
     EmptyKey,
-    /// Fewer copies than `min_write_copies`: reads are served, writes are not.
-    BelowWriteFloor {
-        copies: u16,
-        floor: u16,
-    },
-    /// All copies of the set are gone; only `admin revive` reopens it.
+    /// The key set has fewer replicas than `min_write_copies`, and serves only reads.
+    BelowWriteFloor { copies: u16, floor: u16 },
+    /// All replicas of the key set are lost. An administrator must recover or revive it.
     Lost,
-    /// The cluster has not created its key sets yet.
+    /// The cluster is not initialized yet.
     Unborn,
-    /// No such key set.
+    /// The key set does not exist.
     UnknownSet,
-    /// A level or an expiry that this version does not serve.
+    /// The server's version does not support the request.
     Unsupported,
-    /// A write without an origin, a first number of zero, or a lifetime of zero.
+    /// The request is invalid, for example a write with a TTL of zero or without a session.
     Malformed,
-    /// The keys of the set that expire take this much already.
-    TooManyExpire {
-        bytes_max: u32,
-    },
-    /// This server, which has to hold it, is full: writes that grow are refused; reads, deletes
-    /// and writes that shrink are not.
-    Full {
-        server: ServerId,
-    },
+    /// The key set's index of keys with a TTL has reached `bytes_max`.
+    TooManyExpire { bytes_max: u32 },
+    /// A server that holds the key set is full. It refuses writes that add data, and still accepts
+    /// reads, deletes and writes that shrink a value.
+    Full { server: ServerId },
 }
 
-/// Why an operation that was looked at does nothing; a read of the position it was judged at.
+/// The reason that the stored data does not allow an operation. The operation had no effect.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum Rejection {
-    /// `incr` of a value that is no 64-bit decimal number.
+    /// The value to increment is not a 64-bit decimal integer.
     NotANumber,
-    /// `incr` beyond 64 bits.
+    /// The result would overflow a 64-bit integer.
     Overflow,
-    /// Not all changes since then are known any more.
+    /// The change history no longer reaches back to the requested position.
     ChangesForgotten,
 }
 
-/// Server to client.
+/// A server's response to an [`Operation`]. `position` is the key set's position when the response
+/// was computed.
+///
+/// The client handles `Rejected`, `Refused`, `Forgotten` and `Moved` itself, by retrying or
+/// returning an error.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum Answer {
-    Found {
-        position: Position,
-        revision: Revision,
-        value: Value,
-    },
-    /// `get` or `delete` of an absent key.
-    Absent {
-        position: Position,
-    },
-    Written {
-        position: Position,
-        written: Written,
-    },
-    /// A `cas` that found something else; what it found.
-    Mismatch {
-        position: Position,
-        found: Option<Revision>,
-    },
-    Rejected {
-        position: Position,
-        reason: Rejection,
-    },
-    Page {
-        position: Position,
-        records: Vec<Record>,
-        more: bool,
-    },
+    /// The key exists.
+    Found { position: Position, revision: Revision, value: Value },
+    /// The key to read or delete does not exist.
+    Absent { position: Position },
+    /// The write was applied.
+    Written { position: Position, written: Written },
+    /// A comparison failed. `found` is the key's current revision, if the key exists.
+    Mismatch { position: Position, found: Option<Revision> },
+    /// The stored data does not allow the operation.
+    Rejected { position: Position, reason: Rejection },
+    /// One page of a scan. `more` is true if further records follow.
+    Page { position: Position, records: Vec<Record>, more: bool },
+    /// The server refused this attempt.
     Refused(Refusal),
-    /// A retry from before the horizon of duplicate records: it may or may not have been done.
-    Forgotten {
-        position: Position,
-    },
-    /// The write was admitted here, and this server is primary no more: the new primary tells
-    /// what became of it. The fate of this attempt is unknown.
-    Moved {
-        configuration: Option<Configuration>,
-    },
-    /// The changes up to op `ends`: records, and keys that are no more. There are others if
-    /// `ends` is below the position's op.
-    Changes {
-        position: Position,
-        ends: Op,
-        records: Vec<Record>,
-        deleted: Vec<Key>,
-    },
+    /// The retry is older than the deduplication records, so the outcome of the write is unknown.
+    Forgotten { position: Position },
+    /// The server accepted the write but is no longer the primary. A retry at the new primary
+    /// determines the outcome.
+    Moved { configuration: Option<Configuration> },
+    /// The keys that were written or deleted up to op `ends`. More changes follow if `ends` is
+    /// below the position's op.
+    Changes { position: Position, ends: Op, records: Vec<Record>, deleted: Vec<Key> },
 }
 
 impl Answer {

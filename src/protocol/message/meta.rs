@@ -116,7 +116,7 @@ pub enum ClusterAnswer {
     Moving {
         left: u16,
     },
-    Fate(Fate),
+    Fate(WriteStatus),
     Noted,
     /// This process of the metaserver answers. Each has another number.
     Runs {
@@ -129,16 +129,16 @@ pub enum ClusterAnswer {
     Settings(Box<SettingsReport>),
 }
 
-/// What became of a write that only its primary had when it was answered.
+/// The replication status of a write that was acknowledged by the primary only.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub enum Fate {
-    /// Every copy has it.
+pub enum WriteStatus {
+    /// Every replica has the write.
     Kept,
-    /// Only its primary has it for sure, and is up.
+    /// The primary is up and has the write, but replication is not confirmed yet.
     Pending,
-    /// Its primary failed before another copy had it.
+    /// The primary failed before the write was replicated.
     Lost,
-    /// It is too long ago.
+    /// The write is too old for its status to be known.
     Unknown,
 }
 

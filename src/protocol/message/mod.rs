@@ -50,9 +50,11 @@ pub use hello::{
     FEATURE_STRICT_UPDATES, FEATURE_TRANSACTIONS, FEATURE_WATCHES, Hello, HelloAck, Purpose,
 };
 pub use keys::{EARLY_BY_RULE, KeyRules, LostWrites, OnPending};
+#[doc(hidden)]
+pub use meta::WriteStatus as Fate;
 pub use meta::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, CredentialFacts, CredentialsReport, Ending,
-    Fate, Lifetimes, Next, OwnSpace, SetLoss, Shortage, StopPhase, StopReport, StopState,
+    Lifetimes, Next, OwnSpace, SetLoss, Shortage, StopPhase, StopReport, StopState, WriteStatus,
 };
 pub use metaservers::{MetaserverState, MetaserverStatus};
 pub use overview::{Overview, UnknownPart};
@@ -61,8 +63,10 @@ pub use released::{MetaAnswer, MetaRefusal, MetaRequest};
 pub use revocation::{CertificateId, CertificateIdError, Revocations, RevokedCertificate};
 pub use settings::{SettingsReport, SettingsRequest, SettingsStatus};
 pub use state_report::{ReplicaStateReport, StateReport, StoredSet};
+#[doc(hidden)]
+pub use update::Ttl as Lifetime;
 pub use update::{
-    Action, KeyUpdate, Lifetime, Only, Present, TRANSACTION, TRANSACTION_KEYS_MAX, UPDATE, Update,
+    Action, KeyUpdate, Only, Present, TRANSACTION, TRANSACTION_KEYS_MAX, Ttl, UPDATE, Update,
     Updated, WITH_LIFETIME, WITHOUT_VALUE, When, canonical_integer, lifetime_bytes, lifetime_of,
     transaction_in, transaction_of, transaction_operation,
 };

@@ -29,50 +29,60 @@ pub const TRANSACTION: u64 = 4;
 /// The most keys of a transaction.
 pub const TRANSACTION_KEYS_MAX: usize = 1_024;
 
-/// What a key becomes, and the condition for it.
+/// An atomic, conditional change to one key.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Update {
+    /// The precondition.
     pub only: Only,
+    /// The change to make if the precondition is met.
     pub action: Action,
 }
 
-/// What the key must be for an update to happen.
+/// The precondition of an [`Update`].
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Only {
+    /// No precondition.
     #[default]
     Always,
+    /// The key does not exist.
     Absent,
+    /// The key exists.
     Present,
+    /// The key has this value.
     Value(Value),
+    /// The key has this revision.
     Revision(Revision),
-    /// The key is absent, and was not created and deleted after this revision of its key set. The
-    /// condition also fails if the primary no longer knows that (rule 33).
+    /// The key does not exist, and has not existed since this revision of its key set. The
+    /// condition also fails if the primary no longer has enough history to check it.
     AbsentSince(Revision),
 }
 
-/// What an update does. The operand is a value that is given beside it.
+/// The change that an [`Update`] makes. The operand is a value that is passed along with the
+/// update.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Action {
-    /// Stores the operand.
-    Put(Lifetime),
+    /// Sets the value to the operand, with the given TTL.
+    Put(Ttl),
+    /// Deletes the key. The update is unmet if the key does not exist.
     Delete,
-    /// Puts the operand behind the value. The result is the new length.
+    /// Appends the operand to the value. Returns the new length.
     Append,
-    /// Writes the operand over the value from this byte on, with zeros before it where the value is
-    /// shorter. The result is the new length.
+    /// Overwrites the value with the operand, starting at this byte offset. A shorter value is
+    /// padded with zeros. Returns the new length.
     Overwrite(u32),
-    /// Sets a bit, counted from the highest one of the first byte. The result is the old bit.
+    /// Sets or clears the bit at this offset, where 0 is the most significant bit of the first
+    /// byte. Returns the previous bit.
     SetBit(u64, bool),
-    /// Changes when a key that is there expires. The result is 1.
-    Expire(Lifetime, When),
-    /// Changes nothing: the condition alone counts.
+    /// Changes the TTL of an existing key if the [`When`] condition is met. Returns 1.
+    Expire(Ttl, When),
+    /// Evaluates the condition without writing.
     Check,
-    /// Adds to an integer, like `Operation::Incr`, but rejects a leading zero or plus sign in the
-    /// stored value. The result is the sum.
+    /// Adds to an integer and returns the sum. Unlike [`Operation::Incr`], this rejects a stored
+    /// value with a leading zero or plus sign.
     Increment(i64),
-    /// Like `Check`. A transaction that changes nothing returns the records of these keys.
+    /// Like [`Action::Check`]. A read-only transaction also returns the records of these keys.
     Get,
 }
 
@@ -92,33 +102,35 @@ impl KeyUpdate {
     }
 }
 
-/// How long a value is there from now on.
+/// The TTL (time to live) that a write gives its key.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum Lifetime {
+pub enum Ttl {
+    /// The key does not expire. This is the default.
     #[default]
     Endless,
-    /// As long as the value before it.
+    /// The key keeps its current TTL, if it has one.
     Unchanged,
-    /// For so many milliseconds by the primary's clock; with 0 the key is deleted.
+    /// The key expires after this many milliseconds on the primary's clock. Zero deletes the key.
     Milliseconds(u64),
 }
 
-/// A condition on when the key expires now.
+/// A condition on a key's current TTL, for [`Action::Expire`].
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum When {
+    /// No condition.
     #[default]
     Always,
-    /// It never expires.
+    /// The key has no TTL.
     Endless,
-    /// It expires at some time.
+    /// The key has a TTL.
     Expiring,
-    /// It expires before the new time.
+    /// The key has a TTL, and the new expiry time is later.
     Later,
-    /// It expires after the new time, or never.
+    /// The new expiry time is earlier, or the key has no TTL.
     Sooner,
-    /// It expires after the new time.
+    /// The key has a TTL, and the new expiry time is earlier.
     ExpiringSooner,
 }
 
@@ -145,14 +157,15 @@ pub enum Updated {
 }
 
 impl Update {
-    /// The operation that carries this update of `key`.
+    /// Encodes this update of `key` as an [`Operation`], for internal use. Applications call
+    /// `Session::update` or `Pipeline::submit_update`.
     #[must_use]
     pub fn operation(&self, key: Key, operand: Value) -> Operation {
         let encoded = postcard::to_allocvec(self).expect("an update has an encoding");
         Operation::Cas { key, expect: Expect::Value(encoded.into()), value: Some(operand) }
     }
 
-    /// The update that a request carries; none if it is malformed, or carries none.
+    /// Decodes the update in a request. Returns `None` if there is no valid update.
     #[must_use]
     pub fn of(request: &Request) -> Option<Update> {
         match (&request.operation, request.expiry_ms) {
@@ -164,7 +177,7 @@ impl Update {
         }
     }
 
-    /// What comes of this update at `now`, where values have at most `bytes_max` bytes.
+    /// Evaluates the update at time `now`, with values limited to `bytes_max` bytes.
     #[must_use]
     pub fn apply(
         &self,
@@ -180,7 +193,7 @@ impl Update {
         let known = found.and_then(|it| it.expiry);
         // A change of a part of the value leaves its lifetime as it is.
         let put = |value: Vec<u8>, result: i64| {
-            let change = Lifetime::Unchanged.store(Bytes::from(value), known, now);
+            let change = Ttl::Unchanged.store(Bytes::from(value), known, now);
             Updated::Changed(change, Written::Counter(result))
         };
         match self.action {
@@ -306,19 +319,19 @@ impl Only {
     }
 }
 
-impl Lifetime {
+impl Ttl {
     /// When a value expires that had the expiry `known` before.
     fn end(self, known: Option<Expiry>, now: Expiry) -> Option<Expiry> {
         match self {
-            Lifetime::Endless => None,
-            Lifetime::Unchanged => known,
-            Lifetime::Milliseconds(left) => Some(Expiry(now.0.saturating_add(left))),
+            Ttl::Endless => None,
+            Ttl::Unchanged => known,
+            Ttl::Milliseconds(left) => Some(Expiry(now.0.saturating_add(left))),
         }
     }
 
     fn store(self, value: Value, known: Option<Expiry>, now: Expiry) -> Change {
         match self.end(known, now) {
-            _ if self == Lifetime::Milliseconds(0) => Change::Delete,
+            _ if self == Ttl::Milliseconds(0) => Change::Delete,
             Some(expiry) => Change::Expiring(value, expiry),
             None => Change::Put(value),
         }
@@ -417,7 +430,7 @@ mod tests {
 
     #[test]
     fn a_lifetime_changes_where_its_condition_holds() {
-        let two_seconds = Lifetime::Milliseconds(2_000);
+        let two_seconds = Ttl::Milliseconds(2_000);
         let outcomes =
             |when, known| update(Action::Expire(two_seconds, when), Some(("a", known)), "");
         let set = stored("a", Some(3_000), 1);
@@ -435,7 +448,7 @@ mod tests {
             }
         }
         let gone = Updated::Changed(Change::Delete, Written::Counter(1));
-        let at_once = Action::Expire(Lifetime::Milliseconds(0), When::Always);
+        let at_once = Action::Expire(Ttl::Milliseconds(0), When::Always);
         assert_eq!(update(at_once.clone(), Some(("a", None)), ""), gone);
         assert_eq!(update(at_once, None, ""), Updated::Unmet);
     }

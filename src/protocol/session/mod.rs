@@ -139,44 +139,45 @@ pub enum Outcome {
     Unknown(Unknown),
 }
 
-/// Why an operation was surely not done.
+/// The reason that an operation failed with no effect.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum NotDone {
-    /// The server's word, final.
+    /// The server refused the request, and the client does not retry this kind of refusal.
     Refused(Refusal),
-    /// Its deadline passed; what it was waiting for, and its last refusal.
+    /// The operation timed out. `refusal` is the last temporary error, if there was one.
     Deadline { waiting: Waiting, refusal: Option<Refusal> },
-    /// This session has too many operations in flight.
+    /// The session has reached its limit of operations in flight.
     TooMany { outstanding_max: usize },
-    /// A read got an answer that does not fit its question: the server misbehaves.
+    /// A read received an unexpected type of response, which indicates a server bug.
     Misfit,
 }
 
-/// What an operation was waiting for.
+/// The stage that an operation had reached when it timed out.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub enum Waiting {
-    /// A view that names a primary for its key set.
+    /// Looking for the key set's primary.
     Primary,
-    /// A connection to the primary.
+    /// Connecting to the primary.
     Link,
-    /// The primary's answer.
+    /// Waiting for the primary's response.
     Answer,
-    /// Its next attempt, after a refusal.
+    /// Backing off after a temporary error.
     Turn,
 }
 
-/// Why it is not known whether a write was done.
+/// The reason that the outcome of a write is unknown.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum Unknown {
-    /// Its deadline passed with an attempt unanswered; what it was waiting for at the end.
+    /// The write timed out, and at least one attempt got no response.
     Deadline { waiting: Waiting },
-    /// The servers keep no record any more by which to recognise it.
+    /// The servers no longer have the record needed to deduplicate a retry.
     Forgotten,
-    /// A later attempt was refused for good, an earlier one was never answered.
+    /// An attempt got no response, and a retry was refused.
     Refused(Refusal),
-    /// A later attempt wrote nothing (here is its answer), an earlier one was never answered.
+    /// A retry wrote nothing and returned this response, but an earlier attempt got no response and
+    /// may still be applied.
     Earlier(Answer),
-    /// The answer does not fit the question: the server misbehaves.
+    /// The write received an unexpected type of response, which indicates a server bug.
     Misfit,
 }
 

@@ -68,19 +68,20 @@ pub(super) struct PartialTransaction {
     pub(super) key: Key,
 }
 
-/// Why a watch could not continue, and lists the existing keys again.
+/// The reason that a watch could not resume and lists the existing keys again.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum RestartReason {
-    /// The servers no longer have all changes since the position.
+    /// The servers' watch history no longer reaches back to the position.
     HistoryLost,
     /// The position is from another cluster.
     OtherCluster,
-    /// The position is from a watch that did not cover all keys of this one.
+    /// The position is from a watch that did not cover all keys of the new watch.
     OtherScope,
 }
 
-/// What a watch has delivered. Its text can be stored to resume the watch later.
+/// The progress of a watch. Save it with `to_string` and restore it with `parse` to resume the
+/// watch later.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct WatchPosition {
     /// None in a position of format 1.
@@ -92,19 +93,21 @@ pub struct WatchPosition {
 }
 
 impl WatchPosition {
-    /// A position of format 1, which names neither its cluster nor its scope.
+    /// Creates a position in the legacy format, which records neither the cluster nor the watched
+    /// keys.
     #[must_use]
     pub fn of_key_sets(sets: BTreeMap<KeySet, Position>) -> WatchPosition {
         WatchPosition { sets, ..WatchPosition::default() }
     }
 
-    /// How far the changes of each key set were delivered; empty before the watch has started.
+    /// Returns the delivered position of each key set. The map is empty until the watch has
+    /// started.
     #[must_use]
     pub fn key_sets(&self) -> &BTreeMap<KeySet, Position> {
         &self.sets
     }
 
-    /// Whether a watch at this position has delivered every change up to `other`.
+    /// Returns true if a watch at this position has delivered every change up to `other`.
     #[must_use]
     pub fn is_past(&self, other: &WatchPosition) -> bool {
         let is_past = |set: &KeySet, it: &Position| {
