@@ -1,7 +1,7 @@
 //! Archives: going back to any moment.
 //!
 //! Goal: what is restored is what every key set was at that moment, also if a server died then and
-//! while a backup was being taken. A moment that the archive does not know is refused.
+//! while a backup was being taken. A moment that the archive does not cover is refused.
 //! Method: writers count upwards in two keys of one key set, always the first before the second,
 //! and note when. States of random moments are restored and compared with that.
 
@@ -132,7 +132,7 @@ fn any_moment_can_be_restored() {
     let first = archiving(&made, folder);
     until_backups(&made, folder, 1);
     let refused = run(&made, &["admin", "archive", folder]).expect_err("it is in use");
-    assert!(refused.contains("another process writes this archive"), "{refused}");
+    assert!(refused.contains("another process is writing to this archive"), "{refused}");
     let victim = busiest(&until_whole(&client_here));
     end(first);
     // The next process goes on where this one was.
@@ -163,7 +163,7 @@ fn any_moment_can_be_restored() {
     }
     check(&other, &archive, to, &written);
     let early = run(&other, &["admin", "restore", folder, "--over", "--at", "2001-01-01"]);
-    assert!(early.is_err_and(|it| it.contains("the archive does not know 2001-01-01")));
+    assert!(early.is_err_and(|it| it.contains("the archive does not cover 2001-01-01")));
 }
 
 /// A cluster of one server, for tests that need no failover.
@@ -299,7 +299,7 @@ fn an_incomplete_stop_and_a_gap_are_reported() {
     let ranges = run(&made, &["admin", "verify-backup", text(&archive)]).expect("intact");
     let last = ranges[0]["to"].as_str().expect("a time");
     assert_eq!(code, Some(3), "{log}");
-    assert!(log.contains(&format!("the last restorable moment is {last}")), "{log}");
+    assert!(log.contains(&format!("the last recovery point is {last}")), "{log}");
 
     // A restarted server has no history of the changes before its restart.
     made.cluster.start_server(ServerId(1)).expect("the binary starts");

@@ -153,7 +153,7 @@ fn a_damaged_or_unfinished_backup_is_refused() {
     done(&made, &["admin", "verify-backup", text(&folder)]);
     std::fs::rename(folder.join("manifest.json"), folder.join("other")).expect("it is there");
     let (code, _, errors) = run(&made, &["admin", "verify-backup", text(&folder)]);
-    assert!(code == 5 && errors.contains("no finished backup"), "{code}: {errors}");
+    assert!(code == 5 && errors.contains("not a complete backup"), "{code}: {errors}");
 }
 
 /// Takes backups of one key set while threads repeat `write(session, thread, round)`. After each

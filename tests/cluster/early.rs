@@ -79,7 +79,7 @@ fn a_prefix_has_its_own_rule_and_status_counts_what_is_lost() {
         let fate = block_on(session.fate("cache/a", lost));
         let status = made.cluster.client(CLIENT).arg("status").output().expect("it runs");
         let status = String::from_utf8_lossy(&status.stdout);
-        let is_told = status.contains("early writes lost: at least 1,");
+        let is_told = status.contains("at least 1 acknowledged write lost");
         if is_told { Ok(()) } else { Err(format!("{fate:?}: {status}")) }
     });
 }

@@ -269,7 +269,10 @@ fn without_any_space_healthy_key_sets_serve_and_recoveries_wait() {
         assert_eq!(json["metaserver"]["waits_for_room"], true, "{json}");
         assert_eq!(json["metaserver"]["directory"], state, "{json}");
         let table = String::from_utf8_lossy(&table.stdout);
-        assert!(table.contains("its disk is FULL") && table.contains("/state/meta"), "{table}");
+        assert!(
+            table.contains("metaserver: disk is FULL") && table.contains("/state/meta"),
+            "{table}"
+        );
         assert_eq!(fence.status.code(), Some(5), "{}", String::from_utf8_lossy(&fence.stderr));
         let announced = status.sets.iter().filter_map(|it| Some(it.configuration.as_ref()?.epoch));
         assert!(announced.eq(durable_epochs), "a decision was announced that is not durable");

@@ -54,7 +54,7 @@ fn a_server_joins_with_its_certificate_and_is_removed_by_command() {
         ("servers forbid 4 --dry-run", "key set "),
         ("servers forbid 4", "server 4 is forbidden"),
         ("servers allow 4 -o json", "\"allowed\":4"),
-        ("drain 4", "holds no key set"),
+        ("drain 4", "is drained"),
         ("remove 4", "server 4 is removed"),
     ] {
         until_progress(&load, 100);

@@ -261,7 +261,7 @@ fn commands_take_several_keys() {
     assert_eq!(run(&["get", "b", "a/1"]), told(0, "a/1\tvalue a/1|b\tvalue b"));
     assert_eq!(run(&["get", "b", "c"]), told(1, "b\tvalue b"));
     assert_eq!(run(&["count"]), told(0, "3"));
-    assert_eq!(run(&["ttl", "b"]), told(0, "for ever"));
+    assert_eq!(run(&["ttl", "b"]), told(0, "no TTL"));
     assert_eq!(run(&["put", "brief", "x", "--ttl", "1h"]).0, 0);
     let (code, left) = run(&["ttl", "brief"]);
     assert!(code == 0 && left.starts_with("59m 59s"), "{left}");
@@ -271,6 +271,6 @@ fn commands_take_several_keys() {
     assert_eq!(run(&["count", "a/"]), told(0, "2"));
     assert_eq!(run(&["delete", "--prefix", "a/", "--dry-run"]), told(0, "a/1|a/2"));
     assert_eq!(run(&["delete", "--prefix", "a/"]), told(0, "2 keys deleted"));
-    assert_eq!(run(&["delete", "b", "c"]), told(1, "1 keys deleted"));
+    assert_eq!(run(&["delete", "b", "c"]), told(1, "1 key deleted"));
     assert_eq!(run(&["count"]), told(0, "0"));
 }

@@ -63,12 +63,12 @@ fn an_administrator_can_replace_a_dead_server_at_once() {
     made.cluster.kill(Role::Server(victim)).expect("a running server");
     wait::until("a status that shows what is missing", WHOLE, || {
         let text = String::from_utf8_lossy(&run(&made, &["status"]).stdout).into_owned();
-        let said = text.contains("not back in 19h") && text.contains("admin replace");
+        let said = text.contains("does not return within 19h") && text.contains("admin replace");
         if said { Ok(()) } else { Err(text) }
     });
     let replaced = run(&made, &["admin", "replace", &number]);
     assert!(replaced.status.success(), "{replaced:?}");
-    assert!(replaced.stdout.starts_with(b"other servers make the copies"), "{replaced:?}");
+    assert!(replaced.stdout.starts_with(b"rebuilding the replicas"), "{replaced:?}");
     until_replaced(&client, victim);
 }
 
@@ -91,7 +91,7 @@ fn commands_explain_that_no_server_can_replace_a_dead_one() {
     let restart = run(&made, &["--timeout", "2s", "admin", "restart", "--rolling"]);
     let said = String::from_utf8_lossy(&restart.stderr);
     assert_eq!(restart.status.code(), Some(3), "{said}");
-    for part in ["skipping server 2", "waiting up to", "server 2: 16 key sets without its copy"] {
+    for part in ["skipping server 2", "waiting up to", "server 2: 16 replicas missing"] {
         assert!(said.contains(part), "{part} in {said}");
     }
 }

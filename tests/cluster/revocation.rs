@@ -225,9 +225,9 @@ fn mistakes_are_refused_and_revoke_nothing() {
         (&[&file(&made, "ca")], 2, "retire-ca"),
         (&["--id", &id(&made, "ca")], 2, "retire-ca"),
         (&[&file(&foreign, "server-1")], 2, "belongs to the cluster 'other'"),
-        (&[&two], 2, "holds 2 certificates"),
+        (&[&two], 2, "contains 2 process or client"),
         (&["--id", &fingerprint], 2, &correction),
-        (&[config], 2, "holds no certificate"),
+        (&[config], 2, "contains no certificate"),
         (&[&file(&made, "missing")], 2, "cannot read"),
         (&["--id", "abc"], 2, "64 hexadecimal digits"),
     ] {

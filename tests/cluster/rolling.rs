@@ -149,7 +149,7 @@ fn a_server_whose_next_program_does_not_run_goes_on() {
     let refused = restart(&made, &["1"]);
     let words = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert_eq!(refused.status.code(), Some(3), "{words}");
-    assert!(words.contains("server 1 goes on as it is"), "{words}");
+    assert!(words.contains("server 1 did not restart"), "{words}");
     assert_eq!(incarnation(&client, ServerId(1)), before);
     let refused = restart(&made, &["7"]);
     assert_eq!(refused.status.code(), Some(5), "there is no such server: {refused:?}");

@@ -71,7 +71,7 @@ fn commands_are_typed_and_completed() {
     type_bytes(b"put broken \xff", "not valid UTF-8");
     type_bytes(b"", "press Enter");
     type_bytes(b"put broken rest\r", "> ");
-    type_bytes(b"get broken\r", "no key \"broken\"");
+    type_bytes(b"get broken\r", "key \"broken\" not found");
     let mut type_in = |line: &str, answer: &str| type_bytes(line.as_bytes(), answer);
     type_in("put greeting 'hello you'\r", "stored, revision");
     type_in("get gree\t", "get greeting ");
@@ -81,7 +81,7 @@ fn commands_are_typed_and_completed() {
     // A terminal brackets a paste, and the shell receives its lines as one input.
     type_in("\x1b[200~delete draft\rget final\x1b[201~\r", "deleted");
     type_in("", "\n2\r\n(");
-    type_in("get draft\r", "no key \"draft\"");
+    type_in("get draft\r", "key \"draft\" not found");
     type_in("delete draft; get final\r", "one command per line");
     type_in("delete final --config other.toml\r", "one cluster");
     type_in("put poem 'one\r", "a quote is open");

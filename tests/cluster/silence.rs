@@ -18,7 +18,7 @@ fn a_command_without_a_cluster_names_the_addresses_that_it_asked() {
     let said = String::from_utf8(output.stderr).expect("text");
     let lines: Vec<&str> = said.lines().collect();
     let [first, given_up, ..] = lines[..] else { panic!("{said}") };
-    assert!(first.starts_with("tandem: no process answers yet at "), "{said}");
+    assert!(first.starts_with("tandem: no response yet from "), "{said}");
     let servers = config.servers().iter().flat_map(|it| it.advertise.first());
     for address in servers.chain([&config.meta().client_advertise]) {
         assert!(first.contains(&address.to_string()), "{address}: {said}");

@@ -162,8 +162,8 @@ fn a_cluster_that_would_lose_its_data_is_not_stopped_without_consent() {
     let words = |bytes| String::from_utf8_lossy(bytes).into_owned();
     let (said, progress) = (words(&stopped.stdout), words(&stopped.stderr));
     assert_eq!(stopped.status.code(), Some(0), "{said} {progress}");
-    assert_eq!(said, "all is down: 3 servers and the metaserver\n");
-    assert!(progress.contains("3 of 3 servers have ended; the metaserver ends"), "{progress}");
+    assert_eq!(said, "cluster stopped: 3 servers and the metaserver\n");
+    assert!(progress.contains("3 of 3 servers exited; stopping the metaserver"), "{progress}");
     assert_eq!(made.cluster.processes().expect("a list"), [], "a process is left");
 }
 

@@ -43,13 +43,13 @@ try {
   };
   await page.setViewport({ width: 1000, height: 700 });
   await page.goto(url, { waitUntil: "domcontentloaded" });
-  await shows("All 64 key sets served, with all copies");
-  await shows("None so far.");
+  await shows("64 key sets available and fully replicated");
+  await shows("None.");
 
   server.kill("SIGKILL");
   await once(server, "exit");
   await shows("server 1 failed");
-  await shows("with a copy missing");
+  await shows("All key sets available;");
   const steps = () => page.$$eval(".recovery:first-child .steps > div", (all) => all.map((it) => it.className));
   await page.waitForSelector(".recovery .steps > div:nth-child(2).now", { timeout: 30000 });
   assert.deepEqual(await steps(), ["done", "now", "", ""]);
@@ -64,11 +64,11 @@ try {
   const width = await page.evaluate(() => document.documentElement.scrollWidth);
   assert.ok(width <= 390, `it is ${width} pixels wide on a phone of 390`);
   await page.tap("#sets button:nth-child(5)");
-  await shows("Key set 4: served; primary on server");
+  await shows("Key set 4: available; primary on server");
 
   server = start();
   await page.waitForSelector(".recovery .steps > div:nth-child(4).done", { timeout: 30000 });
-  await shows("All 64 key sets served, with all copies");
+  await shows("64 key sets available and fully replicated");
   assert.deepEqual(await steps(), ["done", "done", "done", "done"]);
   assert.deepEqual(complaints, [], "the console is empty");
   console.log("the page followed the four steps, and its console stayed empty");
@@ -77,7 +77,7 @@ try {
   process.kill(Number(metaserver), "SIGSTOP");
   await shows("The metaserver does not answer");
   process.kill(Number(metaserver), "SIGCONT");
-  await shows("All 64 key sets served, with all copies");
+  await shows("64 key sets available and fully replicated");
   process.kill(Number(metaserver), "SIGKILL");
   await shows("The metaserver does not answer");
 } finally {

@@ -19,6 +19,7 @@ use crate::net::https;
 use crate::process::log_in;
 use crate::protocol::types::ServerId;
 use crate::roles::Exit;
+use crate::roles::client::report::counted;
 
 /// How long the metaserver has for its answers.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -69,7 +70,7 @@ pub(super) fn run(
     let is_empty = fs::read_dir(folder).map(|mut it| it.next().is_none());
     if !is_empty.map_err(|error| unwritable(folder, &error))? {
         return Err(Failure::usage(format!(
-            "{} is not empty: name a new folder",
+            "{} is not empty; specify a new or empty directory",
             folder.display()
         )));
     }
@@ -112,12 +113,15 @@ pub(super) fn run(
         }
         Format::People => {
             let folder = folder.display();
-            let mut words =
-                format!("{} files are in {folder}: {}\n", written.len(), written.join(", "));
+            let mut words = format!(
+                "wrote {} to {folder}: {}\n",
+                counted(written.len(), "file"),
+                written.join(", ")
+            );
             if !missing.is_empty() {
-                let _ = write!(words, "not there are:\n{missing}");
+                let _ = write!(words, "could not collect:\n{missing}");
             }
-            words + "logs of services are elsewhere: journalctl -u 'tandem-*'\n"
+            words + "systemd logs are not included; collect them with: journalctl -u 'tandem-*'\n"
         }
     };
     Ok(print_alone(told.as_bytes()))
@@ -147,8 +151,11 @@ fn overview(config: &ClusterConfig, request: &ClientRequest) -> Result<(String, 
 /// Where each process serves its metrics, with the name of its part.
 fn metrics(config: &ClusterConfig) -> Vec<(String, Result<String, String>)> {
     let url = |id: ServerId| {
-        let listen = config.metrics_listen().ok_or("cluster.toml has no section [metrics]")?;
-        let port = listen.port().checked_add(id.0).ok_or("there is no such port")?;
+        let listen = config.metrics_listen().ok_or("cluster.toml has no [metrics] section")?;
+        let port = listen
+            .port()
+            .checked_add(id.0)
+            .ok_or("the metrics port plus the server ID exceeds 65535")?;
         let scheme = if config.metrics_credentials().is_some() { "https" } else { "http" };
         Ok(format!("{scheme}://{}/metrics", listen.at(port)))
     };

@@ -27,13 +27,13 @@ impl Certificates {
             let (own, authority) = self.days(facts);
             groups.entry((own, authority, facts.authorities)).or_default().push(name);
         }
-        let mut text = "\ncertificate  authority  trusts  of\n".to_owned();
+        let mut text = "\ncertificate  CA         trusted CAs  used by\n".to_owned();
         for ((own, authority, authorities), names) in groups {
             let authority_days = authority.map_or("-".to_owned(), in_days);
             let (own_days, names) = (in_days(own), names.join(" "));
             let trusts = if authorities == 0 { "-".to_owned() } else { authorities.to_string() };
             // Writing to a string does not fail.
-            let _ = write!(text, "{own_days:<11}  {authority_days:<9}  {trusts:<6}  {names}");
+            let _ = write!(text, "{own_days:<11}  {authority_days:<9}  {trusts:<11}  {names}");
             if let Some(warning) = warning(own, authority) {
                 let _ = write!(text, ": {warning}");
             }
@@ -77,7 +77,7 @@ fn in_days(days: i64) -> String {
         0 => "0 days".to_owned(),
         1 => "1 day".to_owned(),
         2.. => format!("{days} days"),
-        ..0 => "ENDED".to_owned(),
+        ..0 => "EXPIRED".to_owned(),
     }
 }
 
@@ -86,8 +86,8 @@ fn warning(own: i64, authority: Option<i64>) -> Option<&'static str> {
     let soon = |days: i64| days < CredentialFacts::DAYS_LEFT_MIN;
     match (soon(own), authority.is_some_and(soon)) {
         // A certificate does not outlive its authority.
-        (_, true) => Some("REPLACE the authority, as certs/README.md says"),
-        (true, false) => Some("RENEW with `tools/certs issue ... --force`; no restart is needed"),
+        (_, true) => Some("REPLACE the CA, starting with `tandem-certs add-ca`"),
+        (true, false) => Some("RENEW with `tandem-certs issue ... --force`; no restart is needed"),
         (false, false) => None,
     }
 }
@@ -122,7 +122,10 @@ mod tests {
     fn processes_with_the_same_days_left_share_a_line() {
         let table = certificates(364, Some(3_000)).table();
         assert_eq!(table.lines().count(), 3, "{table}");
-        assert!(table.contains("364 days     3000 days  1       metaserver s1 s2\n"), "{table}");
+        assert!(
+            table.contains("364 days     3000 days  1            metaserver s1 s2\n"),
+            "{table}"
+        );
     }
 
     #[test]
@@ -143,7 +146,7 @@ mod tests {
             assert_eq!(json["warning"].is_string(), warned.is_some(), "{json}");
             assert_eq!(table.contains(": RE"), warned.is_some(), "{table}");
             assert!(table.contains(warned.unwrap_or_default()), "{table}");
-            assert_eq!(table.contains("ENDED"), days < 0, "{table}");
+            assert_eq!(table.contains("EXPIRED"), days < 0, "{table}");
         }
         assert_eq!(certificates(9, None).server(ServerId(3)), None);
         assert_eq!(certificates(9, None).metaserver()["ends"], "2028-01-14T08:00:00Z");

@@ -72,7 +72,7 @@ async fn next(watch: &mut Watch) -> Result<WatchEvent, Error> {
 fn explain(reason: RestartReason) -> &'static str {
     match reason {
         RestartReason::HistoryLost => {
-            "the servers no longer have all changes, or a key set was revived or restored"
+            "the change history is no longer available, or a key set was revived or restored"
         }
         RestartReason::OtherCluster => "its position is from another cluster",
         RestartReason::OtherScope => "its position is from a watch of other keys",
@@ -95,7 +95,7 @@ async fn print(
         let before = watch.position().clone();
         let event = next(watch).await?;
         if let Some(reason) = watch.restart_reason().filter(|_| event == WatchEvent::Restarted) {
-            say(format_args!("tandem: the watch restarts: {}", explain(reason)));
+            say(format_args!("tandem: restarting the watch: {}", explain(reason)));
         }
         write(context.format, &event).inspect_err(|_| *unprinted = Some(before))?;
     }

@@ -36,7 +36,9 @@ impl<'a> Connected<'a> {
         request.name = request.name.or_else(|| self.name.clone());
         if let Action::Lock(_) = request.action {
             // It ends with the exit code of its own command.
-            crate::roles::say("tandem: `lock` and `elect` are for the command line");
+            crate::roles::say(
+                "tandem: `lock` and `elect` are not available in the interactive shell",
+            );
             return Exit::Usage;
         }
         let name = name_for(self.config, &request);
@@ -67,8 +69,8 @@ impl<'a> Connected<'a> {
         match block_on(client.request(ClusterRequest::Status, PATIENCE)) {
             Ok(ClusterAnswer::Status(it)) => match status::health(&it) {
                 Exit::Done => None,
-                Exit::Incomplete => Some("copies are missing".to_owned()),
-                _ => Some("key sets are not served".to_owned()),
+                Exit::Incomplete => Some("under-replicated".to_owned()),
+                _ => Some("key sets unavailable".to_owned()),
             },
             _ => Some("no metaserver".to_owned()),
         }

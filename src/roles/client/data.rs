@@ -65,7 +65,7 @@ pub(super) fn get(context: &Context, key: Key, from: ReadFrom) -> Result<Exit, F
             }
             out.flush()?;
         }
-        (Format::People, None) => say(format_args!("tandem: no key {}", text::named(&key))),
+        (Format::People, None) => say(format_args!("tandem: key {} not found", text::named(&key))),
     }
     Ok(exit)
 }
@@ -74,12 +74,12 @@ pub(super) fn get(context: &Context, key: Key, from: ReadFrom) -> Result<Exit, F
 pub(super) fn lifetime(context: &Context, key: Key) -> Result<Exit, Failure> {
     let measure = block_on(context.session().measure(key.clone()))?;
     if measure.length.is_none() {
-        say(format_args!("tandem: no key {}", text::named(&key)));
+        say(format_args!("tandem: key {} not found", text::named(&key)));
         return Ok(Exit::NotFound);
     }
     let left = measure.expires_in;
     let json = || json!({ "expires_in_ms": left.map(|it| it.as_millis() as u64) });
-    let words = left.map_or("for ever".to_owned(), |it| format_duration(it).to_string());
+    let words = left.map_or("no TTL".to_owned(), |it| format_duration(it).to_string());
     context.tell(json, &words)?;
     Ok(Exit::Done)
 }
@@ -109,7 +109,7 @@ pub(super) fn put_leased(
 ) -> Result<Exit, Failure> {
     let Some(mut lease) = lease::find(context, name)? else { return Ok(Exit::NotFound) };
     if !block_on(lease.put(key, value))? {
-        let words = format!("the lease {} has ended", text::named(name));
+        let words = format!("lease {} has expired or was revoked", text::named(name));
         return Err(Failure { exit: Exit::NotFound, words });
     }
     context.tell(|| json!({ "stored": true }), "stored")?;
@@ -120,7 +120,7 @@ pub(super) fn delete(context: &Context, key: Key) -> Result<Exit, Failure> {
     let deleted = block_on(context.session().delete(key))?;
     let json =
         || json!({ "position": report::position(deleted.position), "existed": deleted.existed });
-    context.tell(json, if deleted.existed { "deleted" } else { "there was no such key" })?;
+    context.tell(json, if deleted.existed { "deleted" } else { "key not found" })?;
     Ok(if deleted.existed { Exit::Done } else { Exit::NotFound })
 }
 
@@ -146,7 +146,7 @@ pub(super) fn cas(
                     "revision": revision,
                 })
             };
-            context.tell(json, &format!("done, revision {revision}"))?;
+            context.tell(json, &format!("swapped, revision {revision}"))?;
             Ok(Exit::Done)
         }
         CasAnswer::Mismatch { position, found } => {
@@ -159,8 +159,8 @@ pub(super) fn cas(
                 })
             };
             let words = match &found {
-                Some(revision) => format!("not as expected, found revision {revision}"),
-                None => "not as expected, there is no such key".to_owned(),
+                Some(revision) => format!("compare failed: the current revision is {revision}"),
+                None => "compare failed: key not found".to_owned(),
             };
             context.tell(json, &words)?;
             Ok(Exit::NotFound)

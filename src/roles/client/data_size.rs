@@ -6,6 +6,7 @@ use super::status::bytes;
 use crate::protocol::message::Overview;
 use crate::protocol::space::DataSize;
 use crate::protocol::types::KeySet;
+use crate::roles::client::report::counted;
 
 /// The sum of the known sizes, and the number of key sets that it lacks. None if no size is known.
 fn total(overview: &Overview) -> Option<(DataSize, usize)> {
@@ -15,10 +16,14 @@ fn total(overview: &Overview) -> Option<(DataSize, usize)> {
 
 pub(super) fn line(overview: &Overview) -> String {
     let Some((size, unknown)) = total(overview) else { return String::new() };
-    let amount = format!("data: about {} keys, {}", size.keys, bytes(size.bytes));
+    let amount =
+        format!("data: about {keys}, {}", bytes(size.bytes), keys = counted(size.keys, "key"));
     match unknown {
         0 => format!("{amount}\n"),
-        _ => format!("{amount}, plus {unknown} key sets of unknown size\n"),
+        _ => format!(
+            "{amount}, plus {key_sets} of unknown size\n",
+            key_sets = counted(unknown, "key set")
+        ),
     }
 }
 
@@ -50,7 +55,7 @@ mod tests {
         overview.status.sets = vec![set.clone(), SetStatus { set: KeySet(1), ..set }];
         assert_eq!((line(&overview).as_str(), json(&overview)), ("", None));
         overview.sizes.push((KeySet(0), DataSize { keys: 3, bytes: 40 }));
-        assert_eq!(line(&overview), "data: about 3 keys, 40 B, plus 1 key sets of unknown size\n");
+        assert_eq!(line(&overview), "data: about 3 keys, 40 B, plus 1 key set of unknown size\n");
         assert_eq!(set_json(&overview, KeySet(1)), None);
         overview.sizes.push((KeySet(1), DataSize { keys: 4, bytes: 20_440 }));
         assert_eq!(line(&overview), "data: about 7 keys, 20 KiB\n");

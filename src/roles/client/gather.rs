@@ -57,7 +57,7 @@ async fn part_by_part(
             Ok(ClusterAnswer::Refused(it)) => (refusal(it).words, it != ClusterRefusal::DiskFull),
             Ok(answer) => match store(&mut overview, &request, answer) {
                 Some(()) => continue,
-                None => ("the metaserver's answer does not fit the request".to_owned(), true),
+                None => ("unexpected response from the metaserver".to_owned(), true),
             },
             Err(error) => (unanswered.insert(error).to_string(), true),
         };

@@ -37,11 +37,11 @@ pub(super) fn run(context: &Context, leasing: Leasing) -> Result<Exit, Failure> 
     match leasing {
         Leasing::Grant { name, lifetime } => {
             if block_on(session.grant_lease(name.clone(), lifetime))?.is_none() {
-                say(format_args!("tandem: there is a lease {} already", text::named(&name)));
+                say(format_args!("tandem: lease {} already exists", text::named(&name)));
                 return Ok(Exit::NotFound);
             }
             let json = || json!({ "lifetime_ms": lifetime.as_millis() as u64 });
-            context.tell(json, &format!("it ends after {}", format_duration(lifetime)))?;
+            context.tell(json, &format!("lease granted, TTL {}", format_duration(lifetime)))?;
             Ok(Exit::Done)
         }
         Leasing::KeepAlive { name, once } => {
@@ -81,7 +81,7 @@ pub(super) fn run(context: &Context, leasing: Leasing) -> Result<Exit, Failure> 
 pub(super) fn find(context: &Context, name: &Key) -> Result<Option<Lease>, Failure> {
     let lease = block_on(context.session().lease(name.clone()))?;
     if lease.is_none() {
-        say(format_args!("tandem: no lease {}", text::named(name)));
+        say(format_args!("tandem: lease {} not found", text::named(name)));
     }
     Ok(lease)
 }
@@ -97,6 +97,7 @@ fn keep(mut lease: Lease, once: bool, timeout: Duration) -> Result<Exit, Failure
             // A key set that does not answer must not delay the next renewal of the other keys.
             lease.set_timeout(timeout.min(lease.lifetime() / 2));
         }
+        let name = text::named(lease.name()).to_string();
         let mut turns = interval(period);
         turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -108,16 +109,20 @@ fn keep(mut lease: Lease, once: bool, timeout: Duration) -> Result<Exit, Failure
             let words = match lease.keep_alive().await {
                 Ok(true) if once => return Ok(Exit::Done),
                 Ok(true) => continue,
-                Ok(false) => "the lease has ended".to_owned(),
+                Ok(false) => format!("lease {name} has expired or was revoked"),
                 Err(error) if once => return Err(error.into()),
                 Err(error) if clock::now() < lease.expires_by() => {
-                    say(format_args!("tandem: the lease was not renewed completely: {error}"));
+                    say(format_args!(
+                        "tandem: could not renew all keys of lease {name}: {error}; retrying"
+                    ));
                     continue;
                 }
                 Err(error @ Error::NotDone { why: NotDone::Refused(_), .. }) => {
                     return Err(error.into());
                 }
-                Err(error) => format!("the lease has ended, because it was not renewed: {error}"),
+                Err(error) => {
+                    format!("lease {name} expired because it could not be renewed: {error}")
+                }
             };
             return Err(Failure { exit: Exit::NotFound, words });
         }

@@ -29,8 +29,8 @@ pub(super) fn words(losses: &[SetLoss]) -> String {
             // Writing to a string does not fail.
             let _ = writeln!(
                 text,
-                "key set {}: ACKNOWLEDGED WRITES ARE GONE, those above op {} up to op {} at least; \
-                 `admin accept-loss {}` says that you know",
+                "key set {}: ACKNOWLEDGED WRITES WERE LOST after op {}, through at least op {}; \
+                 to clear this warning, run `tandem admin accept-loss {}`",
                 loss.set.0, gone.after.0, gone.through.0, loss.set.0
             );
         }
@@ -43,7 +43,8 @@ pub(super) fn words(losses: &[SetLoss]) -> String {
         let held = sets(&|it| it.copies.iter().any(|(id, _)| *id == server));
         let _ = writeln!(
             text,
-            "server {} holds an old copy of lost {}: `admin recover --all --from {}` says how old",
+            "server {} has a stale replica of lost {}; to see its age, run `tandem admin recover \
+             --all --from {}`",
             server.0,
             sets_in_words(&held),
             server.0
@@ -53,8 +54,8 @@ pub(super) fn words(losses: &[SetLoss]) -> String {
     if !bare.is_empty() {
         let _ = writeln!(
             text,
-            "no running server holds a copy of lost {}: start the server that has one on its disk, \
-             or reopen them empty with `admin revive`",
+            "no running server has a replica of lost {}; start a server that has one on disk, or \
+             discard the data with `tandem admin revive`",
             sets_in_words(&bare)
         );
     }
@@ -70,7 +71,7 @@ pub(super) fn warn(context: &Context) {
         }
         Ok(ClusterAnswer::Refused(ClusterRefusal::Older)) => return,
         Ok(ClusterAnswer::Refused(refused)) => super::operate::refusal(refused).words,
-        Ok(_) => "the metaserver's answer does not fit the request".to_owned(),
+        Ok(_) => "unexpected response from the metaserver".to_owned(),
         Err(error) => error.to_string(),
     };
     say(format_args!("tandem: could not check for lost writes: {reason}"));
@@ -96,18 +97,18 @@ pub(super) fn json(loss: &SetLoss) -> Value {
 /// What the disk of a server holds of a lost set, for a person who has to choose.
 fn held(loss: &SetLoss, copy: &OldCopy) -> String {
     let mut words = format!(
-        "key set {}: held up to op {} of epoch {}",
+        "key set {}: the replica ends at op {} of epoch {}",
         loss.set.0, copy.end.op.0, copy.end.epoch.0
     );
     let written = copy.written.and_then(|it| OffsetDateTime::from_unix_timestamp(it).ok());
     if let Some(written) = written {
-        let _ = write!(words, ", last written to at {}", stamp(written));
+        let _ = write!(words, ", last modified {}", stamp(written));
     }
     let committed = loss.committed;
     if committed > copy.end.op {
         let _ = write!(words, "; acknowledged writes up to op {} are missing", committed.0);
     } else if committed == Op(0) {
-        words.push_str("; how many acknowledged writes are missing is not known");
+        words.push_str("; the number of missing acknowledged writes is unknown");
     }
     words
 }
@@ -141,7 +142,7 @@ pub(super) fn recover(
             }
             ReviveSets::One(set) => ClusterRefusal::NotLost(set),
             ReviveSets::AllLost => {
-                let words = format!("server {} holds no copy of a lost key set", from.0);
+                let words = format!("server {} has no replica of any lost key set", from.0);
                 return Err(Failure { exit: Exit::Refused, words });
             }
         };
@@ -168,8 +169,8 @@ pub(super) fn recover(
         return Ok(Exit::Done);
     }
     let words = format!(
-        "nothing was changed; with --accept-loss the key sets go on from what server {} holds, and \
-         any other copy of them is given up",
+        "nothing was changed; add --accept-loss to recover from the replicas on server {} and \
+         discard all other replicas of these key sets",
         from.0
     );
     Err(Failure { exit: Exit::Refused, words })
@@ -196,7 +197,8 @@ fn take_back(context: &Context, from: ServerId, sets: Vec<KeySet>) -> Result<(),
         let rest = until.since(clock::now());
         if rest == Span::ZERO {
             let words = format!(
-                "server {} has not answered for {} in time; `status` shows what became of it",
+                "timed out waiting for server {} to recover {}; check the outcome with `tandem \
+                 status`",
                 from.0,
                 sets_in_words(&left)
             );
@@ -218,7 +220,7 @@ pub(super) fn accept(context: &Context, sets: ReviveSets) -> Result<Exit, Failur
     }
     match context.format {
         Format::Json => report::print(&json!({ "accepted": true }))?,
-        Format::People => report::line("`status` does not name these losses any more")?,
+        Format::People => report::line("data loss accepted; `tandem status` no longer reports it")?,
     }
     Ok(Exit::Done)
 }

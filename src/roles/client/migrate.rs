@@ -13,6 +13,7 @@ use crate::etcd::{EtcdRows, News};
 use crate::process::StateDir;
 use crate::protocol::meta::durable::MetaRecord;
 use crate::roles::Exit;
+use crate::roles::client::report::counted;
 use crate::roles::meta::own_name;
 use crate::store::journal::Journal;
 use crate::store::rows::MetaStore;
@@ -31,11 +32,11 @@ pub(super) fn run(
     let folder = state.unwrap_or_else(|| config.meta().state.clone());
     if config.etcd().is_none() {
         let path = config.path().display();
-        return Err(Failure::usage(format!("{path} has no section [etcd]: add one")));
+        return Err(Failure::usage(format!("{path} has no [etcd] section; add one first")));
     }
     if to_etcd && !Journal::is_in(&folder) {
-        let words = format!("{} holds no metaserver's state", folder.display());
-        return Err(refused(format!("{words}: name its folder with --state")));
+        let words = format!("{} contains no metaserver state", folder.display());
+        return Err(refused(format!("{words}; specify the state directory with --state")));
     }
     let state = StateDir::lock(&folder).map_err(|error| refused(error.to_string()))?;
     let opened = Journal::open(state.path());
@@ -76,9 +77,10 @@ pub(super) fn run(
     let told = match format {
         Format::Json => format!("{}\n", json!({ "moved": count, "to": place })),
         Format::People => format!(
-            "{count} rows are in {place} now: write store = \"{place}\" into [meta] of {}, and \
-             start the metaserver\n",
-            config.path().display()
+            "migrated {rows} to {place}; set store = \"{place}\" in the [meta] section of {}, \
+             then start the metaserver\n",
+            config.path().display(),
+            rows = counted(count, "row")
         ),
     };
     Ok(print_alone(told.as_bytes()))
@@ -87,11 +89,11 @@ pub(super) fn run(
 /// Whether rows are to be written; false if they are there already.
 fn judge(from: &[MetaRecord], to: &[MetaRecord]) -> Result<bool, String> {
     match (from, to) {
-        ([], _) => Err("there is no state to move".to_owned()),
+        ([], _) => Err("there is no metaserver state to migrate".to_owned()),
         (_, []) => Ok(true),
         (from, to) if from == to => Ok(false),
-        _ => Err("there is another state already, which is not replaced: if you know that it is \
-                  the older one, remove it"
+        _ => Err("the destination already contains a different metaserver state, which was not \
+                  overwritten; if you are sure that it is obsolete, remove it and retry"
             .to_owned()),
     }
 }

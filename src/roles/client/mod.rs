@@ -419,7 +419,7 @@ fn run_with(
             let exit = failure.tell();
             let lost = matches!(exit, Exit::Unavailable | Exit::Unknown);
             if let Some(reason) = context.client.last_failure().filter(|_| lost) {
-                say(format_args!("tandem: the last connection that failed: {reason}"));
+                say(format_args!("tandem: last connection error: {reason}"));
             }
             exit
         }
@@ -583,9 +583,9 @@ fn perform(context: &Context, action: Action) -> Result<Exit, Failure> {
         Action::Revoke(command) => revoke::run(context, command),
         Action::Config(command) => settings::run(context, command),
         Action::VerifyBackup { folder } => backup::verify(&folder, context.format),
-        Action::DebugBundle { .. } | Action::MigrateMeta { .. } => {
-            Err(Failure::usage("this needs no cluster".to_owned()))
-        }
+        Action::DebugBundle { .. } | Action::MigrateMeta { .. } => Err(Failure::usage(
+            "internal error: this command does not use a cluster connection".to_owned(),
+        )),
     }
 }
 
@@ -603,7 +603,10 @@ fn read(input: Input) -> Result<Bytes, Failure> {
     let read = from.take(INPUT_BYTES_MAX + 1).read_to_end(&mut value);
     read.map_err(|error| unreadable(&name, &error))?;
     if value.len() as u64 > INPUT_BYTES_MAX {
-        let words = format!("{name} is longer than any value ({} MiB)", INPUT_BYTES_MAX >> 20);
+        let words = format!(
+            "the value in {name} is too large: the limit is at most {} MiB",
+            INPUT_BYTES_MAX >> 20
+        );
         return Err(Failure { exit: Exit::Refused, words });
     }
     Ok(value.into())

@@ -17,6 +17,7 @@ use crate::protocol::message::{
 use crate::protocol::time::Span;
 use crate::protocol::types::{KeySet, ServerId};
 use crate::roles::Exit;
+use crate::roles::client::report::counted;
 
 /// Between two questions how many key sets are left.
 const POLL: Duration = Duration::from_millis(200);
@@ -30,8 +31,9 @@ pub(super) fn drain(context: &Context, server: ServerId) -> Result<Exit, Failure
     match context.format {
         Format::Json => report::print(&json!({ "drained": server, "moved": moved }))?,
         Format::People => report::line(format_args!(
-            "server {server} holds no key set: {moved} moved; `admin undrain` gives it its share \
-             again"
+            "server {server} is drained: {key_sets} moved; to undo, run `tandem admin undrain \
+             {server}`",
+            key_sets = counted(moved, "key set")
         ))?,
     }
     Ok(Exit::Done)
@@ -43,7 +45,9 @@ pub(super) fn undrain(context: &Context, server: ServerId) -> Result<Exit, Failu
     match context.format {
         Format::Json => report::print(&json!({ "undrained": server }))?,
         Format::People => {
-            report::line(format_args!("server {server} gets its share of the key sets"))?;
+            report::line(format_args!(
+                "server {server} is no longer drained and will receive its share of the key sets"
+            ))?;
         }
     }
     Ok(Exit::Done)
@@ -57,9 +61,11 @@ pub(super) fn membership(
     let moved =
         finish(context, &ClusterRequest::Elastic(ElasticRequest::Membership(server, wish)))?;
     let (state, next) = match wish {
-        Membership::ByFile | Membership::Joined => ("allowed", "it gets its share while it runs"),
+        Membership::ByFile | Membership::Joined => {
+            ("allowed", "it receives its share of the key sets while it is running")
+        }
         Membership::Removed => ("removed", "stop it, and delete its section from cluster.toml"),
-        Membership::Forbidden => ("forbidden", "`admin servers allow` takes that back"),
+        Membership::Forbidden => ("forbidden", "to undo, run `tandem admin servers allow`"),
     };
     let words = format!("server {} is {state}; {next}", server.0);
     context.tell(|| json!({ state: server.0, "moved": moved }), &words)?;
@@ -75,7 +81,9 @@ pub(super) fn move_primary(
     let (set, server) = (set.0, server.0);
     match context.format {
         Format::Json => report::print(&json!({ "key_set": set, "primary": server }))?,
-        Format::People => report::line(format_args!("server {server} leads key set {set}"))?,
+        Format::People => {
+            report::line(format_args!("server {server} is now the primary of key set {set}"))?
+        }
     }
     Ok(Exit::Done)
 }
@@ -85,8 +93,9 @@ pub(super) fn set_copies(context: &Context, copies: u16) -> Result<Exit, Failure
     match context.format {
         Format::Json => report::print(&json!({ "replicas": copies, "changed": changed }))?,
         Format::People => report::line(format_args!(
-            "every key set has {copies} copies: {changed} changed; write `replicas = {copies}` \
-             into cluster.toml as well"
+            "every key set now has {replicas} ({changed} changed); also set `replicas = {copies}` \
+             in cluster.toml",
+            replicas = counted(copies, "replica")
         ))?,
     }
     Ok(Exit::Done)
@@ -96,9 +105,10 @@ pub(super) fn rebalance(context: &Context) -> Result<Exit, Failure> {
     let moved = finish(context, &ClusterRequest::Elastic(ElasticRequest::Rebalance))?;
     match context.format {
         Format::Json => report::print(&json!({ "moved": moved }))?,
-        Format::People => {
-            report::line(format_args!("the servers are even: {moved} key sets moved"))?
-        }
+        Format::People => report::line(format_args!(
+            "the cluster is balanced: {key_sets} moved",
+            key_sets = counted(moved, "key set")
+        ))?,
     }
     Ok(Exit::Done)
 }
@@ -107,7 +117,9 @@ pub(super) fn cancel(context: &Context) -> Result<Exit, Failure> {
     block_on(ask(context, ClusterRequest::Elastic(ElasticRequest::Cancel), context.timeout))?;
     match context.format {
         Format::Json => report::print(&json!({ "cancelled": true }))?,
-        Format::People => report::line(format_args!("cancelled; moves under way are finished"))?,
+        Format::People => report::line(format_args!(
+            "rebalance cancelled; moves already in progress will finish"
+        ))?,
     }
     Ok(Exit::Done)
 }
@@ -132,7 +144,11 @@ pub(super) fn plan(context: &Context, command: MoveCommand) -> Result<Exit, Fail
         report::line(format_args!("key set {}: servers {:?} -> {:?}", set.0, ids(from), ids(to)))?;
     }
     let count = moves.len();
-    report::line(format_args!("dry run: {count} key sets would change, with {copies} new copies"))?;
+    report::line(format_args!(
+        "dry run: would change {key_sets} and create {new_replicas}",
+        key_sets = counted(count, "key set"),
+        new_replicas = counted(copies, "new replica")
+    ))?;
     Ok(Exit::Done)
 }
 
@@ -153,8 +169,9 @@ fn finish(context: &Context, wish: &ClusterRequest) -> Result<u16, Failure> {
         if time.is_zero() {
             progress.finish_and_clear();
             let words = format!(
-                "{left} of {all} key sets are left when the time is up; the cluster goes on, and \
-                 `status` shows what is in the way"
+                "timed out with {left} of {key_sets} remaining; the operation continues in the \
+                 background, and `tandem status` shows its progress",
+                key_sets = counted(all, "key set")
             );
             return Err(Failure { exit: Exit::Unavailable, words });
         }

@@ -16,6 +16,7 @@ use crate::protocol::time::Span;
 use crate::protocol::types::{KeySet, Member};
 use crate::protocol::view::SetState;
 use crate::roles::Exit;
+use crate::roles::client::report::counted;
 use crate::roles::safety::ETCD_REMEDY;
 
 /// Between two looks at the status.
@@ -45,87 +46,101 @@ pub(super) fn accepted(answer: Result<ClusterAnswer, AskError>) -> Result<Cluste
 }
 
 pub(super) fn refusal(refusal: ClusterRefusal) -> Failure {
-    let words = format!("the metaserver refuses: {}", refused(refusal));
+    let words = format!("the metaserver refused the request: {}", refused(refusal));
     Failure { exit: Exit::Refused, words }
 }
 
 fn refused(refusal: ClusterRefusal) -> String {
     match refusal {
         ClusterRefusal::NotAdministrator => {
-            "only an administrator may do this; use --as with an admin's name".to_owned()
+            "permission denied: only an administrator may run this command; use --as with the \
+             name of an [[admin]]"
+                .to_owned()
         }
         ClusterRefusal::NotLost(set) => {
-            format!("key set {set} is not lost; there is nothing to revive")
+            format!("key set {set} is not lost, so there is nothing to revive or recover")
         }
         ClusterRefusal::NoServers => {
-            "no server is registered that could hold it; start one first".to_owned()
+            "no registered server can hold the key set; start a server first".to_owned()
         }
         ClusterRefusal::UnknownMember(member) => {
-            format!("it knows no incarnation {member}; `status` lists those that it knows")
+            format!("unknown incarnation {member}; `tandem status` lists the current incarnations")
         }
         ClusterRefusal::NotMetaserver => {
-            "the one that was asked is not the metaserver; check client_advertise".to_owned()
+            "the process at this address is not the metaserver; check client_advertise in \
+             cluster.toml"
+                .to_owned()
         }
         ClusterRefusal::Unborn => {
-            "the cluster is not created yet; it waits for its servers to register".to_owned()
+            "the cluster is not created yet; the metaserver is waiting for the servers to register"
+                .to_owned()
         }
-        ClusterRefusal::Busy => "too many ask it at once; try again".to_owned(),
+        ClusterRefusal::Busy => "too many concurrent requests; retry later".to_owned(),
         ClusterRefusal::WouldLoseAll => {
-            "with engine = \"memory\" a cluster that is stopped has lost everything that it holds; \
-             take a backup first, or say --accept-loss"
+            "with engine = \"memory\", stopping the cluster discards all data; take a backup \
+             first, then add --accept-loss"
                 .to_owned()
         }
         ClusterRefusal::DiskFull => format!(
             "it cannot write its state, because its disk or etcd is full (`status` says which); \
              free space on the disk, or {ETCD_REMEDY}"
         ),
-        ClusterRefusal::Stopping => "the whole cluster is being stopped".to_owned(),
+        ClusterRefusal::Stopping => "the cluster is shutting down".to_owned(),
         ClusterRefusal::Outdated => {
-            "its state is older than the cluster, and it decides nothing until all servers have \
-             told it theirs; its log names what is missing. Better start the one with the newest \
-             state, if there is one"
+            "its state is older than the cluster's, so it makes no changes until all servers have \
+             reported their state; its log lists the missing servers. If a metaserver with newer \
+             state exists, start that one instead"
                 .to_owned()
         }
         ClusterRefusal::NoOldCopy { set, server } => format!(
-            "server {} is not up, or has no whole copy of key set {set}; `status` names those that \
-             have",
+            "server {} is not up or has no complete replica of key set {set}; `tandem status` \
+             lists the servers that have one",
             server.0
         ),
         ClusterRefusal::Older => {
-            "it is of an older version, which does not know this; restart it with this one"
+            "it runs an older version that does not support this request; upgrade the metaserver \
+             first"
                 .to_owned()
         }
         ClusterRefusal::NotAway(server) => format!(
-            "server {} is up, or has no place to give away; `status` lists those that are away",
+            "server {} is up or has no replicas to replace; `tandem status` lists the servers \
+             that are down",
             server.0
         ),
         ClusterRefusal::UnknownServer(server) => {
-            format!("cluster.toml lists no server {}; `status` shows those that it lists", server.0)
+            format!(
+                "server {} is not in the cluster settings; `tandem status` lists the known servers",
+                server.0
+            )
         }
         ClusterRefusal::TooFewServers { servers } => {
-            format!("only {servers} servers may hold key sets; add a server first")
+            format!(
+                "only {servers} can hold key sets; add a server first",
+                servers = counted(servers, "server")
+            )
         }
         ClusterRefusal::BelowFloor { floor } => format!(
-            "key sets with fewer than {floor} copies refuse writes (min_write_copies); lower that \
-             first"
+            "key sets with fewer than {replicas} reject writes; lower min_write_copies first",
+            replicas = counted(floor, "replica")
         ),
         ClusterRefusal::Needed(server) => format!(
-            "without server {} there are fewer servers than copies of each key set; add a server \
-             first",
+            "without server {} there would be fewer servers than replicas per key set; add a \
+             server first",
             server.0
         ),
         ClusterRefusal::Everywhere => {
-            "cluster.toml says `replicas = \"all\"`: write a number there, restart the metaserver, \
-             and try again"
+            "cluster.toml has `replicas = \"all\"`; set it to a number, restart the metaserver, \
+             and retry"
                 .to_owned()
         }
         ClusterRefusal::NoCopy { set, server } => format!(
-            "server {} has no copy of key set {}; `status --sets` shows who has",
+            "server {} has no replica of key set {}; `tandem status --sets` lists the replicas",
             server.0, set.0
         ),
         ClusterRefusal::Holds { server, sets } => format!(
-            "server {0} holds {sets} key sets; run `tandem admin drain {0}` first",
-            server.0
+            "server {0} still holds {key_sets}; run `tandem admin drain {0}` first",
+            server.0,
+            key_sets = counted(sets, "key set")
         ),
         ClusterRefusal::OlderServer(server) => {
             format!("server {} runs an older version: upgrade it first", server.0)
@@ -135,19 +150,19 @@ fn refused(refusal: ClusterRefusal) -> String {
         }
         ClusterRefusal::Settings(error) => error.to_string(),
         ClusterRefusal::NoProgram => {
-            "the program file in its place does not run, or its cluster.toml is invalid; it keeps \
-             running, and its log names the cause"
+            "the installed binary does not run, or its cluster.toml is invalid; the process was \
+             not restarted, and its log has the cause"
                 .to_owned()
         }
         ClusterRefusal::Alive(member) => format!(
-            "{member} is running, and key sets depend on it: check the number in `tandem status`; \
-             --accept-loss fences it all the same, and what only it holds is lost"
+            "{member} is running, and key sets depend on it; check the incarnation in `tandem \
+             status`. To fence it anyway and lose any data that only it holds, add --accept-loss"
         ),
     }
 }
 
 pub(super) fn misfit<T>() -> Result<T, Failure> {
-    let words = "the metaserver's answer does not fit the question".to_owned();
+    let words = "unexpected response from the metaserver".to_owned();
     Err(Failure { exit: Exit::Unknown, words })
 }
 
@@ -208,7 +223,7 @@ pub(super) fn wait_ready(context: &Context, judge: bool) -> Result<Exit, Failure
         thread::sleep(POLL.min(until.since(clock::now()).into()));
     }
     let mut words = format!(
-        "the cluster is not ready in time: {}",
+        "timed out waiting for the cluster to become ready: {}",
         last.unwrap_or_else(|| "the metaserver does not answer".to_owned())
     );
     if answers {
@@ -240,7 +255,10 @@ pub(super) fn revive(context: &Context, sets: ReviveSets) -> Result<Exit, Failur
             report::print(&json!({ "revived": sets }))?;
         }
         Format::People if revived.is_empty() => report::line(format_args!("no key set is lost"))?,
-        Format::People => report::line(format_args!("{} key sets reopened, empty", revived.len()))?,
+        Format::People => report::line(format_args!(
+            "{key_sets} revived with no data",
+            key_sets = counted(revived.len(), "key set")
+        ))?,
     }
     Ok(Exit::Done)
 }
@@ -257,7 +275,7 @@ pub(super) fn fence(context: &Context, member: Member, accept_loss: bool) -> Res
     }
     match context.format {
         Format::Json => report::print(&json!({ "fenced": report::member(member) }))?,
-        Format::People => report::line(format_args!("{member} counts as dead"))?,
+        Format::People => report::line(format_args!("{member} is fenced and now considered dead"))?,
     }
     Ok(Exit::Done)
 }

@@ -94,3 +94,10 @@ pub(super) fn print(value: &Value) -> io::Result<()> {
     serde_json::to_writer(&mut out, value)?;
     out.write_all(b"\n")
 }
+
+/// A number and its noun: "1 key", "2 keys". The plural of `noun` must end in a plain "s".
+pub(super) fn counted(count: impl Display, noun: &str) -> String {
+    let count = count.to_string();
+    let plural = if count == "1" { "" } else { "s" };
+    format!("{count} {noun}{plural}")
+}

@@ -64,7 +64,7 @@ pub fn serve_resp(
         let socket = Socket::open(&listen)
             .await
             .with_context(|| format!("cannot listen on {}", place(&listen)))?;
-        tracing::info!(at = socket.place(), "serves programs that speak Redis's protocol");
+        tracing::info!(at = socket.place(), "listening for Redis clients");
         notify::ready();
         let port = Port::new(client.clone(), serving);
         let [terminate, interrupt] = &mut ends;
@@ -91,7 +91,7 @@ fn password(path: &Path) -> Result<Vec<u8>> {
     let file = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
     let password = file.trim_ascii();
     if password.is_empty() {
-        bail!("{} holds no password", path.display());
+        bail!("the password file {} is empty", path.display());
     }
     Ok(password.to_vec())
 }
@@ -100,12 +100,12 @@ fn password(path: &Path) -> Result<Vec<u8>> {
 fn only_this_machine(listen: &Listen) -> Result<()> {
     let Listen::Tcp(address) = listen else { return Ok(()) };
     let mut found =
-        address.to_socket_addrs().with_context(|| format!("no such address: {address}"))?;
+        address.to_socket_addrs().with_context(|| format!("cannot resolve {address}"))?;
     if found.all(|it| it.ip().is_loopback()) {
         return Ok(());
     }
     bail!(
-        "{address} can be reached from other machines, without encryption: name a password with \
-         --resp-password-file, or listen on 127.0.0.1"
+        "{address} is reachable from other machines, and Redis connections are not encrypted; set \
+         a password with --resp-password-file, or listen on 127.0.0.1"
     )
 }

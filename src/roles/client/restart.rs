@@ -16,6 +16,7 @@ use crate::protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest};
 use crate::protocol::meta::{ServerState, ServerStatus, Status};
 use crate::protocol::time::{Span, Time};
 use crate::protocol::types::{Member, ServerId};
+use crate::roles::client::report::counted;
 use crate::roles::{Exit, safety, say};
 
 /// How long one question may go unanswered.
@@ -51,16 +52,16 @@ pub(super) fn run(context: &Context, servers: &[ServerId], dry_run: bool) -> Res
         check_writable(context, until)?;
         tell(
             context,
-            &format!("server {} starts again ({} of {})", server.0, index + 1, { chosen.len() }),
+            &format!("restarting server {} ({} of {})", server.0, index + 1, { chosen.len() }),
         );
         restart_server(context, member, until)?;
     }
     if has_meta {
         check_writable(context, until)?;
-        tell(context, "the metaserver starts again");
+        tell(context, "restarting the metaserver");
         restart_metaserver(context, run, until)?;
     }
-    wait_for_replicas(context, until, "all were restarted, but copies are missing")?;
+    wait_for_replicas(context, until, "the restart finished, but replicas are still missing")?;
     conclude(context, &chosen, has_meta, false)
 }
 
@@ -69,7 +70,8 @@ fn choose(status: &Status, servers: &[ServerId]) -> Result<Vec<ServerId>, Failur
     let running: Vec<ServerId> =
         status.servers.iter().filter(|it| up(it)).map(|it| it.id).collect();
     if let Some(away) = servers.iter().find(|it| !running.contains(it)) {
-        let words = format!("server {} is not up; `status` shows those that are", away.0);
+        let words =
+            format!("server {} is not up; `tandem status` shows the state of each server", away.0);
         return Err(Failure { exit: Exit::Refused, words });
     }
     Ok(if servers.is_empty() { running } else { servers.to_vec() })
@@ -91,19 +93,21 @@ fn check_writable(context: &Context, until: Time) -> Result<(), Failure> {
 
 /// Waits until other servers have a copy of all that `server` has. Answers its incarnation.
 fn until_whole(context: &Context, server: ServerId, until: Time) -> Result<Member, Failure> {
-    let late = format!("server {} was not restarted, because copies are missing", server.0);
+    let late = format!("server {} was not restarted because replicas are missing", server.0);
     let status = wait_for_replicas(context, until, &late)?;
     let Some(member) = status.servers.iter().find(|it| it.id == server).map(member_of) else {
-        let words = format!("the cluster has no server {} any more", server.0);
+        let words = format!("server {} is no longer in the cluster", server.0);
         return Err(Failure { exit: Exit::Refused, words });
     };
     let named = status.sets.iter().filter_map(|it| it.configuration.as_ref());
     let alone = named.filter(|it| it.secondaries.is_empty() && it.primary == member).count();
     if alone > 0 {
         let words = format!(
-            "server {} has the only copy of {alone} key sets, and requests would fail while it is \
-             away; raise `replicas` first (`admin set`), or stop and start it by hand",
-            server.0
+            "server {} has the only replica of {key_sets}, so requests would fail during its \
+             restart; raise `replicas` with `tandem admin set` first, or stop and start the \
+             server manually",
+            server.0,
+            key_sets = counted(alone, "key set")
         );
         return Err(Failure { exit: Exit::Refused, words });
     }
@@ -155,8 +159,8 @@ fn restart_server(context: &Context, member: Member, until: Time) -> Result<(), 
     let begins = until.min(clock::now() + Span::from(BEGIN_MAX) + context.limits.standstill());
     let stays = || {
         format!(
-            "server {server} goes on as it is; its log says why. The program in its place may not \
-             run, or its cluster.toml may be invalid"
+            "server {server} did not restart; check its log. The installed binary may not run, or \
+             its cluster.toml may be invalid"
         )
     };
     let mut is_asked = false;
@@ -169,13 +173,13 @@ fn restart_server(context: &Context, member: Member, until: Time) -> Result<(), 
         }
         Ok(look()?.filter(|it| it.state != ServerState::Up || member_of(it) != member))
     })?;
-    let late = || format!("server {server} is not back; its log says why");
+    let late = || format!("timed out waiting for server {server} to rejoin; check its log");
     let is_back = |it: &ServerStatus| it.state == ServerState::Up && member_of(it) != member;
     poll(until, late, || Ok(look()?.filter(is_back))).map(drop)
 }
 
 fn restart_metaserver(context: &Context, run: u64, until: Time) -> Result<(), Failure> {
-    let late = || "the metaserver is not back; its log says why".to_owned();
+    let late = || "timed out waiting for the metaserver to restart; check its log".to_owned();
     poll(until, late, || {
         match block_on(ask(context, ClusterRequest::RestartSelf { run: Some(run) }, ANSWER))? {
             ClusterAnswer::Runs { run: now } => Ok((now != run).then_some(())),
@@ -226,9 +230,9 @@ fn conclude(
     names.extend(has_meta.then(|| "the metaserver".to_owned()));
     let names = names.join(", ");
     if dry_run {
-        report::line(format_args!("would restart, one after the other: {names}"))?;
+        report::line(format_args!("would restart, one at a time: {names}"))?;
     } else {
-        report::line(format_args!("restarted: {names}; all copies are there"))?;
+        report::line(format_args!("restarted: {names}; all key sets are fully replicated"))?;
     }
     Ok(Exit::Done)
 }

@@ -103,12 +103,12 @@ fn describe(
     if leaves.len() > 1 {
         let count = leaves.len();
         return wrong(format!(
-            "holds {count} certificates of processes or clients; nothing was revoked. Revoke one \
-             at a time"
+            "contains {count} process or client certificates; nothing was revoked. Revoke one at \
+             a time"
         ));
     }
     let Some(certificate) = all.first() else {
-        return wrong("holds no certificate in PEM format".to_owned());
+        return wrong("contains no certificate in PEM format".to_owned());
     };
     match certificate.identity() {
         None => wrong(format!("is not the certificate of a process or a client; {RETIRE}")),

@@ -46,6 +46,9 @@ pub(super) fn run(context: &Context, command: ConfigCommand) -> Result<Exit, Fai
 
 fn load(config: &ClusterConfig, file: Option<PathBuf>) -> Result<ClusterSettings, Failure> {
     let path = file.unwrap_or_else(|| config.path().to_owned());
+    // The loader's remedy for a missing file is `--config`, which does not name this file.
+    std::fs::File::open(&path)
+        .map_err(|error| super::unreadable(&path.display().to_string(), &error))?;
     let loaded = ClusterConfig::load(&path).map_err(|error| Failure::usage(error.to_string()))?;
     if loaded.name() != config.name() {
         let (path, theirs, ours) = (path.display(), loaded.name(), config.name());

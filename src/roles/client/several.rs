@@ -8,6 +8,7 @@ use serde_json::json;
 use super::{Context, Failure, Format, report};
 use crate::client::{Answer, Operation, ReadFrom, ScanOptions, block_on};
 use crate::protocol::types::Key;
+use crate::roles::client::report::counted;
 use crate::roles::{Exit, say};
 use crate::text;
 
@@ -26,7 +27,7 @@ pub(super) fn get(context: &Context, keys: Vec<Key>, from: ReadFrom) -> Result<E
                 report::record(&mut out, context.format, key, Some(&value), revision)?;
             } else {
                 exit = Exit::NotFound;
-                say(format_args!("tandem: no key {}", text::named(key)));
+                say(format_args!("tandem: key {} not found", text::named(key)));
             }
         }
     }
@@ -75,7 +76,10 @@ pub(super) fn delete(
         }
     }
     if !dry_run {
-        context.tell(|| json!({ "deleted": deleted }), &format!("{deleted} keys deleted"))?;
+        context.tell(
+            || json!({ "deleted": deleted }),
+            &format!("{keys} deleted", keys = counted(deleted, "key")),
+        )?;
     }
     Ok(exit)
 }

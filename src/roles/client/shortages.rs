@@ -12,8 +12,9 @@ use crate::client::block_on;
 use crate::clock;
 use crate::protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, Next, Shortage};
 use crate::protocol::time::Span;
-use crate::protocol::types::{KeySet, ServerId};
+use crate::protocol::types::ServerId;
 use crate::roles::Exit;
+use crate::roles::client::report::counted;
 
 /// How long the metaserver gets to reassign the replicas of a replaced server.
 const PLACEMENT: Duration = Duration::from_secs(2);
@@ -41,38 +42,41 @@ pub(super) fn explain(context: &Context, within: Duration) -> String {
 pub(super) fn words(shortages: &[Shortage]) -> String {
     let mut text = String::new();
     for Shortage { server, sets, next } in shortages {
-        let (server, sets) = (server.0, count(sets));
+        let (server, count) = (server.0, sets.len());
         // Writing to a string does not fail.
         let _ = match next {
-            Next::Copied => writeln!(text, "server {server}: {sets} being copied to it"),
+            Next::Copied => writeln!(
+                text,
+                "server {server}: rebuilding {replicas}",
+                replicas = counted(count, "replica")
+            ),
             Next::Replaced { within } => {
                 let left = Duration::from_secs(within.as_millis().div_ceil(1_000));
                 writeln!(
                     text,
-                    "server {server}: {sets} without its copy; others make it if the server is not \
-                     back in {} (`admin replace {server}` does not wait)",
-                    humantime::format_duration(left)
+                    "server {server}: {replicas} missing; other servers take over if server \
+                     {server} does not return within {} (to start now, run `tandem admin replace \
+                     {server}`)",
+                    humantime::format_duration(left),
+                    replicas = counted(count, "replica")
                 )
             }
             Next::NoRoom => writeln!(
                 text,
-                "server {server}: {sets} without its copy, and no other server is up that has room \
-                 and no copy yet: start it, add a server, or make room"
+                "server {server}: {replicas} missing, and no other running server can take over \
+                 (each is full or already a replica); start server {server}, add a server, or \
+                 free space",
+                replicas = counted(count, "replica")
             ),
             Next::Waited => writeln!(
                 text,
-                "server {server}: {sets} not served until it is back, or another that had them"
+                "server {server}: {key_sets} unavailable until this server or another replica \
+                 returns",
+                key_sets = counted(count, "key set")
             ),
         };
     }
     if text.is_empty() { text } else { format!("\n{text}") }
-}
-
-fn count(sets: &[KeySet]) -> String {
-    match sets.len() {
-        1 => "1 key set".to_owned(),
-        count => format!("{count} key sets"),
-    }
 }
 
 /// For programs.
@@ -107,7 +111,8 @@ pub(super) fn replace(context: &Context, server: ServerId) -> Result<Exit, Failu
             report::print(&json!({ "replaced": server, "unplaced": unplaced }))?;
         }
         Format::People if unplaced.is_empty() => report::line(format_args!(
-            "other servers make the copies of server {server}; `wait` ends when all are there"
+            "rebuilding the replicas of server {server} on other servers; `tandem wait --ready` \
+             returns when they are complete"
         ))?,
         Format::People => report::text(&format!(
             "server {server} is marked for replacement, but its replicas cannot be rebuilt yet:{}",

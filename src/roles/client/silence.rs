@@ -33,8 +33,8 @@ impl Watch {
             {
                 let asked = asked.join(", ");
                 say(format_args!(
-                    "tandem: no process answers yet at {asked}: is the cluster running, and does \
-                     this machine reach it? It is tried until the time is up (--timeout)"
+                    "tandem: no response yet from {asked}; retrying until --timeout expires. \
+                     Check that the cluster is running and reachable over UDP"
                 ));
             }
         });

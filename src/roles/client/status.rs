@@ -16,6 +16,7 @@ use crate::protocol::time::Span;
 use crate::protocol::types::ServerId;
 use crate::protocol::view::SetState;
 use crate::roles::Exit;
+use crate::roles::client::report::counted;
 use crate::roles::safety::ETCD_REMEDY;
 
 /// The entry of `server` in a section that lists servers.
@@ -56,10 +57,10 @@ pub(super) fn exit(overview: &Overview, judge: bool) -> Exit {
 /// The key sets in one line.
 pub(super) fn summary(status: &Status) -> String {
     let count = |wanted: fn(&SetStatus) -> bool| status.sets.iter().filter(|it| wanted(it)).count();
-    let mut line = format!("{} key sets", status.sets.len());
+    let mut line = counted(status.sets.len(), "key set");
     let parts = [
         (count(|it| it.open), "open"),
-        (count(|it| it.redundant), "with all copies"),
+        (count(|it| it.redundant), "fully replicated"),
         (count(|it| it.state == SetState::Unborn), "not created"),
         (count(|it| it.state == SetState::Unavailable), "UNAVAILABLE"),
         (count(|it| it.state == SetState::Lost), "LOST"),
@@ -114,19 +115,24 @@ pub(super) fn table(overview: &Overview, all_sets: bool) -> String {
     let lost: u64 = overview.lost_writes.iter().map(|it| it.count).sum();
     if lost > 0 {
         let failovers = overview.lost_writes.len();
-        let _ = writeln!(text, "early writes lost: at least {lost}, in {failovers} failovers");
+        let _ = writeln!(
+            text,
+            "primary-only acknowledgement: at least {acknowledged_writes} lost in {failovers}",
+            acknowledged_writes = counted(lost, "acknowledged write"),
+            failovers = counted(failovers, "failover")
+        );
     }
     overview.endings.iter().for_each(|it| ending_line(&mut text, it));
     text.push_str(&shortages::words(&overview.shortages));
     text.push_str(&losses::words(&overview.losses));
     text.extend(overview.causes.as_ref().map(planned::table));
     if all_sets {
-        text.push_str("\nset    state        epoch  members, the primary first\n");
+        text.push_str("\nset    state        epoch  replicas (primary first)\n");
         status.sets.iter().for_each(|it| set_line(&mut text, it));
     }
     if !status.recoveries.is_empty() {
         text.push_str(
-            "\nrecovery  of      sets  step            invalidate  copy-primary  copy-secondary  \
+            "\nrecovery  server  sets  step            invalidate  copy-primary  copy-secondary  \
              resume\n",
         );
         status.recoveries.iter().for_each(|it| recovery_line(&mut text, it));
@@ -139,7 +145,7 @@ fn elastic_lines(text: &mut String, report: &ElasticReport) {
     let loads = report.loads.iter().map(|(server, load)| format!("{server} {load}")).collect();
     let spares: Vec<String> = report.spares.iter().map(ToString::to_string).collect();
     // Writing to a string does not fail.
-    for (name, parts) in [("load a second", loads), ("spares", spares)] {
+    for (name, parts) in [("load per second", loads), ("spares", spares)] {
         if !parts.is_empty() {
             let _ = writeln!(text, "{name}: {}", parts.join(", "));
         }
@@ -157,7 +163,7 @@ fn late_lines(text: &mut String, patience: &[(ServerId, Span)]) {
         // Writing to a string does not fail.
         let _ = writeln!(
             text,
-            "server {}: its heartbeats are late at times; it is suspected after {} ms of silence",
+            "server {}: heartbeats are sometimes late; failure timeout raised to {} ms",
             server.0,
             patience.as_millis()
         );
@@ -168,8 +174,9 @@ fn late_lines(text: &mut String, patience: &[(ServerId, Span)]) {
 fn ending_line(text: &mut String, it: &Ending) {
     let Ending { server, status, words, log, .. } = it;
     // Writing to a string does not fail.
-    let _ = write!(text, "\nserver {}: its last process ended ({status}); its log {log}", server.0);
-    text.push_str(if words.is_empty() { " says no more\n" } else { " ends with\n  " });
+    let _ =
+        write!(text, "\nserver {}: its last process exited ({status}); its log {log}", server.0);
+    text.push_str(if words.is_empty() { " gives no reason\n" } else { " ends with\n  " });
     if !words.is_empty() {
         let _ = writeln!(text, "{words}");
     }
@@ -188,12 +195,14 @@ fn own_line(own: &OwnSpace, is_in_etcd: bool) -> String {
             format!("\nmetaserver: etcd is FULL, and no key set can fail over; {ETCD_REMEDY}\n")
         }
         _ if own.waits => format!(
-            "\nmetaserver: its disk is FULL, and no server is replaced until there is room in \
+            "\nmetaserver: disk is FULL, and no key set can fail over until you free space in \
              {folder}\n"
         ),
+        // The state is in etcd, so the local disk does not limit the metaserver.
+        _ if is_in_etcd => String::new(),
         Level::Ok => String::new(),
         Level::Soft | Level::High | Level::Hard => {
-            format!("\nmetaserver: {share}% of its disk is used; make room in {folder}\n")
+            format!("\nmetaserver: disk is {share}% full; free space in {folder}\n")
         }
     }
 }
@@ -205,8 +214,8 @@ fn space(it: &Space) -> String {
     match it.level {
         Level::Ok => amount,
         Level::Soft => format!("{amount}, filling up"),
-        Level::High => format!("{amount}, NEARLY FULL: no new copies"),
-        Level::Hard => format!("{amount}, FULL: nothing that grows is stored"),
+        Level::High => format!("{amount}, NEARLY FULL: accepts no new replicas"),
+        Level::Hard => format!("{amount}, FULL: rejects writes that add data"),
     }
 }
 
@@ -244,7 +253,7 @@ fn set_line(text: &mut String, it: &SetStatus) {
         set_state(it.state),
         configuration.map_or(0, |it| it.epoch.0),
         members.join(" "),
-        if it.redundant { "" } else { "  (copies missing)" },
+        if it.redundant { "" } else { "  (under-replicated)" },
         if it.open { "" } else { "  (not open)" },
     );
 }
@@ -459,6 +468,14 @@ mod tests {
     }
 
     #[test]
+    fn a_full_local_disk_is_no_warning_when_the_state_is_in_etcd() {
+        let space = Space { level: Level::Hard, of: Resource::Disk, used: 96, capacity: 100 };
+        let own = OwnSpace { space, directory: "/state/meta".to_owned(), waits: false };
+        assert!(own_line(&own, false).contains("free space in /state/meta"));
+        assert_eq!(own_line(&own, true), "");
+    }
+
+    #[test]
     fn an_incomplete_status_fails() {
         let mut overview = Overview { status: healthy(), ..Overview::default() };
         let codes = |it: &Overview| [false, true].map(|judge| exit(it, judge).code());
@@ -531,20 +548,20 @@ mod tests {
             "suspected",
             "4242",
             "1 LOST",
-            "key set 1: ACKNOWLEDGED WRITES ARE GONE, those above op 70 up to op 90",
+            "key set 1: ACKNOWLEDGED WRITES WERE LOST after op 70, through at least op 90",
             "s2.2",
             "251 ms",
             "96% of 100 B disk, FULL",
-            "until there is room in /state/meta",
-            "server 2: 2 key sets being copied to it",
-            "not back in 48s",
-            "no other server is up that has room",
-            "not served until it is back",
+            "until you free space in /state/meta",
+            "server 2: rebuilding 2 replicas",
+            "does not return within 48s",
+            "no other running server can take",
+            "2 key sets unavailable until",
             "(exit status: 3); its log state/server-3/server.log ends with\n  the address is",
-            "server 2: its heartbeats are late at times; it is suspected after 1200 ms",
-            "copies missing",
+            "server 2: heartbeats are sometimes late; failure timeout raised to 1200 ms",
+            "under-replicated",
         ] {
-            let expected = part != "copies missing";
+            let expected = part != "under-replicated";
             assert_eq!(table.contains(part), expected, "{part} in\n{table}");
         }
         let json = json(&overview);

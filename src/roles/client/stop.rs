@@ -14,6 +14,7 @@ use crate::client::block_on;
 use crate::clock;
 use crate::protocol::message::{ClusterAnswer, ClusterRequest, StopPhase, StopReport, StopState};
 use crate::protocol::time::{Span, Time};
+use crate::roles::client::report::counted;
 use crate::roles::{Exit, say};
 
 /// How long one question may go unanswered before the metaserver counts as silent.
@@ -61,7 +62,7 @@ pub(super) fn stop_cluster(context: &Context, accept_loss: bool) -> Result<Exit,
 fn in_the_midst(failure: Failure, last: Option<&StopReport>) -> Failure {
     let Some(last) = last else { return failure };
     let words = format!(
-        "{}; it had begun to stop the cluster ({}); look which processes run before you go on",
+        "{}; the shutdown had already begun ({}), so check which processes are still running",
         failure.words,
         progress(last)
     );
@@ -69,7 +70,7 @@ fn in_the_midst(failure: Failure, last: Option<&StopReport>) -> Failure {
 }
 
 fn out_of_time(shown: &str) -> String {
-    format!("the time is up, and the stop goes on ({shown}); the same command watches it further")
+    format!("timed out, but the shutdown continues ({shown}); run the command again to follow it")
 }
 
 /// A metaserver that answers has not ended; a question that changes nothing tells.
@@ -77,8 +78,8 @@ fn until_metaserver_ends(context: &Context, until: Time) -> Result<(), Failure> 
     const SILENT: Duration = Duration::from_millis(300);
     while block_on(ask(context, ClusterRequest::Space, SILENT)).is_ok() {
         if clock::now() >= until {
-            let words = "the servers have ended, but a metaserver still answers: something may \
-                         have started it again"
+            let words = "the servers have exited, but a metaserver still responds; a service \
+                         manager may have restarted it"
                 .to_owned();
             return Err(Failure { exit: Exit::Unknown, words });
         }
@@ -99,18 +100,21 @@ fn conclude(context: &Context, ended: &StopReport) -> Result<Exit, Failure> {
     if left.is_empty() {
         if context.format == Format::People {
             report::line(format_args!(
-                "all is down: {} servers and the metaserver",
-                ended.servers.len()
+                "cluster stopped: {servers} and the metaserver",
+                servers = counted(ended.servers.len(), "server")
             ))?;
         }
         return Ok(Exit::Done);
     }
     let left = left.into_iter().map(|(server, process, state)| match state {
-        StopState::Unreached => format!("server {} (process {process}) was not reached", server.0),
-        _ => format!("server {} (process {process}) was told to end and has not", server.0),
+        StopState::Unreached => format!("server {} (process {process}) was unreachable", server.0),
+        _ => format!(
+            "server {} (process {process}) was asked to exit and is still running",
+            server.0
+        ),
     });
     let left: Vec<String> = left.collect();
-    let words = format!("the metaserver has ended, but {}", left.join(", and "));
+    let words = format!("the metaserver has exited, but {}", left.join(", and "));
     Err(Failure { exit: Exit::Unknown, words })
 }
 
@@ -120,18 +124,28 @@ fn progress(report: &StopReport) -> String {
     let all = report.servers.len();
     let mut words = match report.phase {
         StopPhase::Quiescing => {
-            format!("{} of {all} servers have finished what was under way", {
-                all - count(StopState::Busy) - count(StopState::Unreached)
-            })
+            format!(
+                "{} of {servers} finished in-flight requests",
+                { all - count(StopState::Busy) - count(StopState::Unreached) },
+                servers = counted(all, "server")
+            )
         }
-        StopPhase::Ending => format!("{} of {all} servers have ended", count(StopState::Ended)),
+        StopPhase::Ending => format!(
+            "{} of {servers} exited",
+            count(StopState::Ended),
+            servers = counted(all, "server")
+        ),
         StopPhase::Over => {
-            format!("{} of {all} servers have ended; the metaserver ends", count(StopState::Ended))
+            format!(
+                "{} of {servers} exited; stopping the metaserver",
+                count(StopState::Ended),
+                servers = counted(all, "server")
+            )
         }
     };
     let unreached = count(StopState::Unreached);
     if unreached > 0 {
-        words.push_str(&format!(", {unreached} not reached"));
+        words.push_str(&format!(", {unreached} unreachable"));
     }
     words
 }

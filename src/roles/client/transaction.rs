@@ -39,7 +39,7 @@ impl Step {
         let name = words.first().map(|it| it.to_ascii_lowercase()).unwrap_or_default();
         let key = |at: usize| match words.get(at) {
             Some(key) if !key.is_empty() => Ok(key.clone()),
-            Some(_) | None => Err("a step names a key, such as `get greeting`".to_owned()),
+            Some(_) | None => Err("the step needs a key, as in `get greeting`".to_owned()),
         };
         match (&name[..], words.len()) {
             (b"get", 2) => Ok(Step::Get(key(1)?)),
@@ -49,16 +49,16 @@ impl Step {
             (b"incr", 3) => {
                 let by = std::str::from_utf8(&words[2]).ok().and_then(|it| it.parse().ok());
                 by.map_or_else(
-                    || Err("incr adds a whole number".to_owned()),
+                    || Err("the increment of `incr` must be a 64-bit integer".to_owned()),
                     |by| Ok(Step::Incr(key(1)?, by)),
                 )
             }
             (b"expect", 3) => Ok(Step::Expect(key(1)?, Some(words[2].clone()))),
             (b"absent", 2) => Ok(Step::Expect(key(1)?, None)),
             _ => {
-                Err("a step is one of `get KEY`, `put KEY VALUE`, `delete KEY`, `incr KEY [BY]`, \
-                      `expect KEY VALUE` and `absent KEY`, in quotes; a value with spaces has \
-                      quotes of its own"
+                Err("expected `get KEY`, `put KEY VALUE`, `delete KEY`, `incr KEY [BY]`, `expect \
+                     KEY VALUE` or `absent KEY`; quote each step, and use inner quotes for a \
+                     value with spaces"
                     .to_owned())
             }
         }
@@ -81,7 +81,10 @@ impl Step {
                 let number = std::str::from_utf8(&value).ok().and_then(|it| it.parse::<i64>().ok());
                 let Some(sum) = number.and_then(|it| it.checked_add(*by)) else {
                     let name = text::named(key);
-                    let words = format!("{name} is no 64-bit decimal number that can grow so far");
+                    let words = format!(
+                        "the value of {name} is not a 64-bit integer, or the increment would \
+                         overflow"
+                    );
                     return Err(Failure { exit: Exit::Refused, words });
                 };
                 draft.put(key.clone(), sum.to_string(), Lifetime::Unchanged).await?;
@@ -111,7 +114,7 @@ fn words(line: &[u8]) -> Result<Vec<Bytes>, String> {
         };
         let length = rest[open..].iter().position(ends);
         let Some(length) = length.or((open == 0).then_some(rest.len())) else {
-            return Err("a quote does not end".to_owned());
+            return Err("unterminated quote".to_owned());
         };
         let (word, behind) = rest.split_at((open + length + usize::from(open > 0)).min(rest.len()));
         words.push(match open {
@@ -141,13 +144,15 @@ pub(super) fn run(context: &Context, steps: &[Step]) -> Result<Exit, Failure> {
                 Ok(Commit::Done { .. }) => return tell(context, &told),
                 Ok(Commit::Conflict) if clock::now() < until => {}
                 Ok(Commit::Conflict) => {
-                    let words = "not done: others changed these keys first, again and again";
+                    let words = "the transaction timed out after repeated conflicts with other \
+                                 clients; it had no effect and is safe to retry";
                     return Err(Failure { exit: Exit::Unavailable, words: words.to_owned() });
                 }
                 Err(CommitError::Failed(error)) => return Err(error.into()),
                 Err(apart) => {
                     let words = format!(
-                        "{apart}; `hash_tags` in cluster.toml puts keys with the same tag into one"
+                        "{apart}; with `hash_tags` in cluster.toml, keys with the same hash tag \
+                         share a key set"
                     );
                     return Err(Failure { exit: Exit::Refused, words });
                 }
@@ -158,7 +163,7 @@ pub(super) fn run(context: &Context, steps: &[Step]) -> Result<Exit, Failure> {
 
 fn unmet(context: &Context, step: usize) -> Result<Exit, Failure> {
     let json = || json!({ "done": false, "unmet": step });
-    context.tell(json, &format!("not done: step {step} expects something else"))?;
+    context.tell(json, &format!("not committed: the condition in step {step} failed"))?;
     Ok(Exit::NotFound)
 }
 
@@ -182,7 +187,7 @@ fn tell(context: &Context, told: &[Told]) -> Result<Exit, Failure> {
             Told::Done => {}
         }
     }
-    report::line("done")?;
+    report::line("committed")?;
     Ok(Exit::Done)
 }
 

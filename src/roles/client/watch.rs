@@ -100,7 +100,7 @@ impl Screen {
                     Ok(overview) => words::table(overview, self.sets),
                     Err(words) => format!("{words}\n"),
                 };
-                let text = format!("{at}, every {every}; Ctrl-C ends\n\n{body}\n");
+                let text = format!("{at}, every {every}; Ctrl-C to exit\n\n{body}\n");
                 if !self.terminal {
                     return text;
                 }
@@ -148,7 +148,7 @@ mod tests {
         let plain = picture(Format::People, false, &away);
         assert_eq!(
             plain,
-            "12:00:00, every 500ms; Ctrl-C ends\n\nthe metaserver does not answer\n\n"
+            "12:00:00, every 500ms; Ctrl-C to exit\n\nthe metaserver does not answer\n\n"
         );
         let drawn = picture(Format::People, true, &away);
         assert!(drawn.starts_with("\x1b[H12:00:00") && drawn.ends_with("\x1b[J"), "{drawn:?}");

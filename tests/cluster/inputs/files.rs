@@ -53,7 +53,7 @@ pub const CASES: &[Case] = &[
     ("saved 'twice\\t1\\ntwice\\t2\\n'; tandem get twice", 0, "2 keys stored\n2"),
     ("printf 'PK\\003\\004' >a.xlsx; tandem import a.xlsx", 2, "save it as CSV"),
     ("printf '\\037\\213\\010' >a.gz; tandem import a.gz", 2, "gunzip -c"),
-    ("head -c 20000000 /dev/zero | tr '\\0' x | tandem import -", 2, "longer than any key"),
+    ("head -c 20000000 /dev/zero | tr '\\0' x | tandem import -", 2, "exceeds the maximum size"),
     (
         "mkdir -p redis/aof; printf '*1\\r\\n$4\\r\\nPING\\r\\n' >redis/aof/a.aof.1.incr.aof; \
          echo file >redis/aof/a.aof.manifest; tandem import redis/aof",
@@ -94,14 +94,14 @@ pub const CASES: &[Case] = &[
         0,
         "=1 key stored\ntwo\nlines",
     ),
-    ("printf 'a,1;2\\n' >a.csv; tandem import a.csv", 2, "say which"),
+    ("printf 'a,1;2\\n' >a.csv; tandem import a.csv", 2, "specify the separator"),
     ("tandem import a.csv --csv=,; tandem get a", 0, "=1 key stored\n1;2"),
     ("printf 'a,1,2\\n' >a.csv; tandem import a.csv", 2, "has 3 columns"),
     ("printf 'a, 1\\n' >a.csv; tandem import a.csv", 2, "spaces around it"),
     (
         "printf 'a,\"1\\n' >a.csv; head -c 20000000 /dev/zero >>a.csv; tandem import a.csv",
         2,
-        "is a quote not closed",
+        "unterminated quote",
     ),
     (
         "printf '\\357\\273\\277c6,1\\r\\n' >a.csv; tandem import a.csv; tandem get c6",
@@ -149,7 +149,7 @@ pub const CASES: &[Case] = &[
         r#"echo '{"kvs":[{"key":"ZGIvdXA=","value":"MQ==","lease":7},{"key":"ZGIv/w=="}]}' >a
            tandem import a"#,
         2,
-        "1 key stored, 1 surely not",
+        "1 key stored, 1 failed",
     ),
     ("tandem import a --leased skip", 0, "1 key stored"),
     ("tandem scan db/", 0, "=db/port\t5432\n$'db/\\xff'\t\n"),
@@ -179,8 +179,8 @@ pub const CASES: &[Case] = &[
         "=2 keys stored\nd/one\nd/sub/two words\n",
     ),
     ("ln -s one d/link; ln -s nowhere d/broken; ln -s .. d/sub/up; tandem import d", 2, "d/broken"),
-    ("tandem import d", 2, "3 keys stored, 2 surely not"),
-    ("tandem import d", 2, "leads back to"),
+    ("tandem import d", 2, "3 keys stored, 2 failed"),
+    ("tandem import d", 2, "link loop to"),
     (
         "mkdir -p cm/..2026; echo port=1 >cm/..2026/app.conf; ln -s ..2026 cm/..data; \
          ln -s ..data/app.conf cm/app.conf; tandem import cm; tandem get app.conf",
@@ -188,7 +188,7 @@ pub const CASES: &[Case] = &[
         "=1 key stored\nport=1\n",
     ),
     ("mkfifo d/pipe; tandem import d", 2, "d/pipe is no file"),
-    ("head -c 2000000 /dev/zero >d/large; tandem import d", 2, "at most 1048576 bytes"),
+    ("head -c 2000000 /dev/zero >d/large; tandem import d", 2, "size of 1048576 bytes"),
     ("mkdir none; tandem import none", 0, "=0 keys stored\n"),
     ("tandem import nowhere", 2, "nowhere"),
     ("tandem import d --outstanding 0", 2, "--outstanding"),

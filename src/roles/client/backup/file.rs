@@ -79,7 +79,9 @@ impl Writer {
         let length = u32::try_from(payload.len()).ok().filter(|&it| it <= PIECE_BYTES_MAX);
         let length = length.ok_or_else(|| {
             let bytes = payload.len();
-            io::Error::other(format!("a piece of {bytes} bytes exceeds {PIECE_BYTES_MAX} bytes"))
+            io::Error::other(format!(
+                "a block of {bytes} bytes exceeds the limit of {PIECE_BYTES_MAX} bytes"
+            ))
         })?;
         give_way();
         self.out.write_all(&length.to_le_bytes())?;
@@ -139,15 +141,18 @@ impl Reader {
             bytes.iter().rev().fold(0_u32, |number, &byte| number << 8 | u32::from(byte))
         });
         if &header[..8] != MAGIC {
-            return Err(reader.is_damaged("is no file of a backup"));
+            return Err(reader.is_damaged("is not a backup file"));
         }
         if !(FORMAT..=FORMAT_LIFETIMES).contains(&format) {
-            let words =
-                format!("has format {format}, and this program reads up to {FORMAT_LIFETIMES}");
+            let words = format!(
+                "has format {format}, but this version reads only formats up to {FORMAT_LIFETIMES}"
+            );
             return Err(reader.is_damaged(&words));
         }
         if number != u32::from(set.0) {
-            return Err(reader.is_damaged(&format!("is of key set {number}, not of {}", set.0)));
+            return Err(
+                reader.is_damaged(&format!("belongs to key set {number}, not key set {}", set.0))
+            );
         }
         Ok(reader)
     }
@@ -164,7 +169,7 @@ impl Reader {
 
     fn fill(&mut self, bytes: &mut [u8]) -> Result<(), Failure> {
         let read = self.input.read_exact(bytes);
-        read.map_err(|error| self.is_damaged(&format!("ends too early ({error})")))
+        read.map_err(|error| self.is_damaged(&format!("is truncated ({error})")))
     }
 
     /// The next piece and its length in the file; none after the last one.
@@ -172,7 +177,7 @@ impl Reader {
         let length = u32::from_le_bytes(self.take()?);
         let sum = u64::from_le_bytes(self.take()?);
         if length > PIECE_BYTES_MAX {
-            return Err(self.is_damaged("names an impossible length"));
+            return Err(self.is_damaged("has an invalid block length"));
         }
         let mut payload = vec![0; length as usize];
         for step in payload.chunks_mut(STEP_BYTES) {
@@ -181,12 +186,12 @@ impl Reader {
         }
         if checksum(&payload, self.set, self.pieces) != sum {
             let piece = self.pieces;
-            return Err(self.is_damaged(&format!("has a wrong checksum at piece {piece}")));
+            return Err(self.is_damaged(&format!("has a checksum mismatch in block {piece}")));
         }
         self.pieces += 1;
         give_way();
         let piece = postcard::from_bytes(&payload)
-            .map_err(|error| self.is_damaged(&format!("does not decode: {error}")))?;
+            .map_err(|error| self.is_damaged(&format!("cannot be decoded: {error}")))?;
         give_way();
         Ok((piece, 12 + u64::from(length)))
     }
@@ -196,7 +201,7 @@ impl Reader {
         let mut byte = [0];
         match self.input.read(&mut byte) {
             Ok(0) => Ok(()),
-            Ok(_) | Err(_) => Err(self.is_damaged("goes on after its end")),
+            Ok(_) | Err(_) => Err(self.is_damaged("has trailing data")),
         }
     }
 }

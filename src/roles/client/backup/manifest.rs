@@ -113,25 +113,25 @@ impl Manifest {
         let path = folder.join(NAME);
         let text = std::fs::read(&path).map_err(|error| {
             let folder = folder.display();
-            damaged(format!("{folder} is no finished backup: cannot read its {NAME}: {error}"))
+            damaged(format!("{folder} is not a complete backup: cannot read its {NAME}: {error}"))
         })?;
         let wrong =
             |why: String| damaged(format!("the backup is damaged: {} {why}", path.display()));
         let sealed: Sealed = serde_json::from_slice(&text)
-            .map_err(|error| wrong(format!("is not what was written: {error}")))?;
+            .map_err(|error| wrong(format!("cannot be parsed: {error}")))?;
         let Sealed { manifest, xxh3 } = sealed;
         if manifest.format != FORMAT {
             let format = manifest.format;
             return Err(wrong(format!(
-                "has format {format}, and this program reads format {FORMAT}"
+                "has format {format}, but this version reads only format {FORMAT}"
             )));
         }
         if manifest.seal()? != xxh3 {
-            return Err(wrong("has a wrong checksum".to_owned()));
+            return Err(wrong("has a checksum mismatch".to_owned()));
         }
         let complete = manifest.sets.iter().map(|it| it.set).eq(0..manifest.key_sets);
         if !complete {
-            return Err(wrong("does not name every key set once".to_owned()));
+            return Err(wrong("does not list every key set exactly once".to_owned()));
         }
         Ok(manifest)
     }

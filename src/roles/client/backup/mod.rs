@@ -66,7 +66,7 @@ fn cores() -> usize {
 async fn tell(client: Client, at_ms: u64) {
     let noted = client.request(ClusterRequest::BackedUp { at: at_ms / 1_000 }, TOLD_WITHIN).await;
     if let Err(error) = noted {
-        tracing::debug!("the metaserver was not told of the backup: {error}");
+        tracing::debug!("could not report the backup to the metaserver: {error}");
     }
 }
 

@@ -76,7 +76,10 @@ impl Opened {
             let manifest = Manifest::load(folder)?;
             if at.is_some() {
                 let folder = folder.display();
-                let words = format!("{folder} is a backup of one moment: leave out --at");
+                let words = format!(
+                    "{folder} is a backup, not an archive; --at (point-in-time recovery) needs an \
+                     archive"
+                );
                 return Err(Failure::usage(words));
             }
             return Ok(Opened::of(folder.to_owned(), manifest, None));
@@ -96,8 +99,9 @@ impl Opened {
                 segments.iter().filter_map(Segment::cluster).rfind(|it| *it != manifest.cluster)
         {
             warn(format!(
-                "restoring the newest moment, which is of cluster {}; the archive also has \
-                 cluster {other}: see `admin verify-backup`, and choose a moment with --at",
+                "restoring the latest recovery point, which belongs to cluster {}; the archive \
+                 also contains cluster {other}. List the recovery points with `tandem admin \
+                 verify-backup`, and choose one with --at",
                 manifest.cluster
             ));
         }
@@ -175,7 +179,9 @@ impl Moment {
                 Logged::Changes { set, mut changes } => {
                     let Some(base) = manifest.sets.get(usize::from(set.0)) else {
                         let path = self.log.display();
-                        return Err(format!("{path} has changes of a cluster with more key sets"));
+                        return Err(format!(
+                            "{path} contains changes from a cluster with more key sets"
+                        ));
                     };
                     changes.retain(|it| is_after(it, base.revision()));
                     let prefix = self.sets.entry(set).or_default();
@@ -302,7 +308,7 @@ fn newest(segments: &[Segment]) -> Result<Survey<'_>, Failure> {
     let newest = surveys.next().ok_or_else(no_moment)?;
     let Some(problem) = newest.problem().filter(|_| newest.is_damaged()) else { return Ok(newest) };
     let remedy = match newest.moments.or_else(|| surveys.find_map(|it| it.moments)) {
-        Some(moments) => format!("; restore an earlier moment with --at {}", shown(moments.to)),
+        Some(moments) => format!("; restore to an earlier time with --at {}", shown(moments.to)),
         None => String::new(),
     };
     Err(damaged(format!("the archive is damaged: {problem}{remedy}")))
@@ -322,13 +328,14 @@ fn containing(segments: &[Segment], at: u64) -> Result<Survey<'_>, Failure> {
             damage.push_str(&format!("; the archive is damaged: {problem}"));
         }
     }
-    let ranges = if ranges.is_empty() { "no moment".to_owned() } else { ranges.join(", ") };
-    let words = format!("the archive does not know {}; it has {ranges}{damage}", shown(at));
+    let ranges =
+        if ranges.is_empty() { "no recovery points".to_owned() } else { ranges.join(", ") };
+    let words = format!("the archive does not cover {}; it has {ranges}{damage}", shown(at));
     Err(if damage.is_empty() { Failure::usage(words) } else { damaged(words) })
 }
 
 pub(super) fn no_moment() -> Failure {
-    damaged("the archive has no restorable moment: its first backup is not finished".to_owned())
+    damaged("the archive has no recovery point: its first base backup is incomplete".to_owned())
 }
 
 /// A Unix time in milliseconds as RFC 3339, in UTC.

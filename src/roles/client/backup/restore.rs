@@ -109,11 +109,11 @@ impl Target {
 
 fn occupied(prefix: &Key) -> Failure {
     let found = match prefix.is_empty() {
-        true => "the cluster holds keys: restore into an empty cluster, or".to_owned(),
-        false => format!("the cluster holds keys with the prefix {}:", text::shown(prefix)),
+        true => "the cluster is not empty: restore into an empty cluster, or".to_owned(),
+        false => format!("the cluster already has keys with the prefix {}:", text::shown(prefix)),
     };
     let words = format!(
-        "{found} add --over, which overwrites the keys that the backup has and keeps all others"
+        "{found} add --over, which overwrites the keys that are in the backup and keeps all others"
     );
     Failure { exit: Exit::Refused, words }
 }

@@ -14,6 +14,7 @@ use crate::protocol::message::{ClusterAnswer, ClusterRequest, KEYS_ALONE, Operat
 use crate::protocol::time::Span;
 use crate::protocol::types::{Key, KeySet, LossEpoch, Revision};
 use crate::roles::Exit;
+use crate::roles::client::report::counted;
 use crate::roles::logs::say;
 
 /// Loss epochs above the backup's highest. The old cluster may have used some after the backup:
@@ -77,7 +78,10 @@ fn raise(context: &Context, backup: &Opened) -> Result<(), Failure> {
         if left < fewest_left {
             (fewest_left, progressed_at) = (left, clock::now());
         } else if clock::now().since(progressed_at) > Span::from(context.timeout) {
-            let words = format!("{left} key sets are unavailable or being copied (see `status`)");
+            let words = format!(
+                "{key_sets} unavailable or being copied (see `tandem status`)",
+                key_sets = counted(left, "key set")
+            );
             return Err(unavailable(words));
         }
         thread::sleep(POLL);

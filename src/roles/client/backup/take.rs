@@ -18,6 +18,7 @@ use crate::process::inherited;
 use crate::protocol::message::Lifetimes;
 use crate::protocol::types::KeySet;
 use crate::roles::Exit;
+use crate::roles::client::report::counted;
 
 const BAR: &str = "{bar:40} {pos}/{len} key sets, {msg}, {eta} left";
 
@@ -29,8 +30,11 @@ pub(in super::super) fn run(context: &Context, folder: &Path) -> Result<Exit, Fa
     match context.format {
         Format::Json => report::print(&json!({ "key_sets": key_sets, "bytes": bytes }))?,
         Format::People => report::line(format_args!(
-            "{key_sets} key sets, {bytes} bytes in {}; check it with `admin verify-backup`",
-            folder.display()
+            "backed up {key_sets} ({bytes}) to {}; check the backup with `tandem admin \
+             verify-backup`",
+            folder.display(),
+            key_sets = counted(key_sets, "key set"),
+            bytes = counted(bytes, "byte")
         ))?,
     }
     Ok(Exit::Done)
@@ -76,7 +80,8 @@ fn make_room(folder: &Path) -> Result<(), Failure> {
     // The root of a disk has this one, and only its administrator reads it.
     if !there.all(|entry| entry.is_ok_and(|it| it.file_name() == "lost+found")) {
         let folder = folder.display();
-        let words = format!("{folder} is not empty: a backup needs a directory of its own");
+        let words =
+            format!("{folder} is not empty; specify a new or empty directory for the backup");
         return Err(Failure::usage(words));
     }
     Ok(())
@@ -154,8 +159,8 @@ fn unreadable(set: KeySet, error: Error) -> Failure {
     let Failure { exit, words } = error.into();
     let cause = match is_behind {
         true => {
-            "it is written faster than this machine reads it; try again with less load, or \
-                 from a machine that is closer to the servers"
+            "the key set changes faster than this machine can read it; retry under less load, or \
+             from a machine closer to the servers"
         }
         false => &words,
     };

@@ -18,6 +18,7 @@ use super::{bar, cores, damaged};
 use crate::protocol::placement::Spread;
 use crate::protocol::types::{Key, KeySet, Record};
 use crate::roles::Exit;
+use crate::roles::client::report::counted;
 
 const BAR: &str = "{bar:40} {bytes}/{total_bytes} read, {bytes_per_sec}, {eta} left";
 
@@ -53,8 +54,10 @@ pub(in super::super) fn run(folder: &Path, format: Format) -> Result<Exit, Failu
             }))?;
         }
         Format::People => report::line(format_args!(
-            "whole: {} keys in {} key sets, {} bytes of keys and values, digest {digest}",
-            content.keys, manifest.key_sets, content.bytes
+            "backup verified: {keys} in {key_sets}, {bytes} of keys and values, digest {digest}",
+            keys = counted(content.keys, "key"),
+            key_sets = counted(manifest.key_sets, "key set"),
+            bytes = counted(content.bytes, "byte")
         ))?,
     }
     Ok(Exit::Done)
@@ -98,7 +101,7 @@ fn check_set(folder: &Path, spread: Spread, file: &SetFile) -> Result<Content, F
     let put = |keys: &mut BTreeMap<Key, (u64, u128)>, records: Vec<Record>| {
         for record in records {
             if spread.key_set(&record.key) != set {
-                return Err(wrong("holds a key of another key set"));
+                return Err(wrong("contains a key from another key set"));
             }
             let bytes = (record.key.len() + record.value.len()) as u64;
             let hash = hash(&record);
@@ -117,12 +120,12 @@ fn check_set(folder: &Path, spread: Spread, file: &SetFile) -> Result<Content, F
             }
             Stored::Lifetimes(lifetimes) => {
                 if lifetimes.iter().any(|(key, _)| spread.key_set(key) != set) {
-                    return Err(wrong("tells of a key of another key set"));
+                    return Err(wrong("contains a TTL for a key from another key set"));
                 }
             }
             Stored::End { revision } => {
                 if revision != file.revision() {
-                    return Err(wrong("is of another revision than the manifest says"));
+                    return Err(wrong("does not have the revision recorded in the manifest"));
                 }
                 reader.end()?;
                 let empty = Content { keys: keys.len() as u64, ..Content::default() };

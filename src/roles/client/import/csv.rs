@@ -21,7 +21,7 @@ pub(super) fn cells(
         let mut cell = std::mem::take(&mut taken);
         let next = if cell.is_empty() && from.peek()? == Some(b'"') {
             quoted(from, &mut cell).map_err(|words| match &words[..] {
-                TOO_LONG => format!("{words}: is a quote not closed?"),
+                TOO_LONG => format!("{words}: check for an unterminated quote"),
                 _ => words,
             })?
         } else {
@@ -87,7 +87,7 @@ pub(super) fn separator_of(head: &[u8]) -> Result<u8, String> {
     match found[..] {
         [] => Ok(SEPARATORS[0]),
         [separator] => Ok(separator),
-        _ => Err("its first row has more than one of comma, semicolon and tab: say which is the \
+        _ => Err("its first row has more than one of comma, semicolon and tab: specify the \
                   separator, as in --csv=';'"
             .to_owned()),
     }

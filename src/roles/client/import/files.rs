@@ -58,7 +58,7 @@ pub(super) fn items(root: &Path, length_max: usize) -> Items<'_> {
             return None;
         }
         if !kind.is_file() {
-            return missing(format!("{} is no file: left out", path.display()));
+            return missing(format!("{} is not a regular file: skipped", path.display()));
         }
         let key = path.strip_prefix(root).unwrap_or(path).as_os_str().as_encoded_bytes();
         match read(path, length_max) {
@@ -76,7 +76,9 @@ fn read(path: &Path, length_max: usize) -> Result<Bytes, String> {
     let file = File::open(path).map_err(|error| error.to_string())?;
     file.take(length_max as u64 + 1).read_to_end(&mut value).map_err(|error| error.to_string())?;
     if value.len() > length_max {
-        return Err(format!("a value has at most {length_max} bytes (value_bytes_max)"));
+        return Err(format!(
+            "the file exceeds the maximum value size of {length_max} bytes (value_bytes_max)"
+        ));
     }
     Ok(value.into())
 }
@@ -91,7 +93,9 @@ fn is_behind_the_turned(entry: &DirEntry) -> bool {
 fn reason(error: &walkdir::Error) -> String {
     let path = error.path().unwrap_or(Path::new("")).display();
     match (error.loop_ancestor(), error.io_error()) {
-        (Some(above), _) => format!("{path} leads back to {}: left out", above.display()),
+        (Some(above), _) => {
+            format!("{path} is a symbolic link loop to {}: skipped", above.display())
+        }
         (None, Some(error)) => format!("cannot read {path}: {error}"),
         (None, None) => format!("cannot read {path}"),
     }
@@ -137,7 +141,12 @@ mod tests {
             }
         }
         assert_eq!(keys, ["a=1", "b/c/d=2", "link/c/d=2", "map/conf=3"]);
-        let parts = ["b/up leads back", "broken", "link/up leads back", "at most 4 bytes"];
+        let parts = [
+            "b/up is a symbolic link loop",
+            "broken",
+            "link/up is a symbolic link loop",
+            "size of 4 bytes",
+        ];
         assert_eq!(missing.len(), parts.len(), "{missing:?}");
         assert!(parts.iter().all(|part| missing.iter().any(|it| it.contains(part))), "{missing:?}");
         Ok(())

@@ -112,7 +112,7 @@ pub(super) fn run(context: &Context, import: &Import) -> Result<Exit, Failure> {
             }
         }
         if flight.is_hopeless() {
-            let words = "the cluster stores nothing any more".to_owned();
+            let words = "the cluster is not accepting writes".to_owned();
             stopped = Some((Exit::Unavailable, words));
             break;
         }
@@ -147,8 +147,8 @@ fn summarise(context: &Context, tally: &Tally, stopped: Option<&str>) -> io::Res
             report::line(format_args!("{done} {keys} stored; the import is incomplete"))
         }
         (Format::People, _) => report::line(format_args!(
-            "{done} {keys} stored, {not_done} surely not, {unknown} unknown; importing again is \
-             harmless"
+            "{done} {keys} stored, {not_done} failed, {unknown} unknown; it is safe to repeat the \
+             import"
         )),
     }
 }

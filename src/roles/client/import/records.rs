@@ -92,8 +92,7 @@ impl Reader for Verbatim<'_> {
     fn advance(&mut self, out: &mut Output) -> Result<bool, String> {
         let Some((number, line)) = self.0.next_line()? else { return Ok(false) };
         let tab = line.iter().position(|&byte| byte == b'\t');
-        let tab =
-            tab.ok_or_else(|| at(number, "has no tab: a line is a key, a tab and a value"))?;
+        let tab = tab.ok_or_else(|| at(number, "has no tab: expected a key, a tab and a value"))?;
         let line = Bytes::from(line);
         let (key, value) = (line.slice(..tab), line.slice(tab + 1..));
         out.push(Item::Record(Record { key, value, ttl: None }));

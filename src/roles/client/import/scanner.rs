@@ -6,7 +6,7 @@ use std::io::{self, BufRead, BufReader, Read};
 
 use super::decoding::BUFFER_BYTES;
 
-pub(super) const TOO_LONG: &str = "is longer than any key and value can be";
+pub(super) const TOO_LONG: &str = "exceeds the maximum size of a key and a value";
 
 /// The byte order mark in UTF-8.
 const MARK: &[u8] = "\u{feff}".as_bytes();

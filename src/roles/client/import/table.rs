@@ -14,7 +14,7 @@ pub(super) const COLUMNS_MAX: usize = 16_384;
 /// How many lines above a header can be a title.
 const TITLE_LINES: usize = 10;
 
-pub(super) const QUOTED: &str = "is quoted as spreadsheets do it: use --csv=tab";
+pub(super) const QUOTED: &str = "uses CSV-style quoting: use --csv=tab";
 
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(super) enum Dialect {
@@ -123,9 +123,11 @@ impl<'a> Table<'a> {
             Ok(columns) if columns == self.header.unwrap_or(Columns::DEFAULT) => Some(Ok(columns)),
             // Earlier versions of `export` print the key "value" with the value "key" unquoted.
             Ok(Columns { ttl: None, .. }) if self.header.is_none() && !row.follows_mark => None,
-            Ok(_) => Some(Err("is a header with other columns than the rows above: import each \
-                               part separately, or write the key as $'...' if the row is data"
-                .to_owned())),
+            Ok(_) => {
+                Some(Err("is a header whose columns differ from the rows above: import each part \
+                          separately, or write the key as $'...' if the row is data"
+                    .to_owned()))
+            }
             Err(words) => row.follows_mark.then_some(Err(words)),
         }
     }
@@ -166,9 +168,9 @@ impl<'a> Table<'a> {
         match (cells, self.dialect) {
             ([only], Dialect::Tabs) => {
                 let commas = if only.contains([',', ';']) { "; for commas use --csv" } else { "" };
-                format!("has no tab: a line is a key, a tab and a value{commas}")
+                format!("has no tab: expected a key, a tab and a value{commas}")
             }
-            ([_], Dialect::Csv { .. }) => "has one column: a row is a key and a value".to_owned(),
+            ([_], Dialect::Csv { .. }) => "has one column: expected a key and a value".to_owned(),
             _ => format!("has {} columns: expected only {}", cells.len(), columns.names()),
         }
     }
@@ -223,7 +225,7 @@ fn has_row(cell: &str, separator: u8) -> bool {
 
 fn unescaped(cell: &str) -> Result<Bytes, String> {
     let bytes =
-        text::read(cell.as_bytes()).map_err(|words| format!("is quoted wrongly: {words}"))?;
+        text::read(cell.as_bytes()).map_err(|words| format!("has invalid quoting: {words}"))?;
     Ok(bytes.into_owned().into())
 }
 
@@ -233,8 +235,8 @@ fn utf8(bytes: Vec<u8>) -> Result<String, &'static str> {
         Ok(_) => Err("has NUL bytes: use --encoding utf-16le for UTF-16, or --verbatim to store \
                       the bytes unchanged"),
         Err(_) => {
-            Err("is not valid UTF-8: name its encoding, such as --encoding windows-1252, or \
-                       store the bytes unchanged with --verbatim")
+            Err("is not valid UTF-8: specify the encoding, such as --encoding windows-1252, or \
+                 store the bytes unchanged with --verbatim")
         }
     }
 }

@@ -47,12 +47,16 @@ impl TtlField {
         // Rounds to the nearest millisecond: 0.3 has no exact binary representation.
         let ttl = ttl.map(|it| it.saturating_add(Duration::from_micros(500)).as_millis());
         match ttl.map(|it| Duration::from_millis(u64::try_from(it).unwrap_or(u64::MAX))) {
-            None | Some(Duration::ZERO) => Err("has an invalid TTL: write a positive number, a \
-                                                duration such as 90s, or -1 for no TTL"
-                .to_owned()),
-            Some(ttl) if ttl > TTL_MAX => Err("has a TTL of more than 31 years, which looks like \
-                                               a timestamp: write the remaining time"
-                .to_owned()),
+            None | Some(Duration::ZERO) => {
+                Err("has an invalid TTL: use a positive number, a duration such as 90s, or -1 for \
+                     no TTL"
+                    .to_owned())
+            }
+            Some(ttl) if ttl > TTL_MAX => {
+                Err("has a TTL of more than 31 years, which looks like a timestamp: use the \
+                     remaining time"
+                    .to_owned())
+            }
             ttl => Ok(ttl),
         }
     }

@@ -44,7 +44,7 @@ pub(super) async fn hold(
             () = sleep_until(deadline) => break "it could not be renewed in time",
         }
     };
-    let words = format!("the leadership of {} is lost: {reason}", text::named(&taking.name));
+    let words = format!("lost the leadership of {}: {reason}", text::named(&taking.name));
     Err(Failure { exit: Exit::Refused, words })
 }
 

@@ -168,7 +168,7 @@ impl Keeper {
         }
         self.link.set_deadline(None)?;
         match killed {
-            Ok(()) => say("tandem: the command must not outlast its lock, and was killed"),
+            Ok(()) => say("tandem: killed the command so that it cannot run without the lock"),
             Err(error) => say(format_args!("tandem: cannot kill the command: {error}")),
         }
         Ok(())

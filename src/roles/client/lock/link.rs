@@ -93,7 +93,9 @@ impl SupervisorLink {
             .ok()
             .and_then(parse)
             .filter(|&(supervisor, _)| getppid() == Some(supervisor))
-            .ok_or_else(|| io::Error::other(format!("{VARIABLE} names no parent process")))?;
+            .ok_or_else(|| {
+                io::Error::other(format!("{VARIABLE} does not identify a parent process"))
+            })?;
         // Reopening gives an owned descriptor that the command does not inherit.
         let path = format!("/proc/self/fd/{descriptor}");
         let pipe = File::options().read(true).write(true).open(path)?;

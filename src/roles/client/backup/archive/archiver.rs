@@ -288,8 +288,8 @@ impl Archiver<'_, '_> {
         }
         if let Some(theirs) = survey.segment.cluster().filter(|it| it != ours) {
             return Some(format!(
-                "segment {name} is of cluster {theirs}, but the cluster's id is now {ours}: it \
-                 was re-created, or is another cluster"
+                "segment {name} belongs to cluster {theirs}, but the cluster ID is now {ours}: \
+                 the cluster was re-created, or this is a different cluster"
             ));
         }
         let is_owned = survey.segment.is_owned() && segment::is_file(&survey.segment.log());
@@ -336,7 +336,7 @@ impl Archiver<'_, '_> {
     fn on_gap(&mut self) -> Result<(), Failure> {
         let since = self.complete_ms.map(|at| format!(" from {}", shown(at))).unwrap_or_default();
         say(format_args!(
-            "tandem: the servers no longer have all changes, or a key set was revived or \
+            "tandem: the change history is no longer available, or a key set was revived or \
              restored: the archive has a gap{since} until its next base backup is complete"
         ));
         self.jobs.clear();
@@ -410,7 +410,7 @@ impl Archiver<'_, '_> {
             Outcome::Backup(Ok(_)) => self.next.iter_mut().for_each(|it| it.end_base(Now::read())),
             Outcome::Backup(Err(failure)) if failure.exit == Exit::Usage => return Err(failure),
             Outcome::Backup(Err(failure)) => {
-                say(format_args!("tandem: a base backup failed and is retried: {}", failure.words));
+                say(format_args!("tandem: a base backup failed: {}; retrying", failure.words));
                 self.next = None;
                 self.backup_due = Some(clock::now() + RETRY_DELAY);
             }

@@ -73,7 +73,7 @@ impl Directory {
         match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => Ok(Directory { path: path.to_owned(), _lock: lock }),
             Err(Errno::WOULDBLOCK) => Err(Failure::usage(format!(
-                "another process writes this archive: it holds {}",
+                "another process is writing to this archive and holds the lock {}",
                 lock_path.display()
             ))),
             Err(error) => {

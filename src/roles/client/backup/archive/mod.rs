@@ -83,9 +83,9 @@ pub(in super::super) fn run(
     let Some(cause) = incomplete else { return Ok(Exit::Done) };
     let rest = complete.map_or_else(
         || "nothing was archived".to_owned(),
-        |at| format!("the last restorable moment is {at}"),
+        |at| format!("the last recovery point is {at}"),
     );
-    let words = format!("the archive is not complete up to the stop, because {cause}; {rest}");
+    let words = format!("the archive is missing the latest changes because {cause}; {rest}");
     Err(Failure { exit: Exit::Unavailable, words })
 }
 

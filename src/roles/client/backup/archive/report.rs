@@ -8,6 +8,7 @@ use super::super::moment::{no_moment, shown};
 use super::super::verify::check;
 use super::segment::{Marker, Segment, State};
 use super::survey::{self, End, Moments, Survey};
+use crate::roles::client::report::counted;
 use crate::roles::{Exit, say};
 
 /// The restorable moments of one segment.
@@ -107,8 +108,9 @@ impl Range {
                     report::line(format_args!("gap from {gap_from} to {from}: not restorable"))?;
                 }
                 report::line(format_args!(
-                    "any moment from {from} to {to}: {changes} changes (segment {segment}, \
-                     cluster {cluster}, {ending})"
+                    "restorable from {from} to {to}: {changes} (segment {segment}, cluster \
+                     {cluster}, {ending})",
+                    changes = counted(changes, "change")
                 ))?;
             }
         }

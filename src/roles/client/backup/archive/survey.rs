@@ -105,8 +105,8 @@ impl Survey<'_> {
             ),
         };
         let rest = match self.moments {
-            Some(moments) => format!("its last restorable moment is {}", shown(moments.to)),
-            None => "it has no restorable moment".to_owned(),
+            Some(moments) => format!("its last recovery point is {}", shown(moments.to)),
+            None => "it has no recovery point".to_owned(),
         };
         Some(format!("segment {}: {problem}; {rest}", self.segment.name()))
     }

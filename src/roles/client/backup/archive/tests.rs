@@ -318,7 +318,7 @@ fn a_moment_has_whole_transactions_and_no_newer_base() {
     for at in [Some(1_030), Some(1_200), None] {
         assert_eq!(names(at).expect("restorable"), ["base", "lock", "x", "y", "z"]);
     }
-    assert!(names(Some(999)).is_err_and(|it| it.contains("does not know")));
+    assert!(names(Some(999)).is_err_and(|it| it.contains("does not cover")));
 }
 
 #[test]
@@ -433,8 +433,8 @@ fn gaps_and_clusters_are_reported() {
     let found: Vec<_> = ranges.iter().map(|it| (it.cluster.as_str(), it.gap_from)).collect();
     assert_eq!(found, [("a", None), ("b", Some(T0 + 1_300))]);
     let (_, warnings) = restore_with_warnings(archive.path(), None).expect("restorable");
-    assert!(warnings[0].contains("also has cluster a"), "{warnings:?}");
-    assert!(restore(archive.path(), Some(1_301)).is_err_and(|it| it.contains("does not know")));
+    assert!(warnings[0].contains("also contains cluster a"), "{warnings:?}");
+    assert!(restore(archive.path(), Some(1_301)).is_err_and(|it| it.contains("does not cover")));
 }
 
 #[test]

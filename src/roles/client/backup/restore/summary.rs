@@ -6,6 +6,7 @@ use super::super::super::{Failure, Format, report};
 use super::Restore;
 use super::key::{Outcome, Skip};
 use crate::protocol::types::Key;
+use crate::roles::client::report::counted;
 use crate::roles::say;
 use crate::text;
 
@@ -100,13 +101,24 @@ impl Summary {
         }
         let (keys, at) = (restored.keys, at.map(|at| format!(" as of {at}")).unwrap_or_default());
         if restore.dry_run {
-            report::line(format_args!("dry run: {keys} keys would be restored{at}"))?;
+            report::line(format_args!(
+                "dry run: {keys} would be restored{at}",
+                keys = counted(keys, "key")
+            ))?;
         } else {
-            report::line(format_args!("{keys} keys restored{at}, by {writes} writes"))?;
+            report::line(format_args!(
+                "{keys} restored{at} in {writes}",
+                keys = counted(keys, "key"),
+                writes = counted(writes, "write")
+            ))?;
         }
         if restore.dry_run || keys > self.created.keys || self.skipped.keys > 0 {
             for (name, Count { keys, bytes }) in counts {
-                report::line(format_args!("  {name}: {keys} keys, {bytes} bytes"))?;
+                report::line(format_args!(
+                    "  {name}: {keys}, {bytes}",
+                    keys = counted(keys, "key"),
+                    bytes = counted(bytes, "byte")
+                ))?;
             }
         }
         self.list_skipped();
@@ -122,7 +134,10 @@ impl Summary {
             say(format_args!("tandem: skipped {}: {reason}", text::shown(key)));
         }
         if let more @ 1.. = self.skipped_keys.len().saturating_sub(LISTED_MAX) {
-            say(format_args!("tandem: skipped {more} more keys; -o json lists all of them"));
+            say(format_args!(
+                "tandem: skipped {more_keys}; -o json lists all skipped keys",
+                more_keys = counted(more, "more key")
+            ));
         }
     }
 

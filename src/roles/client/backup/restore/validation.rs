@@ -102,8 +102,8 @@ fn probe(session: &Session, key: &Key, value_bytes: usize) -> Result<(), Failure
     };
     let shown = text::shown(&key[..key.len().min(KEY_SHOWN_MAX)]);
     let words = format!(
-        "{part} {shown} has {bytes} bytes, and the cluster accepts {limit}: raise {setting} in \
-         cluster.toml, or leave the key out with --prefix; nothing was written"
+        "{part} {shown} is {bytes} bytes long, but the cluster's limit is {limit}; raise \
+         {setting} in cluster.toml, or exclude the key with --prefix; nothing was written"
     );
     Err(Failure { exit: Exit::Refused, words })
 }

@@ -124,7 +124,7 @@ impl<'a> Objects<'a> {
             return Ok(None);
         }
         let text = str::from_utf8(&object.text).map_err(|_| {
-            at(line, "is not valid UTF-8: name its encoding, such as --encoding windows-1252")
+            at(line, "is not valid UTF-8: specify the encoding, such as --encoding windows-1252")
         })?;
         let fields = serde_json::from_str(text).map_err(|error| {
             // The position in the message is relative to the object.

@@ -56,8 +56,8 @@ fn field(fields: &Map<String, Value>, name: &str) -> Result<Bytes, String> {
             bytes_of_hex(digits).ok_or_else(|| format!("has a {hex} that is not hexadecimal"))
         }
         (None, None) => Err(format!(
-            "has no {name}: objects are {{\"key\": \"a\", \"value\": \"1\"}}; `jq -c \
-             'to_entries[]'` makes them from the fields of one object"
+            "has no {name}: expected objects such as {{\"key\": \"a\", \"value\": \"1\"}}; `jq -c \
+             'to_entries[]'` converts the fields of a single object to this form"
         )),
         (Some(_), Some(_)) => Err(format!("has both {name} and {hex}")),
         (Some(_), None) | (None, Some(_)) => Err(format!("has a {name} that is not a string")),

@@ -158,13 +158,13 @@ fn a_read_error_is_never_the_end_of_the_input() {
 #[test]
 fn an_endless_record_is_refused() {
     let table: [(Layout, &[u8], u8, &str); 7] = [
-        (Layout::Recognised, b"a\t", b'x', "error: line 1 is longer"),
-        (Layout::Verbatim, b"a\t", b'x', "error: line 1 is longer"),
-        (Layout::Cells(None), b"a,\"", b'\n', "error: is a quote not closed?"),
+        (Layout::Recognised, b"a\t", b'x', "error: line 1 exceeds the maximum"),
+        (Layout::Verbatim, b"a\t", b'x', "error: line 1 exceeds the maximum"),
+        (Layout::Cells(None), b"a,\"", b'\n', "error: check for an unterminated quote"),
         (Layout::Cells(None), b"a", b',', "error: columns"),
-        (Layout::Recognised, b"[{\"key\":\"", b'x', "error: line 1 is longer"),
-        (Layout::Recognised, b"{\"a\":", b'[', "error: line 1 is longer"),
-        (Layout::Recognised, b"{\"kvs\":[]", b'\n', "error: line 1 is longer"),
+        (Layout::Recognised, b"[{\"key\":\"", b'x', "error: line 1 exceeds the maximum"),
+        (Layout::Recognised, b"{\"a\":", b'[', "error: line 1 exceeds the maximum"),
+        (Layout::Recognised, b"{\"kvs\":[]", b'\n', "error: line 1 exceeds the maximum"),
     ];
     for (layout, start, byte, expected) in table {
         let items = read(start.chain(io::repeat(byte)), reading(layout, None));
@@ -173,7 +173,11 @@ fn an_endless_record_is_refused() {
     let longest = "x".repeat(LENGTH_MAX - 2);
     let text = format!("a\t{longest}\nb\t{longest}x");
     let items = read(text.as_bytes(), reading(Layout::Recognised, None));
-    assert_items(&items, &[&format!("a={longest}"), "error: line 2 is longer"], "the limit");
+    assert_items(
+        &items,
+        &[&format!("a={longest}"), "error: line 2 exceeds the maximum"],
+        "the limit",
+    );
 }
 
 #[test]

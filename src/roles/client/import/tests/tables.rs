@@ -26,7 +26,7 @@ fn tab_separated_lines() {
             (b"a,1\n", &["error: --csv"]),
             (b"a \t1", &["error: spaces around it"]),
             (b"\t1", &["error: line 1 has no key"]),
-            (b"a\t$'\\q'", &["error: line 1 is quoted wrongly"]),
+            (b"a\t$'\\q'", &["error: line 1 has invalid quoting"]),
             (b"a\t\nb\tcaf\xe9", &["a=", "error: line 2 is not valid UTF-8"]),
             (b"a\0\t\0", &["error: --encoding utf-16le"]),
         ],
@@ -38,7 +38,7 @@ fn quotes_in_tab_separated_lines() {
     check(
         reading(Layout::Recognised, None),
         &[
-            (b"a\t1\nb\t\"{\"\"c\"\": 1}\"", &["a=1", "error: line 2 is quoted as spreadsheets"]),
+            (b"a\t1\nb\t\"{\"\"c\"\": 1}\"", &["a=1", "error: line 2 uses CSV-style quoting"]),
             (b"a\t\"1\"\nb\t\"2\"", &["note: line 1 has a cell in double", "a=\"1\"", "b=\"2\""]),
         ],
     );
@@ -72,7 +72,10 @@ fn headers() {
             (b"value\tkey\n1\ta\tx", &["note: header", "error: line 2 has 3 columns"]),
             (b"value\tkey\n1\t", &["note: header", "error: line 2 has no key"]),
             (b"a\t1\nvalue\tkey\nb\t2", &["a=1", "value=key", "b=2"]),
-            (b"key\tvalue\nvalue\tkey", &["note: header", "error: line 2 is a header with other"]),
+            (
+                b"key\tvalue\nvalue\tkey",
+                &["note: header", "error: line 2 is a header whose columns"],
+            ),
             (
                 b"key\tvalue\tttl\na\t1\t60\nb\t2\t\nc\t\t1h\nkey\tvalue\t5",
                 &["note: header", "a=1 for 60s", "b=2", "c= for 3600s", "key=value for 5s"],
@@ -136,7 +139,10 @@ fn concatenated_files_have_byte_order_marks() {
                 "key,value\na,1\n\u{feff}sep=,\n\u{feff}\"key\",value\n\u{feff}\"b,\",2".as_bytes(),
                 &["note: line 1 is a header", "a=1", "note: line 4 is a header", "b,=2"],
             ),
-            ("a,1\n\u{feff}value,key".as_bytes(), &["a=1", "error: line 2 is a header with other"]),
+            (
+                "a,1\n\u{feff}value,key".as_bytes(),
+                &["a=1", "error: line 2 is a header whose columns"],
+            ),
             ("a,\"1\n\u{feff}\"".as_bytes(), &[r"a=$'1\n\xef\xbb\xbf'"]),
             // These keys begin with one and two bytes of a mark.
             ("\u{ff21},1\n\u{fefb},2".as_bytes(), &["\u{ff21}=1", "\u{fefb}=2"]),
@@ -155,7 +161,7 @@ fn the_separator_is_detected() {
     let table: [(&str, &[&str]); 8] = [
         ("a;1;;\rb;2,5;\r", &["a=1", "b=2,5"]),
         ("sep=;\na;1,5", &["a=1,5"]),
-        ("a,1;2", &["error: say which"]),
+        ("a,1;2", &["error: specify the separator"]),
         ("a;1,5\n", &["a=1,5"]),
         ("1,5\n2,6\n", &["1=5", "2=6"]),
         ("\"a,\"\";\"\t1", &["a,\";=1"]),
