@@ -199,7 +199,7 @@ fn mistakes_on_the_command_line_are_named() {
     assert_eq!(place.run(&["show"]).status.code(), Some(2));
     let said = place.failure(&["init", "--config", "other.toml"]);
     assert_eq!(said.matches("No such file").count(), 1, "{said}");
-    assert!(said.contains("configuration other.toml: "), "{said}");
+    assert!(said.contains("cannot read the configuration file other.toml"), "{said}");
     let said = place.failure(&["issue", "server", "1"]);
     assert!(
         said.contains("no CA certificate at certs/ca.pem; create a CA with: tandem-certs init"),
@@ -344,7 +344,7 @@ fn check_reports_what_expires_by_the_given_clock() {
     }
     let early = check(&config, now - DAY);
     assert_eq!(early.len(), 6);
-    assert!(early[0].problem.starts_with("is not valid before "), "{early:?}");
+    assert!(early[0].problem.starts_with("the certificate is not valid before "), "{early:?}");
 }
 
 #[test]
