@@ -1,4 +1,7 @@
-//! The arguments as people type them, and their help.
+//! The command-line arguments. Their doc comments are the text of `--help` and of the man pages.
+//!
+//! The first paragraph of a command's comment is its summary in the list of commands. A default
+//! that clap does not know is written out at the end of the argument's description.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -7,6 +10,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use encoding_rs::Encoding;
 
+use super::examples;
 use super::moment::moment;
 use super::options::{
     Given, duration, encoding, given, leased, lifetime, member, replicas, revision, separator,
@@ -17,244 +21,100 @@ use crate::protocol::message::CertificateId;
 use crate::protocol::types::{KeySet, Member, Revision, ServerId};
 use crate::roles::client::{Leased, ReviveSets};
 
-/// The configuration, unless another is named.
+/// The default configuration file.
 pub(super) const CONFIG: &str = "cluster.toml";
 
-/// The heading of the options that concern Redis's protocol.
-const REDIS: &str = "Redis's protocol";
+/// The TTL of `lease grant` without `--ttl`.
+pub(super) const LEASE_TTL: Duration = Duration::from_secs(30);
 
-const EXAMPLES: &str = "\
-Examples:
-  tandem --role meta --config cluster.toml
-  tandem --role server --config cluster.toml --id 1
-  tandem --role meta rebuild --config cluster.toml
-  tandem --role client put greeting hello
-  tandem --role client get greeting
-  tandem --role client put photo --file photo.jpg
-  tandem --role client cas greeting --expect hello goodbye
-  tandem --role client incr visits
-  tandem --role client scan user/ --limit 10
-  tandem --role client export > all.tsv
-  tandem --role client import all.tsv
-  tandem --role client wait --ready --timeout 30s
-  tandem --role client status --watch 500ms
-  tandem --role client admin backup ./backup-2026-11-26
-  tandem --role client admin stop-cluster
-  tandem --role client --resp 6379                          redis-cli and all Redis libraries
+const GLOBAL: &str = "Global options";
+const DAEMON: &str = "Server and metaserver options";
+const REDIS: &str = "Redis sidecar options";
+const OFFLINE: &str = "Offline export options (with --role server)";
 
-Keys and values are bytes. Text stands as it is; all else is written and shown as shells quote it:
-$'caf\\xe9', $'two\\nlines'. They may begin with a dash: `put k -5`. A word such as --text is a
-flag, unless it comes after `--`, as in `put k -- --text`, or an equals sign: `--expect=--text`.
-
-Exit codes of the client:
-  0 done   1 not found, or a comparison failed   2 usage
-  3 unavailable, surely not done   4 outcome unknown   5 refused
-With --exit-code `status` and `wait` have two more:
-  6 all is served, and copies are missing   7 key sets are unavailable";
-
-const IMPORT: &str = "\
-Examples:
-  tandem import ./src --prefix src/        every file, its path as the key
-  tandem export user/ | tandem --config other.toml import -
-  tandem import people.csv                 two columns, as spreadsheets save them
-  tandem import old.tsv --encoding windows-1252
-  consul kv export | tandem import -
-  etcdctl get '' --prefix -w json | tandem import - --leased skip
-
-A line is a key, a tab and a value; binary data is written as $'caf\\xe9'. A header row can name the
-columns key, value and ttl in any order. JSON objects are {\"key\": \"a\", \"value\": \"1\"}, with
-key_hex and value_hex for binary data, and an optional ttl in seconds.
-An import that stops early reports how many keys it stored, and can safely be repeated.";
-
-const TRANSACTION: &str = "\
-Examples:
-  tandem txn 'expect {7}state open' 'put {7}state paid' 'incr {7}version'
-  tandem txn 'absent {7}lock' 'put {7}lock me' -o json
-
-All keys must be in one key set. With `hash_tags = true` in cluster.toml, keys with the same tag in
-braces are.";
-
-const LOCK: &str = "\
-Examples:
-  tandem lock backup -- /usr/local/bin/backup --all
-  tandem lock deploy --wait 5m -- make deploy
-
-The lock is the key NAME. It is renewed until the command and the processes that it started have
-exited, and expires --ttl after its machine has died. SIGTERM, SIGINT, SIGHUP and SIGQUIT are passed
-on to those processes. If the lock cannot be renewed, they get SIGTERM after less than half of
---ttl, and SIGKILL before the lock can expire. TANDEM_LOCK_TOKEN is a fencing token, which is higher
-for each later holder.
-
-The exit code is that of the command; 4 if it exited with 0 after it was told to stop because of the
-lock; 1 if --wait is over; 3 if the cluster is unavailable.";
-
-const LEASE: &str = "\
-Examples:
-  tandem lease grant web-1 --ttl 10s
-  tandem put services/web/1 10.0.0.7:80 --lease web-1
-  tandem lease keep-alive web-1                     while the service runs
-
-Unless the lease is kept alive, it expires with its keys. A key leaves its lease when it is deleted
-or written in any other way. A lease is the key lease/NAME, and clients maintain it: its keys do not
-disappear atomically.";
-
-const ELECT: &str = "\
-Examples:
-  tandem elect leader node-1         waits, prints node-1, and stays elected
-  tandem elect leader --listen       prints each leader, and an empty line for a vacancy
-
-A leader that loses its key, or cannot renew it in time, exits with code 5.";
-
-const WATCH: &str = "\
-Examples:
-  tandem watch greeting
-  tandem watch --prefix config/ --state      the keys that are there first
-  tandem watch --prefix '' -o json           everything, for programs
-
-A line is `put`, `delete` or `present`, the key and the value, with tabs between them. With -o json
-each line is an object. `restart` means that changes were missed, for the reason on standard error:
-discard what was printed so far; the existing keys follow. The watch prints the position for --from
-when it exits. Once it has started, it waits through outages, regardless of --timeout.";
-
-const EXPORT_KEYS: &str = "\
-Examples:
-  tandem export > all.tsv
-  tandem export user/ -o json > users.jsonl
-  tandem --role server export --state /var/lib/tandem/server-1
-
-`import` stores what it prints, byte for byte. Lifetimes are not part of it. With --role server it
-reads the state directory of a stopped server, without a cluster: the last resort. Several servers
-hold copies of a key set: the newest revision of a key is the one to take. Where the disk fails,
-copy the directory first.";
-
-const REBUILD: &str = "\
-Examples:
-  tandem --role meta rebuild --config cluster.toml
-  tandem --role meta rebuild --config cluster.toml --wait 2m -o json
-  tandem --role meta rebuild --config cluster.toml --without 3
-
-It needs an empty state directory of the metaserver, takes its place on its addresses, and waits
-until every server of cluster.toml has answered, or for 30s. Servers may have run all the time, or
-be started again on their disks; those with `spawn = true` it starts itself. It writes only if every
-member of the newest configuration of every key set is there with its memory. Start the metaserver
-afterwards.
-
-Start each server on its own newest disk: which disk is an old copy only the lost state could tell.
-
-With --without N the key sets that need server N are LOST at first. Once the metaserver runs,
-`tandem admin recover --all --from M --accept-loss` goes on from the copies of another server.
-
-Exit codes: 0 rebuilt   3 somebody did not answer, nothing was written   5 refused, nothing was
-written";
-
-const MIGRATE: &str = "\
-Examples:
-  tandem admin meta migrate --to etcd
-  tandem admin meta migrate --to file
-
-cluster.toml needs a section [etcd]. Afterwards write store = \"etcd\" or store = \"file\" into
-[meta], and start the metaservers. What the state was moved from is put aside, so that no metaserver
-starts with it by mistake. A move that was interrupted is finished by the same command.";
-
-const RESTORE: &str = "\
-Examples:
-  tandem admin restore ./monday                               into an empty cluster
-  tandem admin restore /backup/shop --prefix user/ --at 15m   bring back one deleted prefix
-  tandem admin restore ./monday --over --dry-run              count what would be overwritten
-
-A restore never deletes keys. It writes nothing until it has checked the whole backup.";
-
-const ARCHIVE: &str = "\
-Examples:
-  tandem admin archive /backup/shop
-  tandem admin verify-backup /backup/shop           which moments it has
-  tandem admin restore /backup/shop --at 15m        as it was 15 minutes ago
-
-A restored key set has all writes up to that moment, and none after it. If the archive was away for
-more than ten minutes, or missed more changes than `watch_history` holds, it takes a new backup, and
-the time between cannot be restored.";
-
-const RECOVER: &str = "\
-Examples:
-  tandem --role client status                                 who holds an old copy
-  tandem --role client admin recover 3 --from 1               how old it is
-  tandem --role client admin recover 3 --from 1 --accept-loss
-  tandem --role client admin recover --all --from 1 --accept-loss
-
-A key set is lost when every member is proven dead or was fenced. What is on the disks of servers
-stays there until the key set is reopened. Writes that came after the copy are gone for good.";
-
-/// A strongly consistent key-value store that survives server failures.
+/// A strongly consistent, replicated key-value store.
+///
+/// Keys are divided into key sets (shards), which servers replicate. A metaserver assigns key sets
+/// to servers and handles failover. Without a command, tandem starts an interactive shell.
 #[derive(Debug, Parser)]
-#[command(version = super::version())]
-#[command(name = "tandem", after_help = EXAMPLES, subcommand_negates_reqs = true)]
+#[command(name = "tandem", version = super::version(), subcommand_negates_reqs = true)]
+#[command(after_help = examples::TANDEM)]
+#[command(override_usage = "tandem [OPTIONS] [COMMAND]\n       \
+                            tandem --role meta [OPTIONS]\n       \
+                            tandem --role server --id <N> [OPTIONS]\n       \
+                            tandem --resp <ADDRESS> [OPTIONS]")]
 pub(super) struct Arguments {
-    /// What this process is.
-    #[arg(long, value_enum, default_value = "client")]
-    pub role: Role,
-
-    /// The cluster's configuration.
+    /// Path of the cluster configuration file.
     #[arg(long, global = true, default_value = CONFIG, value_name = "FILE", env = "TANDEM_CONFIG")]
+    #[arg(help_heading = GLOBAL)]
     pub config: OsString,
 
-    /// Which server this is; with --role meta, which of several metaservers.
-    #[arg(long, value_name = "N", env = "TANDEM_ID", value_parser = given(str::parse::<u16>))]
-    pub id: Option<Given<u16>>,
-
-    /// Where others reach this server, instead of what the configuration says: a host for all of
-    /// its workers, or an address with a port for each.
-    #[arg(long, value_name = "ADDRESS", value_delimiter = ',', env = "TANDEM_ADVERTISE")]
-    pub advertise: Vec<String>,
-
-    /// Where this server or metaserver keeps its state, instead of what the configuration says.
-    #[arg(long, value_name = "DIR", env = "TANDEM_STATE")]
-    pub state: Option<OsString>,
-
-    /// Who to be: a client or admin of the configuration. By default the first that will do.
+    /// Client or admin identity to use [default: the first in cluster.toml with the required role]
     #[arg(long = "as", global = true, value_name = "NAME", env = "TANDEM_AS")]
+    #[arg(help_heading = GLOBAL)]
     pub name: Option<String>,
 
-    /// How long a command may take, such as 500ms or 5s.
+    /// Request timeout, such as 500ms or 10s [default: 5s, or as stated for the command]
     #[arg(long, global = true, value_name = "TIME", env = "TANDEM_TIMEOUT")]
-    #[arg(value_parser = given(duration))]
+    #[arg(value_parser = given(duration), help_heading = GLOBAL)]
     pub timeout: Option<Given<Duration>>,
 
-    /// With --role client: serve programs that speak Redis's protocol, on this port of this
-    /// machine, on HOST:PORT, or on unix:PATH.
+    /// Output format.
+    #[arg(short, long, global = true, value_enum, value_name = "FORMAT", default_value = "table")]
+    #[arg(help_heading = GLOBAL)]
+    pub output: OutputFormat,
+
+    /// Run as a metaserver, a server or a client.
+    #[arg(long, value_enum, default_value = "client", help_heading = DAEMON)]
+    pub role: Role,
+
+    /// ID of this server, or of this metaserver if there are several.
+    #[arg(long, value_name = "N", env = "TANDEM_ID", value_parser = given(str::parse::<u16>))]
+    #[arg(help_heading = DAEMON)]
+    pub id: Option<Given<u16>>,
+
+    /// Address at which other nodes reach this server: one host for all workers, or a
+    /// comma-separated HOST:PORT for each worker [default: from cluster.toml]
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',', env = "TANDEM_ADVERTISE")]
+    #[arg(help_heading = DAEMON)]
+    pub advertise: Vec<String>,
+
+    /// State directory of this server or metaserver [default: from cluster.toml]
+    #[arg(long, value_name = "DIR", env = "TANDEM_STATE", help_heading = DAEMON)]
+    pub state: Option<OsString>,
+
+    /// Run a sidecar that serves the Redis protocol on PORT (loopback), HOST:PORT or unix:PATH.
     #[arg(long, value_name = "ADDRESS", env = "TANDEM_RESP", help_heading = REDIS)]
     pub resp: Option<String>,
 
-    /// The password that those programs must give; without one only this machine is served.
+    /// File with the password that Redis clients must send [default: no password, and only local
+    /// connections are accepted]
     #[arg(long, value_name = "FILE", env = "TANDEM_RESP_PASSWORD_FILE", help_heading = REDIS)]
     pub resp_password_file: Option<PathBuf>,
 
-    /// Lets FLUSHALL delete all keys.
+    /// Allow FLUSHALL, which deletes all keys.
     #[arg(long, help_heading = REDIS)]
     pub resp_flush: bool,
 
-    /// Lets the commands of a MULTI be done one by one where their keys are in several key sets,
-    /// instead of refusing them as CROSSSLOT.
+    /// Run a MULTI that spans key sets non-atomically, one command at a time, instead of rejecting
+    /// it with CROSSSLOT.
     #[arg(long, help_heading = REDIS)]
     pub resp_split: bool,
 
-    /// Runs the commands of a pipeline concurrently, which is faster. Commands on different keys
-    /// may then take effect in any order.
+    /// Run pipelined commands concurrently. This is faster, but commands on different keys may take
+    /// effect in any order.
     #[arg(long, help_heading = REDIS)]
     pub resp_unordered: bool,
 
-    /// The most unread replies that a connection buffers. Beyond this size, a client that does not
+    /// Maximum size of unread replies per connection. A client that exceeds the limit and does not
     /// read within --timeout is disconnected.
     #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = size)]
     #[arg(help_heading = REDIS)]
     pub resp_reply_buffer: usize,
 
-    /// The most connections of those programs.
+    /// Maximum number of Redis client connections.
     #[arg(long, value_name = "N", default_value_t = 10_000, help_heading = REDIS)]
     pub resp_clients: usize,
-
-    /// How results are printed: for people, or for programs.
-    #[arg(short, long, global = true, value_enum, value_name = "FORMAT", default_value = "table")]
-    pub output: OutputFormat,
 
     #[command(subcommand)]
     pub command: Option<Command>,
@@ -262,266 +122,364 @@ pub(super) struct Arguments {
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
 pub(super) enum Role {
-    /// The metaserver: decides who holds which keys.
     Meta,
-    /// A server: holds keys.
     Server,
-    /// Runs one command against a cluster.
     Client,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
 pub(super) enum OutputFormat {
-    /// Words and tables.
     Table,
-    /// One JSON document.
     Json,
 }
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
-    /// Print the value of KEY, byte for byte. Of several keys it prints a line each, with the key
-    /// before the value.
+    /// Print the value of one or more keys.
+    ///
+    /// The value of a single key is printed as raw bytes. With several keys or --prefix, each line
+    /// has a key, a tab and a value. Exits with 1 if a named key does not exist.
+    #[command(after_help = examples::GET)]
+    #[command(override_usage = "tandem get [OPTIONS] <KEY>...\n       \
+                                tandem get [OPTIONS] --prefix <PREFIX>")]
     Get {
-        #[arg(required = true, value_name = "KEY")]
+        /// Keys to read.
+        #[arg(required_unless_present = "prefix", conflicts_with = "prefix", value_name = "KEY")]
         keys: Vec<OsString>,
+        /// Read all keys that start with PREFIX, as `scan` does.
+        #[arg(long, value_name = "PREFIX", conflicts_with_all = ["read", "max_age"])]
+        prefix: Option<OsString>,
+        /// With --prefix: print at most N keys [default: no limit]
+        #[arg(long, value_name = "N")]
+        limit: Option<u64>,
+        /// With --prefix: print keys without their values.
+        #[arg(long)]
+        keys_only: bool,
         #[command(flatten)]
         reads: Reads,
     },
-    /// Store VALUE under KEY.
+    /// Set the value of a key.
+    #[command(visible_alias = "set", after_help = examples::PUT)]
     #[command(override_usage = "tandem put [OPTIONS] <KEY> <VALUE>\n       \
                                 tandem put [OPTIONS] <KEY> --file <FILE>")]
     Put {
+        /// Key to write.
         key: OsString,
         #[command(flatten)]
         source: Source,
         #[command(flatten)]
         lifetime: Lifetime,
-        /// Delete it when this lease ends.
+        /// Attach the key to this lease, so that the key expires with the lease [default: no lease]
         #[arg(long, value_name = "NAME", conflicts_with_all = ["ttl", "ack"])]
         lease: Option<OsString>,
         #[command(flatten)]
         acks: Acks,
     },
-    /// Delete KEY, or several; exit code 1 if one is not there.
+    /// Delete keys by name or by prefix.
+    ///
+    /// Exits with 1 if a named key does not exist. Deleting several keys is not atomic.
+    #[command(visible_alias = "del", after_help = examples::DELETE)]
     #[command(override_usage = "tandem delete [OPTIONS] <KEY>...\n       \
                                 tandem delete [OPTIONS] --prefix <PREFIX> [--dry-run]")]
     Delete {
+        /// Keys to delete.
         #[arg(required_unless_present = "prefix", conflicts_with = "prefix", value_name = "KEY")]
         keys: Vec<OsString>,
         /// Delete all keys that start with PREFIX.
         #[arg(long, value_name = "PREFIX")]
         prefix: Option<OsString>,
-        /// Only print the keys that would be deleted.
+        /// Print the keys that would be deleted, without deleting them.
         #[arg(long)]
         dry_run: bool,
         #[command(flatten)]
         acks: Acks,
     },
-    /// Store VALUE, or delete, only if KEY is as expected; exit code 1 if it is not.
+    /// Compare and swap: write or delete a key if a condition holds.
+    ///
+    /// The comparison and the write are atomic. Exits with 1 if the condition fails.
     #[command(override_usage = "tandem cas [OPTIONS] <KEY> \
-                                <--expect <VALUE>|--revision <L.OP>|--absent> <VALUE|--delete>")]
-    #[command(after_help = "Examples:\n  tandem cas lock --absent me\n  \
-                            tandem cas lock --absent me --ttl 30s\n  \
-                            tandem cas lock --expect me --delete\n  \
-                            tandem cas page --revision 0.17 'new text'")]
+                                <--expect <VALUE>|--revision <REVISION>|--absent> \
+                                <VALUE|--delete>")]
+    #[command(after_help = examples::CAS)]
     Cas(Cas),
-    /// Add BY (1 if not given) to the number under KEY and print the sum.
+    /// Atomically increment an integer and print the result.
+    ///
+    /// The value is a signed 64-bit decimal integer. A missing key counts as 0, and an existing TTL
+    /// is preserved.
+    #[command(after_help = examples::INCR)]
     Incr {
+        /// Key that holds the integer.
         key: OsString,
+        /// Amount to add; may be negative.
         #[arg(default_value = "1")]
         by: OsString,
         #[command(flatten)]
         acks: Acks,
     },
-    /// Do several steps at one moment, or none of them; exit code 1 if one expects something else.
-    #[command(after_help = TRANSACTION)]
+    /// Run several operations in one atomic transaction.
+    ///
+    /// All keys must belong to the same key set. If a condition fails, nothing is written and the
+    /// exit code is 1.
+    #[command(after_help = examples::TXN)]
     Txn {
-        /// `get KEY`, `put KEY VALUE`, `delete KEY`, `incr KEY [BY]`, `expect KEY VALUE` or
-        /// `absent KEY`, each in quotes.
+        /// Operations and conditions, each quoted as one argument: 'get KEY', 'put KEY VALUE',
+        /// 'delete KEY', 'incr KEY [BY]', 'expect KEY VALUE' or 'absent KEY'.
         #[arg(required = true, value_name = "STEP")]
         steps: Vec<OsString>,
     },
-    /// List the keys that start with PREFIX, in order, with their values. Each page of a key set
-    /// is consistent in itself; there is no snapshot over the whole.
+    /// List keys and values in key order.
+    ///
+    /// Keys are fetched in pages. Each page is consistent within its key set, but the scan as a
+    /// whole is not a snapshot.
+    #[command(after_help = examples::SCAN)]
     Scan {
-        #[arg(default_value = "")]
-        prefix: OsString,
-        /// Stop after this many.
-        #[arg(long)]
+        #[command(flatten)]
+        prefix: Prefix,
+        /// Print at most N keys [default: no limit]
+        #[arg(long, value_name = "N")]
         limit: Option<u64>,
+        /// Print keys without their values.
         #[arg(long)]
         keys_only: bool,
     },
-    /// Print how long KEY is still there; exit code 1 if it is not.
-    Ttl { key: OsString },
-    /// Print how many keys start with PREFIX.
-    Count {
-        #[arg(default_value = "")]
-        prefix: OsString,
+    /// Print the remaining TTL of a key.
+    ///
+    /// Exits with 1 if the key does not exist.
+    Ttl {
+        /// Key to inspect.
+        key: OsString,
     },
-    /// Print the keys that start with PREFIX, with their values, for `import`.
-    #[command(after_help = EXPORT_KEYS)]
+    /// Count all keys, or the keys with a prefix.
+    Count {
+        #[command(flatten)]
+        prefix: Prefix,
+    },
+    /// Print keys and values in a format that `import` reads.
+    ///
+    /// Keys and values are preserved byte for byte. TTLs are not exported.
+    #[command(after_help = examples::EXPORT)]
     Export {
-        #[arg(default_value = "")]
-        prefix: OsString,
-        /// With --role server: the state directory of a server.
-        #[arg(long, value_name = "DIR")]
+        #[command(flatten)]
+        prefix: Prefix,
+        /// Read this state directory of a stopped server.
+        #[arg(long, value_name = "DIR", help_heading = OFFLINE)]
         state: Option<PathBuf>,
-        /// With --role server: the server whose state directory the configuration names.
-        #[arg(long, value_name = "N")]
+        /// Read the state directory that cluster.toml lists for server N.
+        #[arg(long, value_name = "N", help_heading = OFFLINE)]
         id: Option<u16>,
     },
-    /// Store all files of a directory under their relative paths, or the lines of a file; - reads
-    /// lines from standard input.
-    #[command(after_help = IMPORT)]
+    /// Load keys from a file, a directory or standard input.
+    ///
+    /// Reads TSV, CSV, JSON, and etcd or Consul exports. For a directory, each file is stored with
+    /// its relative path as the key. An interrupted import reports how many keys it stored, and is
+    /// safe to repeat.
+    #[command(after_help = examples::IMPORT)]
     Import {
+        /// File or directory to import, or - for standard input.
         path: PathBuf,
-        /// Put before every key.
+        /// Prepend PREFIX to every key.
         #[arg(long, default_value = "")]
         prefix: OsString,
-        /// Operations in flight.
+        /// Maximum number of writes in flight, from 1 to 1024.
         #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=1024))]
+        #[arg(value_name = "N")]
         outstanding: u16,
-        /// Lines are rows of a spreadsheet, with SEPARATOR between their two columns. Files called
-        /// .csv are taken so.
+        /// Parse the input as CSV, which is implied for files named *.csv [default: the separator
+        /// is detected]
         #[arg(long, value_name = "SEPARATOR", num_args = 0..=1, require_equals = true)]
         #[arg(default_missing_value = "", value_parser = given(separator))]
         csv: Option<Given<u8>>,
-        /// How text is encoded, if it is neither UTF-8 nor UTF-16 with a byte order mark.
+        /// Character encoding of the input [default: UTF-8, or UTF-16 with a byte order mark]
         #[arg(long, value_name = "NAME", value_parser = encoding)]
         encoding: Option<&'static Encoding>,
-        /// Take every line as it stands: a key up to the first tab, and all behind it as the value.
+        /// Disable format detection and unquoting: split each line at its first tab into a key and
+        /// a value.
         #[arg(long, conflicts_with_all = ["csv", "encoding"])]
         verbatim: bool,
-        /// What to do with keys that have an etcd lease or a Consul session: skip them, keep them
-        /// without a TTL, or store them with a TTL such as 60s. By default they are reported as
-        /// not stored.
+        /// How to import keys that have an etcd lease or a Consul session: skip them, keep them
+        /// without a TTL, or set a TTL such as 60s [default: report them as not stored]
         #[arg(long, value_name = "skip|keep|TIME", value_parser = leased)]
         leased: Option<Leased>,
     },
-    /// Keys that stay as long as their lease is kept alive.
-    #[command(subcommand, after_help = LEASE)]
+    /// Manage leases, which let a group of keys expire together.
+    ///
+    /// A lease expires with its keys unless it is renewed. Deleting a key, or overwriting it
+    /// without --lease, detaches the key from its lease. A lease is stored as the key lease/NAME
+    /// and is maintained by clients, so its keys are not deleted atomically.
+    #[command(subcommand, after_help = examples::LEASE)]
     Lease(Lease),
-    /// Run COMMAND while this is the only one that holds the lock NAME.
-    #[command(after_help = LOCK)]
+    /// Run a command while holding a distributed lock.
+    ///
+    /// The lock is renewed until COMMAND and all of its child processes have exited. COMMAND
+    /// receives a fencing token in TANDEM_LOCK_TOKEN, which increases with each new holder.
+    #[command(after_help = examples::LOCK)]
+    #[command(override_usage = "tandem lock [OPTIONS] <NAME> -- <COMMAND>...")]
     Lock {
+        /// Name of the lock, which is also the key that stores it.
         #[arg(value_name = "NAME")]
         lock: OsString,
+        /// Command to run, with its arguments.
         #[arg(required = true, value_name = "COMMAND")]
         command: Vec<OsString>,
         #[command(flatten)]
         term: Term,
     },
-    /// Wait until this is the only one that is elected for NAME, print VALUE, and stay elected
-    /// until Ctrl-C.
-    #[command(after_help = ELECT)]
+    /// Campaign in a leader election, or observe the leader.
+    ///
+    /// Waits until this process is elected, prints VALUE, and remains the leader until Ctrl-C. A
+    /// leader that loses its key, or cannot renew the key in time, exits with 5.
+    #[command(after_help = examples::ELECT)]
     #[command(override_usage = "tandem elect [OPTIONS] <NAME> <VALUE>\n       \
                                 tandem elect [OPTIONS] <NAME> --listen")]
     Elect {
+        /// Name of the election, which is also the key that stores the leader.
         #[arg(value_name = "NAME")]
         office: OsString,
+        /// Value to publish as the leader, such as a host name.
         #[arg(required_unless_present = "listen", conflicts_with = "listen")]
         value: Option<OsString>,
-        /// Print who is elected, whenever that changes.
+        /// Observe only: print the value of each new leader, and an empty line when there is no
+        /// leader.
         #[arg(long)]
         listen: bool,
         #[command(flatten)]
         term: Term,
     },
-    /// Print every change of KEY, or of the keys that start with a prefix, as it happens. It goes
-    /// on through failures of servers, and ends with Ctrl-C.
-    #[command(after_help = WATCH)]
+    /// Stream changes to a key or a prefix.
+    ///
+    /// Runs until Ctrl-C, then prints a position from which --from can resume. Once started, a
+    /// watch continues across failovers and outages, regardless of --timeout.
+    #[command(after_help = examples::WATCH)]
     #[command(override_usage = "tandem watch [OPTIONS] <KEY>\n       \
                                 tandem watch [OPTIONS] --prefix <PREFIX>")]
     Watch {
+        /// Key to watch.
         #[arg(required_unless_present = "prefix", conflicts_with = "prefix")]
         key: Option<OsString>,
         /// Watch all keys that start with PREFIX.
         #[arg(long, value_name = "PREFIX")]
         prefix: Option<OsString>,
-        /// Resume from the POSITION that an earlier watch printed when it exited.
+        /// Resume from the POSITION that an earlier watch printed on exit [default: now]
         #[arg(long, value_name = "POSITION", conflicts_with = "state")]
         from: Option<WatchPosition>,
         /// Print the existing keys first.
         #[arg(long)]
         state: bool,
-        /// Exit after N events. A transaction is always printed completely.
+        /// Exit after N events. A transaction is always printed completely [default: no limit]
         #[arg(long, value_name = "N")]
         limit: Option<u64>,
     },
-    /// Show servers, key sets and the last recoveries with the time of each of their steps.
+    /// Show the health of servers and key sets, and recent failovers.
+    #[command(after_help = examples::STATUS)]
     Status {
         /// List every key set instead of a summary.
         #[arg(long)]
         sets: bool,
-        /// Show it again every TIME (1s if not given) until Ctrl-C; with -o json one object a
-        /// line.
+        /// Refresh at this interval until Ctrl-C. With -o json, print one object per line [default:
+        /// 1s if TIME is omitted]
         #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "1s")]
         #[arg(value_parser = watch_interval)]
         watch: Option<Duration>,
         #[command(flatten)]
         health: Health,
     },
-    /// Wait until something is so.
+    /// Wait until the cluster is ready.
+    ///
+    /// The default timeout is 30s.
+    #[command(after_help = examples::WAIT)]
     Wait {
-        /// Every key set answers and has all its copies.
+        /// Wait until every key set is available and fully replicated.
         #[arg(long, required = true)]
         ready: bool,
         #[command(flatten)]
         health: Health,
     },
-    /// Change the cluster; needs an admin's certificate.
-    #[command(subcommand)]
+    /// Back up, scale, configure and repair the cluster.
+    ///
+    /// Commands that change or back up the cluster require an admin certificate.
+    #[command(subcommand, override_usage = "tandem admin [OPTIONS] <COMMAND>")]
     Admin(Admin),
-    /// With --role meta, where the metaserver's state directory is lost: asks all servers what they
-    /// know, and writes that state again if it is safe; if not it says what is missing and writes
-    /// nothing. Stop the metaserver first; leave the servers running, or start them again.
-    #[command(after_help = REBUILD)]
+    /// Rebuild lost metaserver state from the servers (--role meta).
+    ///
+    /// Stop the metaserver first; its state directory must be empty. The rebuild listens on the
+    /// metaserver's addresses, collects the state of every server in cluster.toml, and starts the
+    /// servers that have `spawn = true`. Other servers can keep running or be restarted.
+    ///
+    /// The new state is written only if every member of each key set's latest configuration reports
+    /// with its data intact. Otherwise the rebuild lists the missing servers and writes nothing.
+    /// Start the metaserver afterwards.
+    ///
+    /// Run each server on its most recent state directory: without the lost state, an outdated
+    /// directory cannot be detected.
+    #[command(after_help = examples::REBUILD)]
+    #[command(override_usage = "tandem --role meta rebuild [OPTIONS]")]
     Rebuild {
-        /// How long servers may take to answer.
+        /// How long to wait for all servers to report [default: 30s]
         #[arg(long, value_name = "TIME", value_parser = duration)]
         wait: Option<Duration>,
-        /// Do without this server, whose memory is lost for good. Writes that only it had are gone.
+        /// Proceed without these servers, whose data is permanently lost. Writes that only they
+        /// held are lost [default: none]
         #[arg(long, value_name = "SERVER", value_parser = server, value_delimiter = ',')]
         without: Vec<ServerId>,
-        /// The metaserver's state directory, instead of what the configuration says.
+        /// State directory of the metaserver [default: from cluster.toml]
         #[arg(long, value_name = "DIR")]
         state: Option<PathBuf>,
     },
-    /// Print a cluster.toml for a cluster on this machine.
+    /// Print a cluster.toml for a single-machine cluster.
     ExampleConfig {
-        /// The cluster's name.
-        #[arg(long, default_value = "demo")]
+        /// Name of the cluster.
+        #[arg(id = "cluster", long = "name", value_name = "NAME", default_value = "demo")]
         name: String,
+        /// Number of servers, from 1 to 1000.
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=1000))]
+        #[arg(value_name = "N")]
         servers: u16,
-        /// The first of the ports that it takes.
+        /// First UDP port. The metaserver uses two consecutive ports, and each server one more.
         #[arg(long, default_value_t = 4700, value_parser = clap::value_parser!(u16).range(1..))]
         port: u16,
     },
-    /// Print a script that completes these commands in SHELL.
-    Completions { shell: clap_complete::Shell },
-    /// Write the manual pages into DIR, such as ~/.local/share/man/man1.
+    /// Print a shell completion script.
+    #[command(after_help = examples::COMPLETIONS)]
+    Completions {
+        /// Shell to generate the script for.
+        shell: clap_complete::Shell,
+    },
+    /// Write the man pages to a directory.
     Manual {
+        /// Output directory, such as ~/.local/share/man/man1.
         #[arg(value_name = "DIR")]
         folder: PathBuf,
     },
+    /// Print the version of this binary.
+    Version,
+}
+
+#[derive(Args, Debug)]
+#[group(multiple = false)]
+pub(super) struct Prefix {
+    /// Include only keys that start with PREFIX [default: all keys]
+    #[arg(value_name = "PREFIX")]
+    pub positional: Option<OsString>,
+    /// Same as the PREFIX argument.
+    #[arg(long, value_name = "PREFIX")]
+    pub prefix: Option<OsString>,
 }
 
 #[derive(Args, Debug)]
 pub(super) struct Term {
-    /// How long the others wait if this machine dies, at least 1s.
+    /// TTL of the key: how long other clients wait if this process or its machine dies. At least
+    /// 1s.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = term)]
     pub ttl: Duration,
-    /// Wait at most this long for another holder, then exit with code 1; 0s tries once.
+    /// Exit with 1 if another client still holds NAME after TIME; 0s tries once [default: wait
+    /// indefinitely]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub wait: Option<Duration>,
 }
 
 #[derive(Args, Debug)]
 pub(super) struct Health {
-    /// Exit with 6 while copies are missing, and with 7 while key sets are unavailable.
+    /// Exit with 6 if key sets are under-replicated, or with 7 if key sets are unavailable.
     #[arg(long)]
     pub exit_code: bool,
 }
@@ -529,105 +487,114 @@ pub(super) struct Health {
 #[derive(Args, Debug)]
 #[group(required = true, multiple = false)]
 pub(super) struct Source {
-    /// The value itself; - reads it from standard input.
+    /// Value to store, or - to read the value from standard input.
     pub value: Option<OsString>,
-    /// Read the value from this file.
+    /// Read the value from FILE.
     #[arg(long, value_name = "FILE")]
     pub file: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]
 pub(super) struct Lifetime {
-    /// Delete the value again after TIME, such as 30s, by the clock of the key's primary.
+    /// Expire the key after TIME, such as 30s, measured by the primary's clock [default: no expiry]
     #[arg(long, value_name = "TIME", value_parser = lifetime)]
     pub ttl: Option<Duration>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Lease {
-    /// Begin the lease NAME; exit code 1 if there is one.
+    /// Create a named lease.
+    ///
+    /// Exits with 1 if the lease already exists. Unlike in etcdctl, the argument is a name and not
+    /// a TTL, so a numeric name requires an explicit --ttl.
     Grant {
+        /// Name of the new lease.
         #[arg(value_name = "NAME")]
         lease: OsString,
-        /// How long it lasts without being kept alive.
-        #[arg(long, value_name = "TIME", default_value = "30s", value_parser = term)]
-        ttl: Duration,
+        /// Time until the lease expires unless it is renewed. At least 1s [default: 30s]
+        #[arg(long, value_name = "TIME", value_parser = term)]
+        ttl: Option<Duration>,
     },
-    /// Renew the lease NAME and its keys again and again until Ctrl-C; exit code 1 once it has
-    /// ended.
+    /// Renew a lease and its keys until Ctrl-C.
+    ///
+    /// Exits with 1 if the lease has expired or was revoked.
     KeepAlive {
+        /// Name of the lease.
         #[arg(value_name = "NAME")]
         lease: OsString,
-        /// Renew it once.
+        /// Renew once and exit.
         #[arg(long)]
         once: bool,
     },
-    /// End the lease NAME, and delete its keys.
+    /// Revoke a lease and delete its keys.
     Revoke {
+        /// Name of the lease.
         #[arg(value_name = "NAME")]
         lease: OsString,
     },
-    /// Print all leases, each with its length and its keys.
+    /// List all leases with their TTLs and keys.
     List,
 }
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Servers {
-    /// Move its key sets to others, wait until that is done, and refuse it at its next start.
+    /// Drain a server and prevent it from rejoining.
+    ///
+    /// Waits until the server's key sets have moved. The server is rejected at its next start, even
+    /// with a valid certificate. The default timeout is 1h.
     Forbid(OneServer),
-    /// Take back `forbid` or `remove`. It gets its share.
+    /// Let a forbidden or removed server rejoin and receive key sets.
+    ///
+    /// The default timeout is 1h.
     Allow(OneServer),
 }
 
 #[derive(Args, Debug)]
 pub(super) struct OneServer {
-    /// The server's number.
+    /// Server ID, such as 3.
     #[arg(value_name = "SERVER", value_parser = server)]
     pub server: ServerId,
-    /// Only print which key sets would move.
+    /// Print the planned moves without making any change.
     #[arg(long)]
     pub dry_run: bool,
 }
 
 #[derive(Args, Debug)]
 pub(super) struct Acks {
-    /// Which copies have the write when the command ends. One that only the primary has is lost if
-    /// that server fails a moment later.
-    #[arg(long, value_name = "COPIES", value_enum, default_value = "every")]
+    /// Wait for every replica to acknowledge the write, or only for the primary. With `primary`,
+    /// the write is lost if the primary fails before replicating it.
+    #[arg(long, value_name = "REPLICAS", value_enum, default_value = "every")]
     pub ack: AckCopies,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
 pub(super) enum AckCopies {
-    /// All copies.
     Every,
-    /// The key's primary.
     Primary,
 }
 
 #[derive(Args, Debug)]
 pub(super) struct Reads {
-    /// Which copy answers.
-    #[arg(long, value_name = "COPY", value_enum, default_value = "primary")]
+    /// Replica to read from. `any` allows follower reads. With `confirmed`, the primary first
+    /// confirms its role with all replicas, so the read does not depend on clocks.
+    #[arg(long, value_name = "MODE", value_enum, default_value = "primary")]
     pub read: ReadCopy,
-    /// With `--read any`: how old the value may be, such as 100ms. Without it nothing that was
-    /// stored before is missed.
+    /// With --read any: maximum staleness of the value, such as 100ms [default: 0s, which is
+    /// linearizable]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub max_age: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
 pub(super) enum ReadCopy {
-    /// The key's primary.
     Primary,
-    /// Any server that has a copy.
     Any,
-    /// The primary, once all other copies have confirmed its role. That relies on no clock.
     Confirmed,
 }
 
 #[derive(Args, Debug)]
 pub(super) struct Cas {
+    /// Key to compare and write.
     pub key: OsString,
     #[command(flatten)]
     pub expect: Expected,
@@ -642,13 +609,13 @@ pub(super) struct Cas {
 #[derive(Args, Debug)]
 #[group(required = true, multiple = false)]
 pub(super) struct Expected {
-    /// The value that KEY must have.
+    /// Require that KEY has this value.
     #[arg(long, value_name = "VALUE")]
     pub expect: Option<OsString>,
-    /// The revision that KEY must have, as get -o json prints it.
-    #[arg(long, value_name = "L.OP", value_parser = revision)]
+    /// Require that KEY has this revision, such as 0.17, as printed by `get -o json`.
+    #[arg(long, value_name = "REVISION", value_parser = revision)]
     pub revision: Option<Revision>,
-    /// KEY must not exist.
+    /// Require that KEY does not exist.
     #[arg(long)]
     pub absent: bool,
 }
@@ -656,240 +623,299 @@ pub(super) struct Expected {
 #[derive(Args, Debug)]
 #[group(required = true, multiple = false)]
 pub(super) struct Wish {
-    /// The new value; - reads it from standard input.
+    /// New value, or - to read the value from standard input.
     pub value: Option<OsString>,
-    /// Delete KEY.
+    /// Delete KEY instead of writing a value.
     #[arg(long)]
     pub delete: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Admin {
-    /// Reopen lost key sets, EMPTY. What they held is gone for good.
+    /// Reopen lost key sets empty, discarding all of their data.
+    ///
+    /// This cannot be undone. If a server still has an outdated replica, use `admin recover`
+    /// instead.
     Revive {
         #[command(flatten)]
         sets: Sets,
-        /// Say that you accept the loss; without it nothing is done.
+        /// Confirm that the data is permanently lost (required).
         #[arg(long, required = true)]
         accept_loss: bool,
     },
-    /// Declare an incarnation dead, such as s2.7. Make sure first that its process is: the
-    /// cluster takes your word.
+    /// Declare a server incarnation permanently dead.
+    ///
+    /// The cluster will never use the data of that incarnation again. First make sure that the
+    /// process has stopped: the cluster cannot verify this.
     Fence {
+        /// Server ID and incarnation number as shown by `status`, such as s2.7.
         #[arg(value_parser = member)]
         member: Member,
-        /// Fence it also while it runs and key sets depend on it: what only it holds is lost.
+        /// Fence the server even if it is running and key sets depend on it. Data that only this
+        /// server holds is lost.
         #[arg(long)]
         accept_loss: bool,
     },
-    /// Go on with a lost key set from the old copy that a server's disk holds. Without
-    /// --accept-loss it only says how old that is.
-    #[command(after_help = RECOVER)]
+    /// Reopen lost key sets from an outdated replica.
+    ///
+    /// A key set is lost when all of its members are confirmed dead or fenced. Servers keep their
+    /// outdated replicas on disk until the key set is reopened. Without --accept-loss, this command
+    /// only reports the age of the replica.
+    #[command(after_help = examples::RECOVER)]
     Recover {
         #[command(flatten)]
         sets: Sets,
-        /// The server whose copy it is.
+        /// ID of the server that holds the outdated replica.
         #[arg(long, value_name = "SERVER", value_parser = server)]
         from: ServerId,
-        /// Say that you accept the loss of what was written after that copy.
+        /// Confirm that all writes newer than the replica are permanently lost.
         #[arg(long)]
         accept_loss: bool,
     },
-    /// Say that you know which acknowledged writes of a key set are gone; `status` names them until
-    /// then.
+    /// Clear the `status` warning about lost writes.
+    ///
+    /// When a key set has lost acknowledged writes, `status` reports the loss until you accept it.
     AcceptLoss {
         #[command(flatten)]
         sets: Sets,
     },
-    /// Have other servers make the copies of one that is gone for good, without waiting for
-    /// `replace_after`. If it comes back, it gets its share again.
+    /// Re-replicate a failed server's key sets immediately.
+    ///
+    /// Creates replacement replicas on other servers without waiting for `replace_after`. If the
+    /// server returns, it receives key sets again.
     Replace {
-        /// The server's number.
+        /// Server ID, such as 3.
         #[arg(value_name = "SERVER", value_parser = server)]
         server: ServerId,
     },
-    /// Move all key sets from a server to the others, and wait until it holds none. No request
-    /// fails. Ctrl-C ends only the waiting.
+    /// Move all key sets off a server.
+    ///
+    /// Waits until the server is empty. Client requests do not fail during the moves, and the drain
+    /// continues after Ctrl-C. The default timeout is 1h.
+    #[command(after_help = examples::DRAIN)]
     Drain {
-        /// The server's number.
+        /// Server ID, such as 3.
         #[arg(value_name = "SERVER", value_parser = server)]
         server: ServerId,
-        /// Only print which key sets would move.
+        /// Print the planned moves without making any change.
         #[arg(long)]
         dry_run: bool,
     },
-    /// Even out key sets, primaries and load now, and wait until that is done. No request fails.
-    /// The cluster does so by itself unless cluster.toml says `balance = "manual"`.
+    /// Balance replicas, primaries and load across servers.
+    ///
+    /// Waits until the moves finish. Client requests do not fail during the moves. The cluster
+    /// rebalances automatically unless cluster.toml sets `balance = "manual"`. The default timeout
+    /// is 1h.
     Rebalance {
-        /// Only print which key sets would move.
+        /// Print the planned moves without making any change.
         #[arg(long)]
         dry_run: bool,
-        /// End an earlier rebalancing whose command is over. Moves under way are finished.
+        /// Cancel a rebalance that an earlier command left running. Moves in progress still finish.
         #[arg(long, conflicts_with = "dry_run")]
         cancel: bool,
     },
-    /// Let a drained server hold key sets again. It gets its share.
+    /// Let a drained server receive key sets again.
     Undrain {
-        /// The server's number.
+        /// Server ID, such as 3.
         #[arg(value_name = "SERVER", value_parser = server)]
         server: ServerId,
-        /// Only print which key sets would move.
+        /// Print the planned moves without making any change.
         #[arg(long)]
         dry_run: bool,
     },
-    /// Forget a server that holds nothing: `status` does not list it, and the metaserver does not
-    /// start it. It joins again if it is started.
+    /// Remove a drained server from the cluster.
+    ///
+    /// The server must hold no key sets. `status` no longer lists the server, and the metaserver no
+    /// longer starts it. The server rejoins if you start it again; `admin servers forbid` prevents
+    /// that. The default timeout is 1h.
     Remove(OneServer),
-    /// Keep a server out of the cluster although it has a certificate, or let it in again.
+    /// Forbid or allow a server's membership in the cluster.
     #[command(subcommand)]
     Servers(Servers),
-    /// Make a server that has a copy of a key set its primary, and wait until it is. No request
-    /// fails. After a restart of the metaserver another one may lead it, if servers lead uneven
-    /// numbers.
+    /// Transfer the primary role of a key set to another replica.
+    ///
+    /// Waits until the transfer finishes. Client requests do not fail during the transfer. After a
+    /// metaserver restart, the primary may move again if primaries are unevenly distributed.
     MovePrimary {
-        /// The key set's number.
+        /// Key set number, as shown by `status --sets`.
         #[arg(value_name = "KEYSET")]
         set: u16,
-        /// The server's number.
+        /// ID of the new primary, which must hold a replica of the key set.
         #[arg(value_name = "SERVER", value_parser = server)]
         server: ServerId,
-        /// Only print which key sets would move.
+        /// Print the planned moves without making any change.
         #[arg(long)]
         dry_run: bool,
     },
-    /// Change a setting of the running cluster, such as `replicas=3`, and wait until it holds for
-    /// every key set. No request fails. Write it into cluster.toml as well.
+    /// Change the replication factor (replicas=N).
+    ///
+    /// Waits until every key set has the new number of replicas. Client requests do not fail during
+    /// the change. Update cluster.toml to match. The default timeout is 1h.
+    #[command(after_help = examples::SET)]
     Set {
-        /// `replicas=N`: copies of each key set.
+        /// Setting to change. Only replicas=N is supported.
         #[arg(value_name = "NAME=VALUE", value_parser = replicas)]
         replicas: u16,
-        /// Only print which key sets would move.
+        /// Print the planned moves without making any change.
         #[arg(long)]
         dry_run: bool,
     },
-    /// Restart servers one after the other, each as the program that is in its place now, and wait
-    /// until all copies are there again. No request fails.
+    /// Restart servers one at a time, using the installed binary.
+    ///
+    /// Waits until all key sets are fully replicated again. Client requests do not fail during the
+    /// restart. The default timeout is 1h.
+    #[command(after_help = examples::RESTART)]
     #[command(override_usage = "tandem admin restart [OPTIONS] <SERVER>...\n       \
                                 tandem admin restart [OPTIONS] --rolling")]
     Restart {
-        /// The servers' numbers.
+        /// IDs of the servers to restart.
         #[arg(value_name = "SERVER", value_parser = server)]
         #[arg(required_unless_present = "rolling", conflicts_with = "rolling")]
         servers: Vec<ServerId>,
-        /// Restart all servers, and the metaserver after them.
+        /// Restart all servers, then the metaserver.
         #[arg(long)]
         rolling: bool,
-        /// Only print the order.
+        /// Print the restart order without restarting anything.
         #[arg(long)]
         dry_run: bool,
     },
-    /// End every server as it is, and then the metaserver. What durable servers hold is there
-    /// again when all are started again.
+    /// Shut down all servers, then the metaserver.
+    ///
+    /// No key sets are moved. With the durable engine, all data is available again after a restart.
+    /// The default timeout is 1m.
     StopCluster {
-        /// Where servers keep nothing: say that you accept the loss of everything.
+        /// Confirm the loss of all data. Required with the memory engine.
         #[arg(long)]
         accept_loss: bool,
     },
-    /// Write all keys into DIR, each key set as it is at one revision, while the cluster serves.
-    /// DIR must be empty or new.
+    /// Write an online backup of all keys to a directory.
+    ///
+    /// Each key set is saved as a consistent snapshot at one revision.
+    #[command(after_help = examples::BACKUP)]
     Backup {
+        /// Destination directory, which must be empty or not exist yet.
         #[arg(value_name = "DIR")]
         folder: PathBuf,
     },
-    /// Keep a backup in DIR and every change after it, until Ctrl-C, so that `admin restore` can go
-    /// back to any moment. Run it as a service; after a pause it goes on where it was.
-    #[command(after_help = ARCHIVE)]
+    /// Archive all changes continuously for point-in-time recovery.
+    ///
+    /// Takes a full backup, then records every change until Ctrl-C. Run this command as a service;
+    /// after a restart, it resumes where it stopped.
+    ///
+    /// If archiving is interrupted for more than ten minutes, or misses more changes than
+    /// `watch_history` retains, a new full backup is taken. Points in time within the gap cannot be
+    /// restored.
+    #[command(after_help = examples::ARCHIVE)]
     Archive {
+        /// Archive directory.
         #[arg(value_name = "DIR")]
         folder: PathBuf,
-        /// How far back moments can be restored.
+        /// Retention period: how far back a restore can go.
         #[arg(long, value_name = "TIME", default_value = "7d")]
         #[arg(value_parser = duration)]
         keep: Duration,
-        /// Take another backup after TIME. A restore reads the changes since the last one.
+        /// Interval between full backups. A restore replays the changes since the preceding full
+        /// backup.
         #[arg(long, value_name = "TIME", default_value = "1d")]
         #[arg(value_parser = duration)]
         full_every: Duration,
     },
-    /// Write the keys of a backup or an archive into a cluster, whatever its key sets and servers.
-    #[command(after_help = RESTORE)]
+    /// Restore keys from a backup or an archive.
+    ///
+    /// The target cluster may have any number of key sets and servers. The entire backup is
+    /// verified before the first write, and a restore never deletes keys. With --at, each key set
+    /// is restored with all writes up to that time and no later writes.
+    #[command(after_help = examples::RESTORE)]
     Restore {
+        /// Backup or archive directory.
         #[arg(value_name = "DIR")]
         folder: PathBuf,
-        /// Restore only the keys with this prefix. May be repeated.
+        /// Restore only keys that start with PREFIX. May be repeated [default: all keys]
         #[arg(long = "prefix", value_name = "PREFIX")]
         prefixes: Vec<OsString>,
-        /// Overwrite existing keys, except those with a TTL: they may be held locks or leases.
-        /// Without it the cluster, or each --prefix, must have no keys.
+        /// Overwrite existing keys, except keys with a TTL, which may be held locks or leases.
+        /// Without this option, the cluster or each --prefix must be empty.
         #[arg(long)]
         over: bool,
-        /// Like --over, and also overwrite keys with a TTL, including held locks and leases.
+        /// Like --over, but also overwrite keys with a TTL, including held locks and leases.
         #[arg(long)]
         over_ttl: bool,
-        /// Write nothing; count the keys that would be created, overwritten or skipped.
+        /// Count the keys that would be created, overwritten or skipped, without writing.
         #[arg(long)]
         dry_run: bool,
-        /// The moment to restore from an archive: '2026-12-23 09:30:00' (UTC),
-        /// 2026-12-23T10:30:00+01:00, a Unix time, or how long ago, such as 15m. The default is
-        /// the latest moment.
+        /// Point in time to restore from an archive: '2026-12-23 09:30:00' (UTC),
+        /// 2026-12-23T10:30:00+01:00, a Unix timestamp, or an age such as 15m [default: latest]
         #[arg(long, value_name = "TIME", value_parser = moment)]
         at: Option<u64>,
-        /// Write at most SIZE a second, such as 100MiB; 0 = no limit. A write counts for at least
-        /// 1KiB. The default is no limit for an empty cluster, and 8MiB for one that holds keys.
+        /// Write rate limit per second, such as 100MiB, or 0 for no limit. Each write counts as at
+        /// least 1KiB [default: no limit for an empty cluster, otherwise 8MiB]
         #[arg(long, value_name = "SIZE", value_parser = rate)]
         rate: Option<u64>,
     },
-    /// Read all of a backup, and tell what it holds; needs no cluster.
+    /// Verify a backup or an archive and summarize its contents.
+    ///
+    /// Reads all of the data. No running cluster is needed.
     VerifyBackup {
+        /// Backup or archive directory.
         #[arg(value_name = "DIR")]
         folder: PathBuf,
     },
-    /// Write into DIR what helps to find the cause of trouble: status, configuration, metrics, and
-    /// the ends of the logs on this machine. It has no keys, no values and no certificates.
+    /// Collect diagnostics for a bug report.
+    ///
+    /// The bundle contains the status, the configuration, metrics, and the most recent logs on this
+    /// machine. It contains no keys, values or certificates.
     DebugBundle {
+        /// Output directory.
         #[arg(value_name = "DIR")]
         folder: PathBuf,
     },
-    /// Show, compare or change the cluster settings: servers, zones, clients, access rules, key
-    /// rules and scaling.
-    #[command(subcommand)]
+    /// Show, compare or apply the cluster settings.
+    ///
+    /// The cluster settings are the servers, zones, clients, access rules, key rules and scaling
+    /// policy.
+    #[command(subcommand, after_help = examples::CONFIG)]
     Config(Config),
-    /// Revoke a certificate permanently, and close its connections.
+    /// Permanently revoke a certificate and close its connections.
     #[command(group = clap::ArgGroup::new("certificate").required(true))]
     Revoke {
-        /// The certificate's PEM file.
+        /// PEM file of the certificate.
         #[arg(value_name = "FILE", group = "certificate")]
         file: Option<PathBuf>,
-        /// The certificate's ID, as `tandem-certs` prints it.
+        /// ID of the certificate, as printed by `tandem-certs`.
         #[arg(long, value_name = "ID", group = "certificate")]
         id: Option<CertificateId>,
-        /// Print the revoked certificates and the names that are locked out.
+        /// List the revoked certificates and the names that are locked out.
         #[arg(long, group = "certificate")]
         list: bool,
         /// Allow revoking your own certificate, or the active metaserver's.
         #[arg(long, conflicts_with = "list")]
         force: bool,
     },
-    /// Work on the metaserver's own state.
+    /// Migrate the metaserver's state between a file and etcd.
     #[command(subcommand)]
     Meta(Metaserver),
 }
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Config {
-    /// Print the settings that are in effect, and their version.
+    /// Print the current settings and their version.
     Show,
-    /// Print what `apply` would change. Exits with 1 if the file differs from the settings.
+    /// Print the changes that `apply` would make.
+    ///
+    /// Exits with 1 if the file differs from the current settings.
     Diff {
-        /// The cluster.toml to compare [default: the file of --config]
+        /// Configuration file to compare [default: the --config file]
         file: Option<PathBuf>,
     },
-    /// Replace the settings with those of a file. Clients that it no longer lists are locked out,
-    /// and servers that it no longer lists are drained.
+    /// Replace the settings with those in a configuration file.
+    ///
+    /// Clients that the file no longer lists are locked out, and servers that it no longer lists
+    /// are drained.
     Apply {
-        /// The cluster.toml to apply [default: the file of --config]
+        /// Configuration file to apply [default: the --config file]
         file: Option<PathBuf>,
-        /// Fail unless the settings are still at this version, as printed by `diff`.
+        /// Fail unless the settings are still at this version, as printed by `diff` [default: any
+        /// version]
         #[arg(long, value_name = "VERSION")]
         if_version: Option<u64>,
     },
@@ -897,13 +923,19 @@ pub(super) enum Config {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Metaserver {
-    /// Move the metaserver's state from its file to etcd, or back. Run it on the metaserver's
-    /// machine while no metaserver runs; servers and clients go on meanwhile.
-    #[command(after_help = MIGRATE)]
+    /// Move the metaserver's state from its file to etcd, or back.
+    ///
+    /// Stop all metaservers, and run this command on the metaserver's machine. Servers and clients
+    /// keep running. cluster.toml must have an `[etcd]` section.
+    ///
+    /// Afterwards, set `store = "etcd"` or `store = "file"` in `[meta]` and start the metaservers.
+    /// The old state is retired so that no metaserver can start from it by mistake. To finish an
+    /// interrupted migration, run the same command again.
     Migrate {
-        #[arg(long, value_enum)]
+        /// Destination: the etcd cluster in cluster.toml, or a file in the state directory.
+        #[arg(long, value_enum, value_name = "STORE")]
         to: RowStore,
-        /// The metaserver's state directory, instead of what the configuration says.
+        /// State directory of the metaserver [default: from cluster.toml]
         #[arg(long, value_name = "DIR")]
         state: Option<PathBuf>,
     },
@@ -911,19 +943,17 @@ pub(super) enum Metaserver {
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
 pub(super) enum RowStore {
-    /// The etcd of the section [etcd].
     Etcd,
-    /// The state directory.
     File,
 }
 
 #[derive(Args, Debug)]
 #[group(required = true, multiple = false)]
 pub(super) struct Sets {
-    /// The key set's number.
+    /// Key set number, as shown by `status`.
     #[arg(value_name = "KEYSET")]
     pub set: Option<u16>,
-    /// All key sets that are lost.
+    /// Apply to all affected key sets.
     #[arg(long)]
     pub all: bool,
 }
@@ -934,11 +964,11 @@ impl Sets {
     }
 }
 
-/// Bytes a second.
+/// A rate in bytes per second.
 fn rate(text: &str) -> Result<u64, String> {
     let size = text.trim().trim_end_matches("/s");
     let bytes = size.parse().ok().or_else(|| crate::config::bytes_of(size));
-    bytes.ok_or_else(|| "it is no size such as 500KiB or 100MiB".to_owned())
+    bytes.ok_or_else(|| "expected a size such as 500KiB or 100MiB".to_owned())
 }
 
 /// A number of bytes, or a size such as `64MiB`.

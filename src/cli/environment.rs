@@ -7,13 +7,13 @@
 use std::env;
 use std::ffi::OsString;
 
-use clap::{Arg, Command, CommandFactory};
+use clap::{Arg, Command};
 
-use super::arguments::Arguments;
+use super::help;
 
 /// The parser for `words`, which `order::sorted` has normalized.
 pub(super) fn command_for(words: &[OsString]) -> Command {
-    let command = Arguments::command();
+    let command = help::parser();
     // Each flag is joined with its value, so a word that names a command is that command.
     let rules_out_sidecar = |word: &OsString| {
         let role = word.to_str().and_then(|it| it.strip_prefix("--role="));

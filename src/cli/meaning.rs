@@ -9,8 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::arguments::{
-    AckCopies, Admin, Arguments, CONFIG, Cas, Command, Config, Expected, Lease, Metaserver,
-    OneServer, OutputFormat, ReadCopy, Reads, Role, RowStore, Servers, Source, Term,
+    AckCopies, Admin, Arguments, CONFIG, Cas, Command, Config, Expected, LEASE_TTL, Lease,
+    Metaserver, OneServer, OutputFormat, Prefix, ReadCopy, Reads, Role, RowStore, Servers, Source,
+    Term,
 };
 use crate::client::{ReadFrom, WatchFrom, WriteTo};
 use crate::config::loopback_example;
@@ -104,7 +105,7 @@ impl Invocation {
                 Ok(Invocation::Resp { config, name, timeout, resp })
             }
             _ if resp.is_some() => {
-                Err("--resp serves until it is stopped; it takes --role client and no command"
+                Err("--resp runs the Redis sidecar; it takes no command and no other --role"
                     .to_owned())
             }
             (Role::Meta, Some(Command::Rebuild { wait, without, state })) => {
@@ -114,24 +115,28 @@ impl Invocation {
             }
             (Role::Server, Some(Command::Export { prefix, state, id: named })) => {
                 let (id, state) = (named.or(id).map(ServerId), state.or(own.state));
-                let prefix = bytes("PREFIX", prefix)?;
+                let prefix = prefix_of(prefix)?;
                 Ok(Invocation::Export { config, id, state, prefix, format })
             }
+            (_, Some(Command::Version)) => Ok(Invocation::Text(match format {
+                Format::People => format!("tandem {}\n", super::version()),
+                Format::Json => format!("{}\n", serde_json::json!({ "version": super::version() })),
+            })),
             (Role::Meta | Role::Server, Some(_)) => {
-                Err("commands are for the role client; leave the command or --role out".to_owned())
+                Err("this command does not run with that --role; remove --role".to_owned())
             }
             (Role::Meta, None) => Ok(Invocation::Meta { config, id, own }),
             (Role::Server, None) => match id {
                 Some(id @ 1..) => Ok(Invocation::Server { config, id: ServerId(id), own }),
                 Some(0) | None => {
-                    Err("--role server needs --id N, a server of the configuration".to_owned())
+                    Err("--role server requires --id N, where N is 1 or greater".to_owned())
                 }
             },
             (Role::Client, None) if std::io::stdin().is_terminal() => {
                 Ok(Invocation::Shell { config, name, timeout })
             }
-            (Role::Client, None) => Err("a client needs a command, such as `get KEY`; or say \
-                                         which --role this process has; see --help"
+            (Role::Client, None) => Err("no command given, and the interactive shell requires a \
+                                         terminal; see `tandem --help`"
                 .to_owned()),
             (Role::Client, Some(Command::Completions { shell })) => {
                 Ok(Invocation::Completions { shell })
@@ -140,7 +145,9 @@ impl Invocation {
             (Role::Client, Some(Command::ExampleConfig { name, servers, port })) => {
                 if u32::from(port) + u32::from(servers) + 1 > u32::from(u16::MAX) {
                     let ports = u32::from(servers) + 2;
-                    return Err(format!("there are no {ports} ports from {port} on"));
+                    return Err(format!(
+                        "--port {port} is too high: the cluster needs {ports} consecutive ports"
+                    ));
                 }
                 Ok(Invocation::Text(loopback_example(&name, servers, port)))
             }
@@ -185,7 +192,7 @@ fn listen(address: &str) -> Result<Listen, String> {
         Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => {
             Ok(Listen::Tcp(address.to_owned()))
         }
-        _ => Err(format!("--resp takes a port, HOST:PORT or unix:PATH, not {address}")),
+        _ => Err(format!("--resp expects PORT, HOST:PORT or unix:PATH, not {address}")),
     }
 }
 
@@ -193,7 +200,13 @@ fn action(command: Command) -> Result<Action, String> {
     let key_of = |key| bytes("KEY", key);
     let keys_of = |keys: Vec<OsString>| keys.into_iter().map(key_of).collect::<Result<Vec<_>, _>>();
     Ok(match command {
-        Command::Get { keys, reads } => {
+        Command::Get { prefix: Some(prefix), limit, keys_only, .. } => {
+            Action::Scan { prefix: bytes("--prefix", prefix)?, limit, keys_only }
+        }
+        Command::Get { limit: Some(_), .. } | Command::Get { keys_only: true, .. } => {
+            return Err("--limit and --keys-only require --prefix".to_owned());
+        }
+        Command::Get { keys, reads, .. } => {
             let from = reads_of(&reads)?;
             match keys_of(keys)?.as_slice() {
                 [key] => Action::Get { key: key.clone(), from },
@@ -216,7 +229,7 @@ fn action(command: Command) -> Result<Action, String> {
             }
         }
         Command::Ttl { key } => Action::Lifetime { key: key_of(key)? },
-        Command::Count { prefix } => Action::Count { prefix: bytes("PREFIX", prefix)? },
+        Command::Count { prefix } => Action::Count { prefix: prefix_of(prefix)? },
         Command::Cas(cas) => compare_and_swap(cas)?,
         Command::Incr { key, by, .. } => Action::Incr { key: key_of(key)?, by: number(&by)? },
         Command::Txn { steps } => {
@@ -224,7 +237,7 @@ fn action(command: Command) -> Result<Action, String> {
             Action::Transact { steps: steps.into_iter().map(step).collect::<Result<_, _>>()? }
         }
         Command::Scan { prefix, limit, keys_only } => {
-            Action::Scan { prefix: bytes("PREFIX", prefix)?, limit, keys_only }
+            Action::Scan { prefix: prefix_of(prefix)?, limit, keys_only }
         }
         Command::Lock { lock, command, term } => {
             Action::Lock(taking(lock, term, Purpose::Run(command))?)
@@ -249,10 +262,10 @@ fn action(command: Command) -> Result<Action, String> {
             Action::Watch { prefix, is_one_key, from, limit }
         }
         Command::Export { state: None, id: None, prefix } => {
-            Action::Export { prefix: bytes("PREFIX", prefix)? }
+            Action::Export { prefix: prefix_of(prefix)? }
         }
         Command::Export { .. } => {
-            return Err("--state and --id read the state directory of a stopped server: write \
+            return Err("--state and --id read the state directory of a stopped server; use \
                         `tandem --role server export`"
                 .to_owned());
         }
@@ -271,11 +284,16 @@ fn action(command: Command) -> Result<Action, String> {
         }
         Command::Wait { health, .. } => Action::WaitReady { judge: health.exit_code },
         Command::Admin(admin) => administer(admin)?,
-        Command::Completions { .. } | Command::Manual { .. } | Command::ExampleConfig { .. } => {
-            return Err("this needs no cluster".to_owned());
+        Command::Completions { .. }
+        | Command::Manual { .. }
+        | Command::ExampleConfig { .. }
+        | Command::Version => {
+            return Err("this command does not connect to a cluster".to_owned());
         }
         Command::Rebuild { .. } => {
-            return Err("rebuild is for --role meta: tandem --role meta rebuild".to_owned());
+            return Err(
+                "rebuild runs as the metaserver; use `tandem --role meta rebuild`".to_owned()
+            );
         }
     })
 }
@@ -302,14 +320,14 @@ fn reads_of(reads: &Reads) -> Result<ReadFrom, String> {
         (ReadCopy::Primary, None) => Ok(ReadFrom::Primary),
         (ReadCopy::Confirmed, None) => Ok(ReadFrom::Confirmed),
         (ReadCopy::Primary | ReadCopy::Confirmed, Some(_)) => {
-            Err("the primary's value is never old: --max-age needs --read any".to_owned())
+            Err("--max-age requires --read any; reads from the primary are never stale".to_owned())
         }
     }
 }
 
 fn compare_and_swap(Cas { key, expect, wish, lifetime, .. }: Cas) -> Result<Action, String> {
     if wish.delete && lifetime.ttl.is_some() {
-        return Err("--delete stores nothing that --ttl could delete".to_owned());
+        return Err("--ttl cannot be used with --delete".to_owned());
     }
     let expect = match expect {
         Expected { expect: Some(value), .. } => Expect::Value(bytes("--expect", value)?),
@@ -324,11 +342,31 @@ fn compare_and_swap(Cas { key, expect, wish, lifetime, .. }: Cas) -> Result<Acti
 fn leasing(lease: Lease) -> Result<Leasing, String> {
     let name = |lease| bytes("NAME", lease);
     Ok(match lease {
-        Lease::Grant { lease, ttl } => Leasing::Grant { name: name(lease)?, lifetime: ttl },
+        Lease::Grant { lease, ttl: None } if is_number(&lease) => {
+            let number = lease.display();
+            return Err(format!(
+                "`lease grant` takes a lease name, but {number} looks like a TTL\n\n  \
+                 For a TTL of {number} seconds: tandem lease grant NAME --ttl {number}s\n  \
+                 For a lease named {number}: tandem lease grant {number} --ttl {}s",
+                LEASE_TTL.as_secs()
+            ));
+        }
+        Lease::Grant { lease, ttl } => {
+            Leasing::Grant { name: name(lease)?, lifetime: ttl.unwrap_or(LEASE_TTL) }
+        }
         Lease::KeepAlive { lease, once } => Leasing::KeepAlive { name: name(lease)?, once },
         Lease::Revoke { lease } => Leasing::Revoke { name: name(lease)? },
         Lease::List => Leasing::List,
     })
+}
+
+fn is_number(word: &OsString) -> bool {
+    !word.is_empty() && word.as_bytes().iter().all(u8::is_ascii_digit)
+}
+
+/// The prefix in either of its spellings. Without one, the empty prefix selects all keys.
+fn prefix_of(Prefix { positional, prefix }: Prefix) -> Result<Bytes, String> {
+    bytes("PREFIX", positional.or(prefix).unwrap_or_default())
 }
 
 fn taking(name: OsString, term: Term, purpose: Purpose) -> Result<Taking, String> {
@@ -422,5 +460,5 @@ fn bytes(name: &str, word: OsString) -> Result<Bytes, String> {
 
 fn number(word: &OsString) -> Result<i64, String> {
     let number = word.to_str().and_then(|it| it.trim().parse().ok());
-    number.ok_or_else(|| format!("BY is a whole number from {} to {}", i64::MIN, i64::MAX))
+    number.ok_or_else(|| format!("BY must be an integer from {} to {}", i64::MIN, i64::MAX))
 }

@@ -5,6 +5,9 @@
 
 mod arguments;
 mod environment;
+mod examples;
+mod help;
+mod manual;
 mod meaning;
 mod moment;
 mod options;
@@ -47,13 +50,13 @@ pub fn run_with_version(version: &'static str) -> ExitCode {
     run()
 }
 
-/// Does what this process's arguments say.
+/// Runs the `tandem` binary with the arguments of this process.
 #[must_use]
 pub fn run() -> ExitCode {
     log_panics();
     if let Err(error) = inherited::set_right() {
         say(format_args!(
-            "tandem: signals may be ignored, as the starting process had it: {error}"
+            "tandem: cannot reset the signal handling inherited from the parent process: {error}"
         ));
     }
     // clap prints usage errors in its own way and ends the process with code 2.
@@ -95,8 +98,7 @@ pub fn run() -> ExitCode {
 }
 
 fn write_manual(folder: &Path) -> Exit {
-    let written = std::fs::create_dir_all(folder)
-        .and_then(|()| clap_mangen::generate_to(Arguments::command(), folder));
+    let written = manual::write(folder);
     written.map_or_else(
         |error| {
             say(format_args!("tandem: cannot write to {}: {error}", folder.display()));
@@ -106,10 +108,10 @@ fn write_manual(folder: &Path) -> Exit {
     )
 }
 
-/// Whether arguments, the program's name first, mean something. Nothing is done.
+/// Validates a command line, which starts with the binary's name, without running it.
 ///
 /// # Errors
-/// What a person would be told.
+/// Returns the usage error that the binary would print.
 pub fn check(arguments: impl Iterator<Item = OsString>) -> Result<(), String> {
     understand(arguments).map(|_| ()).map_err(|error| error.to_string())
 }
@@ -118,10 +120,14 @@ pub fn check(arguments: impl Iterator<Item = OsString>) -> Result<(), String> {
 fn understand(arguments: impl Iterator<Item = OsString>) -> Result<Invocation, clap::Error> {
     let mut command = Arguments::command();
     command.build();
-    let refused = |words| Arguments::command().error(ErrorKind::ValueValidation, words);
-    let arguments = order::sorted(&command, arguments).map_err(refused)?;
+    let arguments = order::sorted(&command, arguments).map_err(usage_error)?;
     let matches = environment::command_for(&arguments).try_get_matches_from(arguments)?;
-    Invocation::new(Arguments::from_arg_matches(&matches)?).map_err(refused)
+    Invocation::new(Arguments::from_arg_matches(&matches)?).map_err(usage_error)
+}
+
+/// An error without the usage summary, which would describe the binary instead of the command.
+fn usage_error(message: String) -> clap::Error {
+    clap::Error::raw(ErrorKind::ValueValidation, message + "\n")
 }
 
 /// Rebuilds the lost state of a metaserver.
@@ -154,12 +160,12 @@ fn export(
         (None, Some(id)) => with_config(path, |config| match config.server(id) {
             Some(server) => print(&server.state),
             None => {
-                say(format_args!("tandem: {} lists no server {}", path.display(), id.0));
+                say(format_args!("tandem: {} does not list server {}", path.display(), id.0));
                 Exit::Usage
             }
         }),
         (None, None) => {
-            say(format_args!("tandem: export needs --state DIR, the state directory of a server"));
+            say(format_args!("tandem: an offline export requires --state DIR or --id N"));
             Exit::Usage
         }
     }

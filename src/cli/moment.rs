@@ -10,8 +10,8 @@ use time::{Date, Month, OffsetDateTime};
 use super::options::means_months;
 use crate::clock;
 
-const FORMS: &str = "write a time such as '2026-12-23 09:30:00' (UTC) or \
-                     2026-12-23T10:30:00+01:00, a Unix time such as @1798018200, or how long ago, \
+const FORMS: &str = "expected a time such as '2026-12-23 09:30:00' (UTC) or \
+                     2026-12-23T10:30:00+01:00, a Unix timestamp such as @1798018200, or an age \
                      such as 15m";
 
 const MONTHS: [&str; 12] =
@@ -57,11 +57,11 @@ fn parse(text: &str, now: OffsetDateTime) -> Result<u64, String> {
     if at_ms > now_ms {
         let ahead = Duration::from_secs(u64::try_from((at_ms - now_ms) / 1_000 + 1).unwrap_or(0));
         return Err(format!(
-            "that is {} in the future; a time without an offset such as +01:00 is in UTC",
+            "the time is {} in the future; a time without an offset such as +01:00 is read as UTC",
             humantime::format_duration(ahead)
         ));
     }
-    u64::try_from(at_ms).map_err(|_| "that is before 1970".to_owned())
+    u64::try_from(at_ms).map_err(|_| "the time is before 1970".to_owned())
 }
 
 fn ago(text: &str) -> Result<Option<Duration>, String> {
@@ -123,14 +123,14 @@ fn date_time(text: &str) -> Result<i128, String> {
     }
     if let Some(zone) = parts.ambiguous_zone.filter(|_| parts.offset.is_none()) {
         return Err(format!(
-            "several time zones are called {zone}: write the offset instead, as `date -Iseconds` \
-             prints it"
+            "{zone} is ambiguous because several time zones use it; give a numeric offset, as \
+             printed by `date -Iseconds`"
         ));
     }
     if parts.year.and(parts.month).and(parts.day).is_none() {
         return Err(FORMS.to_owned());
     }
-    parts.unix_ms().ok_or_else(|| "there is no such date and time".to_owned())
+    parts.unix_ms().ok_or_else(|| "invalid date or time".to_owned())
 }
 
 impl Parts {
@@ -327,25 +327,25 @@ mod tests {
     #[test]
     fn what_is_unclear_is_refused_with_the_cause() {
         for (text, cause) in [
-            ("", "write a time"),
-            ("15", "write a time"),
-            ("20261223", "write a time"),
-            ("09:30", "write a time"),
-            ("yesterday", "write a time"),
-            ("2026-12-23T09:30:00Zjunk", "write a time"),
-            ("2026-12-23T09:30:00.1+ab:cd", "write a time"),
-            ("2026-12-23T09:30:00+01:00 x", "write a time"),
-            ("2026-12-23T09:30:00+25:00", "write a time"),
-            ("2026-12-23T09:30:00 01:00", "write a time"),
-            ("2026-12-23 09:30:00 é", "write a time"),
-            ("1798018200x", "write a time"),
+            ("", "expected a time"),
+            ("15", "expected a time"),
+            ("20261223", "expected a time"),
+            ("09:30", "expected a time"),
+            ("yesterday", "expected a time"),
+            ("2026-12-23T09:30:00Zjunk", "expected a time"),
+            ("2026-12-23T09:30:00.1+ab:cd", "expected a time"),
+            ("2026-12-23T09:30:00+01:00 x", "expected a time"),
+            ("2026-12-23T09:30:00+25:00", "expected a time"),
+            ("2026-12-23T09:30:00 01:00", "expected a time"),
+            ("2026-12-23 09:30:00 é", "expected a time"),
+            ("1798018200x", "expected a time"),
             ("15M", "m for minutes"),
             ("1h 15 M ago", "m for minutes"),
             ("Wed Dec 23 03:30:00 CST 2026", "several time zones"),
-            ("2026-02-30", "no such date"),
-            ("2026-12-22 24:00", "no such date"),
-            ("Thu Dec 23 09:30:00 UTC 2026", "no such date"),
-            ("2026-12-23T09:30:00Z +01:00", "no such date"),
+            ("2026-02-30", "invalid date"),
+            ("2026-12-22 24:00", "invalid date"),
+            ("Thu Dec 23 09:30:00 UTC 2026", "invalid date"),
+            ("2026-12-23T09:30:00Z +01:00", "invalid date"),
             ("2026-12-23 10:30:00", "in the future"),
             ("100years", "before 1970"),
         ] {

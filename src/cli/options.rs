@@ -32,7 +32,7 @@ pub(super) fn separator(text: &str) -> Result<u8, String> {
     match text.as_bytes() {
         [byte] => Ok(*byte),
         b"\\t" | b"tab" => Ok(b'\t'),
-        _ => Err("a separator is one character, such as ; or tab".to_owned()),
+        _ => Err("expected a single character such as ; or the word tab".to_owned()),
     }
 }
 
@@ -43,7 +43,7 @@ pub(super) fn leased(text: &str) -> Result<Leased, String> {
         "keep" => Ok(Leased::Keep),
         ttl => lifetime(ttl)
             .map(Leased::Expire)
-            .map_err(|_| "write skip, keep, or a TTL of at least 1ms, such as 60s".to_owned()),
+            .map_err(|_| "expected skip, keep, or a TTL of at least 1ms, such as 60s".to_owned()),
     }
 }
 
@@ -51,14 +51,14 @@ pub(super) fn leased(text: &str) -> Result<Leased, String> {
 pub(super) fn replicas(text: &str) -> Result<u16, String> {
     let value = text.split_once('=').filter(|(name, _)| name.trim() == "replicas");
     let copies = value.and_then(|(_, value)| value.trim().parse().ok()).filter(|&it| it > 0);
-    copies.ok_or_else(|| "write replicas=N, such as replicas=3".to_owned())
+    copies.ok_or_else(|| "expected replicas=N with N at least 1, such as replicas=3".to_owned())
 }
 
 /// An encoding by any of the names that browsers know.
 pub(super) fn encoding(text: &str) -> Result<&'static Encoding, String> {
     Encoding::for_label(text.as_bytes()).ok_or_else(|| {
-        "no such encoding; known are utf-8, utf-16le, windows-1252, iso-8859-2, shift_jis, gbk and \
-         others that browsers read"
+        "unknown encoding; expected a WHATWG label such as utf-8, utf-16le, windows-1252, \
+         iso-8859-2, shift_jis or gbk"
             .to_owned()
     })
 }
@@ -84,7 +84,10 @@ pub(super) fn means_months(duration: &str) -> bool {
 pub(super) fn watch_interval(text: &str) -> Result<Duration, String> {
     let every = duration(text)?;
     if every < WATCH_MIN {
-        return Err(format!("at least {} must pass", humantime::format_duration(WATCH_MIN)));
+        return Err(format!(
+            "the interval must be at least {}",
+            humantime::format_duration(WATCH_MIN)
+        ));
     }
     Ok(every)
 }
@@ -93,7 +96,7 @@ pub(super) fn watch_interval(text: &str) -> Result<Duration, String> {
 pub(super) fn term(text: &str) -> Result<Duration, String> {
     let term = duration(text)?;
     if term < Duration::from_secs(1) {
-        return Err("a lock is held for at least 1s".to_owned());
+        return Err("the TTL must be at least 1s".to_owned());
     }
     Ok(term)
 }
@@ -102,7 +105,7 @@ pub(super) fn term(text: &str) -> Result<Duration, String> {
 pub(super) fn lifetime(text: &str) -> Result<Duration, String> {
     let lifetime = duration(text)?;
     if lifetime < Duration::from_millis(1) {
-        return Err("a value is there for at least 1ms".to_owned());
+        return Err("the TTL must be at least 1ms".to_owned());
     }
     Ok(lifetime)
 }
@@ -112,13 +115,13 @@ pub(super) fn revision(text: &str) -> Result<Revision, String> {
     let parts = text.split_once('.').and_then(|(loss, op)| {
         Some(Revision { loss_epoch: LossEpoch(loss.parse().ok()?), op: Op(op.parse().ok()?) })
     });
-    parts.ok_or_else(|| "a revision is two numbers, such as 0.17".to_owned())
+    parts.ok_or_else(|| "expected a revision such as 0.17".to_owned())
 }
 
 /// A server as it is printed, with its letter or without.
 pub(super) fn server(text: &str) -> Result<ServerId, String> {
     let number = text.strip_prefix('s').unwrap_or(text).parse().map(ServerId);
-    number.map_err(|_| "a server is a number, such as 1".to_owned())
+    number.map_err(|_| "expected a server ID such as 1".to_owned())
 }
 
 /// A member as it is printed: server and incarnation.
@@ -128,5 +131,5 @@ pub(super) fn member(text: &str) -> Result<Member, String> {
         let incarnation = Incarnation(incarnation.parse().ok()?);
         Some(Member { server: ServerId(server.parse().ok()?), incarnation })
     });
-    parts.ok_or_else(|| "a member is a server and an incarnation, such as s2.7".to_owned())
+    parts.ok_or_else(|| "expected a server ID and an incarnation number, such as s2.7".to_owned())
 }

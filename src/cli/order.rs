@@ -7,7 +7,8 @@
 //! - a word with one dash is a flag only if the command has just that one (`-h`, `-o json`);
 //! - all else is a value, and so is everything behind `--`;
 //! - the word after a flag that needs a value is that value, unless it looks like a flag: those are
-//!   written `--expect=--word`.
+//!   written `--expect=--word`;
+//! - `--prefix` without a value turns the command's only key into the prefix, as in etcdctl.
 //!
 //! No error here names a word that may be a value: values may be secrets.
 
@@ -20,6 +21,9 @@ use crate::text;
 
 /// Commands whose words are values.
 const STORING: [&str; 3] = ["put", "cas", "incr"];
+
+/// Commands that accept `KEY --prefix` for `--prefix KEY`.
+const PREFIXED: [&str; 6] = ["get", "delete", "watch", "scan", "count", "export"];
 
 /// What a word is, by itself.
 enum Word<'a> {
@@ -47,6 +51,7 @@ pub(super) fn sorted(
     let mut command = command;
     let mut values = Vec::new();
     let (mut is_mistyped, mut is_closed) = (false, false);
+    let mut bare_prefix = None;
     while let Some(word) = words.next() {
         if word == "--" {
             if command.has_subcommands() {
@@ -84,6 +89,17 @@ pub(super) fn sorted(
                 sorted.push(word);
                 sorted.extend(words.next_if(|next| !next.as_bytes().starts_with(b"-")));
             }
+            Word::Needs(flag)
+                if word == "--prefix"
+                    && PREFIXED.contains(&command.get_name())
+                    && words.peek().is_none_or(|next| {
+                        // `--prefix -o` has always meant the prefix "-o", unless a key precedes it.
+                        let is_flag = !matches!(judge(command, next), Word::Value);
+                        next == "--" || flag_name(next).is_some() || (is_flag && !values.is_empty())
+                    }) =>
+            {
+                bare_prefix = Some(flag);
+            }
             Word::Needs(flag) => match words.next() {
                 Some(value) if flag_name(&value).is_some() || value == "--" => {
                     return Err(no_value(&word));
@@ -91,6 +107,14 @@ pub(super) fn sorted(
                 Some(value) => sorted.push(joined(flag, &value)),
                 None => sorted.push(word),
             },
+        }
+    }
+    if let Some(flag) = bare_prefix {
+        match values.pop() {
+            Some(prefix) if values.is_empty() => sorted.push(joined(flag, &prefix)),
+            _ if is_mistyped => values.clear(),
+            Some(_) => return Err("--prefix takes exactly one prefix".to_owned()),
+            None => return Err(no_value("--prefix".as_ref())),
         }
     }
     if !command.has_subcommands() && !values.is_empty() {
@@ -171,7 +195,7 @@ fn joined(flag: &Arg, value: &OsStr) -> OsString {
 
 fn no_value(flag: &OsStr) -> String {
     let flag = flag.to_string_lossy();
-    format!("{flag} needs a value; one that begins with two dashes is written {flag}=VALUE")
+    format!("{flag} requires a value; if the value starts with two dashes, use {flag}=VALUE")
 }
 
 /// Names a flag only if it is near to one that there is.
@@ -179,10 +203,10 @@ fn unknown(command: &Command, word: &OsStr) -> String {
     let name = command.get_name();
     let flags = command.get_arguments().filter_map(Arg::get_long);
     match text::nearest(flag_name(word).unwrap_or_default(), flags) {
-        Some(near) => format!("{name} has no such flag; did you mean --{near}?"),
+        Some(near) => format!("unknown option for {name}; did you mean --{near}?"),
         None => format!(
-            "{name} has no such flag (see `tandem {name} --help`); keys and values that begin with \
-             two dashes come last, after `--`: tandem {name} -- KEY VALUE"
+            "unknown option for {name} (see `tandem {name} --help`); if a key or value starts with \
+             two dashes, write it after `--`: tandem {name} -- KEY VALUE"
         ),
     }
 }
@@ -191,6 +215,6 @@ fn too_many(command: &Command, most: usize) -> String {
     let name = command.get_name();
     let names = command.get_positionals().filter_map(Arg::get_value_names).flatten();
     let names: Vec<&str> = names.map(|it| it.as_str()).collect();
-    let words = if most == 1 { "one word" } else { "two words" };
-    format!("{name} takes {words}, {}; put quotes around one with spaces", names.join(" and "))
+    let words = if most == 1 { "one argument" } else { "two arguments" };
+    format!("{name} takes {words}, {}; quote an argument that contains spaces", names.join(" and "))
 }

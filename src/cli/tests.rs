@@ -17,7 +17,7 @@ use crate::protocol::message::Expect;
 use crate::protocol::types::{Incarnation, KeySet, LossEpoch, Member, Op, Revision, ServerId};
 use crate::redis::Listen;
 use crate::roles::client::{
-    Action, ClientRequest, Format, Import, Input, Layout, Leased, ReviveSets, Step,
+    Action, ClientRequest, Format, Import, Input, Layout, Leased, Leasing, ReviveSets, Step,
 };
 use crate::roles::place::Own;
 
@@ -85,7 +85,7 @@ fn a_side_car_listens_where_it_is_told() {
         ("--resp here", "not here"),
         ("--resp 99999", "not 99999"),
         ("--resp 6379 get key", "no command"),
-        ("--role meta --resp 6379", "--role client"),
+        ("--role meta --resp 6379", "no other --role"),
     ] {
         assert!(listen(wrong).is_err_and(|it| it.contains(words)), "{wrong}");
     }
@@ -226,14 +226,14 @@ fn mistyped_flags_are_refused_with_what_to_write() {
     let table = [
         ("put k --tll 5s v", "did you mean --ttl?"),
         ("put k --text", "tandem put -- KEY VALUE"),
-        ("put k two words", "put quotes around one with spaces"),
+        ("put k two words", "quote an argument that contains spaces"),
         ("put k $'\\q'", "VALUE: invalid escape sequence"),
-        ("get --k", "'-- --k'"),
+        ("get --z", "'-- --z'"),
         ("scan --keysonly", "'--keys-only'"),
-        ("cas k --expect --absent v", "written --expect=VALUE"),
+        ("cas k --expect --absent v", "use --expect=VALUE"),
         ("cas k --expect", "a value is required for '--expect <VALUE>'"),
-        ("import d --prefix --p", "written --prefix=VALUE"),
-        ("incr k -five", "BY is a whole number"),
+        ("import d --prefix --p", "use --prefix=VALUE"),
+        ("incr k -five", "BY must be an integer"),
         ("get k -z", "unexpected argument '-z'"),
         ("lock n make -j4", "unexpected argument '-j'"),
         ("status -z", "unexpected argument '-z'"),
@@ -326,4 +326,62 @@ fn what_destroys_needs_consent() {
     let stop = |accept_loss| Action::StopCluster { accept_loss };
     assert_eq!(action("admin stop-cluster"), stop(false));
     assert_eq!(action("admin stop-cluster --accept-loss"), stop(true));
+}
+
+#[test]
+fn familiar_spellings_mean_the_same_as_the_original_commands() {
+    let table = [
+        ("set k -5 --ttl 5s", "put k -5 --ttl 5s"),
+        ("SET k v", "put k v"),
+        ("del a b", "delete a b"),
+        ("del --prefix u/", "delete --prefix u/"),
+        ("del u/ --prefix --dry-run", "delete --prefix u/ --dry-run"),
+        ("get --prefix u/", "scan u/"),
+        ("get u/ --prefix", "scan u/"),
+        ("get u/ --prefix -o json", "scan u/ -o json"),
+        ("get --prefix --keys-only u/ --limit 3", "scan u/ --keys-only --limit 3"),
+        ("get --prefix -- --u", "scan -- --u"),
+        ("get --prefix ", "scan"),
+        ("scan --prefix -u/", "scan -u/"),
+        ("count --prefix u/", "count u/"),
+        ("export --prefix=u/", "export u/"),
+        ("--role server export --id 1 --prefix u/", "--role server export --id 1 u/"),
+        ("watch u/ --prefix", "watch --prefix u/"),
+        ("delete --prefix -o", "delete --prefix=-o"),
+        ("lease grant web", "lease grant web --ttl 30s"),
+    ];
+    for (familiar, original) in table {
+        assert_eq!(parse(familiar), Ok(parse(original).expect(original)), "{familiar}");
+    }
+    let key = Action::Get { key: "--prefix".into(), from: Default::default() };
+    assert_eq!(action("get -- --prefix"), key);
+    assert_eq!(parse("version"), Ok(Invocation::Text(format!("tandem {}\n", super::version()))));
+}
+
+#[test]
+fn an_ambiguous_prefix_is_rejected() {
+    for (line, part) in [
+        ("del --prefix", "requires a value"),
+        ("del --prefix --dry-run", "requires a value"),
+        ("del a b --prefix", "exactly one prefix"),
+        ("del a --prefix b", "cannot be used with"),
+        ("del a --prefix --dryrun", "--dry-run"),
+        ("scan a --prefix b", "cannot be used with"),
+        ("get --prefix a --read any", "cannot be used with"),
+        ("get a --limit 1", "require --prefix"),
+        ("import d --prefix", "a value is required"),
+        ("set k --secret", "unknown option"),
+    ] {
+        let error = parse(line).expect_err(line);
+        assert!(error.contains(part) && !error.contains("secret"), "{line}: {error}");
+    }
+}
+
+#[test]
+fn a_numeric_lease_name_requires_an_explicit_ttl() {
+    let error = parse("lease grant 60").expect_err("60 looks like a TTL");
+    assert!(error.contains("tandem lease grant NAME --ttl 60s"), "{error}");
+    assert!(error.contains("tandem lease grant 60 --ttl 30s"), "{error}");
+    let grant = Leasing::Grant { name: "60".into(), lifetime: Duration::from_secs(30) };
+    assert_eq!(action("lease grant 60 --ttl 30s"), Action::Lease(grant));
 }

@@ -84,13 +84,18 @@ fn commands_are_typed_and_completed() {
     type_in("get draft\r", "key \"draft\" not found");
     type_in("delete draft; get final\r", "one command per line");
     type_in("delete final --config other.toml\r", "one cluster");
-    type_in("put poem 'one\r", "a quote is open");
+    type_in("put poem 'one\r", "unclosed quote");
     type_in("two'\r", "stored, revision");
     type_in("get poem final\r", "poem\t$'one\\ntwo'\r\nfinal\t2\r\n");
     let count = 300;
     let lines = "incr pasted\r".repeat(count);
     type_in(&format!("\x1b[200~{lines}\x1b[201~\r"), &format!("\n{count}\r\n("));
     type_in("get nothing\r", "code 1)");
+    type_in("help\r", "Exit the shell");
+    type_in("set habit/1 etcd\r", "stored, revision");
+    type_in("get habit/ --prefix\r", "habit/1\tetcd");
+    type_in("del habit/1\r", "deleted");
+    type_in("version\r", tandem::VERSION);
     type_in("nonsense\r", "unrecognized subcommand");
     made.cluster.kill(Role::Server(leader)).expect("a running server");
     // A line that is typed ahead is not lost.

@@ -9,13 +9,14 @@ use rustyline::{Context, Helper};
 
 use super::words::{self, split};
 use crate::cli::arguments::Arguments;
+use crate::cli::help::NOT_IN_SHELL;
 use crate::roles::client::Connected;
 
 /// Commands whose first argument is a key or a prefix.
-const KEYED: [&str; 8] = ["put", "cas", "incr", "ttl", "watch", "scan", "count", "export"];
+const KEYED: [&str; 9] = ["put", "set", "cas", "incr", "ttl", "watch", "scan", "count", "export"];
 
 /// Commands whose arguments are all keys.
-const ALL_KEYS: [&str; 2] = ["get", "delete"];
+const ALL_KEYS: [&str; 3] = ["get", "delete", "del"];
 
 pub(super) struct Editing<'a, 'b> {
     pub connected: &'a Connected<'b>,
@@ -44,19 +45,22 @@ fn completions(input: &str, keys: impl Fn(&[u8]) -> Vec<Vec<u8>>) -> (usize, Vec
     let Ok(prefix) = prefix else { return (start, Vec::new()) };
     let before: Vec<&str> = before.iter().map(|word| &input[word.start..word.end]).collect();
     let root = Arguments::command();
-    let names = |command: Option<&clap::Command>, more: Option<&str>| -> Vec<String> {
+    let names = |command: Option<&clap::Command>, more: &[&str]| -> Vec<String> {
         let names = command.into_iter().flat_map(|it| it.get_subcommands()).map(|it| it.get_name());
-        let names = names.chain(more).filter(|name| name.as_bytes().starts_with(&prefix));
+        let names = names.filter(|name| !NOT_IN_SHELL.contains(name)).chain(more.iter().copied());
+        let names = names.filter(|name| name.as_bytes().starts_with(&prefix));
         names.map(|name| format!("{name} ")).collect()
     };
     let found = match before[..] {
-        [] => names(Some(&root), Some("exit")),
+        [] => names(Some(&root), &["set", "help", "exit"]),
+        ["help"] => names(Some(&root), &[]),
         [command, ref rest @ ..]
-            if ALL_KEYS.contains(&command) || (KEYED.contains(&command) && rest.is_empty()) =>
+            if ALL_KEYS.contains(&command)
+                || (KEYED.contains(&command) && matches!(rest, [] | ["--prefix"])) =>
         {
             keys(&prefix).iter().map(|key| words::typed(key) + " ").collect()
         }
-        _ => names(before.iter().try_fold(&root, |it, name| it.find_subcommand(name)), None),
+        _ => names(before.iter().try_fold(&root, |it, name| it.find_subcommand(name)), &[]),
     };
     (start, found)
 }
@@ -84,7 +88,7 @@ pub(super) struct Notice;
 
 impl rustyline::hint::Hint for Notice {
     fn display(&self) -> &str {
-        " (a quote is open; Ctrl-C cancels)"
+        " (unclosed quote; Ctrl-C cancels)"
     }
 
     fn completion(&self) -> Option<&str> {
@@ -111,6 +115,11 @@ mod tests {
         };
         let table: &[(&str, &[&str])] = &[
             ("ge", &["get "]),
+            ("he", &["help "]),
+            ("loc", &[]),
+            ("del gre", &["del greeting "]),
+            ("set gre", &["set greeting "]),
+            ("scan --prefix gre", &["scan --prefix greeting "]),
             ("admin servers fo", &["admin servers forbid "]),
             ("get gre", &["get greeting "]),
             ("get a\ndelete a gre", &["get a\ndelete a greeting "]),

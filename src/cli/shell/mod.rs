@@ -4,7 +4,7 @@
 //! when servers fail.
 
 mod editing;
-mod words;
+pub(super) mod words;
 
 use std::ffi::OsString;
 use std::io::ErrorKind;
@@ -17,7 +17,7 @@ use rustyline::history::FileHistory;
 
 use self::editing::Editing;
 use super::meaning::Invocation;
-use super::understand;
+use super::{help, understand};
 use crate::clock;
 use crate::config::ClusterConfig;
 use crate::roles::client::Connected;
@@ -44,7 +44,7 @@ pub(super) fn run(config: &ClusterConfig, given: &Given) -> Exit {
     let mut editor = match editor {
         Ok(editor) => editor,
         Err(error) => {
-            say(format_args!("tandem: no shell on this terminal: {error}"));
+            say(format_args!("tandem: cannot start the shell on this terminal: {error}"));
             return Exit::Usage;
         }
     };
@@ -54,7 +54,7 @@ pub(super) fn run(config: &ClusterConfig, given: &Given) -> Exit {
         // There is none the first time.
         let _ = editor.load_history(history);
     }
-    println!("`help` shows the commands, Tab completes them and their keys, Ctrl-D ends.");
+    println!("Type `help` to list commands. Tab completes commands and keys; Ctrl-D exits.");
     let mut is_discarding = false;
     let exit = 'input: loop {
         let prompt = if is_discarding { DISCARDING.to_owned() } else { prompt(config, &connected) };
@@ -66,7 +66,7 @@ pub(super) fn run(config: &ClusterConfig, given: &Given) -> Exit {
             }
             Err(ReadlineError::Eof) => break Exit::Done,
             Err(ReadlineError::Io(error)) if error.kind() == ErrorKind::InvalidData => {
-                say(r"tandem: the line is not valid UTF-8 and is not run; write bytes as $'\xe9'");
+                say(r"tandem: line discarded: not valid UTF-8; enter raw bytes as $'\xe9'");
                 // The message must precede the prompt.
                 finish_logs();
                 is_discarding = true;
@@ -79,7 +79,7 @@ pub(super) fn run(config: &ClusterConfig, given: &Given) -> Exit {
         };
         let entered = words::split(&input);
         if !entered.is_complete {
-            say("tandem: a quote is not closed; nothing was run");
+            say("tandem: unclosed quote; no command was run");
             continue;
         }
         for statement in entered.statements.iter().filter(|it| !it.words.is_empty()) {
@@ -107,6 +107,10 @@ pub(super) fn run(config: &ClusterConfig, given: &Given) -> Exit {
 
 /// Runs one command, and reports its duration.
 fn obey(connected: &Connected<'_>, given: &Given, words: Vec<OsString>) {
+    if matches!(&words[..], [word] if ["help", "--help", "-h", "?"].iter().any(|it| word == it)) {
+        print!("{}", help::shell());
+        return;
+    }
     let program = [OsString::from("tandem"), "--config".into(), given.config.clone().into()];
     let invocation = match understand(program.into_iter().chain(words)) {
         Ok(invocation) => invocation,
@@ -119,18 +123,21 @@ fn obey(connected: &Connected<'_>, given: &Given, words: Vec<OsString>) {
     let begun = clock::now();
     match invocation {
         Invocation::Client { config, .. } if config != given.config => {
-            say("tandem: the shell stays connected to one cluster; start another for --config");
+            say("tandem: the shell is connected to one cluster; start a new shell to use --config");
         }
         Invocation::Client { mut request, .. } => {
             request.timeout = request.timeout.or(given.timeout);
             let exit = connected.run(request);
             let took = clock::now().since(begun).0 as f64 / 1e6;
-            let code =
-                if exit == Exit::Done { String::new() } else { format!(", code {}", exit.code()) };
+            let code = if exit == Exit::Done {
+                String::new()
+            } else {
+                format!(", exit code {}", exit.code())
+            };
             say(format_args!("({took:.1} ms{code})"));
         }
         Invocation::Text(text) => print!("{text}"),
-        _ => say(format_args!("tandem: this is for the command line")),
+        _ => say(format_args!("tandem: this command is not available in the shell")),
     }
 }
 

@@ -13,20 +13,20 @@ use crate::text;
 const OPERATORS: [&str; 8] = ["&&", "||", "|", "&", ">", ">>", "<", "#"];
 
 /// Everything that was entered at one prompt.
-pub(super) struct Entered<'a> {
+pub(in crate::cli) struct Entered<'a> {
     /// One for each line. Blank lines and comments have no words.
     pub statements: Vec<Statement<'a>>,
     /// False if the input ends inside quotes or with a backslash.
     pub is_complete: bool,
 }
 
-pub(super) struct Statement<'a> {
+pub(in crate::cli) struct Statement<'a> {
     /// As typed, including leading white space.
     pub text: &'a str,
     pub words: Vec<Word<'a>>,
 }
 
-pub(super) struct Word<'a> {
+pub(in crate::cli) struct Word<'a> {
     /// The offsets of the word in the input.
     pub start: usize,
     pub end: usize,
@@ -35,7 +35,7 @@ pub(super) struct Word<'a> {
     pub bytes: Result<Vec<u8>, String>,
 }
 
-pub(super) fn split(input: &str) -> Entered<'_> {
+pub(in crate::cli) fn split(input: &str) -> Entered<'_> {
     let mut lexer = Lexer { input, at: 0, is_complete: true };
     let mut statements = vec![lexer.statement()];
     while lexer.take().is_some() {
@@ -65,8 +65,8 @@ impl Statement<'_> {
     /// The words as the arguments of a command.
     pub fn arguments(&self) -> Result<Vec<OsString>, String> {
         if self.words.iter().rev().skip(1).any(|word| is_operator(word.typed)) {
-            return Err("this shell has no `;`, `&&`, pipes, redirections or trailing comments: \
-                        write one command per line, and quote these characters in keys and values"
+            return Err("`;`, `&&`, pipes, redirections and trailing comments are not supported; \
+                        enter one command per line, and quote these characters in keys and values"
                 .to_owned());
         }
         let argument = |word: &Word<'_>| {

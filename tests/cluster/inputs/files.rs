@@ -16,7 +16,7 @@ pub const CASES: &[Case] = &[
     ("saved 'a\\tcaf\\351\\n'", 2, "line 1 is not valid UTF-8"),
     ("tandem import a --encoding windows-1252; tandem get a", 0, "=1 key stored\ncafé"),
     ("tandem import a --encoding latin1; tandem get a", 0, "=1 key stored\ncafé"),
-    ("tandem import a --encoding nonsense", 2, "no such encoding"),
+    ("tandem import a --encoding nonsense", 2, "unknown encoding"),
     ("tandem import a --verbatim; tandem get a | od -An -tx1", 0, "=1 key stored\n 63 61 66 e9\n"),
     (
         "seq 5000 | sed 's,.*,many/&\\tcafé &,' >u; iconv -f utf-8 -t utf-16 u >a; \
@@ -108,7 +108,7 @@ pub const CASES: &[Case] = &[
         0,
         "=1 key stored\n1",
     ),
-    ("tandem import a --csv=ab", 2, "a separator is one character"),
+    ("tandem import a --csv=ab", 2, "expected a single character"),
     // JSON.
     (
         "echo '{\"key\": \"j1\", \"value\": \"1\"}' | tandem import -; tandem get j1",

@@ -7,6 +7,7 @@
 mod arguments;
 mod configuration;
 mod files;
+mod help;
 
 use std::process::{Command, Stdio};
 
