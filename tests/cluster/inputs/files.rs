@@ -187,7 +187,7 @@ pub const CASES: &[Case] = &[
         0,
         "=1 key stored\nport=1\n",
     ),
-    ("mkfifo d/pipe; tandem import d", 2, "d/pipe is no file"),
+    ("mkfifo d/pipe; tandem import d", 2, "d/pipe is not a regular file"),
     ("head -c 2000000 /dev/zero >d/large; tandem import d", 2, "size of 1048576 bytes"),
     ("mkdir none; tandem import none", 0, "=0 keys stored\n"),
     ("tandem import nowhere", 2, "nowhere"),
