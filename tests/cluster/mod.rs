@@ -32,6 +32,7 @@ mod limits;
 mod lock_command;
 mod locks;
 mod loopback;
+mod manual;
 mod metaservers;
 mod metrics;
 mod moves;

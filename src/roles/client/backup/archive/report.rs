@@ -108,8 +108,8 @@ impl Range {
                     report::line(format_args!("gap from {gap_from} to {from}: not restorable"))?;
                 }
                 report::line(format_args!(
-                    "restorable from {from} to {to}: {changes} (segment {segment}, cluster \
-                     {cluster}, {ending})",
+                    "any moment from {from} to {to} can be restored: {changes} (segment {segment}, \
+                     cluster {cluster}, {ending})",
                     changes = counted(changes, "change")
                 ))?;
             }
