@@ -2,13 +2,15 @@
 //!
 //! Goal: every command in them works, and prints what the page shows.
 //! Method: the `console` blocks of a page run in one shell, in a network and a process namespace of
-//! their own. Numbers may differ, and a line `...` stands for any lines. `.ci/run` runs the
+//! their own. Numbers may differ, and `...` stands for any lines or words. `.ci/run` runs the
 //! README's `tools/quickstart` and `tools/test`.
 
+use std::io::{BufRead as _, BufReader, Lines, Write as _};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Child, ChildStdout, Command, Stdio};
 
-use super::BINARY;
+use super::loopback::WHOLE;
+use super::{BINARY, wait};
 
 /// Separates the outputs of two commands.
 const MARK: &str = "@@ exit code ";
@@ -37,6 +39,7 @@ fn examples(page: &str) -> Vec<Example> {
         for line in block.lines().take_while(|line| *line != "```") {
             match line.strip_prefix("$ ") {
                 Some(command) => examples.push(Example { command: command.into(), output: vec![] }),
+                None if line.is_empty() => {}
                 None => examples.last_mut().expect("a command first").output.push(line.into()),
             }
         }
@@ -44,16 +47,11 @@ fn examples(page: &str) -> Vec<Example> {
     examples
 }
 
-/// The words of a line, with every number as `0`, and every unit of size as `B`.
+/// The words of a line, with every number as `0`.
 fn shape(line: &str) -> Vec<String> {
-    let line = ["KiB", "MiB", "GiB", "TiB"]
-        .iter()
-        .fold(line.into(), |it: String, unit| it.replace(unit, "B"));
     let word = |word: &str| {
-        let mut chars: Vec<char> = word
-            .chars()
-            .map(|it| if it.is_ascii_digit() || it == '.' { '0' } else { it })
-            .collect();
+        let mut chars: Vec<char> =
+            word.chars().map(|it| if it.is_ascii_digit() { '0' } else { it }).collect();
         chars.dedup_by(|a, b| *a == '0' && *b == '0');
         chars.into_iter().collect()
     };
@@ -67,45 +65,84 @@ fn matches(expected: &[String], found: &[&str]) -> bool {
             (0..=found.len()).any(|skipped| matches(rest, &found[skipped..]))
         }
         (Some((line, rest)), Some((first, others))) => {
-            shape(line) == shape(first) && matches(rest, others)
+            let is_same = match line.strip_suffix(" ...") {
+                Some(start) => shape(first).starts_with(&shape(start)),
+                None => shape(line) == shape(first),
+            };
+            is_same && matches(rest, others)
         }
         (Some(_), None) => false,
+    }
+}
+
+/// A shell that exits, with all its processes, when this value is dropped or after two minutes.
+struct Shell {
+    process: Child,
+    output: Lines<BufReader<ChildStdout>>,
+}
+
+impl Shell {
+    fn start(directory: &Path) -> Shell {
+        let binaries = Path::new(BINARY).parent().expect("a directory");
+        assert!(binaries.join("tandem-certs").exists(), "build tandem-certs, as tools/test does");
+        let path = std::env::var("PATH").expect("a PATH");
+        let mut process = Command::new("timeout")
+            .args(["--signal=KILL", "120", "unshare", "--user", "--map-root-user", "--net"])
+            .args(["--pid", "--fork", "--kill-child", "--mount-proc", "bash"])
+            .env("PATH", format!("{}:{path}", binaries.display()))
+            .current_dir(directory)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("timeout and unshare are installed");
+        let output = BufReader::new(process.stdout.take().expect("a pipe")).lines();
+        let mut shell = Shell { process, output };
+        assert_eq!(shell.run(PRELUDE), Ok(Vec::new()), "user namespaces are required");
+        shell
+    }
+
+    /// The lines that `command` prints, without empty ones; an error if it fails.
+    fn run(&mut self, command: &str) -> Result<Vec<String>, String> {
+        let input = self.process.stdin.as_mut().expect("a pipe");
+        let script = format!("{{ {command}\n}} </dev/null 2>&1; echo \"\n{MARK}$?\"\n");
+        input.write_all(script.as_bytes()).map_err(|error| error.to_string())?;
+        let mut lines = Vec::new();
+        for line in self.output.by_ref().map_while(Result::ok) {
+            match line.strip_prefix(MARK) {
+                Some("0") => return Ok(lines),
+                Some(code) => return Err(format!("exit code {code}: {lines:#?}")),
+                None if line.trim().is_empty() => {}
+                None => lines.push(line),
+            }
+        }
+        Err(format!("the shell has exited: {lines:#?}"))
+    }
+}
+
+impl Drop for Shell {
+    fn drop(&mut self) {
+        // Waiting closes the shell's input first, so it exits.
+        let _ = self.process.wait();
     }
 }
 
 fn run(page: &str) {
     let examples = examples(page);
     assert!(examples.len() >= 5, "the page has lost its session");
-    let binaries = Path::new(BINARY).parent().expect("a directory");
-    assert!(binaries.join("tandem-certs").exists(), "build tandem-certs, as tools/test does");
-    let commands = examples.iter().map(|it| format!("{}\necho \"\n{MARK}$?\"\n", it.command));
-    let script = PRELUDE.to_owned() + &commands.collect::<String>();
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let path = std::env::var("PATH").expect("a PATH");
-    let output = Command::new("timeout")
-        .args(["--signal=KILL", "120", "unshare", "--user", "--map-root-user", "--net", "--pid"])
-        .args(["--fork", "--kill-child", "--mount-proc", "bash", "-c"])
-        .arg(format!("exec 2>&1\n{script}"))
-        .env("PATH", format!("{}:{path}", binaries.display()))
-        .current_dir(directory.path())
-        .stdin(Stdio::null())
-        .output()
-        .expect("timeout and unshare are installed");
-    let text = String::from_utf8_lossy(&output.stdout);
-    let mut lines = text.lines();
-    for (index, Example { command, output: expected }) in examples.iter().enumerate() {
-        let (mut found, mut code) = (Vec::new(), None);
-        for line in lines.by_ref() {
-            code = line.strip_prefix(MARK);
-            if code.is_some() {
-                break;
-            }
-            found.push(line);
+    let mut shell = Shell::start(directory.path());
+    for Example { command, output } in examples {
+        let mut check = || {
+            let lines = shell.run(&command)?;
+            let found: Vec<&str> = lines.iter().map(String::as_str).collect();
+            if matches(&output, &found) { Ok(()) } else { Err(format!("{found:#?}")) }
+        };
+        // The output of these commands depends on the time.
+        if command == "tandem status" || command.starts_with("tandem ttl ") {
+            wait::until(&command, WHOLE, check);
+        } else {
+            check().unwrap_or_else(|error| panic!("`{command}`: {error}"));
         }
-        found.retain(|line| !line.trim().is_empty());
-        let expected: Vec<String> = expected.iter().filter(|it| !it.is_empty()).cloned().collect();
-        let is_right = code == Some("0") && matches(&expected, &found);
-        assert!(is_right, "command {index}, `{command}`, exit {code:?}: {found:#?}\n\n{text}");
     }
 }
 
