@@ -192,7 +192,11 @@ impl fmt::Display for IdentityError {
                 write!(f, "invalid identity {found:?}; expected {SCHEME}<cluster>/<role>/<id>")
             }
             IdentityError::Role { found } => {
-                write!(f, "invalid role {found:?}; expected meta, server, client or admin")
+                write!(
+                    f,
+                    "invalid role {found:?} in a certificate's identity; expected meta, server, \
+                     client or admin"
+                )
             }
             IdentityError::Name { found } => write!(
                 f,

@@ -185,7 +185,7 @@ pub(super) enum Command {
         /// Keys to delete.
         #[arg(required_unless_present = "prefix", conflicts_with = "prefix", value_name = "KEY")]
         keys: Vec<OsString>,
-        /// Delete all keys that start with PREFIX.
+        /// Delete all keys that start with PREFIX. An empty prefix deletes every key.
         #[arg(long, value_name = "PREFIX")]
         prefix: Option<OsString>,
         /// Print the keys that would be deleted, without deleting them.
@@ -216,7 +216,7 @@ pub(super) enum Command {
         #[command(flatten)]
         acks: Acks,
     },
-    /// Run several operations in one atomic transaction.
+    /// Run an atomic transaction on keys of one key set.
     ///
     /// All keys must belong to the same key set. If a condition fails, nothing is written and the
     /// exit code is 1.
@@ -348,7 +348,8 @@ pub(super) enum Command {
     /// Stream changes to a key or a prefix.
     ///
     /// Runs until Ctrl-C, then prints a position from which --from can resume. Once started, a
-    /// watch continues across failovers and outages, regardless of --timeout.
+    /// watch continues across failovers and outages, regardless of --timeout. Changes in different
+    /// key sets are not ordered.
     #[command(after_help = examples::WATCH)]
     #[command(override_usage = "tandem watch [OPTIONS] <KEY>\n       \
                                 tandem watch [OPTIONS] --prefix <PREFIX>")]
@@ -643,9 +644,9 @@ pub(super) enum Admin {
         #[arg(long, required = true)]
         accept_loss: bool,
     },
-    /// Declare a server incarnation permanently dead.
+    /// Permanently give up the data of one run of a server.
     ///
-    /// The cluster will never use the data of that incarnation again. First make sure that the
+    /// The cluster will never use the data of that run (incarnation) again. Make sure that the
     /// process has stopped: the cluster cannot verify this.
     Fence {
         /// Server ID and incarnation number as shown by `status`, such as s2.7.
@@ -723,7 +724,7 @@ pub(super) enum Admin {
         #[arg(long)]
         dry_run: bool,
     },
-    /// Remove a drained server from the cluster.
+    /// Remove a drained server; it rejoins if started again.
     ///
     /// The server must hold no key sets. `status` no longer lists the server, and the metaserver no
     /// longer starts it. The server rejoins if you start it again; `admin servers forbid` prevents
@@ -788,9 +789,9 @@ pub(super) enum Admin {
         #[arg(long)]
         accept_loss: bool,
     },
-    /// Write an online backup of all keys to a directory.
+    /// Back up all keys online, as one snapshot per key set.
     ///
-    /// Each key set is saved as a consistent snapshot at one revision.
+    /// Each key set is consistent at one revision, but key sets are captured at different times.
     #[command(after_help = examples::BACKUP)]
     Backup {
         /// Destination directory, which must be empty or not exist yet.

@@ -120,7 +120,12 @@ impl Invocation {
             }
             (_, Some(Command::Version)) => Ok(Invocation::Text(match format {
                 Format::People => format!("tandem {}\n", super::version()),
-                Format::Json => format!("{}\n", serde_json::json!({ "version": super::version() })),
+                Format::Json => {
+                    let commit = super::version().split_once(" (");
+                    let commit = commit.map(|it| it.1.trim_end_matches(')'));
+                    let version = serde_json::json!({ "version": env!("CARGO_PKG_VERSION"), "commit": commit });
+                    format!("{version}\n")
+                }
             })),
             (Role::Meta | Role::Server, Some(_)) => {
                 Err("this command does not run with that --role; remove --role".to_owned())
@@ -351,6 +356,13 @@ fn leasing(lease: Lease) -> Result<Leasing, String> {
                 LEASE_TTL.as_secs()
             ));
         }
+        Lease::Grant { lease, ttl: None } if is_duration(&lease) => {
+            let ttl = lease.display();
+            return Err(format!(
+                "`lease grant` takes a lease name, but {ttl} looks like a TTL; write `tandem lease \
+                 grant NAME --ttl {ttl}`, or pass --ttl to use {ttl} as the name"
+            ));
+        }
         Lease::Grant { lease, ttl } => {
             Leasing::Grant { name: name(lease)?, lifetime: ttl.unwrap_or(LEASE_TTL) }
         }
@@ -358,6 +370,10 @@ fn leasing(lease: Lease) -> Result<Leasing, String> {
         Lease::Revoke { lease } => Leasing::Revoke { name: name(lease)? },
         Lease::List => Leasing::List,
     })
+}
+
+fn is_duration(word: &OsString) -> bool {
+    word.to_str().is_some_and(|it| humantime::parse_duration(it).is_ok())
 }
 
 fn is_number(word: &OsString) -> bool {

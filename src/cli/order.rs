@@ -111,6 +111,11 @@ pub(super) fn sorted(
     }
     if let Some(flag) = bare_prefix {
         match values.pop() {
+            // An unset shell variable must not delete everything.
+            Some(prefix) if prefix.is_empty() && command.get_name() == "delete" => {
+                return Err("the prefix is empty; to delete every key, write `delete --prefix ''`"
+                    .to_owned());
+            }
             Some(prefix) if values.is_empty() => sorted.push(joined(flag, &prefix)),
             _ if is_mistyped => values.clear(),
             Some(_) => return Err("--prefix takes exactly one prefix".to_owned()),
@@ -216,5 +221,7 @@ fn too_many(command: &Command, most: usize) -> String {
     let names = command.get_positionals().filter_map(Arg::get_value_names).flatten();
     let names: Vec<&str> = names.map(|it| it.as_str()).collect();
     let words = if most == 1 { "one argument" } else { "two arguments" };
-    format!("{name} takes {words}, {}; quote an argument that contains spaces", names.join(" and "))
+    let hint = if name == "put" { "; for a TTL, use --ttl" } else { "" };
+    let names = names.join(" and ");
+    format!("{name} takes {words}, {names}; quote an argument that contains spaces{hint}")
 }

@@ -382,6 +382,7 @@ fn a_numeric_lease_name_requires_an_explicit_ttl() {
     let error = parse("lease grant 60").expect_err("60 looks like a TTL");
     assert!(error.contains("tandem lease grant NAME --ttl 60s"), "{error}");
     assert!(error.contains("tandem lease grant 60 --ttl 30s"), "{error}");
+    assert!(parse("lease grant 5m").is_err_and(|it| it.contains("NAME --ttl 5m")));
     let grant = Leasing::Grant { name: "60".into(), lifetime: Duration::from_secs(30) };
     assert_eq!(action("lease grant 60 --ttl 30s"), Action::Lease(grant));
 }

@@ -73,8 +73,8 @@ impl fmt::Display for ConnectError {
             ),
             ConnectError::UnknownName { name, known } => write!(
                 f,
-                "the configuration has no client or admin named \"{name}\" (defined: {}); add a \
-                 [[client]] section with that name, then run `tandem-certs init`",
+                "the configuration has no client or admin named \"{name}\" (defined: {}); use one \
+                 of these names, or add a [[client]] section and run `tandem-certs init`",
                 known.join(", ")
             ),
             ConnectError::Connections { asked } => write!(

@@ -342,7 +342,7 @@ fn absurd_numbers_of_connections_are_refused() {
     for asked in [0, CONNECTIONS_MAX + 1] {
         let error = Tiny::default().client_with(asked).err().expect("it is refused");
         assert_eq!(error, ConnectError::Connections { asked });
-        assert!(error.to_string().contains("1 to 1024"), "{error}");
+        assert!(error.to_string().contains("between 1 and 1024"), "{error}");
     }
     Tiny::default().client_with(CONNECTIONS_MAX).expect("the most that is allowed");
 }

@@ -120,11 +120,11 @@ pub fn listen(
                     Ok(()) = closed => {}
                     () = serve(listener, door, source) => {}
                 },
-                Err(error) => tracing::error!("metrics are unavailable: {error}"),
+                Err(error) => tracing::error!("cannot start the metrics listener: {error}"),
             }
         });
         if let Err(error) = served {
-            tracing::error!("metrics are unavailable: {error}");
+            tracing::error!("cannot start the metrics listener: {error}");
         }
     })?;
     tracing::info!(%address, "serving metrics");

@@ -21,20 +21,23 @@ use crate::protocol::types::KeySet;
 /// The longest delay between an event and its summary line.
 const WINDOW: Duration = Duration::from_secs(1);
 
+/// The same for warnings and errors, which a crash must not swallow.
+const URGENT_WINDOW: Duration = Duration::from_millis(20);
+
 /// With this many distinct messages pending, the summary is logged early.
 const LINES_MAX: usize = 256;
 
 /// A line lists at most this many ranges. Its count is always exact.
 const RANGES_MAX: usize = 32;
 
-static PENDING: Mutex<Summary> = Mutex::new(Summary { lines: Vec::new(), has_timer: false });
+static PENDING: Mutex<Summary> = Mutex::new(Summary { lines: Vec::new(), timers: [false; 2] });
 
 #[derive(Debug, Default)]
 struct Summary {
     /// In the order of their first events.
     lines: Vec<Line>,
-    /// Whether a thread is waiting to log `lines`.
-    has_timer: bool,
+    /// Whether a thread is waiting to log `lines`, after `WINDOW` and after `URGENT_WINDOW`.
+    timers: [bool; 2],
 }
 
 #[derive(Debug)]
@@ -72,15 +75,16 @@ pub fn record(level: Level, set: KeySet, message: String, details: Arguments<'_>
     tracing::debug!(%set, "{message}{details}");
     let mut summary = pending();
     summary.add(level, set, message);
-    if !summary.has_timer {
-        let timer = std::thread::Builder::new().name("log-summary".to_owned()).spawn(|| {
-            std::thread::sleep(WINDOW);
-            pending().has_timer = false;
+    let (index, window) = if level <= Level::WARN { (1, URGENT_WINDOW) } else { (0, WINDOW) };
+    if !summary.timers[index] {
+        let timer = std::thread::Builder::new().name("log-summary".to_owned()).spawn(move || {
+            std::thread::sleep(window);
+            pending().timers[index] = false;
             flush();
         });
-        summary.has_timer = timer.is_ok();
+        summary.timers[index] = timer.is_ok();
     }
-    if !summary.has_timer || summary.lines.len() >= LINES_MAX {
+    if !summary.timers[index] || summary.lines.len() >= LINES_MAX {
         drop(summary);
         flush();
     }

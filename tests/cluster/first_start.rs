@@ -133,7 +133,8 @@ fn a_server_starts_after_every_cut() {
         made.cluster.start_meta().expect("the binary starts");
         let servers = made.cluster.config().servers().iter().map(|server| {
             let role = ["--role", "server", "--id", &server.id.0.to_string()];
-            victim(&made, &role, &server.state, "registered")
+            // A server whose state was removed logs "registration delayed" instead of "registered".
+            victim(&made, &role, &server.state, "regist")
         });
         let servers: Vec<Victim> = servers.collect();
         every_cut(&made, &servers);

@@ -144,6 +144,14 @@ fn diff_and_apply_change_the_settings_and_status_reports_the_file() {
     assert_enforced(&made, 2);
     let as_client = made.cluster.client(CLIENT).args(["admin", "config", "show"]).output();
     assert!(!as_client.expect("the binary starts").status.success());
+    let own = made.cluster.config().client_or_admin(CLIENT).expect("it is listed");
+    let certificate = made.cluster.config().credential_files(&own).certificate;
+    let aside = certificate.with_extension("aside");
+    fs::rename(&certificate, &aside).expect("it exists");
+    let missing = made.cluster.client(CLIENT).arg("status").output().expect("the binary starts");
+    let hint = format!("this machine has certificates for: {ADMIN}");
+    assert!(String::from_utf8_lossy(&missing.stderr).contains(&hint), "{missing:?}");
+    fs::rename(&aside, &certificate).expect("it exists");
     fs::write(&new, plain.replace(&format!("\"{ADMIN}\""), "\"other\"")).expect("it is written");
     assert!(config(&made, &["apply"]).1.contains("lock you out"));
 

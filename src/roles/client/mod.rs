@@ -378,6 +378,7 @@ fn run_with(
         Ok(client) => client,
         Err(error) => {
             say(format_args!("tandem: {error}"));
+            suggest_identities(config, &name_for(config, &request));
             return Exit::Usage;
         }
     };
@@ -426,6 +427,23 @@ fn run_with(
     };
     done(context.client);
     exit
+}
+
+/// Names the identities that have a certificate on this machine, if `name` has none.
+fn suggest_identities(config: &ClusterConfig, name: &str) {
+    let is_present = |name: &str| {
+        let identity = config.client_or_admin(name);
+        identity.map(|it| config.credential_files(&it).certificate.exists())
+    };
+    let all = config.clients().iter().chain(config.admins()).map(String::as_str);
+    let present: Vec<&str> = all.filter(|it| is_present(it) == Some(true)).take(10).collect();
+    if is_present(name) == Some(false) && !present.is_empty() {
+        say(format_args!(
+            "tandem: the command ran as \"{name}\"; this machine has certificates for: {}. Select \
+             an identity with --as NAME",
+            present.join(", ")
+        ));
+    }
 }
 
 fn connect(config: &ClusterConfig, request: &ClientRequest) -> Result<Client, ConnectError> {

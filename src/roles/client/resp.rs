@@ -105,7 +105,7 @@ fn only_this_machine(listen: &Listen) -> Result<()> {
         return Ok(());
     }
     bail!(
-        "{address} is reachable from other machines, and Redis connections are not encrypted; set \
-         a password with --resp-password-file, or listen on 127.0.0.1"
+        "{address} is reachable from other machines; listen on 127.0.0.1, or set a password with \
+         --resp-password-file. Redis connections are not encrypted, even with a password"
     )
 }

@@ -20,7 +20,7 @@ use crate::protocol::message::{
 use crate::protocol::settings::{ClusterSettings, Difference};
 use crate::protocol::time::Span;
 use crate::protocol::types::Key;
-use crate::roles::Exit;
+use crate::roles::{Exit, say};
 use crate::wire::{Kind, Limits};
 
 const SCOPE: &str = " (servers, zones, clients, access, keys and elastic)";
@@ -54,6 +54,7 @@ fn load(config: &ClusterConfig, file: Option<PathBuf>) -> Result<ClusterSettings
         let (path, theirs, ours) = (path.display(), loaded.name(), config.name());
         return Err(Failure::usage(format!("{path} is for the cluster '{theirs}', not '{ours}'")));
     }
+    loaded.warnings().iter().for_each(|it| say(format_args!("tandem: warning: {it}")));
     Ok(loaded.cluster_settings())
 }
 
@@ -165,8 +166,8 @@ pub(super) fn status_lines(status: &SettingsStatus) -> String {
         let _ = writeln!(
             text,
             "WARNING: the metaserver's cluster.toml differs from version {version} of the \
-             settings, which is in effect. On its machine, run `tandem admin config diff`, then \
-             update the file or run `tandem admin config apply`"
+             settings, which is in effect. Replace that file with the one that was applied, or \
+             compare a copy of it with `tandem admin config diff FILE`"
         );
     }
     text

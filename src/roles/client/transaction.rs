@@ -43,8 +43,8 @@ impl Step {
         };
         match (&name[..], words.len()) {
             (b"get", 2) => Ok(Step::Get(key(1)?)),
-            (b"put", 3) => Ok(Step::Put(key(1)?, words[2].clone())),
-            (b"delete", 2) => Ok(Step::Delete(key(1)?)),
+            (b"put" | b"set", 3) => Ok(Step::Put(key(1)?, words[2].clone())),
+            (b"delete" | b"del", 2) => Ok(Step::Delete(key(1)?)),
             (b"incr", 2) => Ok(Step::Incr(key(1)?, 1)),
             (b"incr", 3) => {
                 let by = std::str::from_utf8(&words[2]).ok().and_then(|it| it.parse().ok());
@@ -151,8 +151,8 @@ pub(super) fn run(context: &Context, steps: &[Step]) -> Result<Exit, Failure> {
                 Err(CommitError::Failed(error)) => return Err(error.into()),
                 Err(apart) => {
                     let words = format!(
-                        "{apart}; with `hash_tags` in cluster.toml, keys with the same hash tag \
-                         share a key set"
+                        "{apart}; give them the same hash tag, as in {{tag}}a and {{tag}}b, which \
+                         requires `hash_tags` in cluster.toml"
                     );
                     return Err(Failure { exit: Exit::Refused, words });
                 }

@@ -160,8 +160,8 @@ pub fn log_change(version: u64, cause: SettingsCause, changes: &Difference) {
 
 pub fn log_ignored(changes: &Difference) {
     tracing::warn!(
-        "cluster.toml differs from the cluster settings; run `tandem admin config apply` to apply \
-         these entries: {}",
+        "cluster.toml differs from the cluster settings, which remain in effect: {}. If the file \
+         is out of date, update it; otherwise run `tandem admin config apply`",
         listed(changes)
     );
 }

@@ -322,8 +322,8 @@ fn log_note(note: MetaNote) {
             %server,
             "registration delayed: the server lacks the data of {member}, and no reachable server \
              has all of that data; waiting for a server with another replica. If there is none, \
-             start the server with its most recent state directory, or declare that directory lost \
-             with `tandem admin fence` and recover the remaining data with `tandem admin recover`"
+             start the server with its most recent state directory, or, as a last resort that can \
+             lose writes, run `tandem admin fence {member}`, then `tandem admin recover`"
         ),
         MetaNote::WentBack { member } => tracing::error!(
             %member,

@@ -329,7 +329,8 @@ impl Main {
         match self.state.store_age(next, clock::wall_clock().unix_timestamp()) {
             Ok(()) => self.age = next,
             Err(error) => tracing::warn!(
-                "cannot update the generation counter (age) in the state directory: {error}"
+                "cannot write to the state directory: {error}; the server continues, but a \
+                 rollback of this directory may go undetected. Check its space and permissions"
             ),
         }
         let aged = |asked| worker::Order::Aged { age: self.age, asked };

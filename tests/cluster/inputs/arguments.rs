@@ -105,6 +105,8 @@ pub const CASES: &[Case] = &[
     ("tandem count --prefix habit/", 0, "=2\n"),
     ("tandem del habit/1", 0, "deleted"),
     ("tandem del habit/ --prefix >/dev/null 2>&1; tandem count habit/", 0, "=0\n"),
+    ("tandem del '' --prefix", 2, "the prefix is empty"),
+    ("tandem txn 'set aliased 1' 'del aliased'", 0, "committed"),
     ("tandem lease grant 60", 2, "tandem lease grant NAME --ttl 60s"),
     ("tandem count lease/", 0, "=0\n"),
     ("test \"$(tandem version)\" = \"$(tandem --version)\"", 0, "="),

@@ -217,10 +217,10 @@ fn the_command_line_has_transactions() {
         let done = done.expect("the binary starts");
         (done.status.code(), String::from_utf8_lossy(&done.stdout).into_owned())
     };
-    assert_eq!(ask(&["absent a", "put a 'b c'", "incr n"]), (Some(0), "1\ndone\n".to_owned()));
+    assert_eq!(ask(&["absent a", "put a 'b c'", "incr n"]), (Some(0), "1\ncommitted\n".to_owned()));
     let (code, words) = ask(&["incr n", "expect a other", "delete a"]);
     assert_eq!((code, words.contains("step 2")), (Some(1), true), "{words}");
-    assert_eq!(ask(&["get a", "get n"]), (Some(0), "b c\n1\ndone\n".to_owned()));
+    assert_eq!(ask(&["get a", "get n"]), (Some(0), "b c\n1\ncommitted\n".to_owned()));
 }
 
 #[test]

@@ -202,7 +202,8 @@ impl fmt::Display for Gap {
             ),
             Gap::Replaced { member, by, .. } => write!(
                 f,
-                "{member} is needed for {held_up}, but server {} now runs as {by}: {}",
+                "the data of {member} is needed for {held_up}, but server {} has since restarted \
+                 as {by}: {}",
                 member.server.0,
                 remedy(member.server)
             ),

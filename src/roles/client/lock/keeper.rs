@@ -45,7 +45,9 @@ pub(super) async fn run(
     let Some((program, arguments)) = command.split_first() else {
         return Err(Failure::usage("there is no command to run".to_owned()));
     };
-    let unsupervised = |error| Failure::usage(format!("cannot supervise the command: {error}"));
+    let unsupervised = |error| {
+        Failure::usage(format!("cannot set up process supervision for the command: {error}"))
+    };
     // The name matters only to people.
     let _ = rustix::thread::set_name(NAME);
     let mut link = SupervisorLink::open().map_err(unsupervised)?;
