@@ -49,7 +49,7 @@ pub(super) struct Arguments {
     #[arg(help_heading = GLOBAL)]
     pub config: OsString,
 
-    /// Client or admin identity to use [default: the first in cluster.toml with the required role]
+    /// Client or admin identity to use [default: the first client, or the first admin if needed]
     #[arg(long = "as", global = true, value_name = "NAME", env = "TANDEM_AS")]
     #[arg(help_heading = GLOBAL)]
     pub name: Option<String>,
@@ -384,7 +384,7 @@ pub(super) enum Command {
         #[command(flatten)]
         health: Health,
     },
-    /// Wait until the cluster is ready.
+    /// Wait until all key sets are available and fully replicated.
     ///
     /// The default timeout is 30s.
     #[command(after_help = examples::WAIT)]
@@ -644,10 +644,10 @@ pub(super) enum Admin {
         #[arg(long, required = true)]
         accept_loss: bool,
     },
-    /// Permanently give up the data of one run of a server.
+    /// Declare a server process dead and abandon its data.
     ///
-    /// The cluster will never use the data of that run (incarnation) again. Make sure that the
-    /// process has stopped: the cluster cannot verify this.
+    /// The cluster will never use the data of that process (incarnation) again. Make sure that
+    /// the process has stopped: the cluster cannot verify this.
     Fence {
         /// Server ID and incarnation number as shown by `status`, such as s2.7.
         #[arg(value_parser = member)]
@@ -673,14 +673,14 @@ pub(super) enum Admin {
         #[arg(long)]
         accept_loss: bool,
     },
-    /// Clear the `status` warning about lost writes.
+    /// Clear the warning about lost writes; changes no data.
     ///
     /// When a key set has lost acknowledged writes, `status` reports the loss until you accept it.
     AcceptLoss {
         #[command(flatten)]
         sets: Sets,
     },
-    /// Re-replicate a failed server's key sets immediately.
+    /// Re-replicate a failed server's key sets on other servers now.
     ///
     /// Creates replacement replicas on other servers without waiting for `replace_after`. If the
     /// server returns, it receives key sets again.

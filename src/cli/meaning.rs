@@ -123,7 +123,8 @@ impl Invocation {
                 Format::Json => {
                     let commit = super::version().split_once(" (");
                     let commit = commit.map(|it| it.1.trim_end_matches(')'));
-                    let version = serde_json::json!({ "version": env!("CARGO_PKG_VERSION"), "commit": commit });
+                    let version = env!("CARGO_PKG_VERSION");
+                    let version = serde_json::json!({ "version": version, "commit": commit });
                     format!("{version}\n")
                 }
             })),

@@ -186,7 +186,11 @@ async fn end_with_all(endpoint: &Endpoint, left: &[ServerId]) -> Result<End> {
         return Ok(End::Stopped);
     }
     let left: Vec<String> = left.iter().map(|server| server.0.to_string()).collect();
-    bail!("the cluster was stopped, but these servers may still be running: {}", left.join(", "))
+    bail!(
+        "the cluster was stopped, but these servers may still be running: {}; stop them on \
+         their machines",
+        left.join(", ")
+    )
 }
 
 fn take_told(driver: &Driver, waits: &AtomicBool, told: Told) {

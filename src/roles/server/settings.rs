@@ -34,7 +34,8 @@ pub fn store(state: &StateDir, current: &VersionedSettings) {
     match state.store_settings(&encoded) {
         Ok(()) => tracing::info!(version = current.version, "cluster settings stored"),
         Err(error) => tracing::warn!(
-            "the cluster settings are in effect, but cannot be saved to disk: {error}"
+            "the cluster settings are in effect, but this server cannot save its copy: {error}; \
+             retrying when it next connects to the metaserver"
         ),
     }
 }

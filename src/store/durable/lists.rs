@@ -59,7 +59,8 @@ fn mend_tree(folder: &Path) -> io::Result<()> {
     let Some(mended) = spread(&list[start..end]) else { return Ok(()) };
     tracing::warn!(
         folder = %folder.display(),
-        "the store has more table runs than its manifest can record; compacting them first"
+        "the store has more table runs than its manifest can record; compacting them \
+         first. No data is lost, and no action is needed"
     );
     list[start..end].copy_from_slice(&mended);
     let next = number + 1;

@@ -124,7 +124,7 @@ pub(super) fn run(context: &Context, import: &Import) -> Result<Exit, Failure> {
     match stopped {
         Some((reason, words)) => Err(Failure {
             exit: if exit == Exit::Unknown { exit } else { reason },
-            words: format!("stopped early: {words}"),
+            words: format!("the import stopped early: {words}"),
         }),
         None => Ok(exit),
     }

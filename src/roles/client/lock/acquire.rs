@@ -171,7 +171,7 @@ fn obstacle(taking: &Taking, expires: bool) -> String {
 fn still_taken(taking: &Taking, expires: bool) -> Failure {
     Failure {
         exit: Exit::NotFound,
-        words: format!("timed out (--wait): {}", obstacle(taking, expires)),
+        words: format!("not acquired within --wait: {}", obstacle(taking, expires)),
     }
 }
 

@@ -36,7 +36,8 @@ pub fn open(
     files: usize,
 ) -> Result<Found> {
     if folder.join(CONDEMNED).exists() {
-        tracing::error!("corrupt data quarantined; resyncing from other replicas");
+        let directory = folder.display();
+        tracing::error!(%directory, "corrupt data quarantined; resyncing from other replicas");
         discard(folder)?;
     }
     let mut opened = open_once(folder, key_sets, limits, file_bytes, files);

@@ -89,7 +89,7 @@ mod tests {
     fn one_byte_makes_the_difference() {
         let file = SourceFile { key: "a".into(), value: "text".into() };
         let said = |found| check(&file, found).map_err(|it| it.to_string());
-        assert_eq!(said(None), Err("'a' is gone, although it was stored".to_owned()));
+        assert_eq!(said(None), Err("'a' was stored but is missing".to_owned()));
         assert_eq!(said(Some(b"test")), Err("'a' differs from what was stored".to_owned()));
         assert_eq!(said(Some(b"text")), Ok(()));
     }
