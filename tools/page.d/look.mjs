@@ -43,7 +43,7 @@ try {
   };
   await page.setViewport({ width: 1000, height: 700 });
   await page.goto(url, { waitUntil: "domcontentloaded" });
-  await shows("64 key sets available and fully replicated");
+  await shows("64 key sets available, with all copies in sync");
   await shows("None.");
 
   server.kill("SIGKILL");
@@ -68,7 +68,7 @@ try {
 
   server = start();
   await page.waitForSelector(".recovery .steps > div:nth-child(4).done", { timeout: 30000 });
-  await shows("64 key sets available and fully replicated");
+  await shows("64 key sets available, with all copies in sync");
   assert.deepEqual(await steps(), ["done", "done", "done", "done"]);
   assert.deepEqual(complaints, [], "the console is empty");
   console.log("the page followed the four steps, and its console stayed empty");
@@ -77,7 +77,7 @@ try {
   process.kill(Number(metaserver), "SIGSTOP");
   await shows("The metaserver does not answer");
   process.kill(Number(metaserver), "SIGCONT");
-  await shows("64 key sets available and fully replicated");
+  await shows("64 key sets available, with all copies in sync");
   process.kill(Number(metaserver), "SIGKILL");
   await shows("The metaserver does not answer");
 } finally {
