@@ -214,7 +214,7 @@ mod tests {
         ] {
             assert_eq!(Step::read(line.as_bytes()), Ok(step), "{line}");
         }
-        for wrong in ["", "get", "get ''", "put a", "put a 'b", "incr n much", "set a b"] {
+        for wrong in ["", "get", "get ''", "put a", "put a 'b", "incr n much", "store a b"] {
             assert!(Step::read(wrong.as_bytes()).is_err(), "{wrong}");
         }
     }
