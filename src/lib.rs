@@ -36,59 +36,56 @@
 //! Only `client`, `config` and the types in their signatures are a stable API. Everything else
 //! implements the `tandem` binary and may change in any release. Both modules require the default
 //! feature `net`.
+//!
+//! An application that needs only the client should depend on the `tandem-client` crate, which
+//! builds no server, storage engine or command line.
 
 #[cfg(feature = "net")]
+#[doc(inline)]
+pub use {tandem_client as client, tandem_config as config};
+
+/// The released paths of the types in the signatures of `client` and `config`.
 #[doc(hidden)]
-pub mod cli;
-#[cfg(feature = "net")]
-pub mod client;
+pub mod protocol {
+    pub use tandem_protocol::*;
+    pub use tandem_replication::{replica, worker};
+
+    pub mod meta {
+        pub use tandem_metaserver::*;
+        pub use tandem_protocol::records as durable;
+        pub use tandem_protocol::settings::{Elastic, Scaling};
+        pub use tandem_protocol::status::{ServerState, ServerStatus, SetStatus, Status};
+    }
+}
+
+// The top-level modules of the released versions. They are not a stable API.
 #[cfg(feature = "clock")]
 #[doc(hidden)]
-pub mod clock;
-#[cfg(feature = "net")]
-pub mod config;
-#[cfg(feature = "net")]
+pub use tandem_os::{clock, persist};
 #[doc(hidden)]
-pub mod driver;
+pub use tandem_protocol::{identity, mutants, text, wire};
 #[cfg(feature = "net")]
 #[doc(hidden)]
-pub mod etcd;
-pub mod identity;
-#[cfg(feature = "net")]
-#[doc(hidden)]
-pub mod metrics;
-#[cfg(feature = "net")]
-#[doc(hidden)]
-pub mod net;
-#[cfg(feature = "net")]
-#[doc(hidden)]
-pub mod persist;
-#[cfg(feature = "net")]
-#[doc(hidden)]
-pub mod process;
-pub mod protocol;
-#[cfg(feature = "net")]
-#[doc(hidden)]
-pub mod redis;
-#[cfg(feature = "net")]
-#[doc(hidden)]
-pub mod roles;
-#[cfg(feature = "net")]
-mod scheduler;
-#[doc(hidden)]
-pub mod sim;
-#[doc(hidden)]
-pub mod store;
-#[cfg(feature = "net")]
-#[doc(hidden)]
-pub mod text;
-pub mod wire;
+pub use {
+    tandem_cli as cli, tandem_net as net, tandem_redis as redis, tandem_server as roles,
+    tandem_server::{driver, etcd, metrics, process},
+};
 
 #[doc(hidden)]
-pub use protocol::mutants;
+pub mod store {
+    #[cfg(feature = "net")]
+    pub use tandem_disk::{durable, journal, rows};
+    pub use tandem_store::*;
+}
 
 /// The version of this library, such as `"0.1.2"`.
 ///
 /// It omits the commit, so that a commit does not force a rebuild of the library. The binaries add
 /// the commit for `--version`, as in `0.1.2 (abc1234)`.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// Compiles the examples in the manual.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/rust.md")]
+#[doc = include_str!("../docs/errors.md")]
+struct ManualExamples;

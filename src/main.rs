@@ -10,5 +10,5 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const VERSION: &str = include!(concat!(env!("OUT_DIR"), "/version.rs"));
 
 fn main() -> ExitCode {
-    tandem::cli::run_with_version(VERSION)
+    tandem_cli::run_with_version(VERSION)
 }

@@ -1,13 +1,13 @@
 //! Goal: an idle cluster does almost nothing, answers at once, and still repairs every failure.
 //! Method: quiet worlds of the simulator, whose virtual clock measures.
 
-use tandem::protocol::message::{Answer, Operation};
-use tandem::protocol::session::Outcome;
-use tandem::protocol::time::Span;
-use tandem::protocol::types::{Configuration, ServerId};
-use tandem::sim::invariants::healed;
-use tandem::sim::trace::Trace;
-use tandem::sim::{Node, Settings, World};
+use tandem_protocol::message::{Answer, Operation};
+use tandem_protocol::session::Outcome;
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{Configuration, ServerId};
+use tandem_sim::invariants::healed;
+use tandem_sim::trace::Trace;
+use tandem_sim::{Node, Settings, World};
 
 const SECOND: Span = Span::from_millis(1_000);
 const LONG: Span = Span::from_millis(20_000);

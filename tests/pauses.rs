@@ -4,14 +4,14 @@
 //! Writers write to many key sets, one write after the other, while the server with most primaries
 //! stops in order. The world's virtual clock measures each write.
 
-use tandem::protocol::message::Operation;
-use tandem::protocol::session::Outcome;
-use tandem::protocol::time::Span;
-use tandem::protocol::types::{KeySet, ServerId, Value};
-use tandem::sim::invariants::healed;
-use tandem::sim::trace::Trace;
-use tandem::sim::workload::key_in;
-use tandem::sim::{ClientId, Settings, World};
+use tandem_protocol::message::Operation;
+use tandem_protocol::session::Outcome;
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{KeySet, ServerId, Value};
+use tandem_sim::invariants::healed;
+use tandem_sim::trace::Trace;
+use tandem_sim::workload::key_in;
+use tandem_sim::{ClientId, Settings, World};
 
 const SETS: u16 = 24;
 

@@ -24,17 +24,17 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use tandem::protocol::message::{Answer, Expect, Operation};
-use tandem::protocol::meta::durable::Step;
-use tandem::protocol::session::{NotDone, Outcome};
-use tandem::protocol::time::Span;
-use tandem::protocol::types::{Configuration, Key, KeySet, ServerId, Value, Written};
-use tandem::sim::faults::Fault;
-use tandem::sim::invariants::healed;
-use tandem::sim::trace::Trace;
-use tandem::sim::truth::OperationId;
-use tandem::sim::workload::key_in;
-use tandem::sim::{ClientId, Node, Settings, World};
+use tandem_protocol::message::{Answer, Expect, Operation};
+use tandem_protocol::records::Step;
+use tandem_protocol::session::{NotDone, Outcome};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{Configuration, Key, KeySet, ServerId, Value, Written};
+use tandem_sim::faults::Fault;
+use tandem_sim::invariants::healed;
+use tandem_sim::trace::Trace;
+use tandem_sim::truth::OperationId;
+use tandem_sim::workload::key_in;
+use tandem_sim::{ClientId, Node, Settings, World};
 
 type Told = Result<String, String>;
 

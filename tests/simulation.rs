@@ -5,11 +5,11 @@
 //! `TANDEM_SEED` names the first seed, `TANDEM_SEEDS` the number of seeds; `TANDEM_TRACE=1` prints
 //! the events of a failing run.
 
-use tandem::protocol::meta::durable::Cause;
-use tandem::sim::counts::{Count, Counts};
-use tandem::sim::faults::Fault;
-use tandem::sim::features::{Feature, Features};
-use tandem::sim::{Options, Report, simulate, simulate_maintenance};
+use tandem_protocol::records::Cause;
+use tandem_sim::counts::{Count, Counts};
+use tandem_sim::faults::Fault;
+use tandem_sim::features::{Feature, Features};
+use tandem_sim::{Options, Report, simulate, simulate_maintenance};
 
 fn number(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
@@ -80,7 +80,7 @@ fn full_and_drained_servers_give_up_replicas() {
 #[cfg(feature = "mutants")]
 #[test]
 fn placement_that_ignores_reported_sizes_is_detected() {
-    use tandem::mutants::{Mutant, plant};
+    use tandem_protocol::mutants::{Mutant, plant};
 
     let options = Options { failovers: 3, hash: false, ..only([Feature::Space]) };
     for (mutant, check) in [(Mutant::SizeFromDiskUsage, "healed"), (Mutant::SizesAveraged, "fits")]

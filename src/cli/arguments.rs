@@ -9,6 +9,9 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use encoding_rs::Encoding;
+use tandem_client::WatchPosition;
+use tandem_protocol::message::CertificateId;
+use tandem_protocol::types::{KeySet, Member, Revision, ServerId};
 
 use super::examples;
 use super::moment::moment;
@@ -16,10 +19,7 @@ use super::options::{
     Given, duration, encoding, given, leased, lifetime, member, replicas, revision, separator,
     server, term, watch_interval,
 };
-use crate::client::WatchPosition;
-use crate::protocol::message::CertificateId;
-use crate::protocol::types::{KeySet, Member, Revision, ServerId};
-use crate::roles::client::{Leased, ReviveSets};
+use crate::run::{Leased, ReviveSets};
 
 /// The default configuration file.
 pub(super) const CONFIG: &str = "cluster.toml";
@@ -968,13 +968,13 @@ impl Sets {
 /// A rate in bytes per second.
 fn rate(text: &str) -> Result<u64, String> {
     let size = text.trim().trim_end_matches("/s");
-    let bytes = size.parse().ok().or_else(|| crate::config::bytes_of(size));
+    let bytes = size.parse().ok().or_else(|| tandem_config::bytes_of(size));
     bytes.ok_or_else(|| "expected a size such as 500KiB or 100MiB".to_owned())
 }
 
 /// A number of bytes, or a size such as `64MiB`.
 fn size(text: &str) -> Result<usize, String> {
-    let bytes = text.parse().ok().or_else(|| crate::config::bytes_of(text));
+    let bytes = text.parse().ok().or_else(|| tandem_config::bytes_of(text));
     let bytes = bytes.and_then(|it| usize::try_from(it).ok()).filter(|it| *it > 0);
     bytes.ok_or_else(|| "expected a size such as 512KiB, 64MiB or 1GiB".to_owned())
 }

@@ -98,7 +98,7 @@ mod tests {
     use std::ffi::OsString;
 
     use super::*;
-    use crate::cli::shell::words::split;
+    use crate::shell::words::split;
 
     /// Options that select what a command does, and therefore have no default.
     const SELECTORS: [&str; 7] = ["id", "resp", "prefix", "file", "expect", "revision", "state"];
@@ -119,7 +119,7 @@ mod tests {
     }
 
     fn help(line: &str) -> String {
-        crate::cli::check(line.split(' ').map(OsString::from)).expect_err(line)
+        crate::check(line.split(' ').map(OsString::from)).expect_err(line)
     }
 
     #[test]
@@ -178,7 +178,7 @@ mod tests {
             let code = line.split(['#', '>']).next().unwrap_or_default();
             for part in code.split('|').filter(|it| it.trim().starts_with("tandem ")) {
                 let words = split(part).statements[0].arguments().expect(part);
-                if let Err(error) = crate::cli::understand(words.into_iter()) {
+                if let Err(error) = crate::understand(words.into_iter()) {
                     assert_eq!(error.exit_code(), 0, "{line}: {error}");
                 }
                 count += 1;

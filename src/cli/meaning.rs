@@ -7,24 +7,25 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tandem_client::{ReadFrom, WatchFrom, WriteTo};
+use tandem_config::loopback_example;
+use tandem_protocol::message::{Expect, Membership, MoveCommand};
+use tandem_protocol::text;
+use tandem_protocol::types::{KeySet, ServerId};
+use tandem_redis::Listen;
+use tandem_server::Format;
+use tandem_server::meta::REBUILD_WAIT;
+use tandem_server::place::Own;
 
 use super::arguments::{
     AckCopies, Admin, Arguments, CONFIG, Cas, Command, Config, Expected, LEASE_TTL, Lease,
     Metaserver, OneServer, OutputFormat, Prefix, ReadCopy, Reads, Role, RowStore, Servers, Source,
     Term,
 };
-use crate::client::{ReadFrom, WatchFrom, WriteTo};
-use crate::config::loopback_example;
-use crate::protocol::message::{Expect, Membership, MoveCommand};
-use crate::protocol::types::{KeySet, ServerId};
-use crate::redis::Listen;
-use crate::roles::client::{
-    Action, ClientRequest, ConfigCommand, Format, Import, Input, Keeping, Layout, Leasing, Purpose,
-    Resp, Restore, RevokeCommand, Step, Taking,
+use crate::run::{
+    Action, ClientRequest, ConfigCommand, Import, Input, Keeping, Layout, Leasing, Purpose, Resp,
+    Restore, RevokeCommand, Step, Taking,
 };
-use crate::roles::meta::REBUILD_WAIT;
-use crate::roles::place::Own;
-use crate::text;
 
 /// What the arguments mean.
 #[derive(Debug, PartialEq)]

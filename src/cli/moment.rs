@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
+use tandem_os::clock;
 use time::{Date, Month, OffsetDateTime};
 
 use super::options::means_months;
-use crate::clock;
 
 const FORMS: &str = "expected a time such as '2026-12-23 09:30:00' (UTC) or \
                      2026-12-23T10:30:00+01:00, a Unix timestamp such as @1798018200, or an age \

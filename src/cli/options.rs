@@ -4,10 +4,10 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use encoding_rs::Encoding;
+use tandem_protocol::types::{Incarnation, LossEpoch, Member, Op, Revision, ServerId};
+use tandem_server::say;
 
-use crate::protocol::types::{Incarnation, LossEpoch, Member, Op, Revision, ServerId};
-use crate::roles::client::Leased;
-use crate::roles::say;
+use crate::run::Leased;
 
 /// The shortest time between two looks at the status.
 const WATCH_MIN: Duration = Duration::from_millis(50);

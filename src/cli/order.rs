@@ -16,8 +16,7 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 use clap::{Arg, Command};
-
-use crate::text;
+use tandem_protocol::text;
 
 /// Commands whose words are values.
 const STORING: [&str; 3] = ["put", "cas", "incr"];

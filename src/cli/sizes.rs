@@ -6,19 +6,19 @@
 use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
-
-use crate::client;
-use crate::config::{ClusterConfig, loopback_example};
-use crate::protocol::limits::{COPIES_MAX, KEY_BYTES_MAX, LARGE_BYTES, Limits};
-use crate::protocol::message::{Answer, Expect, LeaseAsk, Operation, PeerMessage, Request};
-use crate::protocol::time::{Span, Time};
-use crate::protocol::types::{
+use tandem_client as client;
+use tandem_config::{ClusterConfig, loopback_example};
+use tandem_protocol::limits::{COPIES_MAX, KEY_BYTES_MAX, LARGE_BYTES, Limits};
+use tandem_protocol::message::{Answer, Expect, LeaseAsk, Operation, PeerMessage, Request};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{
     Change, Entry, Epoch, Key, KeySet, Op, Position, Record, Revision, RunId, Value, Written,
 };
-use crate::roles::client::PIECE_BYTES_MAX;
-use crate::roles::server::ANSWERS_BYTES_MAX;
-use crate::store::trail::TRANSACTION_BYTES_MAX;
-use crate::wire::{self, Kind};
+use tandem_protocol::wire::{self, Kind};
+use tandem_server::data::ANSWERS_BYTES_MAX;
+use tandem_store::trail::TRANSACTION_BYTES_MAX;
+
+use crate::run::PIECE_BYTES_MAX;
 
 /// What a message may have beside keys and values.
 const BESIDE: usize = 1 << 10;

@@ -8,18 +8,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::CommandFactory;
+use tandem_client::WriteTo;
+use tandem_protocol::message::Expect;
+use tandem_protocol::types::{Incarnation, KeySet, LossEpoch, Member, Op, Revision, ServerId};
+use tandem_redis::Listen;
+use tandem_server::Format;
+use tandem_server::place::Own;
 
 use super::arguments::Arguments;
 use super::meaning::Invocation;
 use super::understand;
-use crate::client::WriteTo;
-use crate::protocol::message::Expect;
-use crate::protocol::types::{Incarnation, KeySet, LossEpoch, Member, Op, Revision, ServerId};
-use crate::redis::Listen;
-use crate::roles::client::{
-    Action, ClientRequest, Format, Import, Input, Layout, Leased, Leasing, ReviveSets, Step,
-};
-use crate::roles::place::Own;
+use crate::run::{Action, ClientRequest, Import, Input, Layout, Leased, Leasing, ReviveSets, Step};
 
 fn parse(line: &str) -> Result<Invocation, String> {
     parse_words(line.split(' ').map(OsString::from))

@@ -1,10 +1,11 @@
 //! What operations return. Every answer has the position at which it was computed, and every value
 //! the revision of the write that stored it.
 
+use tandem_protocol::message::{Answer, Operation};
+use tandem_protocol::session::{NotDone, Outcome, Unknown};
+use tandem_protocol::types::{Position, Revision, Value, Written};
+
 use super::error::{Error, Result, describe};
-use crate::protocol::message::{Answer, Operation};
-use crate::protocol::session::{NotDone, Outcome, Unknown};
-use crate::protocol::types::{Position, Revision, Value, Written};
 
 /// A stored value and its revision.
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::LinkId;
 use tokio::sync::oneshot;
 
 use super::pool::{Pool, Wish};
 use super::transport::{Endpoint, Transport};
-use crate::protocol::message::{ClusterAnswer, ClusterRequest};
-use crate::protocol::time::{Span, Time};
-use crate::protocol::types::LinkId;
 
 /// Pause between two dials to the metaserver.
 const REDIAL: Span = Span::from_millis(100);
@@ -232,9 +232,10 @@ mod tests {
     //! Goal: a link that died while it was quiet leaves no change unknown.
     //! Method: the link ends before, or after, its first answer.
 
+    use tandem_protocol::types::ServerId;
+
     use super::*;
-    use crate::client::pool::tests::Dials;
-    use crate::protocol::types::ServerId;
+    use crate::pool::tests::Dials;
 
     #[test]
     fn a_change_is_sent_only_on_a_link_that_answers() {

@@ -15,10 +15,11 @@
 
 use std::collections::VecDeque;
 
+use tandem_protocol::message::Operation;
+use tandem_protocol::time::{Span, Time};
+
 use super::mailbox::Command;
 use super::pool::SessionSlot;
-use crate::protocol::message::Operation;
-use crate::protocol::time::{Span, Time};
 
 /// Packets that queue for less than this are no sign of congestion. Timers are no more exact.
 const QUEUEING_MIN: Span = Span::from_millis(1);
@@ -160,11 +161,11 @@ mod tests {
     //! Goal: operations wait only under congestion, behind enough others, and for a limited time.
     //! Method: turns at times that the test chooses.
 
+    use tandem_protocol::types::KeySet;
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::client::mailbox::Terms;
-    use crate::protocol::types::KeySet;
+    use crate::mailbox::Terms;
 
     const SLOT: SessionSlot = SessionSlot(0);
     const CONGESTED: Span = Span::from_millis(4);

@@ -9,12 +9,12 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
+use tandem_net::{Connection, HandshakeError, Patience};
+use tandem_os::clock;
+use tandem_protocol::time::{Span, backoff};
 use tokio::sync::Semaphore;
 
 use super::restraint::Restraint;
-use crate::clock;
-use crate::net::{Connection, HandshakeError, Patience};
-use crate::protocol::time::{Span, backoff};
 
 /// Dials that may be under way to one address.
 const AT_ONCE: usize = 16;

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use crate::protocol::message::{Refusal, Rejection};
-use crate::protocol::session::{NotDone, Unknown, Waiting};
-use crate::protocol::types::Position;
-use crate::text;
+use tandem_protocol::message::{Refusal, Rejection};
+use tandem_protocol::session::{NotDone, Unknown, Waiting};
+use tandem_protocol::text;
+use tandem_protocol::types::Position;
 
 /// The error of an operation.
 ///

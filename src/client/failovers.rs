@@ -8,12 +8,13 @@
 
 use std::collections::BTreeMap;
 
+use tandem_protocol::message::ClusterRequest;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{LinkId, Member, ServerId};
+use tandem_protocol::view::View;
+
 use super::pool::{Pool, Wish};
 use super::transport::{Endpoint, Transport};
-use crate::protocol::message::ClusterRequest;
-use crate::protocol::time::{Span, Time};
-use crate::protocol::types::{LinkId, Member, ServerId};
-use crate::protocol::view::View;
 
 /// The request id of the long polls. No other request has it.
 pub(super) const FAILOVER_POLL: u64 = u64::MAX - 1;

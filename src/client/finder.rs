@@ -9,12 +9,13 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use tandem_protocol::message::ClusterRequest;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::LinkId;
+
 use super::pool::{Pool, Wish};
 use super::restraint::Restraint;
 use super::transport::{Endpoint, Transport};
-use crate::protocol::message::ClusterRequest;
-use crate::protocol::time::{Span, Time};
-use crate::protocol::types::LinkId;
 
 /// The id of questions for the view. Other questions have ids from 1.
 pub(super) const VIEW_QUESTION: u64 = 0;
@@ -283,10 +284,11 @@ mod tests {
     //! Goal: a client in a crowd dials no further endpoint, unless the first one is of no use.
     //! Method: a search among four endpoints, on a transport that only counts dials.
 
+    use tandem_protocol::types::ServerId;
+
     use super::*;
-    use crate::client::pool::tests::Dials;
-    use crate::client::restraint::LATE;
-    use crate::protocol::types::ServerId;
+    use crate::pool::tests::Dials;
+    use crate::restraint::LATE;
 
     fn endpoint(id: u16) -> Endpoint {
         Endpoint::server("demo", ServerId(id), ([127, 0, 0, 1], id).into())

@@ -9,6 +9,17 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tandem_os::clock;
+use tandem_protocol::limits::KEY_SETS_MAX;
+use tandem_protocol::message::{
+    Answer, CertificateId, ClusterAnswer, ClusterRefusal, ClusterRequest, Expect, MetaAnswer,
+    MetaRequest, Operation, Refusal, WriteStatus,
+};
+use tandem_protocol::placement::Spread;
+use tandem_protocol::session::{NotDone, Outcome, SessionSettings};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{Key, KeySet, Position, SessionId, Value};
+use tandem_protocol::view::View;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::answers::{CasAnswer, Count, Deleted, Read, Subject, Write};
@@ -20,17 +31,6 @@ use super::pool::SessionSlot;
 use super::scan::{Scan, ScanOptions};
 use super::shell::SLOTS_MAX;
 use super::snapshot::Snapshot;
-use crate::clock;
-use crate::protocol::limits::KEY_SETS_MAX;
-use crate::protocol::message::{
-    Answer, CertificateId, ClusterAnswer, ClusterRefusal, ClusterRequest, Expect, MetaAnswer,
-    MetaRequest, Operation, Refusal, WriteStatus,
-};
-use crate::protocol::placement::Spread;
-use crate::protocol::session::{NotDone, Outcome, SessionSettings};
-use crate::protocol::time::{Span, Time};
-use crate::protocol::types::{Key, KeySet, Position, SessionId, Value};
-use crate::protocol::view::View;
 
 /// A handle to a cluster. Run operations on a [`Session`] from [`Client::session`].
 ///
@@ -122,7 +122,8 @@ impl Client {
     }
 
     /// Which keys of a key set expire, and when.
-    pub(crate) async fn lifetimes(
+    #[doc(hidden)]
+    pub async fn lifetimes(
         &self,
         set: KeySet,
         timeout: Duration,
@@ -176,7 +177,8 @@ impl Client {
     }
 
     /// Whether `stopped` returns at once.
-    pub(crate) fn has_stopped(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_stopped(&self) -> bool {
         self.shared.mailbox.is_closed()
     }
 
@@ -548,7 +550,8 @@ impl Session {
     }
 
     /// How the cluster spreads its keys.
-    pub(crate) async fn spread(&self) -> Result<Spread> {
+    #[doc(hidden)]
+    pub async fn spread(&self) -> Result<Spread> {
         Ok(self.view("scan").await?.spread())
     }
 
@@ -563,7 +566,7 @@ impl Session {
             if client.revocation().is_some() {
                 return super::Error::NotDone { what, why: NotDone::Refused(Refusal::FORBIDDEN) };
             }
-            let waiting = crate::protocol::session::Waiting::Primary;
+            let waiting = tandem_protocol::session::Waiting::Primary;
             super::Error::NotDone { what, why: NotDone::Deadline { waiting, refusal: None } }
         })
     }

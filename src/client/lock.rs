@@ -5,17 +5,18 @@
 
 use std::time::Duration;
 
+use tandem_os::clock;
+use tandem_protocol::message::{Expect, Rejection};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::timing::DRIFT_PPM;
+use tandem_protocol::token::fencing_token;
+use tandem_protocol::types::{Epoch, Key, Position, Revision, Value};
+
 use super::answers::CasAnswer;
 use super::error::{Error, Result};
 use super::handle::{Session, WriteTo};
 use super::renewals::{Renewals, renewal, unanswered};
 use super::watch::{Watch, WatchEvent, WatchFrom};
-use crate::clock;
-use crate::protocol::message::{Expect, Rejection};
-use crate::protocol::time::{Span, Time};
-use crate::protocol::timing::DRIFT_PPM;
-use crate::protocol::token::fencing_token;
-use crate::protocol::types::{Epoch, Key, Position, Revision, Value};
 
 /// A failover can shorten a TTL by this much (`docs/guarantees.md`).
 const FAILOVER_ERROR: Span = Span::from_millis(250);
@@ -122,7 +123,8 @@ impl Session {
 }
 
 /// Waits until the watched key may have been deleted.
-pub(crate) async fn vacancy(watch: &mut Watch) -> Result<()> {
+#[doc(hidden)]
+pub async fn vacancy(watch: &mut Watch) -> Result<()> {
     loop {
         match watch.next().await? {
             WatchEvent::Changed { value: None, .. } | WatchEvent::Restarted => return Ok(()),
@@ -161,12 +163,14 @@ impl Lock {
     }
 
     /// The time at which `left` reaches zero.
-    pub(crate) fn valid_until(&self) -> Time {
+    #[doc(hidden)]
+    pub fn valid_until(&self) -> Time {
         self.until
     }
 
     /// What `left` is when a renewal is sent.
-    pub(crate) fn validity(&self) -> Span {
+    #[doc(hidden)]
+    pub fn validity(&self) -> Span {
         validity(self.ttl)
     }
 

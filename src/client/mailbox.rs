@@ -2,17 +2,17 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use tandem_protocol::message::{CertificateId, ClusterRequest, Operation};
+use tandem_protocol::session::{CallId, Outcome, SessionInput, SessionSettings};
+use tandem_protocol::time::Time;
+use tandem_protocol::types::KeySet;
+use tandem_protocol::view::View;
 use tokio::sync::{Notify, oneshot};
 
 use super::asks::AskReply;
 use super::handle::ReadFrom;
 use super::pipeline::Batch;
 use super::pool::SessionSlot;
-use crate::protocol::message::{CertificateId, ClusterRequest, Operation};
-use crate::protocol::session::{CallId, Outcome, SessionInput, SessionSettings};
-use crate::protocol::time::Time;
-use crate::protocol::types::KeySet;
-use crate::protocol::view::View;
 
 /// On what terms a handle's operations are done.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]

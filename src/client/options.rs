@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tandem_config::{AddressBook, ClusterConfig, Party};
+use tandem_protocol::identity::Identity;
+use tandem_protocol::wire;
+
 use super::places;
 use super::transport::Endpoint;
-use crate::config::{AddressBook, ClusterConfig, Party};
-use crate::identity::Identity;
-use crate::wire;
 
 /// The upper limit for [`ClientOptions::connections`].
 pub const CONNECTIONS_MAX: u16 = 1_024;

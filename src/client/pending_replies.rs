@@ -7,10 +7,10 @@
 //! is found without a search.
 
 use slab::Slab;
+use tandem_protocol::session::{CallId, Outcome};
 use tokio::sync::oneshot;
 
 use super::pipeline::PipePlace;
-use crate::protocol::session::{CallId, Outcome};
 
 /// Bits of a call's id that hold the place of its pending reply.
 const PLACE_BITS: u32 = 24;

@@ -14,14 +14,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use slab::Slab;
+use tandem_os::clock;
+use tandem_protocol::message::{Answer, Operation, UPDATE, Update, WATCH, WITHOUT_VALUE};
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{Key, Value};
 
 use super::answers::result_of;
 use super::error::Result;
 use super::handle::Session;
-use crate::clock;
-use crate::protocol::message::{Answer, Operation, UPDATE, Update, WATCH, WITHOUT_VALUE};
-use crate::protocol::time::Time;
-use crate::protocol::types::{Key, Value};
 
 /// A completed [`Pipeline`] operation: its tag and its result.
 pub type Ended = (u64, Result<Answer>);
@@ -38,7 +38,7 @@ pub type Ended = (u64, Result<Answer>);
 ///
 /// ```no_run
 /// # use tandem::client::{Operation, Session};
-/// # async fn example(session: Session) -> Result<(), tandem::client::Error> {
+/// # async fn example(session: Session) -> Result<(), crate::Error> {
 /// let mut pipeline = session.pipeline();
 /// for number in 0..100 {
 ///     let key = format!("user/{number}").into();
@@ -101,7 +101,8 @@ impl Pipeline {
     }
 
     /// Adds a read as `Session::stat` does it. `update::measure` reads its result.
-    pub(crate) fn submit_measure(&mut self, key: impl Into<Key>, tag: u64) {
+    #[doc(hidden)]
+    pub fn submit_measure(&mut self, key: impl Into<Key>, tag: u64) {
         let operation = Operation::Get { key: key.into() };
         self.push(Submitted { tag, operation, mark: Some(WITHOUT_VALUE) });
     }

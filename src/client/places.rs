@@ -6,8 +6,9 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use tandem_config::{Address, AddressBook, Party};
+
 use super::transport::Endpoint;
-use crate::config::{Address, AddressBook, Party};
 
 /// One entry for each endpoint of every configuration that this process has used.
 static KNOWN: Mutex<Vec<Place>> = Mutex::new(Vec::new());
@@ -53,9 +54,10 @@ mod tests {
     //! Goal: a link is kept only for a server that the file still lists at the same IP address.
     //! Method: one file, in which a server moves.
 
+    use tandem_config::ClusterConfig;
+    use tandem_protocol::types::ServerId;
+
     use super::*;
-    use crate::config::ClusterConfig;
-    use crate::protocol::types::ServerId;
 
     #[test]
     fn a_server_that_moves_in_the_file_is_not_where_it_was() {

@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use tandem_protocol::types::{KeySet, LinkId, Member, Revision, WorkerId};
+
 use super::transport::{Endpoint, Transport};
-use crate::protocol::types::{KeySet, LinkId, Member, Revision, WorkerId};
 
 /// Names a session within its client; never reused.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
@@ -222,9 +223,10 @@ pub(super) mod tests {
     //! Goal: a dial that reaches a server that was started again is not lost.
     //! Method: a transport that only counts dials.
 
+    use tandem_protocol::message::{MetaRequest, Request};
+    use tandem_protocol::types::{Incarnation, ServerId};
+
     use super::*;
-    use crate::protocol::message::{MetaRequest, Request};
-    use crate::protocol::types::{Incarnation, ServerId};
 
     /// Counts dials, and questions about the cluster.
     #[derive(Default)]

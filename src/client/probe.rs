@@ -8,9 +8,9 @@ use std::cell::Cell;
 use std::mem::replace;
 use std::time::Duration;
 
-use crate::net::{Connection, Lane};
-use crate::protocol::message::ClusterRequest;
-use crate::wire;
+use tandem_net::{Connection, Lane};
+use tandem_protocol::message::ClusterRequest;
+use tandem_protocol::wire;
 
 /// Between two looks at a link, and the looks without a packet after which the other side may be
 /// gone.

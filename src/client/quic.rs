@@ -10,23 +10,25 @@ use std::fmt::Display;
 use std::rc::Rc;
 use std::time::Duration;
 
+use tandem_net::{
+    self as net, CloseReason, Connection, EndpointOptions, FrameHandler, Lane, LiveCredentials,
+    SendError,
+};
+use tandem_os::clock;
+use tandem_protocol::identity::PartyRole;
+use tandem_protocol::message::{
+    Answer, ClusterAnswer, ClusterRefusal, ClusterRequest, HelloAck, MetaRequest, Refusal, Request,
+};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{ClusterId, LinkId, Member};
+use tandem_protocol::wire::{self, Frame, HelloRefusal, Kind, Limits};
+
 use super::dials::Dials;
 use super::failovers::FAILOVER_POLL;
 use super::places;
 use super::probe::{PROBE, Traffic};
 use super::sockets::Sockets;
 use super::transport::{Endpoint, Event, Events, Transport};
-use crate::clock;
-use crate::identity::PartyRole;
-use crate::net::{
-    self, CloseReason, Connection, EndpointOptions, FrameHandler, Lane, LiveCredentials, SendError,
-};
-use crate::protocol::message::{
-    Answer, ClusterAnswer, ClusterRefusal, ClusterRequest, HelloAck, MetaRequest, Refusal, Request,
-};
-use crate::protocol::time::{Span, Time};
-use crate::protocol::types::{ClusterId, LinkId, Member};
-use crate::wire::{self, Frame, HelloRefusal, Kind, Limits};
 
 /// If a connection has more unsent bytes than this, further requests are refused as busy and
 /// retried.

@@ -7,13 +7,14 @@
 
 use std::time::Duration;
 
+use tandem_protocol::message::{Action, Only, Ttl, Update, When};
+use tandem_protocol::session::{Unknown, Waiting};
+use tandem_protocol::types::{Key, Revision, Value};
+
 use super::error::{Error, Result, describe};
 use super::handle::Session;
 use super::pipeline::Pipeline;
 use super::update::{UpdateAnswer, update_answer};
-use crate::protocol::message::{Action, Only, Ttl, Update, When};
-use crate::protocol::session::{Unknown, Waiting};
-use crate::protocol::types::{Key, Revision, Value};
 
 /// A renewal is retried for this many TTLs. It can be applied for one TTL and extends the key by
 /// another, so that the key has expired by then at any allowed clock rate.

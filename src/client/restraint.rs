@@ -7,10 +7,10 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use crate::net::Patience;
-use crate::protocol::session::Waits;
-use crate::protocol::time::{Span, Time};
-use crate::protocol::types::ServerId;
+use tandem_net::Patience;
+use tandem_protocol::session::Waits;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::ServerId;
 
 /// How long a client counts as part of a crowd after the last sign.
 const CROWDED: Span = Span::from_millis(8_000);

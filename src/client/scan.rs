@@ -12,12 +12,12 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
 use bytes::Bytes;
+use tandem_protocol::message::{Answer, KEYS_ALONE, Operation};
+use tandem_protocol::session::NotDone;
+use tandem_protocol::types::{Key, KeySet, Record, Value};
 
 use super::error::{Error, Result};
 use super::handle::Session;
-use crate::protocol::message::{Answer, KEYS_ALONE, Operation};
-use crate::protocol::session::NotDone;
-use crate::protocol::types::{Key, KeySet, Record, Value};
 
 /// Bytes of a page. One more record may exceed them.
 const PAGE_BYTES_MAX: u32 = 64 << 10;

@@ -16,6 +16,15 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use tandem_protocol::Machine;
+use tandem_protocol::message::{ClusterAnswer, EARLY_BY_RULE, Operation, Request};
+use tandem_protocol::session::{
+    AttemptId, CallId, NotDone, Outcome, SessionHost, SessionInput, SessionMachine,
+    SessionSettings, Waits,
+};
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{KeySet, LinkId, Member, WorkerId};
+use tandem_protocol::view::View;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -31,15 +40,6 @@ use super::pipeline::{Pipes, Submitted};
 use super::pool::{Asker, Pool, SessionSlot, Wish};
 use super::restraint::Restraint;
 use super::transport::{Endpoint, Event, Events, Transport};
-use crate::protocol::Machine;
-use crate::protocol::message::{ClusterAnswer, EARLY_BY_RULE, Operation, Request};
-use crate::protocol::session::{
-    AttemptId, CallId, NotDone, Outcome, SessionHost, SessionInput, SessionMachine,
-    SessionSettings, Waits,
-};
-use crate::protocol::time::Time;
-use crate::protocol::types::{KeySet, LinkId, Member, WorkerId};
-use crate::protocol::view::View;
 
 /// Bits of a request's id that hold the attempt and `EARLY_BY_RULE`. The rest is the session's
 /// slot.

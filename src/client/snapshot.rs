@@ -8,11 +8,12 @@ mod tests;
 
 use std::ops::ControlFlow;
 
+use tandem_protocol::message::{Answer, Operation, watch};
+use tandem_protocol::types::{Key, KeySet, Position, Record, Revision};
+
 use self::progress::{Progress, Read};
 use super::error::Result;
 use super::handle::Session;
-use crate::protocol::message::{Answer, Operation, watch};
-use crate::protocol::types::{Key, KeySet, Position, Record, Revision};
 
 /// The most records and the most bytes of a page. The server's limits may be lower.
 const ITEMS_MAX: u32 = 4_096;
@@ -63,7 +64,8 @@ impl Snapshot {
 
     /// Continues after `Piece::End`, to a later revision that the primary has committed. The first
     /// call may end after `revision`; later calls end exactly there, unless `Piece::Again` comes.
-    pub(crate) fn advance_to(&mut self, revision: Revision) {
+    #[doc(hidden)]
+    pub fn advance_to(&mut self, revision: Revision) {
         self.progress.advance_to(revision);
     }
 

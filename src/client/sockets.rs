@@ -5,8 +5,8 @@
 use std::cell::OnceCell;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use crate::net::{Endpoint, EndpointOptions, HandshakeError, LiveCredentials};
-use crate::protocol::message::CertificateId;
+use tandem_net::{Endpoint, EndpointOptions, HandshakeError, LiveCredentials};
+use tandem_protocol::message::CertificateId;
 
 pub(super) struct Sockets {
     credentials: LiveCredentials,

@@ -6,6 +6,8 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 
 use rustix::rand::{GetRandomFlags, getrandom};
+use tandem_net::{self as net, LiveCredentials};
+use tandem_os::clock;
 
 use super::handle::{Client, Shared};
 use super::mailbox::{Mailbox, Reader};
@@ -13,8 +15,6 @@ use super::options::{CONNECTIONS_MAX, ClientOptions, ConnectError};
 use super::quic::QuicTransport;
 use super::shell::Shell;
 use super::transport::{Events, Transport};
-use crate::clock;
-use crate::net::{self, LiveCredentials};
 
 impl Client {
     /// Creates a client and starts its I/O thread. Connections are opened on first use, so this
@@ -32,7 +32,8 @@ impl Client {
     ///
     /// # Errors
     /// As for `connect`.
-    pub(crate) fn connect_briefly(options: ClientOptions) -> Result<Client, ConnectError> {
+    #[doc(hidden)]
+    pub fn connect_briefly(options: ClientOptions) -> Result<Client, ConnectError> {
         let transport = quic(&options, true, draw()?)?;
         Client::start(&options, transport)
     }

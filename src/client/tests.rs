@@ -10,16 +10,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use super::*;
-use crate::identity::{Identity, META_ID, PartyRole};
-use crate::protocol::message::{MetaAnswer, MetaRequest, Refusal, Rejection, Request};
-use crate::protocol::types::{
+use tandem_protocol::identity::{Identity, META_ID, PartyRole};
+use tandem_protocol::message::{MetaAnswer, MetaRequest, Refusal, Rejection, Request};
+use tandem_protocol::types::{
     Configuration, Epoch, Incarnation, KeySet, LinkId, LossEpoch, Member, Op, Origin, Position,
     Record, Revision, ServerId, SessionId, ViewVersion, Written,
 };
-use crate::protocol::view::{ServerEntry, SetEntry, SetState, View};
-use crate::wire;
+use tandem_protocol::view::{ServerEntry, SetEntry, SetState, View};
+use tandem_protocol::wire;
+
+use super::*;
 
 mod local;
 
@@ -150,7 +150,7 @@ impl State {
             }
             Operation::Scan { set, prefix, after, items_max, .. } => {
                 let mine = self.records.iter().filter(|(key, _)| {
-                    crate::protocol::placement::key_set(key, SETS) == *set
+                    tandem_protocol::placement::key_set(key, SETS) == *set
                         && key.starts_with(prefix)
                         && after.as_ref().is_none_or(|after| *key > after)
                 });

@@ -12,19 +12,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use futures_util::future::join_all;
+use tandem_os::clock;
+use tandem_protocol::message::{
+    Action, Answer, KeyUpdate, Only, Present, Refusal, TRANSACTION, TRANSACTION_KEYS_MAX, Ttl,
+    UPDATE, Update, Updated, transaction_operation,
+};
+use tandem_protocol::session::{NotDone, Outcome, Unknown};
+use tandem_protocol::text;
+use tandem_protocol::types::{Change, Expiry, Key, Position, Revision, Value};
 
 use super::answers::Subject;
 use super::error::{Error, Result};
 use super::handle::Session;
 use super::update::ReadWithTtl;
-use crate::clock;
-use crate::protocol::message::{
-    Action, Answer, KeyUpdate, Only, Present, Refusal, TRANSACTION, TRANSACTION_KEYS_MAX, Ttl,
-    UPDATE, Update, Updated, transaction_operation,
-};
-use crate::protocol::session::{NotDone, Outcome, Unknown};
-use crate::protocol::types::{Change, Expiry, Key, Position, Revision, Value};
-use crate::text;
 
 /// The most keys that `prefetch` reads concurrently.
 const PREFETCH_KEYS_MAX: usize = 256;
@@ -152,7 +152,8 @@ impl Session {
     }
 
     /// The error for a transaction beyond the limits.
-    pub(crate) fn transaction_too_large(&self) -> Error {
+    #[doc(hidden)]
+    pub fn transaction_too_large(&self) -> Error {
         let bytes_max = self.value_bytes_max() as u32;
         let what =
             format!("a transaction of more than {TRANSACTION_KEYS_MAX} keys or {bytes_max} bytes");
@@ -161,7 +162,8 @@ impl Session {
 
     /// Reads distinct keys of one key set atomically, and returns those that exist. None if the
     /// values are too large for one answer, or the primary has an earlier version.
-    pub(crate) async fn read_atomically(
+    #[doc(hidden)]
+    pub async fn read_atomically(
         &self,
         keys: impl Iterator<Item = &Key>,
     ) -> Result<Option<BTreeMap<Key, Value>>> {
@@ -184,7 +186,8 @@ impl Session {
     }
 
     /// Applies updates of distinct keys of one key set atomically, if all conditions hold.
-    pub(crate) async fn commit_updates(
+    #[doc(hidden)]
+    pub async fn commit_updates(
         &self,
         updates: Vec<KeyUpdate>,
     ) -> std::result::Result<Commit, CommitError> {
@@ -250,7 +253,8 @@ impl Transaction {
     }
 
     /// Stores a value without reading the key, so concurrent writes to the key do not conflict.
-    pub(crate) fn overwrite(&mut self, key: &Key, value: Value, ttl_ms: Option<u64>) {
+    #[doc(hidden)]
+    pub fn overwrite(&mut self, key: &Key, value: Value, ttl_ms: Option<u64>) {
         let unread = Draft { read_at: None, was: None, is: None, is_changed: true };
         let draft = self.keys.entry(key.clone()).or_insert(unread);
         let expiry = ttl_ms.map(|it| Expiry(now().0.saturating_add(it)));
@@ -259,17 +263,14 @@ impl Transaction {
     }
 
     /// Makes the commit depend on an earlier read: `Only::Revision`, or a condition of absence.
-    pub(crate) fn guard(&mut self, key: Key, only: Only) {
+    #[doc(hidden)]
+    pub fn guard(&mut self, key: Key, only: Only) {
         self.guards.insert(key, only);
     }
 
     /// Does an update on the draft. A value that would be too long changes nothing.
-    pub(crate) async fn update(
-        &mut self,
-        key: &Key,
-        update: &Update,
-        operand: &Value,
-    ) -> Result<Updated> {
+    #[doc(hidden)]
+    pub async fn update(&mut self, key: &Key, update: &Update, operand: &Value) -> Result<Updated> {
         let bytes_max = self.session.value_bytes_max();
         let draft = self.draft(key).await?;
         let present = draft.is.as_ref().map(|&(ref value, revision, expiry)| Present {
@@ -291,24 +292,28 @@ impl Transaction {
     }
 
     /// The value of a key and how many milliseconds it has left, as the transaction has left it.
-    pub(crate) async fn look(&mut self, key: &Key) -> Result<Option<(Value, Option<u64>)>> {
+    #[doc(hidden)]
+    pub async fn look(&mut self, key: &Key) -> Result<Option<(Value, Option<u64>)>> {
         let draft = self.draft(key).await?;
         let left = |expiry: Expiry| expiry.0.saturating_sub(now().0).max(1);
         Ok(draft.is.as_ref().map(|(value, _, expiry)| (value.clone(), expiry.map(left))))
     }
 
     /// The keys that the transaction has read or written.
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &Key> {
+    #[doc(hidden)]
+    pub fn keys(&self) -> impl Iterator<Item = &Key> {
         self.keys.keys()
     }
 
     /// Whether the transaction has read a key.
-    pub(crate) fn has(&self, key: &Key) -> bool {
+    #[doc(hidden)]
+    pub fn has(&self, key: &Key) -> bool {
         self.keys.contains_key(key)
     }
 
     /// Reads keys concurrently, so that later operations on them do not wait.
-    pub(crate) async fn prefetch(&mut self, keys: &[Key]) -> Result<()> {
+    #[doc(hidden)]
+    pub async fn prefetch(&mut self, keys: &[Key]) -> Result<()> {
         let unread: BTreeSet<&Key> = keys.iter().filter(|it| !self.has(it)).collect();
         for batch in Vec::from_iter(unread).chunks(PREFETCH_KEYS_MAX) {
             let looks =

@@ -7,14 +7,14 @@ use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 
+use tandem_protocol::identity::{Identity, PartyRole};
+use tandem_protocol::message::{
+    Answer, CertificateId, ClusterAnswer, ClusterRequest, MetaAnswer, MetaRequest, Request,
+};
+use tandem_protocol::types::{ClusterId, KeySet, LinkId, Member, Revision, ServerId};
 use tokio::sync::Notify;
 
 use super::restraint::Restraint;
-use crate::identity::{Identity, PartyRole};
-use crate::protocol::message::{
-    Answer, CertificateId, ClusterAnswer, ClusterRequest, MetaAnswer, MetaRequest, Request,
-};
-use crate::protocol::types::{ClusterId, KeySet, LinkId, Member, Revision, ServerId};
 
 /// A network address, and the identity that the peer at that address must present.
 #[derive(Clone, Debug, Eq, PartialEq)]

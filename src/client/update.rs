@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use tandem_protocol::message::{
+    Answer, Operation, UPDATE, Update, WITH_LIFETIME, WITHOUT_VALUE, lifetime_of,
+};
+use tandem_protocol::session::{NotDone, Unknown};
+use tandem_protocol::types::{Key, Position, Revision, Value, Written};
+
 use super::answers::{Item, Subject};
 use super::error::{Error, Result};
 use super::handle::Session;
-use crate::protocol::message::{
-    Answer, Operation, UPDATE, Update, WITH_LIFETIME, WITHOUT_VALUE, lifetime_of,
-};
-use crate::protocol::session::{NotDone, Unknown};
-use crate::protocol::types::{Key, Position, Revision, Value, Written};
 
 /// The result of [`Session::update`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -103,7 +104,8 @@ impl Session {
 
 /// What the answer to an update means; none if it is the answer to something else.
 #[must_use]
-pub(crate) fn update_answer(answer: Answer) -> Option<UpdateAnswer> {
+#[doc(hidden)]
+pub fn update_answer(answer: Answer) -> Option<UpdateAnswer> {
     Some(match answer {
         Answer::Written { position, written } => {
             let result = match written {
@@ -134,7 +136,8 @@ fn look(answer: Answer) -> Option<ReadWithTtl> {
 
 /// What the answer to a pipeline's `submit_measure` means.
 #[must_use]
-pub(crate) fn measure(answer: Answer) -> Option<Stat> {
+#[doc(hidden)]
+pub fn measure(answer: Answer) -> Option<Stat> {
     let ReadWithTtl { item, expires_in, .. } = look(answer)?;
     let length = match item {
         Some(item) => Some(u64::from_le_bytes(item.value.as_ref().try_into().ok()?)),

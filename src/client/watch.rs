@@ -6,18 +6,18 @@
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use tandem_os::clock;
+use tandem_protocol::message::{Answer, Operation, ToldChange};
+use tandem_protocol::session::NotDone;
+use tandem_protocol::types::{Key, Record, Revision, Value};
+use tandem_protocol::watch::{
+    Event, Query, QueryId, RestartReason, Scope, Start, WatchPosition, Watcher,
+};
 
 use super::error::{Error, Result, describe};
 use super::handle::Session;
 use super::pipeline::Pipeline;
 use super::scan::{Scan, ScanOptions};
-use crate::clock;
-use crate::protocol::message::{Answer, Operation, ToldChange};
-use crate::protocol::session::NotDone;
-use crate::protocol::types::{Key, Record, Revision, Value};
-use crate::protocol::watch::{
-    Event, Query, QueryId, RestartReason, Scope, Start, WatchPosition, Watcher,
-};
 
 /// The timeout of a query. Servers answer sooner, even if nothing has changed.
 const TIMEOUT: Duration = Duration::from_secs(70);
@@ -178,7 +178,8 @@ impl Watch {
         Ok(())
     }
 
-    pub(crate) fn has_begun(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_begun(&self) -> bool {
         self.watcher.has_started()
     }
 

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use tandem_protocol::identity;
+use tandem_protocol::message::{Access, Grant, OTHERS};
+use tandem_protocol::types::Key;
 use toml::Spanned;
 
 use super::error::ConfigError;
 use super::section::Section;
-use crate::identity;
-use crate::protocol::message::{Access, Grant, OTHERS};
-use crate::protocol::types::Key;
 
 pub(super) const GRANT: &[&str] = &["read", "write", "requests", "bytes", "stored"];
 
@@ -83,8 +83,9 @@ mod tests {
     //! Goal: rules are read as people write them, and mistakes are named. Method: a small file with
     //! one section that differs.
 
-    use crate::config::ClusterConfig;
-    use crate::protocol::types::Key;
+    use tandem_protocol::types::Key;
+
+    use crate::ClusterConfig;
 
     fn parse(access: &str) -> Result<ClusterConfig, String> {
         let text = format!(

@@ -49,7 +49,8 @@ impl Address {
 
     /// Whether this is a name that other machines may resolve to this one. `localhost` always means
     /// the loopback (RFC 6761).
-    pub(crate) fn may_be_remote_name(&self) -> bool {
+    #[doc(hidden)]
+    pub fn may_be_remote_name(&self) -> bool {
         matches!(&self.0, Kind::Name { host, .. } if host.rsplit('.').next() != Some("localhost"))
     }
 

@@ -4,8 +4,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use tandem_protocol::types::ServerId;
+
 use super::{Address, ClusterConfig, Stamp};
-use crate::protocol::types::ServerId;
 
 /// A process whose address can be looked up in an [`AddressBook`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -68,11 +69,8 @@ impl AddressBook {
 
     /// The listed name to dial instead of `advertised`, if server `id` advertises a loopback
     /// address. That address is what the name means on the server's machine, not on this one.
-    pub(crate) fn name_for_loopback(
-        &self,
-        id: ServerId,
-        advertised: SocketAddr,
-    ) -> Option<Address> {
+    #[doc(hidden)]
+    pub fn name_for_loopback(&self, id: ServerId, advertised: SocketAddr) -> Option<Address> {
         if !advertised.ip().is_loopback() {
             return None;
         }

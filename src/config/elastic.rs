@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use tandem_protocol::settings::{Elastic, Scaling};
 use toml::Spanned;
 
 use super::error::ConfigError;
 use super::section::Section;
-use crate::protocol::meta::{Elastic, Scaling};
 
 pub(super) const ELASTIC: &[&str] = &["balance", "high", "low", "min", "max", "hold", "dry_run"];
 
@@ -61,7 +61,7 @@ mod tests {
     //! Method: the shipped file with one more section.
 
     use super::*;
-    use crate::config::ClusterConfig;
+    use crate::ClusterConfig;
 
     fn parse(lines: &str) -> Result<Elastic, String> {
         let text = format!("{}\n[elastic]\n{lines}", include_str!("../../cluster.toml"));

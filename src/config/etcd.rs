@@ -163,7 +163,7 @@ mod tests {
     //! Goal: several metaservers are read as people write them, and mistakes are named.
     //! Method: one file with parts that differ.
 
-    use crate::config::ClusterConfig;
+    use crate::ClusterConfig;
 
     fn parse(meta: &str, rest: &str) -> Result<ClusterConfig, String> {
         let text = format!(

@@ -1,10 +1,11 @@
 //! `[[keys]]`: which writes are answered once their primary has them.
 
+use tandem_protocol::message::{KeyRules, OnPending};
+use tandem_protocol::settings::KEY_RULES_MAX;
+use tandem_protocol::types::Key;
+
 use super::error::ConfigError;
 use super::section::Section;
-use crate::protocol::message::{KeyRules, OnPending};
-use crate::protocol::settings::KEY_RULES_MAX;
-use crate::protocol::types::Key;
 
 pub(super) const KEYS: &[&str] = &["prefix", "ack", "on_pending"];
 
@@ -45,9 +46,10 @@ mod tests {
     //! Goal: the longest prefix decides, and mistakes are named.
     //! Method: a small file with entries that differ.
 
+    use tandem_protocol::message::{Operation, Request};
+
     use super::*;
-    use crate::config::ClusterConfig;
-    use crate::protocol::message::{Operation, Request};
+    use crate::ClusterConfig;
 
     fn parse(entries: &[&str]) -> Result<KeyRules, String> {
         let text = format!(

@@ -6,6 +6,11 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use tandem_protocol::limits::KEY_BYTES_MAX;
+use tandem_protocol::space::Thresholds;
+use tandem_protocol::time::Span;
+use tandem_protocol::timing::Timing;
+use tandem_protocol::types::ServerId;
 use toml::Spanned;
 use toml::de::DeTable;
 
@@ -21,11 +26,6 @@ use super::{
     KEY_SETS, KEY_SETS_MAX, Limits, MetaAddresses, MetaConfig, REPLACE_AFTER, ServerAddresses,
     ServerConfig, WORKERS_MAX,
 };
-use crate::protocol::limits::KEY_BYTES_MAX;
-use crate::protocol::space::Thresholds;
-use crate::protocol::time::Span;
-use crate::protocol::timing::Timing;
-use crate::protocol::types::ServerId;
 
 /// Bounds of the limits themselves: a frame must fit a connection's buffers.
 const KEY_BYTES_BOUND: u32 = 64 << 10;
@@ -580,8 +580,8 @@ mod tests {
     fn every_key_is_documented() {
         let sections = [
             ("[cluster]", CLUSTER),
-            ("[elastic]", crate::config::elastic::ELASTIC),
-            ("[[keys]]", crate::config::keys::KEYS),
+            ("[elastic]", crate::elastic::ELASTIC),
+            ("[[keys]]", crate::keys::KEYS),
             ("[limits]", LIMITS),
             ("[metrics]", METRICS),
             ("[certs]", CERTS),

@@ -8,14 +8,14 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use tandem_protocol::identity;
+use tandem_protocol::text;
+use tandem_protocol::time::Span;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::error::{ConfigError, Source};
 use super::{Address, CredentialFiles};
-use crate::identity;
-use crate::protocol::time::Span;
-use crate::text;
 
 /// The shortest and the longest duration in `cluster.toml`.
 const DURATION_MIN: Duration = Duration::from_millis(1);
@@ -413,7 +413,7 @@ impl<'a> Section<'a> {
 }
 
 /// The bytes that a text such as "1KiB" stands for.
-pub(crate) fn bytes_of(text: &str) -> Option<u64> {
+pub fn bytes_of(text: &str) -> Option<u64> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let unit = match text[digits..].trim() {
         "B" => 1,

@@ -2,9 +2,10 @@
 //! Method: parse the example; replace one piece of a small good file at a time and compare the
 //! whole message, so that place, key, problem and remedy are all checked.
 
+use tandem_protocol::space::Thresholds;
+use tandem_protocol::time::Span;
+
 use super::*;
-use crate::protocol::space::Thresholds;
-use crate::protocol::time::Span;
 
 const GOOD: &str = r#"[cluster]
 name = "demo"

@@ -24,12 +24,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quinn::Incoming;
+use tandem_os::clock;
+use tandem_protocol::time::{Span, Time};
 use tokio::sync::Notify;
 
 use super::endpoint::EndpointOptions;
 use super::patience::Patience;
-use crate::clock;
-use crate::protocol::time::{Span, Time};
 
 /// The longest wait of a dialler in its line: shorter than `Patience::answer_max`, because a
 /// handshake with a dialler that gave up is wasted work.

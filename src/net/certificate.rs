@@ -7,12 +7,11 @@ use std::fmt;
 use aws_lc_rs::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use tandem_protocol::identity::Identity;
+use tandem_protocol::message::CertificateId;
 use time::OffsetDateTime;
 use time::macros::format_description;
 use x509_parser::extensions::GeneralName;
-
-use crate::identity::Identity;
-use crate::protocol::message::CertificateId;
 
 /// Longest subject or URI that is kept, in characters.
 const TEXT_CHARS_MAX: usize = 200;

@@ -19,6 +19,11 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::{Bytes, BytesMut};
 use quinn::SendDatagramError;
+use tandem_protocol::identity::Identity;
+use tandem_protocol::message::{Hello, HelloAck};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::KeySet;
+use tandem_protocol::wire::{DATAGRAM_BYTES_MAX, Frame, Limits, WireError};
 
 use super::certificate::PeerCertificate;
 use super::handshake::certificate_of;
@@ -27,11 +32,6 @@ use super::reason::CloseReason;
 use super::tls::Side;
 use super::trust::Trust;
 use super::verify::Witness;
-use crate::identity::Identity;
-use crate::protocol::message::{Hello, HelloAck};
-use crate::protocol::time::Span;
-use crate::protocol::types::KeySet;
-use crate::wire::{DATAGRAM_BYTES_MAX, Frame, Limits, WireError};
 
 /// More than this would take too long if it left a little at a time.
 const SLOW_BYTES_MAX: usize = 24 << 20;

@@ -14,6 +14,11 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{Incoming, ValidationTokenConfig};
+use tandem_os::clock;
+use tandem_protocol::identity::{Identity, NODE_NAME, PartyRole};
+use tandem_protocol::message::{Hello, HelloAck, Purpose};
+use tandem_protocol::time::Span;
+use tandem_protocol::wire::{HelloRefusal, Limits};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::admission::{Door, Place};
@@ -27,11 +32,6 @@ use super::socket;
 use super::tls::Credentials;
 use super::transport::{self, Path};
 use super::verify::Witness;
-use crate::clock;
-use crate::identity::{Identity, NODE_NAME, PartyRole};
-use crate::protocol::message::{Hello, HelloAck, Purpose};
-use crate::protocol::time::Span;
-use crate::wire::{HelloRefusal, Limits};
 
 /// Failed handshakes that are logged in a second; further ones are only counted.
 const REFUSALS_LOGGED_MAX: u32 = 10;

@@ -11,6 +11,11 @@ use std::time::Duration;
 use bytes::BytesMut;
 use quinn::{ConnectionError, ReadError, TransportErrorCode};
 use rustls::pki_types::{CertificateDer, UnixTime};
+use tandem_os::clock;
+use tandem_protocol::identity::Identity;
+use tandem_protocol::message::{Hello, HelloAck, Purpose};
+use tandem_protocol::time::Span;
+use tandem_protocol::wire::{self, Decoder, HelloRefusal, Kind, WireError, check_party};
 use tokio::time::{sleep, timeout};
 
 use super::certificate::{Fault, PeerCertificate};
@@ -23,11 +28,6 @@ use super::renewal::LiveCredentials;
 use super::tls::Credentials;
 use super::trust::Trust;
 use super::verify::{self, Witness};
-use crate::clock;
-use crate::identity::Identity;
-use crate::protocol::message::{Hello, HelloAck, Purpose};
-use crate::protocol::time::Span;
-use crate::wire::{self, Decoder, HelloRefusal, Kind, WireError, check_party};
 
 /// QUIC takes a wait in the other side's line for a round trip, and repeats lost packets that much
 /// later. The other side drops a `Hello` that overtakes the last packet of the TLS handshake. So

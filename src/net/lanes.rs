@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use quinn::{ReadError, RecvStream, SendStream, WriteError};
+use tandem_protocol::wire::{self, Decoder, Frame, FrameBuf, Kind, WireError};
 use tokio::task::JoinSet;
 
 use super::backlog;
 use super::connection::{FrameHandler, Lane, LaneStream, Shared};
 use super::reason::CloseReason;
 use super::sets::{Batch, Sets};
-use crate::wire::{self, Decoder, Frame, FrameBuf, Kind, WireError};
 
 /// Frames passed on in one turn, before other connections and timers have theirs.
 const TURN_FRAMES_MAX: usize = 256;

@@ -10,10 +10,10 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::select_ok;
 use futures_util::stream::FuturesUnordered;
+use tandem_protocol::identity::Identity;
+use tandem_protocol::message::Hello;
 
 use super::{Connection, Endpoint, HandshakeError, Patience};
-use crate::identity::Identity;
-use crate::protocol::message::Hello;
 
 /// The "Connection Attempt Delay" that RFC 8305 recommends.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
@@ -36,7 +36,7 @@ pub async fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
 /// # Errors
 /// No name yields a connection. The error is that of the name that failed last. A revocation of
 /// this side's certificate ends all attempts, so that a silent standby does not hide it.
-pub(crate) async fn dial_names(
+pub async fn dial_names(
     names: &[String],
     dial: impl AsyncFn(SocketAddr) -> Result<Connection, HandshakeError>,
 ) -> Result<Connection, HandshakeError> {

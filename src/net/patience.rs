@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use quinn::Incoming;
 use quinn_proto::{ConnectionId, ConnectionIdGenerator, RandomConnectionIdGenerator};
-
-use crate::protocol::time::Span;
+use tandem_protocol::time::Span;
 
 /// The length of the first connection id of a patient dialler. Others, also those of version 0.1.0,
 /// use 20 bytes.

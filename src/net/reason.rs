@@ -3,9 +3,9 @@
 use std::fmt;
 
 use quinn::{ConnectionError, VarInt};
+use tandem_protocol::wire::{HelloRefusal, WireError};
 
 use super::certificate::{CertificateRefusal, Fault, Moment, PeerCertificate};
-use crate::wire::{HelloRefusal, WireError};
 
 /// Longest text that is kept of the other side's reason for closing, in characters.
 const TEXT_CHARS_MAX: usize = 300;

@@ -11,14 +11,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
+use tandem_os::clock;
+use tandem_protocol::message::{CredentialFacts, Revocations};
+use tandem_protocol::time::{Span, Time};
 use tokio::sync::watch;
 
 use super::certificate::Moment;
 use super::files::{CredentialsError, PemFiles, fault};
 use super::tls::Credentials;
-use crate::clock;
-use crate::protocol::message::{CredentialFacts, Revocations};
-use crate::protocol::time::{Span, Time};
 
 /// Interval between checks of the files, and between the two checks that must find the same.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

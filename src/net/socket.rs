@@ -11,10 +11,10 @@ use std::task::{Context, Poll, ready};
 
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
+use tandem_os::scheduler;
 
 use super::outbox::Outbox;
 use super::{backlog, transport};
-use crate::scheduler;
 
 /// A socket, and the runtime for its endpoint's tasks.
 pub(super) struct BoundSocket {

@@ -17,13 +17,13 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier, danger::Clien
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
+use tandem_protocol::identity::{Identity, NODE_NAME};
+use tandem_protocol::message::CredentialFacts;
 
 use super::certificate::PeerCertificate;
 use super::chains::Chains;
 use super::files::{Contents, CredentialsError, PemFiles, fault};
 use super::verify::{AccepterVerifier, DiallerVerifier, Witness};
-use crate::identity::{Identity, NODE_NAME};
-use crate::protocol::message::CredentialFacts;
 
 /// The name of the protocol with its major version, as the handshake has it.
 pub const ALPN: &[u8] = b"tandem/1";
@@ -202,7 +202,8 @@ impl Credentials {
 
 /// The library's own provider. It prefers the cipher suite whose hash has processor instructions,
 /// because a handshake hashes much, and many clients make many handshakes.
-pub(super) fn provider() -> CryptoProvider {
+#[must_use]
+pub fn provider() -> CryptoProvider {
     let mut provider = aws_lc_rs::default_provider();
     let first = CipherSuite::TLS13_AES_128_GCM_SHA256;
     provider.cipher_suites.sort_by_key(|it| it.suite() != first);

@@ -7,13 +7,13 @@
 use std::sync::Arc;
 
 use rustls::pki_types::UnixTime;
+use tandem_protocol::identity::Identity;
+use tandem_protocol::message::{CertificateId, Revocations};
 
 use super::certificate::Fault;
 use super::handshake::chain_of;
 use super::renewal::LiveCredentials;
 use super::tls::{Credentials, Side};
-use crate::identity::Identity;
-use crate::protocol::message::{CertificateId, Revocations};
 
 /// The basis on which one peer was accepted.
 pub(super) struct Trust {

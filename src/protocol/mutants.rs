@@ -212,7 +212,8 @@ mod chosen {
 
     /// Whether this thread's machines run with `mutant`.
     #[inline]
-    pub(crate) fn planted(mutant: Mutant) -> bool {
+    #[must_use]
+    pub fn planted(mutant: Mutant) -> bool {
         CHOSEN.get() == Some(mutant)
     }
 }
@@ -220,11 +221,12 @@ mod chosen {
 #[cfg(feature = "mutants")]
 pub use chosen::plant;
 #[cfg(feature = "mutants")]
-pub(crate) use chosen::planted;
+pub use chosen::planted;
 
 /// Always false: this build has no mutants.
 #[cfg(not(feature = "mutants"))]
 #[inline]
-pub(crate) const fn planted(_: Mutant) -> bool {
+#[must_use]
+pub const fn planted(_: Mutant) -> bool {
     false
 }

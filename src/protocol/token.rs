@@ -11,6 +11,10 @@
 use super::mutants::{Mutant, planted};
 use super::types::{LossEpoch, Revision};
 
+/// How many loss epochs of a lost key set are skipped, because the lost state may have used them.
+/// Each one takes an administrator's command, and fencing tokens have room for few (rule 32).
+pub const LOSS_EPOCH_JUMP: u32 = 10;
+
 /// The number of loss epochs that `rebuild` of released versions skips.
 const LEGACY_JUMP: u64 = 1_000_000;
 
@@ -46,8 +50,7 @@ mod tests {
     //! Method: histories of old and new rebuilds, compared with the released formula.
 
     use super::*;
-    use crate::protocol::meta::rebuild::LOSS_EPOCH_JUMP;
-    use crate::protocol::types::Op;
+    use crate::types::Op;
 
     const BUSY: u64 = 1 << 40;
 

@@ -391,3 +391,10 @@ pub struct Record {
     pub value: Value,
     pub revision: Revision,
 }
+
+/// A client's request as its server names it: the link that it came on, and its number there.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
+pub struct Ticket {
+    pub link: LinkId,
+    pub request: u64,
+}

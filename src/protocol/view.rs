@@ -218,7 +218,7 @@ mod tests {
     //! Method: pairs of small random views, each merged and asked.
 
     use super::*;
-    use crate::protocol::types::LossEpoch;
+    use crate::types::LossEpoch;
 
     /// A random view of few servers, sets, epochs and versions, so that many pairs are ordered.
     fn random_view(mut draw: impl FnMut(u64) -> u64) -> View {

@@ -4,6 +4,9 @@ use std::io;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use tandem_client::{Pipeline, Session};
+use tandem_os::clock;
+use tandem_protocol::time::{Span, Time};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::dispatch::Backlog;
@@ -15,9 +18,6 @@ use super::request::{Fault, Requests};
 use super::subscriptions::Subscriptions;
 use super::transaction::{Queue, Watched};
 use super::wave::Wave;
-use crate::client::{Pipeline, Session};
-use crate::clock;
-use crate::protocol::time::{Span, Time};
 
 /// Bytes of replies that gather before they are written.
 const WRITE_BYTES: usize = 64 << 10;

@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use crate::protocol::types::Key;
+use tandem_protocol::types::Key;
 
 /// The most bookmarks, and bytes of their keys. The oldest are evicted.
 const BOOKMARKS_MAX: usize = 65_536;

@@ -4,6 +4,7 @@
 //! an operation (`wave.rs`). With `--resp-unordered`, so do all single-key commands.
 
 use bytes::Bytes;
+use tandem_protocol::types::KeySet;
 
 use super::commands::{Command, find, is, unknown};
 use super::connection::Connection;
@@ -13,7 +14,6 @@ use super::request::Received;
 use super::step::{Step, is_unavailable};
 use super::subscriptions::Topic;
 use super::{keyspace, multi_key};
-use crate::protocol::types::KeySet;
 
 /// The commands that had arrived when an earlier one timed out or had an unknown outcome.
 ///

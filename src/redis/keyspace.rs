@@ -4,6 +4,9 @@ use std::cell::RefCell;
 use std::hash::{BuildHasher, RandomState};
 
 use bytes::Bytes;
+use tandem_client::{Answer, Error, Operation, ScanOptions, Session};
+use tandem_protocol::message::KEYS_ALONE;
+use tandem_protocol::types::{Key, KeySet};
 
 use super::cursors::{Cursors, Place};
 use super::glob;
@@ -11,9 +14,6 @@ use super::multi_key::combine;
 use super::plan::Keys;
 use super::reply::Reply;
 use super::step::failed;
-use crate::client::{Answer, Error, Operation, ScanOptions, Session};
-use crate::protocol::message::KEYS_ALONE;
-use crate::protocol::types::{Key, KeySet};
 
 /// The most keys that `KEYS` returns, and after which a page of `SCAN` ends.
 const KEYS_MAX: usize = 1 << 20;

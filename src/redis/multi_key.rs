@@ -8,18 +8,18 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use tandem_client::{Action, Answer, Commit, Error, Lifetime, Only, Session, Update};
+use tandem_os::clock;
+use tandem_protocol::message::{KeyUpdate, TRANSACTION_KEYS_MAX};
+use tandem_protocol::placement::Spread;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{Position, Revision};
 
 use super::output::value_bytes;
 use super::plan::Join;
 use super::port::Port;
 use super::reply::Reply;
 use super::step::{Deed, Outcome, Step, commit_failed, contended, failed};
-use crate::client::{Action, Answer, Commit, Error, Lifetime, Only, Session, Update};
-use crate::clock;
-use crate::protocol::message::{KeyUpdate, TRANSACTION_KEYS_MAX};
-use crate::protocol::placement::Spread;
-use crate::protocol::time::{Span, Time};
-use crate::protocol::types::{Position, Revision};
 
 /// The most keys of the groups that run concurrently. A session allows twice as many operations.
 const KEYS_IN_FLIGHT_MAX: usize = 2 * TRANSACTION_KEYS_MAX;
@@ -259,8 +259,9 @@ mod tests {
     //! reported as not applied.
     //! Method: positions and errors by hand.
 
+    use tandem_protocol::types::Op;
+
     use super::*;
-    use crate::protocol::types::Op;
 
     fn read(revision: Option<u64>, at: u64) -> Observation {
         let position = |op| Position { op: Op(op), ..Position::default() };

@@ -1,6 +1,6 @@
 //! Numbers as Redis reads and writes them.
 
-pub use crate::protocol::message::canonical_integer as integer;
+pub use tandem_protocol::message::canonical_integer as integer;
 
 /// Parses a floating-point number, which may be infinite.
 #[must_use]

@@ -1,6 +1,7 @@
 //! Commands that concern the connection or the side-car itself.
 
 use bytes::Bytes;
+use tandem_os::clock;
 
 use super::commands::{COMMANDS, Command, find, is, syntax, wrong_count};
 use super::connection::Connection;
@@ -9,7 +10,6 @@ use super::plan::Own;
 use super::reply::{Reply, Version};
 use super::step::not_an_integer;
 use super::transaction::{Queue, Watched};
-use crate::clock;
 
 /// The version of Redis whose commands these are.
 const REDIS_VERSION: &str = "7.2.0";

@@ -2,15 +2,15 @@
 //! the connection itself.
 
 use bytes::Bytes;
+use tandem_client::{Action, Error, Lifetime, Only, Transaction, Update};
+use tandem_protocol::message::Updated;
+use tandem_protocol::types::Written;
 
 use super::number::{float, sum};
 use super::reply::Reply;
 use super::script::Script;
 use super::step::{Deed, Outcome, Step, rejected};
 use super::subscriptions::Topic;
-use crate::client::{Action, Error, Lifetime, Only, Transaction, Update};
-use crate::protocol::message::Updated;
-use crate::protocol::types::Written;
 
 /// A command that is well formed.
 #[derive(Clone, Debug, PartialEq)]

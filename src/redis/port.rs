@@ -9,6 +9,10 @@ use std::task::{Poll, ready};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use tandem_client::{Client, Session};
+use tandem_os::clock;
+use tandem_protocol::placement::Spread;
+use tandem_protocol::time::{Span, Time};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpListener;
 use tokio::task::spawn_local;
@@ -21,10 +25,6 @@ use super::reply::{Reply, Version};
 use super::request::Sizes;
 use super::socket_file::SocketFile;
 use super::wave::Wave;
-use crate::client::{Client, Session};
-use crate::clock;
-use crate::protocol::placement::Spread;
-use crate::protocol::time::{Span, Time};
 
 /// Where clients connect.
 #[derive(Clone, Debug, Eq, PartialEq)]

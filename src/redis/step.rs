@@ -7,14 +7,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use super::reply::Reply;
-use crate::client::{
+use tandem_client::{
     Action, Answer, Error, Lifetime, Only, Operation, Pipeline, Update, measure, update_answer,
 };
-use crate::client::{CommitError, NotDone, UpdateAnswer};
-use crate::protocol::message::{Refusal, Rejection, TRANSACTION_KEYS_MAX};
-use crate::protocol::types::Written;
+use tandem_client::{CommitError, NotDone, UpdateAnswer};
+use tandem_protocol::message::{Refusal, Rejection, TRANSACTION_KEYS_MAX};
+use tandem_protocol::types::Written;
+
+use super::reply::Reply;
 
 /// What is done to a key.
 #[derive(Clone, Debug, PartialEq)]
@@ -105,7 +105,7 @@ impl Step {
 
     /// A change of when the key expires.
     #[must_use]
-    pub fn expire(key: &Bytes, lifetime: Lifetime, when: crate::client::When) -> Step {
+    pub fn expire(key: &Bytes, lifetime: Lifetime, when: tandem_client::When) -> Step {
         Step::change(key, Action::Expire(lifetime, when), &Bytes::new(), Tell::Done)
     }
 }
@@ -226,6 +226,7 @@ pub fn commit_failed(error: &CommitError) -> Reply {
              {{tag}} in all keys (requires hash_tags = true), or start the sidecar with \
              --resp-split to run MULTI without atomicity"
         )),
+        _ => Reply::Error(format!("ERR {error}")),
     }
 }
 

@@ -14,12 +14,12 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use futures_util::stream::{self, LocalBoxStream, StreamExt};
+use tandem_client::{self as client, Session, Watch, WatchEvent, WatchFrom};
 
 use super::glob;
 use super::port::Port;
 use super::reply::Reply;
 use super::step::failed;
-use crate::client::{self, Session, Watch, WatchEvent, WatchFrom};
 
 const KEYSPACE: &[u8] = b"__keyspace@0__:";
 const KEYEVENT: &[u8] = b"__keyevent@0__:";

@@ -8,6 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use tandem_client::{Commit, Only, Transaction};
+use tandem_os::clock;
+use tandem_protocol::message::TRANSACTION_KEYS_MAX;
+use tandem_protocol::time::{Span, Time};
 
 use super::commands::Command;
 use super::connection::{Connection, POLL_INTERVAL};
@@ -17,10 +21,6 @@ use super::output::value_bytes;
 use super::plan::{Plan, draft};
 use super::reply::Reply;
 use super::step::{Deed, commit_failed, contended, failed};
-use crate::client::{Commit, Only, Transaction};
-use crate::clock;
-use crate::protocol::message::TRANSACTION_KEYS_MAX;
-use crate::protocol::time::{Span, Time};
 
 /// The most commands of a transaction.
 const COMMANDS_MAX: usize = 1 << 16;

@@ -10,12 +10,12 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use hashbrown::HashTable;
+use tandem_client::{Answer, Ended, Error, Pipeline};
+use tandem_protocol::message::Rejection;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::reply::Reply;
 use super::step::{Deed, Outcome, Step, Tell, is_unavailable};
-use crate::client::{Answer, Ended, Error, Pipeline};
-use crate::protocol::message::Rejection;
 
 /// The most commands of a wave.
 const STEPS_MAX: usize = 1_024;

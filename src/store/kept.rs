@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use crate::protocol::dedup::Dedup;
-use crate::protocol::expiries::Expiries;
-use crate::protocol::history::History;
-use crate::protocol::message::DedupSnapshot;
-use crate::protocol::recovered_replica::{PersistentState, RecoveredReplica};
-use crate::protocol::types::{Entry, Epoch, Expiry, Key, KeySet, Op, Revision};
+use tandem_protocol::message::DedupSnapshot;
+use tandem_protocol::types::{Entry, Epoch, Expiry, Key, KeySet, Op, Revision};
+use tandem_replication::dedup::Dedup;
+use tandem_replication::expiries::Expiries;
+use tandem_replication::history::History;
+use tandem_replication::recovered_replica::{PersistentState, RecoveredReplica};
 
 /// One key set.
 #[derive(Clone, Debug, Default)]

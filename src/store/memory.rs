@@ -25,16 +25,16 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use hashbrown::HashTable;
+use tandem_protocol::space::DataSize;
+use tandem_protocol::types::{
+    Changes, Entry, Key, KeyChange, KeySet, LossEpoch, Op, Record, Revision, Value,
+};
+use tandem_replication::effect::{PageSize, StoreEffect, StoreRead, WorkerInput};
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::order::{Keyed, Order};
 use super::trail::{TRAIL_BYTES_MAX, Trail};
 use super::{ChunkRange, Page, kept_value};
-use crate::protocol::effect::{PageSize, StoreEffect, StoreRead, WorkerInput};
-use crate::protocol::space::DataSize;
-use crate::protocol::types::{
-    Changes, Entry, Key, KeyChange, KeySet, LossEpoch, Op, Record, Revision, Value,
-};
 
 mod order;
 

@@ -13,8 +13,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-
-use crate::protocol::types::{Changes, Op, Record, Revision, Value};
+use tandem_protocol::types::{Changes, Op, Record, Revision, Value};
 
 /// Limit for the keys of one key set and their lengths, in bytes.
 pub const TRAIL_BYTES_MAX: usize = 128 << 10;

@@ -19,10 +19,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tandem::client::{Session, block_on};
-use tandem::clock;
-use tandem::protocol::placement;
-use tandem::protocol::types::ServerId;
 use tandem_local::{Plan, Role};
+use tandem_os::clock;
+use tandem_protocol::placement;
+use tandem_protocol::types::ServerId;
 
 use super::loopback::{busiest, client, until_whole};
 use super::{TestCluster, wait};

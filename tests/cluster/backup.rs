@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tandem::client::{Client, Commit, Lifetime, Operation, Session, block_on};
-use tandem::protocol::placement;
 use tandem_local::Plan;
+use tandem_protocol::placement;
 
 use super::TestCluster;
 use super::loopback::{WHOLE, client, until_whole};

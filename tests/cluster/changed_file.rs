@@ -6,8 +6,8 @@
 //! made with. Each role starts with that file, and exits by itself.
 
 use tandem::client::{Session, block_on};
-use tandem::protocol::types::ServerId;
 use tandem_local::{Plan, Role};
+use tandem_protocol::types::ServerId;
 
 use super::loopback::{WHOLE, client, until_whole};
 use super::{TestCluster, wait};

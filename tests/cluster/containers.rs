@@ -11,8 +11,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use tandem::client::{Client, block_on};
-use tandem::protocol::types::ServerId;
 use tandem_local::{Plan, Role, status};
+use tandem_protocol::types::ServerId;
 
 use super::loopback::{WHOLE, client, until_whole};
 use super::{BINARY, TestCluster, wait};

@@ -11,10 +11,10 @@
 use std::time::Duration;
 
 use tandem::client::{Client, block_on};
-use tandem::protocol::meta::{ServerState, Status};
-use tandem::protocol::placement;
-use tandem::protocol::types::ServerId;
 use tandem_local::{Hosts, Load, Plan, status};
+use tandem_protocol::placement;
+use tandem_protocol::status::{ServerState, Status};
+use tandem_protocol::types::ServerId;
 
 use super::loopback::{busiest, client, until_progress, until_whole};
 use super::network::{Network, Node, isolated};
@@ -50,7 +50,7 @@ impl Stage {
     /// No key set has both ends of the cut as members.
     fn pair_is_parted(&self) -> Result<(), String> {
         let status = self.status()?;
-        let both = |it: &tandem::protocol::types::Configuration| {
+        let both = |it: &tandem_protocol::types::Configuration| {
             [self.primary, self.secondary]
                 .iter()
                 .all(|server| it.members().any(|member| member.server == *server))

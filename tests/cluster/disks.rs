@@ -10,8 +10,8 @@ use std::process::Output;
 
 use serde_json::Value;
 use tandem::client::{Client, block_on};
-use tandem::protocol::types::ServerId;
 use tandem_local::{ADMIN, Plan, Role};
+use tandem_protocol::types::ServerId;
 
 use super::loopback::{WHOLE, client, until_whole};
 use super::{TestCluster, wait};

@@ -5,8 +5,8 @@
 //! Method: sessions store each key once, while the server that leads most key sets is killed.
 
 use tandem::client::{Fate, Operation, Session, WriteTo, block_on};
-use tandem::protocol::types::{Op, Position};
 use tandem_local::{CLIENT, Plan, Role};
+use tandem_protocol::types::{Op, Position};
 
 use super::loopback::{WHOLE, busiest, client, until_whole};
 use super::{TestCluster, wait};

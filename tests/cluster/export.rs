@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use tandem::protocol::types::ServerId;
 use tandem_local::{CLIENT, Plan};
+use tandem_protocol::types::ServerId;
 
 use super::loopback::{client, until_whole};
 use super::{BINARY, TestCluster};

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use tandem::client::{Client, Session, block_on};
-use tandem::protocol::placement;
-use tandem::protocol::types::{KeySet, ServerId};
 use tandem_local::{Plan, Role, status};
+use tandem_protocol::placement;
+use tandem_protocol::types::{KeySet, ServerId};
 
 use super::loopback::{WHOLE, client, until_whole};
 use super::{TestCluster, wait};
@@ -137,7 +137,7 @@ impl Round {
                 made.cluster.start_server(VICTIM).expect("the binary starts");
             }
             let status = block_on(status::ask(client)).map_err(|error| format!("{error:#}"))?;
-            let home = |it: &&tandem::protocol::meta::SetStatus| {
+            let home = |it: &&tandem_protocol::status::SetStatus| {
                 it.configuration.as_ref().is_some_and(|it| it.primary.server == VICTIM)
             };
             let all = status.sets.iter().filter(|it| sets.contains(&it.set)).all(|it| home(&it));

@@ -16,12 +16,12 @@ use std::time::Duration;
 use rustix::fs::{FallocateFlags, fallocate};
 use serde_json::Value;
 use tandem::client::{Client, block_on};
-use tandem::protocol::meta::Status;
-use tandem::protocol::meta::durable::MetaRecord;
-use tandem::protocol::placement;
-use tandem::protocol::types::{Epoch, ServerId};
-use tandem::store::journal::Journal;
+use tandem_disk::journal::Journal;
 use tandem_local::{ADMIN, CLIENT, Load, Plan, Role, status};
+use tandem_protocol::placement;
+use tandem_protocol::records::MetaRecord;
+use tandem_protocol::status::Status;
+use tandem_protocol::types::{Epoch, ServerId};
 
 use super::loopback::{busiest, client, until_progress};
 use super::network::isolated;

@@ -5,9 +5,9 @@
 //! Method: the file of a running cluster under load gets a further server, and loses it again.
 
 use tandem::client::{Client, block_on};
-use tandem::protocol::meta::Status;
-use tandem::protocol::types::ServerId;
 use tandem_local::{ADMIN, Load, Plan, ports, status};
+use tandem_protocol::status::Status;
+use tandem_protocol::types::ServerId;
 
 use super::loopback::{WHOLE, client, until_progress, until_whole};
 use super::{TestCluster, wait};
@@ -24,7 +24,7 @@ fn until_it_holds(client: &Client, wanted: impl Fn(usize) -> bool) {
 }
 
 fn held(status: &Status) -> usize {
-    let named = |it: &&tandem::protocol::meta::SetStatus| {
+    let named = |it: &&tandem_protocol::status::SetStatus| {
         it.configuration.iter().flat_map(|it| it.members()).any(|it| it.server == NEW)
     };
     status.sets.iter().filter(named).count()

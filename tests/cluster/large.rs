@@ -12,8 +12,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tandem::client::{Client, Operation, ScanOptions, block_on};
-use tandem::protocol::types::{Epoch, KeySet, ServerId};
 use tandem_local::{Load, Plan, Role};
+use tandem_protocol::types::{Epoch, KeySet, ServerId};
 
 use super::TestCluster;
 use super::loopback::{busiest, client, until_progress, until_whole};

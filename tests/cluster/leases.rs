@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tandem::client::{Action, Lease, Lifetime, Only, Operation, Session, Update, When, block_on};
-use tandem::protocol::types::{Revision, ServerId};
 use tandem_local::{ADMIN, CLIENT, Plan, Role};
+use tandem_protocol::types::{Revision, ServerId};
 
 use super::loopback::{client, until_whole};
 use super::{TestCluster, wait};

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tandem::client::{CasAnswer, Client, Error, Expect, block_on};
-use tandem::protocol::types::ServerId;
 use tandem_local::{ADMIN, Plan, Role};
+use tandem_protocol::types::ServerId;
 
 use super::loopback::{WHOLE, client, until_whole};
 use super::{TestCluster, wait};

@@ -8,8 +8,8 @@
 
 use std::process::Output;
 
-use tandem::protocol::types::ServerId;
 use tandem_local::{CLIENT, Plan, Role};
+use tandem_protocol::types::ServerId;
 
 use super::TestCluster;
 use super::loopback::{WHOLE, client, until_whole};

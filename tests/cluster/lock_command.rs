@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tandem::client::{Session, block_on};
-use tandem::protocol::types::ServerId;
 use tandem_local::{CLIENT, Plan, Role};
+use tandem_protocol::types::ServerId;
 
 use super::background::Background;
 use super::loopback::{client, until_whole};

@@ -11,8 +11,8 @@ use std::thread::{JoinHandle, spawn};
 use std::time::Duration;
 
 use tandem::client::{Client, Lock, block_on};
-use tandem::protocol::types::ServerId;
 use tandem_local::{CLIENT, Hosts, Plan, Role};
+use tandem_protocol::types::ServerId;
 
 use super::loopback::{busiest, client, until_whole};
 use super::network::{Network, Node, isolated};

@@ -7,9 +7,9 @@
 use std::time::Duration;
 
 use tandem::client::{Client, ClientOptions, block_on};
-use tandem::protocol::meta::Status;
-use tandem::protocol::types::ServerId;
 use tandem_local::{CLIENT, Load, Plan, Role, status};
+use tandem_protocol::status::Status;
+use tandem_protocol::types::ServerId;
 
 use super::{TestCluster, wait};
 

@@ -8,10 +8,10 @@
 use std::time::Duration;
 
 use tandem::client::{Client, block_on};
-use tandem::clock;
-use tandem::protocol::meta::durable::Step;
-use tandem::protocol::types::Member;
 use tandem_local::{Load, Plan, Role, status};
+use tandem_os::clock;
+use tandem_protocol::records::Step;
+use tandem_protocol::types::Member;
 
 use super::etcd::{Etcd, PASSWORD, USER};
 use super::loopback::{WHOLE, busiest, client, until_progress, until_whole};
@@ -38,7 +38,7 @@ fn made() -> (TestCluster, Etcd) {
     made.cluster.rewrite(&text.replace("[etcd]\n", &user)).expect("a good file");
     std::fs::write(made.folder.join("password"), format!("{PASSWORD}\n")).expect("it is written");
     for server in 1..=plan.servers {
-        made.cluster.start_server(tandem::protocol::types::ServerId(server)).expect("it starts");
+        made.cluster.start_server(tandem_protocol::types::ServerId(server)).expect("it starts");
     }
     (made, etcd)
 }
@@ -163,7 +163,7 @@ fn the_state_moves_to_etcd_and_back() {
     made.cluster.start_meta().expect("it starts");
     let client = client(&made);
     until_whole(&client);
-    let cluster = |status: tandem::protocol::meta::Status| status.cluster;
+    let cluster = |status: tandem_protocol::status::Status| status.cluster;
     let before = cluster(until_whole(&client));
     let migrate = |made: &TestCluster, to: &str| {
         let mut command = made.cluster.client(tandem_local::ADMIN);

@@ -9,8 +9,8 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::time::Duration;
 
 use tandem::client::block_on;
-use tandem::protocol::types::ServerId;
 use tandem_local::{Plan, Role, ports};
+use tandem_protocol::types::ServerId;
 
 use super::loopback::{WHOLE, busiest, client, until_whole};
 use super::{TestCluster, wait};

@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tandem::client::{Client, Error, Session, block_on};
-use tandem::protocol::message::{ClusterAnswer, ClusterRequest, Refusal};
-use tandem::protocol::meta::Status;
-use tandem::protocol::session::NotDone;
-use tandem::protocol::space::{Level, Space};
-use tandem::protocol::types::{KeySet, ServerId};
 use tandem_local::{Plan, status};
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest, Refusal};
+use tandem_protocol::session::NotDone;
+use tandem_protocol::space::{Level, Space};
+use tandem_protocol::status::Status;
+use tandem_protocol::types::{KeySet, ServerId};
 
 use super::loopback::{WHOLE, client, until_whole};
 use super::{TestCluster, wait};
@@ -68,7 +68,7 @@ fn store(session: &Session, number: u32) {
 }
 
 fn held(status: &Status, server: ServerId) -> BTreeSet<KeySet> {
-    let named = |it: &&tandem::protocol::meta::SetStatus| {
+    let named = |it: &&tandem_protocol::status::SetStatus| {
         let mut members = it.configuration.iter().flat_map(|it| it.members());
         members.any(|it| it.server == server)
     };
@@ -93,7 +93,7 @@ fn fill(durable: bool, keys: u32, small: &str, large: &str) {
         let status = block_on(status::ask(&client)).map_err(|error| format!("{error:#}"))?;
         let spaces = spaces(&client);
         let roomy = spaces.len() == 4 && spaces.iter().all(|it| it.1.level < Level::High);
-        let two = |it: &tandem::protocol::meta::SetStatus| {
+        let two = |it: &tandem_protocol::status::SetStatus| {
             it.configuration.as_ref().is_some_and(|it| it.copies() == 2)
         };
         let whole = status::is_whole(&status) && status.sets.iter().all(two);

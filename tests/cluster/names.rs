@@ -13,8 +13,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use tandem::client::{Client, block_on};
-use tandem::protocol::types::ServerId;
 use tandem_local::{Hosts, Load, Plan, Role};
+use tandem_protocol::types::ServerId;
 
 use super::loopback::{client, until_progress, until_whole};
 use super::network::{Network, Node, isolated, run};

@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use tandem::client::{Client, Session, block_on};
-use tandem::protocol::types::ServerId;
 use tandem_local::{Plan, Role};
+use tandem_protocol::types::ServerId;
 
 use super::loopback::{WHOLE, client, until_whole};
 use super::network::isolated;

@@ -5,8 +5,8 @@
 //! Method: real processes, and the commands and endpoints that an operator uses.
 
 use serde_json::Value;
-use tandem::protocol::types::ServerId;
 use tandem_local::{ADMIN, Plan, Role, ports};
+use tandem_protocol::types::ServerId;
 
 use super::loopback::{WHOLE, client, until_whole};
 use super::metrics::{events, figure};

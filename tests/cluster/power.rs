@@ -6,8 +6,8 @@
 //! server, and copies everything from its peers.
 //! Method: as in `loopback`, with durable servers and a load that records every answer.
 
-use tandem::protocol::types::ServerId;
 use tandem_local::{Load, Plan, Role};
+use tandem_protocol::types::ServerId;
 
 use super::TestCluster;
 use super::loopback::{client, until_progress, until_whole};

@@ -13,10 +13,10 @@ use std::process::Output;
 
 use serde_json::Value;
 use tandem::client::block_on;
-use tandem::protocol::meta::Status;
-use tandem::protocol::meta::rebuild::JUMP;
-use tandem::protocol::types::ServerId;
 use tandem_local::{ADMIN, Load, Plan, Role, status};
+use tandem_metaserver::rebuild::JUMP;
+use tandem_protocol::status::Status;
+use tandem_protocol::types::ServerId;
 
 use super::loopback::{WHOLE, busiest, client, until_progress, until_whole};
 use super::{TestCluster, wait};
@@ -136,7 +136,7 @@ fn comes_back(plan: &Plan) {
     let tally = load.finish(&client).expect("no promise is broken");
     assert_eq!((tally.not_done, tally.unknown), (0, 0), "a request failed: {tally:?}");
     let status = block_on(status::ask(&client)).expect("the cluster is up");
-    let lossless = |it: &tandem::protocol::types::Configuration| it.loss_epoch.0 == 0;
+    let lossless = |it: &tandem_protocol::types::Configuration| it.loss_epoch.0 == 0;
     assert!(
         status.sets.iter().all(|it| it.configuration.as_ref().is_some_and(lossless)),
         "{status:?}"

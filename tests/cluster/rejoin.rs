@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use tandem::client::{Client, Operation, block_on};
-use tandem::protocol::types::ServerId;
 use tandem_local::{Plan, Role, status};
+use tandem_protocol::types::ServerId;
 
 use super::loopback::{WHOLE, client, until_whole};
 use super::{TestCluster, wait};
@@ -85,7 +85,7 @@ fn away(made: &mut TestCluster, client: &Client, held: &mut Held, forget: bool) 
     // Only a removed server is copied; one that returns before that is a recovered server.
     wait::until("the removal of the dead server", WHOLE, || {
         let status = block_on(status::ask(client)).map_err(|error| format!("{error:#}"))?;
-        let named = |it: &tandem::protocol::types::Configuration| {
+        let named = |it: &tandem_protocol::types::Configuration| {
             it.members().any(|member| member.server == AWAY)
         };
         let left = status.sets.iter().filter(|it| it.configuration.as_ref().is_some_and(named));

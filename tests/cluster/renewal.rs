@@ -11,9 +11,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use tandem::client::{Client, ClientOptions, Error, block_on};
-use tandem::protocol::message::{ClusterAnswer, ClusterRequest, CredentialFacts};
-use tandem::protocol::types::{Configuration, ServerId};
 use tandem_local::{CLIENT, Load, Plan, Role};
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest, CredentialFacts};
+use tandem_protocol::types::{Configuration, ServerId};
 
 use super::loopback::{WHOLE, client, until_progress, until_whole};
 use super::{TestCluster, wait};

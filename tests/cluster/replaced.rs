@@ -8,8 +8,8 @@
 use std::process::Output;
 
 use tandem::client::{Client, block_on};
-use tandem::protocol::types::ServerId;
 use tandem_local::{ADMIN, Load, Plan, Role, status};
+use tandem_protocol::types::ServerId;
 
 use super::loopback::{WHOLE, busiest, client, until_progress, until_whole};
 use super::{TestCluster, wait};

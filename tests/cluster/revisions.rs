@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tandem::client::{CasAnswer, Client, Expect, block_on};
-use tandem::protocol::message::{ClusterAnswer, ClusterRequest};
-use tandem::protocol::meta::rebuild::LOSS_EPOCH_JUMP;
-use tandem::protocol::types::{Revision, ServerId};
 use tandem_local::{ADMIN, Load, Plan, Role};
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
+use tandem_protocol::token::LOSS_EPOCH_JUMP;
+use tandem_protocol::types::{Revision, ServerId};
 
 use super::loopback::{WHOLE, client, until_progress, until_whole};
 use super::{TestCluster, wait};

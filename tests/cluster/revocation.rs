@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tandem::client::{Client, ClientOptions, WatchFrom, block_on};
-use tandem::identity::Identity;
-use tandem::net::PeerCertificate;
-use tandem::protocol::message::{CertificateId, ClusterAnswer, ClusterRequest};
-use tandem::protocol::types::ServerId;
 use tandem_local::{ADMIN, CLIENT, Load, Plan, Role};
+use tandem_net::PeerCertificate;
+use tandem_protocol::identity::Identity;
+use tandem_protocol::message::{CertificateId, ClusterAnswer, ClusterRequest};
+use tandem_protocol::types::ServerId;
 
 use super::loopback::{WHOLE, client, until_progress, until_whole};
 use super::{TestCluster, wait};

@@ -10,10 +10,10 @@ use std::path::Path;
 use std::process::Output;
 
 use tandem::client::{Client, ClientOptions, block_on};
-use tandem::protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest};
-use tandem::protocol::meta::ServerState;
-use tandem::protocol::types::{Incarnation, Member, ServerId};
 use tandem_local::{ADMIN, Load, Plan, Role, status};
+use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest};
+use tandem_protocol::status::ServerState;
+use tandem_protocol::types::{Incarnation, Member, ServerId};
 
 use super::loopback::{WHOLE, client, until_progress, until_whole};
 use super::{BINARY, TestCluster, wait};

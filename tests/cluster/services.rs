@@ -13,10 +13,10 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 use std::time::Duration;
 
-use tandem::cli;
 use tandem::config::{Address, ClusterConfig};
-use tandem::protocol::types::ServerId;
+use tandem_cli as cli;
 use tandem_local::{Plan, Role};
+use tandem_protocol::types::ServerId;
 
 use super::TestCluster;
 use super::loopback::{WHOLE, client, until_whole};

@@ -9,9 +9,9 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 use tandem::client::block_on;
-use tandem::protocol::message::{ClusterAnswer, ClusterRequest};
-use tandem::protocol::types::ServerId;
 use tandem_local::{ADMIN, CLIENT, Plan, Role};
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
+use tandem_protocol::types::ServerId;
 
 use super::etcd::{Etcd, PASSWORD, USER};
 use super::loopback::{WHOLE, client, until_whole};

@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use tandem::client::block_on;
-use tandem::protocol::types::ServerId;
 use tandem_local::{CLIENT, Plan, Role};
+use tandem_protocol::types::ServerId;
 
 use super::loopback::{WHOLE, busiest, client, until_whole};
 use super::network::isolated;

@@ -15,11 +15,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tandem::client::{Client, Error, Session, block_on};
-use tandem::protocol::message::{ClusterAnswer, ClusterRequest, Refusal};
-use tandem::protocol::session::NotDone;
-use tandem::protocol::space::{Level, Space};
-use tandem::protocol::types::{Incarnation, ServerId};
 use tandem_local::{CLIENT, Load, Plan, Role, status};
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest, Refusal};
+use tandem_protocol::session::NotDone;
+use tandem_protocol::space::{Level, Space};
+use tandem_protocol::types::{Incarnation, ServerId};
 
 use super::loopback::{WHOLE, client, until_progress, until_whole};
 use super::network::isolated;
@@ -133,7 +133,7 @@ fn is_refused(session: &Session, name: &str) -> bool {
 fn epochs(client: &Client) -> Vec<u64> {
     let status = until_whole(client);
     let epoch =
-        |it: &tandem::protocol::meta::SetStatus| it.configuration.as_ref().map(|it| it.epoch.0);
+        |it: &tandem_protocol::status::SetStatus| it.configuration.as_ref().map(|it| it.epoch.0);
     status.sets.iter().filter_map(epoch).collect()
 }
 

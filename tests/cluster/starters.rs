@@ -12,8 +12,8 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use tandem::client::block_on;
-use tandem::protocol::types::ServerId;
 use tandem_local::{CLIENT, Plan, Process, Role};
+use tandem_protocol::types::ServerId;
 
 use super::loopback::{WHOLE, client, until_whole};
 use super::{BINARY, TestCluster, wait};

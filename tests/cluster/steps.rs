@@ -6,9 +6,9 @@
 //! SIGKILL. A new metaserver starts, and the recovery continues to its end.
 
 use tandem::client::block_on;
-use tandem::protocol::meta::durable::Step;
-use tandem::protocol::types::Member;
 use tandem_local::{Load, Plan, Role, status};
+use tandem_protocol::records::Step;
+use tandem_protocol::types::Member;
 
 use super::loopback::{WHOLE, busiest, client, until_progress, until_whole};
 use super::{TestCluster, wait};

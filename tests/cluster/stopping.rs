@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tandem::client::{Client, Operation, block_on};
-use tandem::protocol::meta::{SetStatus, Status};
-use tandem::protocol::types::{KeySet, ServerId};
 use tandem_local::{ADMIN, CLIENT, Load, Plan, Role, status};
+use tandem_protocol::status::{SetStatus, Status};
+use tandem_protocol::types::{KeySet, ServerId};
 
 use super::loopback::{WHOLE, client, until_progress, until_whole};
 use super::{TestCluster, wait};

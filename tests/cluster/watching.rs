@@ -11,8 +11,8 @@ use std::thread::{JoinHandle, spawn};
 use std::time::Duration;
 
 use tandem::client::{Client, Session, WatchEvent, WatchFrom, block_on};
-use tandem::protocol::types::ServerId;
 use tandem_local::{ADMIN, CLIENT, Plan, Role};
+use tandem_protocol::types::ServerId;
 
 use super::TestCluster;
 use super::loopback::{busiest, client, until_whole};

@@ -9,11 +9,11 @@
 use std::collections::BTreeSet;
 
 use tandem::client::block_on;
-use tandem::protocol::meta::durable::Step;
-use tandem::protocol::meta::{ServerState, SetStatus, Status};
-use tandem::protocol::placement;
-use tandem::protocol::types::{KeySet, Member, ServerId};
 use tandem_local::{Load, Plan, Role, status};
+use tandem_protocol::placement;
+use tandem_protocol::records::Step;
+use tandem_protocol::status::{ServerState, SetStatus, Status};
+use tandem_protocol::types::{KeySet, Member, ServerId};
 
 use super::loopback::{WHOLE, busiest, client, until_progress, until_whole};
 use super::{TestCluster, wait};

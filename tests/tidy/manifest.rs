@@ -1,4 +1,5 @@
-//! Rules on `Cargo.toml` files: every dependency has its reason beside it.
+//! Rules on `Cargo.toml` files: every dependency has a comment with its reason, in the manifest that
+//! gives its version.
 
 use super::source::SourceFile;
 use super::{Finding, Rule};
@@ -27,7 +28,11 @@ fn reasons(file: &SourceFile) -> Vec<Finding> {
     for (line, text) in file.text_lines() {
         if let Some(section) = text.strip_prefix('[') {
             in_dependencies = section.trim_end().trim_end_matches(']').ends_with("dependencies");
-        } else if in_dependencies && text.contains('=') && !text.starts_with('#') {
+        } else if in_dependencies
+            && text.contains('=')
+            && !text.starts_with('#')
+            && !text.contains("workspace = true")
+        {
             let reason = text.rsplit_once("# ").map_or("", |it| it.1.trim());
             if reason.is_empty() {
                 let name = text.split(['=', '.', ' ']).next().unwrap_or_default();

@@ -4,8 +4,8 @@
 //! Method: a closed loop of reads; the packets that the client sends are counted.
 
 use tandem::client::{Operation, Pipeline};
-use tandem::protocol::time::Span;
-use tandem::sim::{ClientId, Node};
+use tandem_protocol::time::Span;
+use tandem_sim::{ClientId, Node};
 
 use super::network::{Weather, host};
 use super::until_whole;

@@ -8,10 +8,10 @@
 use std::time::Duration;
 
 use tandem::client::Client;
-use tandem::clock;
-use tandem::protocol::time::Span;
-use tandem::protocol::types::ServerId;
-use tandem::sim::{ClientId, Node};
+use tandem_os::clock;
+use tandem_protocol::time::Span;
+use tandem_protocol::types::ServerId;
+use tandem_sim::{ClientId, Node};
 use tokio::task::JoinSet;
 
 use super::world::{SERVERS, Settings, World, run};

@@ -6,9 +6,9 @@
 //! Method: one fault in each test, under a load whose ledger checks every read.
 
 use tandem::client::{WatchEvent, WatchFrom};
-use tandem::protocol::time::Span;
-use tandem::protocol::types::ServerId;
-use tandem::sim::{ClientId, Node};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::ServerId;
+use tandem_sim::{ClientId, Node};
 use tokio::time::timeout;
 
 use super::load::{Load, Manner, Tally};
@@ -176,7 +176,7 @@ fn a_quiet_watch_follows_failovers_in_quick_succession() {
         until_whole(&writer).await;
         let mut watch = watcher.session().watch("", WatchFrom::Now);
         timeout(LONG.into(), watch.next()).await.expect_err("nothing has changed");
-        for victim in [1, 2, 3, 1, 2, 3].map(tandem::protocol::types::ServerId) {
+        for victim in [1, 2, 3, 1, 2, 3].map(tandem_protocol::types::ServerId) {
             let key = wait::until("a key set that the victim leads", super::WHOLE, async || {
                 let status = until_whole(&writer).await;
                 let server = status.servers.iter().find(|it| it.id == victim).expect("it is known");

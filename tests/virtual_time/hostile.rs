@@ -20,14 +20,14 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::version::TLS13;
-use tandem::identity::{Identity, NODE_NAME};
-use tandem::net::ALPN;
-use tandem::net::memory::{LocalRuntime, Network};
-use tandem::protocol::message::{Answer, HelloAck, Refusal};
-use tandem::protocol::types::ServerId;
-use tandem::sim::{ClientId, Node};
-use tandem::wire::{self, Limits};
 use tandem_local::CLIENT;
+use tandem_net::ALPN;
+use tandem_net::memory::{LocalRuntime, Network};
+use tandem_protocol::identity::{Identity, NODE_NAME};
+use tandem_protocol::message::{Answer, HelloAck, Refusal};
+use tandem_protocol::types::ServerId;
+use tandem_protocol::wire::{self, Limits};
+use tandem_sim::{ClientId, Node};
 use tokio::task::spawn_local;
 
 use super::load::{Load, Manner};
@@ -141,12 +141,12 @@ async fn hostile_client(world: &World, to: SocketAddr, how: Break) {
     let answered = recv.read_chunk(usize::MAX, true).await.expect("the server answers");
     assert!(answered.is_some(), "the server refused the hello");
     let half = half_a_frame(|out, limits| {
-        let request = tandem::protocol::message::ClusterRequest::View;
+        let request = tandem_protocol::message::ClusterRequest::View;
         wire::encode_cluster_request(out, limits, 1, &request).expect("a small message");
     });
     send.write_all(&half).await.expect("the server listens");
     // The server must receive the half frame before the link ends.
-    wait::pause(tandem::protocol::time::Span::from_millis(20)).await;
+    wait::pause(tandem_protocol::time::Span::from_millis(20)).await;
     let closed = break_off(how, &connection, &mut send).await;
     match (how, closed) {
         (Break::Close, ConnectionError::LocallyClosed) => {}

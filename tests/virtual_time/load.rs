@@ -9,10 +9,10 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use tandem::client::{Client, Error, Session};
-use tandem::clock;
-use tandem::protocol::time::Span;
-use tandem::sim::rng::Rng;
 use tandem_local::ledger::Ledger;
+use tandem_os::clock;
+use tandem_protocol::time::Span;
+use tandem_sim::rng::Rng;
 use tokio::task::{JoinHandle, spawn_local};
 
 use super::wait;

@@ -22,10 +22,10 @@ mod world;
 use std::rc::Rc;
 
 use tandem::client::Client;
-use tandem::protocol::meta::Status;
-use tandem::protocol::time::Span;
-use tandem::protocol::types::ServerId;
 use tandem_local::status;
+use tandem_protocol::status::Status;
+use tandem_protocol::time::Span;
+use tandem_protocol::types::ServerId;
 
 /// Time until every key set has all its copies, after a start or a failure.
 const WHOLE: Span = Span::from_millis(60_000);

@@ -12,11 +12,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
-use tandem::clock;
-use tandem::net::memory::{Network, Port};
-use tandem::protocol::time::{Span, Time};
-use tandem::sim::Node;
-use tandem::sim::rng::Rng;
+use tandem_net::memory::{Network, Port};
+use tandem_os::clock;
+use tandem_protocol::time::{Span, Time};
+use tandem_sim::Node;
+use tandem_sim::rng::Rng;
 use tokio::sync::Notify;
 
 /// The first port number for sockets that ask for none.

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::task::{Poll, ready};
 
 use anyhow::Result;
-use tandem::clock;
-use tandem::protocol::time::Span;
-use tandem::sim::Node;
+use tandem_os::clock;
+use tandem_protocol::time::Span;
+use tandem_sim::Node;
 use tokio::task::{LocalSet, spawn_local};
 
 use super::network::Net;

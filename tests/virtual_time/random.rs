@@ -9,11 +9,11 @@
 
 use std::rc::Rc;
 
-use tandem::clock;
-use tandem::protocol::time::Span;
-use tandem::protocol::types::ServerId;
-use tandem::sim::rng::Rng;
-use tandem::sim::{ClientId, Node};
+use tandem_os::clock;
+use tandem_protocol::time::Span;
+use tandem_protocol::types::ServerId;
+use tandem_sim::rng::Rng;
+use tandem_sim::{ClientId, Node};
 
 use super::load::{Load, Manner, Tally};
 use super::network::Weather;

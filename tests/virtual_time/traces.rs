@@ -6,9 +6,9 @@
 //! packet is compared; then another seed runs. One more test has a task that panics, which must
 //! fail the run.
 
-use tandem::protocol::time::Span;
-use tandem::protocol::types::ServerId;
-use tandem::sim::{ClientId, Node};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::ServerId;
+use tandem_sim::{ClientId, Node};
 
 use super::load::{Load, Manner};
 use super::network::{Sent, Weather};

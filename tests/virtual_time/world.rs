@@ -17,18 +17,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use tandem::client::{Client, ClientOptions};
-use tandem::clock::{self, VirtualTime};
 use tandem::config::ClusterConfig;
-use tandem::net::memory::NetworkGuard;
-use tandem::protocol::meta::durable::MetaRecord;
-use tandem::protocol::time::Span;
-use tandem::protocol::types::{ClusterId, Member, ServerId};
-use tandem::roles::meta::{Disk, Told};
-use tandem::roles::{meta, server};
-use tandem::sim::disk::MetaDisk;
-use tandem::sim::rng::Rng;
-use tandem::sim::{ClientId, Node};
 use tandem_local::{CLIENT, Cluster, Hosts, Plan};
+use tandem_net::memory::NetworkGuard;
+use tandem_os::clock::{self, VirtualTime};
+use tandem_protocol::records::MetaRecord;
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{ClusterId, Member, ServerId};
+use tandem_server::meta::{Disk, Told};
+use tandem_server::{data as server, meta};
+use tandem_sim::disk::MetaDisk;
+use tandem_sim::rng::Rng;
+use tandem_sim::{ClientId, Node};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{LocalSet, spawn_local};
 
@@ -131,7 +131,7 @@ pub fn run(settings: Settings, test: impl AsyncFnOnce(Rc<World>)) -> Ran {
 /// Plants the mutant that the environment names, to show that a check finds it.
 #[cfg(feature = "mutants")]
 fn plant_mutant() {
-    use tandem::protocol::mutants::{Mutant, plant};
+    use tandem_protocol::mutants::{Mutant, plant};
     let Ok(name) = std::env::var("TANDEM_VIRTUAL_MUTANT") else { return };
     let mutant = Mutant::ALL.iter().copied().find(|it| it.name() == name);
     plant(Some(mutant.unwrap_or_else(|| panic!("no mutant is called {name}"))));

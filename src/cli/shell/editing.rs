@@ -8,9 +8,9 @@ use rustyline::validate::{ValidationContext, ValidationResult, Validator};
 use rustyline::{Context, Helper};
 
 use super::words::{self, split};
-use crate::cli::arguments::Arguments;
-use crate::cli::help::NOT_IN_SHELL;
-use crate::roles::client::Connected;
+use crate::arguments::Arguments;
+use crate::help::NOT_IN_SHELL;
+use crate::run::Connected;
 
 /// Commands whose first argument is a key or a prefix.
 const KEYED: [&str; 9] = ["put", "set", "cas", "incr", "ttl", "watch", "scan", "count", "export"];

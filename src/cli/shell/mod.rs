@@ -14,14 +14,14 @@ use std::time::Duration;
 use rustyline::Editor;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
+use tandem_config::ClusterConfig;
+use tandem_os::clock;
+use tandem_server::{Exit, finish_logs, say};
 
 use self::editing::Editing;
 use super::meaning::Invocation;
 use super::{help, understand};
-use crate::clock;
-use crate::config::ClusterConfig;
-use crate::roles::client::Connected;
-use crate::roles::{Exit, finish_logs, say};
+use crate::run::Connected;
 
 /// Where lines are kept, below the folder for such files.
 const HISTORY: &str = "tandem/history";

@@ -6,27 +6,27 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
-use crate::text;
+use tandem_protocol::text;
 
 /// Words that end a command in other shells. As arguments of `delete`, the words after them would
 /// be keys.
 const OPERATORS: [&str; 8] = ["&&", "||", "|", "&", ">", ">>", "<", "#"];
 
 /// Everything that was entered at one prompt.
-pub(in crate::cli) struct Entered<'a> {
+pub(crate) struct Entered<'a> {
     /// One for each line. Blank lines and comments have no words.
     pub statements: Vec<Statement<'a>>,
     /// False if the input ends inside quotes or with a backslash.
     pub is_complete: bool,
 }
 
-pub(in crate::cli) struct Statement<'a> {
+pub(crate) struct Statement<'a> {
     /// As typed, including leading white space.
     pub text: &'a str,
     pub words: Vec<Word<'a>>,
 }
 
-pub(in crate::cli) struct Word<'a> {
+pub(crate) struct Word<'a> {
     /// The offsets of the word in the input.
     pub start: usize,
     pub end: usize,
@@ -35,7 +35,7 @@ pub(in crate::cli) struct Word<'a> {
     pub bytes: Result<Vec<u8>, String>,
 }
 
-pub(in crate::cli) fn split(input: &str) -> Entered<'_> {
+pub(crate) fn split(input: &str) -> Entered<'_> {
     let mut lexer = Lexer { input, at: 0, is_complete: true };
     let mut statements = vec![lexer.statement()];
     while lexer.take().is_some() {

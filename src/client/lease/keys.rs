@@ -6,15 +6,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use tandem_protocol::message::{Action, Answer, Only, Refusal, Ttl, Update, When};
+use tandem_protocol::session::NotDone;
+use tandem_protocol::types::{Key, LossEpoch, Op, Revision, Value};
+
 use super::record::{Claim, LeaseRecord};
-use crate::client::error::{Error, Result};
-use crate::client::handle::Session;
-use crate::client::pipeline::Pipeline;
-use crate::client::renewals::{Renewals, expiry, renewal, unanswered};
-use crate::client::update::measure;
-use crate::protocol::message::{Action, Answer, Only, Refusal, Ttl, Update, When};
-use crate::protocol::session::NotDone;
-use crate::protocol::types::{Key, LossEpoch, Op, Revision, Value};
+use crate::error::{Error, Result};
+use crate::handle::Session;
+use crate::pipeline::Pipeline;
+use crate::renewals::{Renewals, expiry, renewal, unanswered};
+use crate::update::measure;
 
 /// The most requests in flight for one lease.
 const IN_FLIGHT_MAX: usize = 1_024;

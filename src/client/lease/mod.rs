@@ -14,17 +14,18 @@ mod record;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use tandem_os::clock;
+use tandem_protocol::message::{Action, Expect, Only, Refusal, Ttl, Update, When};
+use tandem_protocol::session::{NotDone, Unknown, Waiting};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{Key, Revision, Value};
+
 use super::answers::{CasAnswer, Item};
 use super::error::{Error, Result, describe};
 use super::handle::{ReadFrom, Session, WriteTo};
 use super::renewals::{expiry, new_revision, renewal};
 use super::scan::ScanOptions;
 use super::update::ReadWithTtl;
-use crate::clock;
-use crate::protocol::message::{Action, Expect, Only, Refusal, Ttl, Update, When};
-use crate::protocol::session::{NotDone, Unknown, Waiting};
-use crate::protocol::time::{Span, Time};
-use crate::protocol::types::{Key, Revision, Value};
 use keys::KeyRenewals;
 use record::{Claim, LeaseId, LeaseRecord};
 
@@ -143,12 +144,14 @@ impl Lease {
     }
 
     /// When the lease expires at the latest, unless another handle renews it.
-    pub(crate) fn expires_by(&self) -> Time {
+    #[doc(hidden)]
+    pub fn expires_by(&self) -> Time {
         self.renewed_at + Span::from(self.record.ttl)
     }
 
     /// Sets the timeout of this handle's requests.
-    pub(crate) fn set_timeout(&mut self, timeout: Duration) {
+    #[doc(hidden)]
+    pub fn set_timeout(&mut self, timeout: Duration) {
         self.session = self.session.with_timeout(timeout);
     }
 

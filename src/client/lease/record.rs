@@ -14,8 +14,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::protocol::types::{Key, LossEpoch, Op, Revision};
-use crate::text;
+use tandem_protocol::text;
+use tandem_protocol::types::{Key, LossEpoch, Op, Revision};
 
 /// The bytes of a line beside its key: a newline, a revision and a space. Revisions are padded to
 /// this width, because a full server would refuse a renewal that makes the record longer.

@@ -20,11 +20,12 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow::{self, Break, Continue};
 
+use tandem_protocol::message::{Answer, Refusal, Rejection, ToldChange};
+use tandem_protocol::session::NotDone;
+use tandem_protocol::types::{Key, Op, Position, Record, Revision};
+
 use super::Piece;
-use crate::client::error::{Error, Result, describe};
-use crate::protocol::message::{Answer, Refusal, Rejection, ToldChange};
-use crate::protocol::session::NotDone;
-use crate::protocol::types::{Key, Op, Position, Record, Revision};
+use crate::error::{Error, Result, describe};
 
 /// How often a key set is read from the start because changes were dropped.
 const ATTEMPTS_MAX: u32 = 10;

@@ -6,13 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
+use tandem_protocol::message::{Answer, Refusal, Rejection, ToldChange};
+use tandem_protocol::types::{Key, Op, Position, Record, Revision, Value};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Piece;
 use super::progress::{Progress, Read};
-use crate::client::{Error, NotDone, Result};
-use crate::protocol::message::{Answer, Refusal, Rejection, ToldChange};
-use crate::protocol::types::{Key, Op, Position, Record, Revision, Value};
+use crate::{Error, NotDone, Result};
 
 const KEYS: u64 = 40;
 const PAGE_KEYS: usize = 5;

@@ -4,11 +4,11 @@
 
 use std::sync::mpsc;
 
+use tandem_net::Patience;
+use tandem_protocol::time::{Span, Time};
 use tokio::task::{JoinHandle, LocalSet, spawn_local, yield_now};
 
 use super::*;
-use crate::net::Patience;
-use crate::protocol::time::{Span, Time};
 
 /// Operations begun at once, and the most that may leave between two turns of other tasks.
 const BEGUN: usize = 2_000;

@@ -10,17 +10,17 @@ use std::time::Duration;
 use bytes::{BufMut, BytesMut};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::{ClientConnection, NamedGroup, ServerConnection};
+use tandem_protocol::identity::NODE_NAME;
+use tandem_protocol::message::{Hello, Purpose};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::ClusterId;
+use tandem_protocol::wire::{HelloRefusal, Kind, WireError};
 use tokio::task::JoinSet;
 
 use super::fixture::*;
-use crate::identity::NODE_NAME;
-use crate::net::admission::Door;
-use crate::net::verify::Witness;
-use crate::net::*;
-use crate::protocol::message::{Hello, Purpose};
-use crate::protocol::time::Span;
-use crate::protocol::types::ClusterId;
-use crate::wire::{HelloRefusal, Kind, WireError};
+use crate::admission::Door;
+use crate::verify::Witness;
+use crate::*;
 
 /// Dials a valid server 1 with `credentials`; returns the result of each side.
 async fn attempt(

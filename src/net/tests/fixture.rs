@@ -12,14 +12,14 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, SanType, date_time_ymd,
 };
+use tandem_protocol::identity::{Identity, NODE_NAME};
+use tandem_protocol::message::{Hello, HelloAck, PeerMessage, Purpose};
+use tandem_protocol::types::{ClusterId, Incarnation, KeySet, Member, RunId, ServerId, WorkerId};
+use tandem_protocol::wire::{self, Frame, FrameBuf, HelloRefusal, Local};
 use tempfile::TempDir;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use crate::identity::{Identity, NODE_NAME};
-use crate::net::*;
-use crate::protocol::message::{Hello, HelloAck, PeerMessage, Purpose};
-use crate::protocol::types::{ClusterId, Incarnation, KeySet, Member, RunId, ServerId, WorkerId};
-use crate::wire::{self, Frame, FrameBuf, HelloRefusal, Local};
+use crate::*;
 
 /// A faulty test would otherwise wait for ever.
 const TEST_MAX: Duration = Duration::from_secs(60);

@@ -4,7 +4,7 @@
 use std::net::{Ipv6Addr, SocketAddr};
 
 use super::fixture::*;
-use crate::net::*;
+use crate::*;
 
 #[test]
 fn an_address_of_the_other_ip_version_fails_with_the_remedy() {

@@ -6,13 +6,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
+use tandem_protocol::identity::NODE_NAME;
+use tandem_protocol::time::Span;
 
 use super::fixture::*;
-use crate::identity::NODE_NAME;
-use crate::net::admission::Door;
-use crate::net::verify::Witness;
-use crate::net::*;
-use crate::protocol::time::Span;
+use crate::admission::Door;
+use crate::verify::Witness;
+use crate::*;
 
 /// A door, and the endpoints on both sides of it.
 struct Lines {

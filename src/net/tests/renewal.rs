@@ -10,9 +10,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use super::fixture::*;
-use crate::net::files::PemFiles;
-use crate::net::renewal::{Followed, Seen};
-use crate::net::*;
+use crate::files::PemFiles;
+use crate::renewal::{Followed, Seen};
+use crate::*;
 
 /// The files of one party, which are followed.
 struct Party {
@@ -257,7 +257,7 @@ fn a_dialler_that_retires_a_ca_closes_its_connections_to_servers_of_that_ca() {
     });
 }
 
-const KEY_SET: crate::protocol::types::KeySet = crate::protocol::types::KeySet(3);
+const KEY_SET: tandem_protocol::types::KeySet = tandem_protocol::types::KeySet(3);
 
 #[test]
 fn clients_share_credentials_only_while_their_files_are_the_same() {

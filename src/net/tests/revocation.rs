@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use tandem_protocol::message::{Revocations, RevokedCertificate};
+use tandem_protocol::types::KeySet;
 
 use super::fixture::*;
-use crate::net::*;
-use crate::protocol::message::{Revocations, RevokedCertificate};
-use crate::protocol::types::KeySet;
+use crate::*;
 
 fn revoking(credentials: &Credentials) -> Revocations {
     let mut list = Revocations::default();

@@ -3,13 +3,13 @@
 
 use bytes::BytesMut;
 use quinn::{RecvStream, SendStream};
+use tandem_protocol::types::KeySet;
+use tandem_protocol::wire::{self, Decoder, FrameBuf, Kind, Limits};
 
 use super::fixture::*;
 use super::traffic::{chunk, pair, run_of};
-use crate::net::lanes::{FirstError, read_first};
-use crate::net::*;
-use crate::protocol::types::KeySet;
-use crate::wire::{self, Decoder, FrameBuf, Kind, Limits};
+use crate::lanes::{FirstError, read_first};
+use crate::*;
 
 /// More than the flow control window of a stream.
 const MEBIBYTES: usize = 6;

@@ -7,13 +7,13 @@ use std::net::SocketAddr;
 use std::sync::mpsc;
 
 use bytes::{BufMut, Bytes};
+use tandem_protocol::message::PeerMessage;
+use tandem_protocol::types::{Epoch, KeySet, Op, Record, Revision, RunId};
+use tandem_protocol::wire::{self, Frame, FrameBuf, Kind, WireError};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::fixture::*;
-use crate::net::*;
-use crate::protocol::message::PeerMessage;
-use crate::protocol::types::{Epoch, KeySet, Op, Record, Revision, RunId};
-use crate::wire::{self, Frame, FrameBuf, Kind, WireError};
+use crate::*;
 
 /// Both ends of a replication link, the dialling one first, with the endpoints that keep it alive.
 pub(super) struct Pair {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Action, Operation, Refusal, Request, UPDATE, Update, transaction_of};
-use crate::protocol::types::Key;
+use crate::types::Key;
 
 /// Stands for all clients that have no entry of their own.
 pub const OTHERS: &str = "*";
@@ -153,10 +153,10 @@ mod tests {
     //! of each kind on both sides of its border.
 
     use super::*;
-    use crate::protocol::message::{
+    use crate::message::{
         Expect, KeyUpdate, Lifetime, Only, TRANSACTION, transaction_operation, watch,
     };
-    use crate::protocol::types::{KeySet, Revision, Value};
+    use crate::types::{KeySet, Revision, Value};
 
     fn grant() -> Grant {
         let (read, write) =

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::meta::durable::Cause;
-use crate::protocol::types::ServerId;
+use crate::records::Cause;
+use crate::types::ServerId;
 
 /// Planned work, and the number of failures. `Status::recoveries` lists the recent failures.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::placement::Spread;
-use crate::protocol::types::{
+use crate::placement::Spread;
+use crate::types::{
     Configuration, Key, KeySet, Op, Origin, Position, Record, Revision, ServerId, Value, Written,
 };
 

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{Access, CredentialFacts, KeyRules, Load, StateReport, StoredSet};
-use crate::protocol::settings::VersionedSettings;
-use crate::protocol::space::{DataSize, Space};
-use crate::protocol::time::Span;
-use crate::protocol::types::{
+use crate::settings::VersionedSettings;
+use crate::space::{DataSize, Space};
+use crate::time::Span;
+use crate::types::{
     Age, ClusterId, Configuration, Epoch, Expiry, Incarnation, KeySet, LossEpoch, Member, Op,
     Place, Position, RecoveryId, ServerId,
 };
-use crate::protocol::view::{Update, View};
+use crate::view::{Update, View};
 
 /// What a replica is doing, as heartbeats report it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::time::Span;
-use crate::protocol::types::{KeySet, ServerId};
+use crate::time::Span;
+use crate::types::{KeySet, ServerId};
 
 /// So many bytes cost a server about as much as one more request.
 const REQUEST_BYTES: u64 = 1 << 10;

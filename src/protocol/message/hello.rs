@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::types::{ClusterId, KeySet, Member, Revision, WorkerId};
+use crate::types::{ClusterId, KeySet, Member, Revision, WorkerId};
 
 /// The purpose of a connection, named in its `Hello`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Only, Operation, Refusal, Request, Update};
-use crate::protocol::mutants::{Mutant, planted};
-use crate::protocol::types::{Epoch, Key, KeySet};
+use crate::mutants::{Mutant, planted};
+use crate::types::{Epoch, Key, KeySet};
 
 /// A server sets this bit in the id of an answer if a rule let it answer early. No client with
 /// `FEATURE_KEYS` sets it in a request.

@@ -4,18 +4,15 @@ use serde::{Deserialize, Serialize};
 
 use super::{ElasticReport, ElasticRequest, LostWrites, Move, OldCopy, Overview};
 use super::{SettingsReport, SettingsRequest};
-use crate::protocol::meta::durable::Gone;
-use crate::protocol::settings::SettingsError;
-use crate::protocol::space::Space;
-use crate::protocol::time::Span;
-use crate::protocol::types::{
-    Key, KeySet, LossEpoch, Member, Op, Position, Revision, ServerId, ViewVersion,
-};
-use crate::protocol::view::View;
+use crate::records::Gone;
+use crate::settings::SettingsError;
+use crate::space::Space;
+use crate::time::Span;
+use crate::types::{Key, KeySet, LossEpoch, Member, Op, Position, Revision, ServerId, ViewVersion};
+use crate::view::View;
 
 /// Client or administrator to the metaserver; `View` also to any server.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum ClusterRequest {
     /// The newest view.
     View,
@@ -88,10 +85,9 @@ pub enum ClusterRequest {
 
 /// The answer to a `ClusterRequest`.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum ClusterAnswer {
     View(View),
-    Status(Box<crate::protocol::meta::Status>),
+    Status(Box<crate::status::Status>),
     Revived {
         sets: Vec<KeySet>,
     },
@@ -153,7 +149,6 @@ pub struct Lifetimes {
 
 /// Why a `ClusterRequest` is refused.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum ClusterRefusal {
     /// The certificate is not an administrator's.
     NotAdministrator,

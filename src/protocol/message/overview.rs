@@ -29,17 +29,16 @@ use super::{
     CausesReport, CredentialsReport, ElasticReport, Ending, LostWrites, MetaserverStatus, OwnSpace,
     SetLoss, Shortage,
 };
-use crate::protocol::meta::Status;
-use crate::protocol::space::{DataSize, Space};
-use crate::protocol::time::Span;
-use crate::protocol::types::{KeySet, ServerId};
+use crate::space::{DataSize, Space};
+use crate::status::Status;
+use crate::time::Span;
+use crate::types::{KeySet, ServerId};
 
 /// Defines `Overview` and its codec from lines of `tag "name in UNKNOWN" field: Type`.
 macro_rules! sections {
     ($($(#[$doc:meta])* $tag:literal $name:literal $field:ident: $type:ty,)*) => {
         /// Everything that `status` shows.
         #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
-        #[non_exhaustive]
         pub struct Overview {
             $($(#[$doc])* pub $field: $type,)*
             /// The sections that are empty only because the reader could not get them.

@@ -4,9 +4,9 @@ use std::rc::Rc;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::protocol::space::Level;
-use crate::protocol::time::{Span, Time};
-use crate::protocol::types::{
+use crate::space::Level;
+use crate::time::{Span, Time};
+use crate::types::{
     Configuration, Entry, Epoch, Expiry, Incarnation, Key, KeySet, LogId, Member, Op, Position,
     Record, RequestNumber, RunId, SessionId, Written,
 };

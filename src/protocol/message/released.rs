@@ -4,10 +4,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterAnswer, ClusterRefusal, ClusterRequest, OwnSpace, StopReport};
-use crate::protocol::meta::Status;
-use crate::protocol::space::Space;
-use crate::protocol::types::{KeySet, Member, ServerId};
-use crate::protocol::view::View;
+use crate::space::Space;
+use crate::status::Status;
+use crate::types::{KeySet, Member, ServerId};
+use crate::view::View;
 
 /// Each variant means what it means in `ClusterRequest`.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]

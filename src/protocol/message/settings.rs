@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{CertificateId, RevokedCertificate};
-use crate::protocol::settings::{ClusterSettings, VersionedSettings};
-use crate::protocol::types::ServerId;
+use crate::settings::{ClusterSettings, VersionedSettings};
+use crate::types::ServerId;
 
 /// Each request is idempotent, and is answered with `ClusterAnswer::Settings` once its change is
 /// durable. It is refused as `Busy` while a new metaserver collects the servers' versions.

@@ -4,8 +4,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Activity, LogEnd};
-use crate::protocol::types::{ClusterId, Configuration, KeySet, Member, ViewVersion};
-use crate::protocol::view::{ServerEntry, SetEntry};
+use crate::types::{ClusterId, Configuration, KeySet, Member, ViewVersion};
+use crate::view::{ServerEntry, SetEntry};
 
 /// The word of one worker of a registered server. Who it is, its link says.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Expect, Operation, Rejection, Request};
-use crate::protocol::types::{Change, Expiry, Key, Revision, Value, Written};
+use crate::types::{Change, Expiry, Key, Revision, Value, Written};
 
 /// In a write's `expiry_ms`: its condition is an encoded `Update`.
 pub const UPDATE: u64 = 1;

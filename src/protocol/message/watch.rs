@@ -4,7 +4,7 @@
 //! answer is a page of changes. Servers of the version 0.1.0 refuse the mark as `Unsupported`.
 
 use super::Operation;
-use crate::protocol::types::{Key, KeySet, Position, Record, Revision, Value};
+use crate::types::{Key, KeySet, Position, Record, Revision, Value};
 
 /// In the `expiry_ms` of a scan: it is answered once a key with its prefix has changed after the
 /// position in `after`.

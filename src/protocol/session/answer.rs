@@ -2,14 +2,12 @@
 
 use super::call::{Attempt, Call, Phase};
 use super::{AttemptId, CallId, NotDone, Outcome, SessionHost, SessionMachine, Unknown};
-use crate::protocol::message::{
+use crate::message::{
     AckLevel, Answer, EARLY_BY_RULE, Operation, ReadLevel, Refusal, Request, TRANSACTION, UPDATE,
     WATCH, WITH_LIFETIME, WITHOUT_VALUE,
 };
-use crate::protocol::time::Time;
-use crate::protocol::types::{
-    Configuration, KeySet, LinkId, Member, RequestNumber, Revision, Written,
-};
+use crate::time::Time;
+use crate::types::{Configuration, KeySet, LinkId, Member, RequestNumber, Revision, Written};
 
 /// What a refusal means for its call.
 enum Verdict {

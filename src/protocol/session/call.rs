@@ -4,10 +4,10 @@
 //! attempts into lost ones, which stay open for ever.
 
 use super::{AttemptId, Waiting};
-use crate::protocol::message::{AckLevel, Operation, ReadLevel, Refusal, Request, WATCH};
-use crate::protocol::placement::Spread;
-use crate::protocol::time::{Span, Time};
-use crate::protocol::types::{KeySet, LinkId, Member, WorkerId};
+use crate::message::{AckLevel, Operation, ReadLevel, Refusal, Request, WATCH};
+use crate::placement::Spread;
+use crate::time::{Span, Time};
+use crate::types::{KeySet, LinkId, Member, WorkerId};
 
 /// Where a call stands.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]

@@ -157,8 +157,8 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::protocol::message::Operation;
-    use crate::protocol::time::Time;
+    use crate::message::Operation;
+    use crate::time::Time;
 
     fn call(number: u64) -> Call {
         let key = Bytes::from(number.to_string());

@@ -9,10 +9,10 @@ use super::call::Phase;
 use super::calls::Slot;
 use super::routes::{Dial, Target};
 use super::{AttemptId, CallId, SessionHost, SessionMachine, rest_end};
-use crate::protocol::message::Refusal;
-use crate::protocol::time::Time;
-use crate::protocol::types::{KeySet, LinkId, Member, Origin, RequestNumber, Revision, WorkerId};
-use crate::protocol::view::{SetState, View};
+use crate::message::Refusal;
+use crate::time::Time;
+use crate::types::{KeySet, LinkId, Member, Origin, RequestNumber, Revision, WorkerId};
+use crate::view::{SetState, View};
 
 /// The search for a newer view.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash)]

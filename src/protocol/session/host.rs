@@ -6,8 +6,8 @@
 use std::net::SocketAddr;
 
 use super::{AttemptId, CallId, Outcome};
-use crate::protocol::message::{Operation, Request};
-use crate::protocol::types::{LinkId, Member, WorkerId};
+use crate::message::{Operation, Request};
+use crate::types::{LinkId, Member, WorkerId};
 
 /// What a session wants done.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]

@@ -8,10 +8,10 @@ use std::hash::{Hash, Hasher};
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-use crate::protocol::placement::Spread;
-use crate::protocol::time::Time;
-use crate::protocol::types::{Configuration, KeySet, LinkId, Member, WorkerId};
-use crate::protocol::view::{SetEntry, SetState, Update, View};
+use crate::placement::Spread;
+use crate::time::Time;
+use crate::types::{Configuration, KeySet, LinkId, Member, WorkerId};
+use crate::view::{SetEntry, SetState, Update, View};
 
 /// A worker that the session dialled.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]

@@ -13,7 +13,7 @@ use std::collections::{BTreeSet, VecDeque};
 use super::CallId;
 use super::call::Call;
 use super::calls::Calls;
-use crate::protocol::time::Time;
+use crate::time::Time;
 
 /// Dropped timers that the queue may hold beyond as many as there are calls.
 const DROPPED_MAX: usize = 64;

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 
-use crate::protocol::types::RequestNumber;
+use crate::types::RequestNumber;
 
 /// Gaps that may be kept beyond as many as there are numbers.
 const GAPS_MAX: usize = 64;

@@ -5,8 +5,8 @@
 //! never decreases.
 
 use super::VersionedSettings;
-use crate::protocol::message::ToMeta;
-use crate::protocol::types::ClusterId;
+use crate::message::ToMeta;
+use crate::types::ClusterId;
 
 /// The newest settings that a server has received.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::ClusterSettings;
-use crate::protocol::message::OnPending;
-use crate::protocol::types::Key;
+use crate::message::OnPending;
+use crate::types::Key;
 
 /// The entries in which two settings differ.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ClusterSettings;
-use crate::protocol::message::{Access, Grant};
-use crate::protocol::meta::Elastic;
-use crate::protocol::types::Key;
+use crate::message::{Access, Grant};
+use crate::settings::Elastic;
+use crate::types::Key;
 
 impl ClusterSettings {
     /// These settings, with the edit that turned the file `before` into `after`.
@@ -118,7 +118,7 @@ mod tests {
     //! only what it touches. Method: all triples of a few settings, and directed cases.
 
     use super::*;
-    use crate::protocol::types::ServerId;
+    use crate::types::ServerId;
 
     fn settings(servers: &[u16], grants: Option<&[(&str, &[&'static str])]>) -> ClusterSettings {
         let grant = |write: &[&'static str]| Grant {

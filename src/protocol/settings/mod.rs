@@ -5,6 +5,7 @@
 //! (`cache`). A file is only a source of edits (`merge`).
 
 mod cache;
+mod elastic;
 mod entries;
 mod merge;
 
@@ -15,10 +16,10 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use cache::SettingsCache;
+pub use elastic::{Elastic, Scaling};
 pub use entries::Difference;
 
 use super::message::{Access, KeyRules, OnPending, Revocations};
-use super::meta::Elastic;
 use super::types::{ClusterId, Key, ServerId};
 
 /// The most `[[keys]]` entries. Servers compare the key of each write with all of them.

@@ -16,6 +16,7 @@
 //! that resumes from it delivers all other events, and none of these.
 
 mod position;
+mod position_text;
 #[cfg(test)]
 mod tests;
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::placement::Spread;
-use crate::protocol::types::{ClusterId, Key, KeySet, Op, Position};
+use crate::placement::Spread;
+use crate::types::{ClusterId, Key, KeySet, Op, Position};
 
 /// The keys that a watch follows.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]

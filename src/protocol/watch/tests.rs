@@ -3,8 +3,8 @@
 //! Method: a model of a cluster that answers queries from a list of all changes.
 
 use super::*;
-use crate::protocol::message::{Rejection, watched_from};
-use crate::protocol::types::{Key, Op, Revision, Value};
+use crate::message::{Rejection, watched_from};
+use crate::types::{Key, Op, Revision, Value};
 
 const CLUSTER: ClusterId = ClusterId([1; 16]);
 const SETS: u16 = 3;

@@ -1,13 +1,13 @@
 //! The arguments of `SETBIT`, `GETBIT`, `BITCOUNT` and `BITPOS`.
 
 use bytes::Bytes;
+use tandem_client::Action;
 
 use super::{Planned, is, number, one, syntax};
-use crate::client::Action;
-use crate::redis::number::integer;
-use crate::redis::plan::Plan;
-use crate::redis::reply::Reply;
-use crate::redis::step::{Deed, Range, Step, Tell};
+use crate::number::integer;
+use crate::plan::Plan;
+use crate::reply::Reply;
+use crate::step::{Deed, Range, Step, Tell};
 
 /// The place of a bit.
 fn place(word: &[u8]) -> Result<u64, Reply> {

@@ -1,13 +1,13 @@
 //! The arguments of commands that can set a TTL: `SET`, `SETEX`, `GETEX` and `EXPIRE`.
 
 use bytes::Bytes;
+use tandem_client::{Action, Lifetime, Only, Update, When};
+use tandem_os::clock;
 
 use super::{Planned, is, number, one, quoted, read_then, syntax};
-use crate::client::{Action, Lifetime, Only, Update, When};
-use crate::clock;
-use crate::redis::plan::{Plan, Together};
-use crate::redis::reply::Reply;
-use crate::redis::step::{Deed, Step, Tell};
+use crate::plan::{Plan, Together};
+use crate::reply::Reply;
+use crate::step::{Deed, Step, Tell};
 
 /// Milliseconds since 1970.
 fn wall_ms() -> i64 {

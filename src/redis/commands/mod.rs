@@ -7,6 +7,8 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use hashbrown::HashTable;
+use tandem_client::{Action, Lifetime, Only, Update, When};
+use tandem_os::clock;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::number::integer;
@@ -15,8 +17,6 @@ use super::reply::Reply;
 use super::script::{self, eval};
 use super::step::{Deed, Step, Tell, not_an_integer};
 use super::subscriptions::Topic;
-use crate::client::{Action, Lifetime, Only, Update, When};
-use crate::clock;
 use bits::{bitcount, bitpos, getbit, setbit};
 use expiry::{expire, getex, set, setex, until};
 
@@ -491,7 +491,7 @@ mod tests {
     use super::*;
 
     fn planned(line: &str) -> Planned {
-        let words = crate::redis::request::words(line.as_bytes()).expect("its quotes end");
+        let words = crate::request::words(line.as_bytes()).expect("its quotes end");
         find(&words[0]).ok_or_else(|| unknown(&words))?.plan(&words)
     }
 

@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 use mlua::Value;
+use tandem_os::clock;
 
 use super::budget::Stop;
 use super::convert::{self, error_table, tagged};
 use super::failure::raise;
 use super::native::{Call, Library, as_number, until_nul};
-use crate::clock;
-use crate::redis::commands::find;
-use crate::redis::reply::{Reply, Version, double_text};
+use crate::commands::find;
+use crate::reply::{Reply, Version, double_text};
 
 const CONSTANTS: &[(&str, i64)] = &[
     ("LOG_DEBUG", 0),

@@ -7,9 +7,10 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use crate::clock;
-use crate::protocol::message::TRANSACTION_KEYS_MAX;
-use crate::redis::reply::Reply;
+use tandem_os::clock;
+use tandem_protocol::message::TRANSACTION_KEYS_MAX;
+
+use crate::reply::Reply;
 
 /// Processor time for all attempts of one script. The rest of a second is left for the
 /// instructions between two checks and for freeing the script's memory.

@@ -14,8 +14,8 @@ use mlua::chunk::ChunkMode;
 use mlua::{Lua, LuaOptions, StdLib};
 
 use super::budget::BYTES_MAX;
-use crate::redis::reply::Reply;
-use crate::redis::request;
+use crate::reply::Reply;
+use crate::request;
 
 /// How Lua's messages refer to the script.
 pub const CHUNK_NAME: &str = "@user_script";

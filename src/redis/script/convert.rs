@@ -5,7 +5,7 @@ use mlua::{IntoLua, Lua, LuaString, Table, Value};
 
 use super::budget::{BYTES_MAX, Limit, REPLY_DEPTH_MAX};
 use super::native::{Call, Host, as_number, truncate, until_nul};
-use crate::redis::reply::{Reply, Version};
+use crate::reply::{Reply, Version};
 
 /// What one element of a reply costs besides its text, including spare capacity of its list.
 const ELEMENT_BYTES: usize = 64;

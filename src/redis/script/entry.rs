@@ -8,10 +8,10 @@ use bytes::Bytes;
 use super::Script;
 use super::cache::{Cache, Origin};
 use super::compile::{Program, Writes, compile};
-use crate::redis::commands::{is, wrong_count};
-use crate::redis::number::integer;
-use crate::redis::plan::Plan;
-use crate::redis::reply::Reply;
+use crate::commands::{is, wrong_count};
+use crate::number::integer;
+use crate::plan::Plan;
+use crate::reply::Reply;
 
 const SOURCE_BYTES_MAX: usize = 1 << 20;
 const DIGEST_BYTES: usize = 40;

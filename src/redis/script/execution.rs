@@ -5,14 +5,14 @@ use std::hash::{BuildHasher, RandomState};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use tandem_client::Transaction;
+use tandem_os::clock;
 
 use super::budget::{BYTES_MAX, Limit, Stop};
 use super::math::Random;
-use crate::client::Transaction;
-use crate::clock;
-use crate::redis::commands::{find, unknown};
-use crate::redis::plan::{Plan, draft};
-use crate::redis::reply::{Reply, Version};
+use crate::commands::{find, unknown};
+use crate::plan::{Plan, draft};
+use crate::reply::{Reply, Version};
 
 /// Commands that are refused by name, because planning them can have side effects.
 const SCRIPTING: &[&str] = &["eval", "eval_ro", "evalsha", "evalsha_ro", "function", "script"];

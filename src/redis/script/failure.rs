@@ -11,7 +11,7 @@ use super::budget::Limit;
 use super::compile::CHUNK_NAME;
 use super::convert::{error_table, error_text};
 use super::native::{Call, Host, Library};
-use crate::redis::reply::Reply;
+use crate::reply::Reply;
 
 pub const PRELUDE_NAME: &str = "=sandbox";
 

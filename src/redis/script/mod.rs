@@ -33,9 +33,9 @@ mod tables;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tandem_client::{Error, Transaction};
 
 use super::reply::Reply;
-use crate::client::{Error, Transaction};
 use compile::Program;
 
 pub use entry::{eval, manage};

@@ -7,14 +7,14 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tandem_client::{Error, Transaction};
+use tandem_os::clock;
 
 use super::Script;
 use super::budget::{BYTES_MAX, Limit, Stop, TIME_MAX, Tier, UNDECLARED_KEYS_MAX};
 use super::execution::{Execution, Inputs};
 use super::sandbox::Sandbox;
-use crate::client::{Error, Transaction};
-use crate::clock;
-use crate::redis::reply::Reply;
+use crate::reply::Reply;
 
 const RESTARTS_BEFORE_DRY_RUN: usize = 4;
 

@@ -19,7 +19,7 @@ use super::compile::CHUNK_NAME;
 use super::execution::Execution;
 use super::native::{Host, Library};
 use super::{Script, api, convert, failure, math, strings, tables};
-use crate::redis::reply::Reply;
+use crate::reply::Reply;
 
 /// The hook enforces the tier's heap limit. The allocator only refuses this much above it, so
 /// that the interpreter has room to unwind.

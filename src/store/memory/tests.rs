@@ -7,9 +7,10 @@
 
 use std::collections::BTreeSet;
 
+use tandem_protocol::types::Change;
+use tandem_protocol::types::{Epoch, Key, KeyChange, Written};
+
 use super::*;
-use crate::protocol::types::Change;
-use crate::protocol::types::{Epoch, Key, KeyChange, Written};
 
 const SET: KeySet = KeySet(1);
 

@@ -11,8 +11,8 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
-use tandem::clock;
-use tandem::protocol::time::{Span, Time};
+use tandem_os::clock;
+use tandem_protocol::time::{Span, Time};
 
 use super::{PASSWORD, ROOT, USER};
 use crate::cluster::wait;

@@ -9,12 +9,12 @@ use std::os::unix::net::UnixDatagram;
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::time::Duration;
 
-use tandem::etcd::{EtcdRows, News};
-use tandem::protocol::meta::durable::{DrainRow, MetaRecord};
-use tandem::protocol::types::ServerId;
-use tandem::store::journal::JournalError;
-use tandem::store::rows::MetaStore;
+use tandem_disk::journal::JournalError;
+use tandem_disk::rows::MetaStore;
 use tandem_local::{Plan, Role};
+use tandem_protocol::records::{DrainRow, MetaRecord};
+use tandem_protocol::types::ServerId;
+use tandem_server::etcd::{EtcdRows, News};
 
 use super::double::{Double, Failure};
 use super::{PASSWORD, USER};

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tandem::client::{Client, ClientOptions, block_on};
-use tandem::protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_local::{ADMIN, CLIENT, Plan, Role, ports};
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 
 use super::faults::Setup;
 use crate::cluster::loopback::WHOLE;

@@ -5,8 +5,8 @@
 use std::io::{Read, Write};
 
 use redis_protocol::resp2::types::OwnedFrame::{Integer, Null};
-use tandem::protocol::types::ServerId;
 use tandem_local::{Plan, Role, keys_led_by};
+use tandem_protocol::types::ServerId;
 
 use super::{PATIENCE, SideCar, assert_error, ok, small_cluster, text};
 use crate::cluster::loopback::{busiest, client, until_whole};

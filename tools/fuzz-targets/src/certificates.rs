@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use tandem::identity::{Identity, PartyRole};
-use tandem::net::{Credentials, PeerCertificate};
+use tandem_protocol::identity::{Identity, PartyRole};
+use tandem_net::{Credentials, PeerCertificate};
 use tandem_certs::{Validity, issue_leaf, make_ca};
 
 use crate::allocation::within;

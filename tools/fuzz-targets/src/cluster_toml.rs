@@ -1,6 +1,6 @@
 //! `cluster.toml`: any text gives a valid configuration, or one helpful error.
 
-use tandem::config::{ClusterConfig, ConfigError};
+use tandem_config::{ClusterConfig, ConfigError};
 
 /// Parses a whole file.
 pub fn parse(data: &[u8]) {

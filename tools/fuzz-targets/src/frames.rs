@@ -1,7 +1,7 @@
 //! Frames and their messages: no panic, no memory for claimed lengths, and a stable round trip.
 
 use bytes::{Bytes, BytesMut};
-use tandem::wire::*;
+use tandem_protocol::wire::*;
 
 use crate::allocation::within;
 

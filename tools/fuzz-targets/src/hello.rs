@@ -1,10 +1,10 @@
 //! `Hello`: the two checks of a new link, for every party and every accepting side.
 
 use bytes::Bytes;
-use tandem::identity::{Identity, META_ID, PartyRole};
-use tandem::protocol::message::Purpose;
-use tandem::protocol::types::{ClusterId, Incarnation, Member, ServerId};
-use tandem::wire::*;
+use tandem_protocol::identity::{Identity, META_ID, PartyRole};
+use tandem_protocol::message::Purpose;
+use tandem_protocol::types::{ClusterId, Incarnation, Member, ServerId};
+use tandem_protocol::wire::*;
 
 /// Input: a byte for the owner of the certificate, a byte for the accepting side, then the body of
 /// a `Hello`.

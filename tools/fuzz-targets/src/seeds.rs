@@ -8,7 +8,7 @@ use tandem_history::generate::{Settings, generate};
 use tandem_history::line;
 
 /// One line `name hex` for each variant of every message.
-const GOLDEN: &str = include_str!("../../../src/wire/tests/golden.txt");
+const GOLDEN: &str = include_str!("../../../src/protocol/wire/tests/golden.txt");
 
 const CLUSTER: &str = include_str!("../../../cluster.toml");
 

@@ -3,7 +3,7 @@
 //! Method: as in the parent module.
 
 use super::*;
-use crate::protocol::message::{AckLevel, EARLY_BY_RULE};
+use crate::message::{AckLevel, EARLY_BY_RULE};
 
 fn put() -> Operation {
     Operation::Put { key: Bytes::from_static(b"k"), value: Bytes::from_static(b"v") }

@@ -6,12 +6,12 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 
 use super::*;
-use crate::protocol::message::{Expect, Request};
-use crate::protocol::types::{
+use crate::message::{Expect, Request};
+use crate::types::{
     Configuration, Epoch, Incarnation, LossEpoch, Op, Origin, Position, ServerId, ViewVersion,
     Written,
 };
-use crate::protocol::view::{ServerEntry, SetEntry, SetState};
+use crate::view::{ServerEntry, SetEntry, SetState};
 
 mod early;
 mod near;

@@ -3,7 +3,7 @@
 //! Method: as in the parent module; the session's turn is that of the secondary, S2.
 
 use super::*;
-use crate::protocol::message::ReadLevel;
+use crate::message::ReadLevel;
 
 /// A session that has seen op 5, and has links 1 and 2 to both servers.
 fn connected() -> Bench {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Args;
 use serde_json::json;
-use tandem::config::KEY_SETS;
+use tandem_config::KEY_SETS;
 use tandem_local::throughput::Work;
 use tandem_local::{Output, Place, Plan};
 

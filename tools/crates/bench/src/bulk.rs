@@ -5,15 +5,15 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use clap::Args;
 use serde_json::json;
-use tandem::client::{Client, Session, block_on};
-use tandem::clock;
-use tandem::protocol::meta::{ServerStatus, Status};
-use tandem::protocol::placement;
-use tandem::protocol::time::{Span, Time};
-use tandem::protocol::types::KeySet;
+use tandem_client::{Client, Session, block_on};
 use tandem_local::figures::{median, thousandth};
 use tandem_local::stage::{WHOLE, member};
 use tandem_local::{Stage, on_this_thread, wait};
+use tandem_os::clock;
+use tandem_protocol::placement;
+use tandem_protocol::status::{ServerStatus, Status};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::KeySet;
 
 use crate::Setup;
 use crate::readers::{self, PER_SECOND, Readers, p99_us};
@@ -183,7 +183,7 @@ fn copy(
 }
 
 fn held_by(status: &Status, server: &ServerStatus) -> Vec<KeySet> {
-    let names = |it: &&tandem::protocol::meta::SetStatus| {
+    let names = |it: &&tandem_protocol::status::SetStatus| {
         it.configuration.as_ref().is_some_and(|it| it.contains(member(server)))
     };
     status.sets.iter().filter(names).map(|it| it.set).collect()

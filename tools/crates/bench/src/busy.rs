@@ -8,11 +8,11 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
-use tandem::clock;
-use tandem::config::KEY_SETS;
-use tandem::protocol::time::Span;
+use tandem_config::KEY_SETS;
 use tandem_local::throughput::{Choice, Found, Mix, Pace, Work};
 use tandem_local::{Plan, Process, Role};
+use tandem_os::clock;
+use tandem_protocol::time::Span;
 
 use crate::Setup;
 use crate::scene::{Peers, Scene, Shape, System};

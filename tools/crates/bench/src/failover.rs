@@ -5,10 +5,10 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Args;
 use serde_json::json;
-use tandem::protocol::time::Span;
 use tandem_local::figures::{Spread, ms};
 use tandem_local::stage::WHOLE;
 use tandem_local::{Kill, Load, Place, Stage, bar, kill};
+use tandem_protocol::time::Span;
 
 use crate::Setup;
 use crate::series::Series;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::Args;
 use serde_json::json;
-use tandem::config::KEY_SETS;
+use tandem_config::KEY_SETS;
 use tandem_local::throughput::KEY_BYTES;
 use tandem_local::{Plan, resident};
 

@@ -7,12 +7,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 use serde_json::json;
-use tandem::client::{Client, Operation, ScanOptions, Session, block_on};
-use tandem::clock;
-use tandem::protocol::types::KeySet;
+use tandem_client::{Client, Operation, ScanOptions, Session, block_on};
 use tandem_local::figures::{median, thousandth};
 use tandem_local::stage::epochs;
 use tandem_local::{ADMIN, Stage};
+use tandem_os::clock;
+use tandem_protocol::types::KeySet;
 
 use crate::Setup;
 use crate::readers::{self, PER_SECOND, Readers, p99_us};

@@ -8,11 +8,11 @@ use std::thread::{Scope, ScopedJoinHandle};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
-use tandem::client::{Client, Session, block_on};
-use tandem::clock;
-use tandem::protocol::time::{Span, Time};
+use tandem_client::{Client, Session, block_on};
 use tandem_local::stage::WHOLE;
 use tandem_local::wait;
+use tandem_os::clock;
+use tandem_protocol::time::{Span, Time};
 
 /// Number of keys that are read, and of their readers.
 const KEYS: usize = 1_000;

@@ -7,11 +7,11 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use clap::Args;
 use serde_json::json;
-use tandem::client::{Client, block_on};
-use tandem::clock;
-use tandem::protocol::time::Span;
+use tandem_client::{Client, block_on};
 use tandem_local::throughput::Work;
 use tandem_local::{CLIENT, Output, Plan};
+use tandem_os::clock;
+use tandem_protocol::time::Span;
 
 use crate::Setup;
 use crate::in_turn::{self, Rounds};

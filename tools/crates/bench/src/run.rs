@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::{Args, ValueEnum};
 use serde_json::json;
-use tandem::config::KEY_SETS;
+use tandem_config::KEY_SETS;
 use tandem_local::throughput::{Choice, Found, Kind, Mix, Pace, Work};
 use tandem_local::{Output, Plan, on_this_thread};
 

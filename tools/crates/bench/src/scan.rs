@@ -4,10 +4,10 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use anyhow::{Context, Result, ensure};
-use tandem::client::{ScanOptions, Session};
-use tandem::clock;
-use tandem::protocol::time::Span;
+use tandem_client::{ScanOptions, Session};
 use tandem_local::throughput::Pace;
+use tandem_os::clock;
+use tandem_protocol::time::Span;
 
 /// The results of all scans.
 #[derive(Clone, Copy, Debug)]

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use tandem::client::{ReadFrom, Session, WriteTo};
-use tandem::clock;
+use tandem_client::{ReadFrom, Session, WriteTo};
 use tandem_local::throughput::{self, Choice, Found, Pace, Source, Work};
 use tandem_local::{CLIENT, Plan, Role, Stage, on_this_thread, ports, wait};
+use tandem_os::clock;
 
 use crate::Setup;
 use crate::systems::disk;

@@ -1,7 +1,7 @@
 //! What all measurements that repeat an action on a cluster have in common.
 
 use clap::Args;
-use tandem::config::KEY_SETS;
+use tandem_config::KEY_SETS;
 use tandem_local::Plan;
 
 /// How often, and in what cluster.

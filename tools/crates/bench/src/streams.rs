@@ -14,21 +14,21 @@ use anyhow::{Result, ensure};
 use bytes::Bytes;
 use clap::Args;
 use serde_json::json;
-use tandem::clock;
-use tandem::config::{ClusterConfig, KEY_SETS};
-use tandem::identity::Identity;
-use tandem::net::{
-    Acceptor, CloseReason, Connection, Credentials, Endpoint, EndpointOptions, FrameHandler, Lane,
-};
-use tandem::protocol::message::{Hello, HelloAck, PeerMessage, Purpose};
-use tandem::protocol::time::Span;
-use tandem::protocol::types::{
-    ClusterId, Epoch, Incarnation, KeySet, Member, Op, Record, Revision, RunId, ServerId,
-};
-use tandem::sim::rng::Rng;
-use tandem::wire::{self, Frame, HelloRefusal, Local};
+use tandem_config::{ClusterConfig, KEY_SETS};
 use tandem_local::figures::hundredth;
 use tandem_local::{Cluster, Output, Plan, on_this_thread};
+use tandem_net::{
+    Acceptor, CloseReason, Connection, Credentials, Endpoint, EndpointOptions, FrameHandler, Lane,
+};
+use tandem_os::clock;
+use tandem_protocol::identity::Identity;
+use tandem_protocol::message::{Hello, HelloAck, PeerMessage, Purpose};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{
+    ClusterId, Epoch, Incarnation, KeySet, Member, Op, Record, Revision, RunId, ServerId,
+};
+use tandem_protocol::wire::{self, Frame, HelloRefusal, Local};
+use tandem_sim::rng::Rng;
 use tokio::net::UdpSocket;
 use tokio::task::spawn_local;
 

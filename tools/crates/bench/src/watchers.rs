@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, bail};
 use clap::Args;
 use serde_json::json;
-use tandem::client::{Client, WatchEvent, WatchFrom};
+use tandem_client::{Client, WatchEvent, WatchFrom};
 use tandem_local::throughput::Work;
 use tandem_local::{Output, Plan};
 use tokio::sync::{mpsc, oneshot};

@@ -12,7 +12,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, SanType, SerialNumber,
 };
-use tandem::identity::{Identity, NODE_NAME, PartyRole, check_name};
+use tandem_protocol::identity::{Identity, NODE_NAME, PartyRole, check_name};
 use time::OffsetDateTime;
 
 use crate::facts::{Facts, sections, words};
@@ -41,8 +41,9 @@ impl Validity {
             "a validity of {} is out of range; use \"1s\" to \"36500d\"",
             humantime::format_duration(length)
         );
-        let now = OffsetDateTime::from_unix_timestamp(tandem::clock::wall_clock().unix_timestamp())
-            .context("the system clock is out of range; set the correct time")?;
+        let now =
+            OffsetDateTime::from_unix_timestamp(tandem_os::clock::wall_clock().unix_timestamp())
+                .context("the system clock is out of range; set the correct time")?;
         Ok(Validity { not_before: now - BACKDATE, not_after: now + length })
     }
 }

@@ -16,8 +16,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::sign::CertifiedKey;
 use serde::Serialize;
-use tandem::config::{ClusterConfig, CredentialFiles};
-use tandem::identity::{Identity, NODE_NAME, PartyRole};
+use tandem_config::{ClusterConfig, CredentialFiles};
+use tandem_protocol::identity::{Identity, NODE_NAME, PartyRole};
 use time::OffsetDateTime;
 
 use crate::authority::Pem;

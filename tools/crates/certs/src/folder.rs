@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use tandem::config::CredentialFiles;
+use tandem_config::CredentialFiles;
 
 use crate::authority::Pem;
 

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use tandem::config::{ClusterConfig, CredentialFiles};
-use tandem::identity::Identity;
+use tandem_config::{ClusterConfig, CredentialFiles};
+use tandem_protocol::identity::Identity;
 
 use crate::authority::{Authority, Pem, Validity, issue_leaf, make_ca};
 use crate::facts::Facts;

@@ -11,9 +11,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use serde::Serialize;
-use tandem::config::ClusterConfig;
-use tandem::identity::{Identity, META_ID, PartyRole};
 use tandem_certs::{Facts, Issue, Level, add_ca, check, init, issue, retire_ca};
+use tandem_config::ClusterConfig;
+use tandem_protocol::identity::{Identity, META_ID, PartyRole};
 use time::macros::format_description;
 
 /// Create and check the TLS certificates of a Tandem cluster.
@@ -288,7 +288,7 @@ fn print_ids(out: &mut impl Write, file: &Path, before: &BTreeMap<PathBuf, Strin
 
 /// Prints the findings.
 fn report(config: &ClusterConfig, format: Format) -> Result<ExitCode> {
-    let findings = check(config, tandem::clock::wall_clock());
+    let findings = check(config, tandem_os::clock::wall_clock());
     let mut out = std::io::stdout().lock();
     match format {
         Format::Json => writeln!(out, "{}", serde_json::to_string_pretty(&findings)?)?,
@@ -339,7 +339,7 @@ struct Shown<'a> {
 }
 
 fn show(files: &[PathBuf], format: Format) -> Result<ExitCode> {
-    let now = tandem::clock::wall_clock();
+    let now = tandem_os::clock::wall_clock();
     let mut shown = Vec::new();
     for file in files {
         let text = std::fs::read_to_string(file)

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use tandem::config::ClusterConfig;
+use tandem_config::ClusterConfig;
 
 use crate::authority::{Validity, make_ca};
 use crate::check::is_signed_by;

@@ -10,11 +10,11 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
-use tandem::config::{ClusterConfig, loopback_example};
-use tandem::identity::Identity;
 use tandem_certs::{
     Authority, Facts, Folder, Issue, Level, Pem, Validity, check, init, issue_leaf, make_ca,
 };
+use tandem_config::{ClusterConfig, loopback_example};
+use tandem_protocol::identity::Identity;
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -149,7 +149,7 @@ fn force_renews_the_leaves_and_never_the_ca() {
     assert_eq!(place.read("ca.pem"), ca);
     assert_ne!(place.read("server-1.pem"), leaf);
     let facts = Facts::read(&place.read("server-1.pem")).expect("readable");
-    assert_eq!(facts.days_left(tandem::clock::wall_clock()), 89);
+    assert_eq!(facts.days_left(tandem_os::clock::wall_clock()), 89);
     place.done(&["check"]);
 }
 
@@ -321,7 +321,7 @@ fn the_authorities_of_a_company_are_accepted() {
         let certificate = format!("{}{}", leaf.certificate, issuing.certificate);
         place.put(&identity.file_stem(), &Pem { certificate, ..leaf });
     }
-    let findings = check(&config, tandem::clock::wall_clock());
+    let findings = check(&config, tandem_os::clock::wall_clock());
     assert!(findings.is_empty(), "{findings:?}");
 }
 
@@ -329,7 +329,7 @@ fn the_authorities_of_a_company_are_accepted() {
 fn check_reports_what_expires_by_the_given_clock() {
     let place = Place::filled("check_expiry");
     let config = place.config();
-    let now = tandem::clock::wall_clock();
+    let now = tandem_os::clock::wall_clock();
     assert!(check(&config, now).is_empty());
     assert!(check(&config, now + DAY * 334).is_empty());
     let soon = check(&config, now + DAY * 336);
@@ -350,7 +350,7 @@ fn check_reports_what_expires_by_the_given_clock() {
 #[test]
 fn an_expired_leaf_is_found_and_renewed() {
     let place = Place::filled("expired_leaf");
-    let now = tandem::clock::wall_clock();
+    let now = tandem_os::clock::wall_clock();
     let past = Validity { not_before: now - DAY * 2, not_after: now - DAY };
     let leaf = issue_leaf(&place.authority(), &identity("tandem://demo/admin/ops"), past);
     place.put("admin-ops", &leaf.expect("a leaf"));
@@ -468,7 +468,7 @@ fn a_key_that_add_ca_did_not_save_is_kept() {
 fn the_version_names_the_commit() {
     let output = Place::new("version").run(&["--version"]);
     let text = String::from_utf8_lossy(&output.stdout);
-    let commit = text.strip_prefix(&format!("tandem-certs {} (", tandem::VERSION));
+    let commit = text.strip_prefix(&format!("tandem-certs {} (", env!("CARGO_PKG_VERSION")));
     let commit = commit.and_then(|it| it.strip_suffix(")\n")).expect("a commit in parentheses");
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
     if let Some(given) = option_env!("TANDEM_COMMIT").filter(|it| !it.is_empty()) {

@@ -13,11 +13,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use tandem::client::{Client, ClientOptions, block_on};
-use tandem::config::ClusterConfig;
-use tandem::protocol::message::ClusterRequest;
-use tandem::protocol::types::ServerId;
+use tandem_client::{Client, ClientOptions, block_on};
+use tandem_config::ClusterConfig;
 use tandem_local::{ADMIN, CLIENT, Cluster, Hosts, Plan, Process, Role, wait};
+use tandem_protocol::message::ClusterRequest;
+use tandem_protocol::types::ServerId;
 
 use crate::nodes::Node;
 use crate::topology::Topology;

@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tandem::protocol::time::{Span, Time};
-use tandem::protocol::types::KeySet;
 use tandem_history::{Conclusion, Options, Tally, check, expiry};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::KeySet;
 
 use crate::load::{Ending, Sample};
 use crate::nodes::Node;
@@ -292,7 +292,7 @@ mod tests {
         };
         let server = |number| ServerSample {
             number,
-            state: tandem::protocol::meta::ServerState::Up,
+            state: tandem_protocol::status::ServerState::Up,
             primary_of: 1,
             secondary_of: 1,
         };

@@ -29,9 +29,9 @@ use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 use serde_json::json;
-use tandem::clock;
-use tandem::sim::rng::Rng;
 use tandem_local::{Output, Place, limited};
+use tandem_os::clock;
+use tandem_sim::rng::Rng;
 
 use crate::nemesis::Kind;
 use crate::verdict::Verdict;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
-use tandem::protocol::types::ServerId;
+use tandem_protocol::types::ServerId;
 
 /// The number of Redis sidecars, and of `tandem lock` contenders.
 pub const SIDECARS: u8 = 2;

@@ -6,14 +6,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::Result;
-use tandem::client::{Client, block_on};
-use tandem::clock;
-use tandem::protocol::message::{ClusterAnswer, ClusterRequest};
-use tandem::protocol::meta::durable::{Recovery, Step};
-use tandem::protocol::meta::{ServerState, SetStatus, Status};
-use tandem::protocol::time::{Span, Time};
-use tandem::protocol::types::{LossEpoch, RecoveryId};
-use tandem::protocol::view::SetState;
+use tandem_client::{Client, block_on};
+use tandem_os::clock;
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
+use tandem_protocol::records::{Recovery, Step};
+use tandem_protocol::status::{ServerState, SetStatus, Status};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{LossEpoch, RecoveryId};
+use tandem_protocol::view::SetState;
 
 use crate::nodes::Node;
 use crate::verdict::Verdict;
@@ -169,7 +169,7 @@ impl State {
     }
 }
 
-fn node(member: tandem::protocol::types::Member) -> Node {
+fn node(member: tandem_protocol::types::Member) -> Node {
     Node::server(member.server)
 }
 

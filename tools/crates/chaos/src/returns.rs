@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use tandem::protocol::time::{Span, Time};
-use tandem::protocol::types::KeySet;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::KeySet;
 
 use crate::load::{Ending, Sample};
 use crate::nemesis::Kind;

@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use tandem::client::Client;
-use tandem::clock;
-use tandem::protocol::placement;
-use tandem::protocol::time::{Span, Time};
-use tandem::protocol::types::KeySet;
+use tandem_client::Client;
 use tandem_history::History;
 use tandem_local::{Plan, wait};
+use tandem_os::clock;
+use tandem_protocol::placement;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::KeySet;
 
 use crate::apps::{self, Apps};
 use crate::audit::{self, Followers, Recording};

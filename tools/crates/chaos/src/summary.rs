@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use tandem::protocol::time::{Span, Time};
 use tandem_history::Tally;
+use tandem_protocol::time::{Span, Time};
 
 use crate::Arguments;
 use crate::apps;

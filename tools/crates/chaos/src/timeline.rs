@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tandem::protocol::time::{Span, Time};
+use tandem_protocol::time::{Span, Time};
 
 use crate::nemesis::Kind;
 use crate::nodes::{Edge, Node};

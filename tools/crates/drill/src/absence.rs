@@ -5,12 +5,12 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::Args;
 use indicatif::ProgressBar;
-use tandem::client::block_on;
-use tandem::clock;
-use tandem::protocol::time::Span;
+use tandem_client::block_on;
 use tandem_local::figures::ms;
 use tandem_local::stage::member;
 use tandem_local::{Place, Plan, Role, Stage, bar};
+use tandem_os::clock;
+use tandem_protocol::time::Span;
 
 use crate::report::Report;
 

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Args;
-use tandem::client::{Operation, block_on};
-use tandem::clock;
-use tandem::config::KEY_SETS;
-use tandem::protocol::time::Span;
+use tandem_client::{Operation, block_on};
+use tandem_config::KEY_SETS;
 use tandem_local::figures::{median, tenth};
 use tandem_local::{Place, Plan, Stage, bar, resident};
+use tandem_os::clock;
+use tandem_protocol::time::Span;
 
 use crate::report::Report;
 

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Args;
-use tandem::client::{CONNECTIONS_MAX, Client, ClientOptions, Session, block_on};
-use tandem::clock;
-use tandem::process::open_files;
-use tandem::protocol::time::{Span, Time};
+use tandem_client::{CONNECTIONS_MAX, Client, ClientOptions, Session, block_on};
 use tandem_local::figures::{median, ms, tenth};
 use tandem_local::{CLIENT, Place, Plan, Role, Stage, wait};
+use tandem_os::clock;
+use tandem_protocol::time::{Span, Time};
+use tandem_server::process::open_files;
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::task::{JoinSet, spawn_local};
 

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Args;
-use tandem::client::{Answer, Fate, Operation, Session, WriteTo, block_on};
-use tandem::protocol::message::{ClusterAnswer, ClusterRequest, ElasticRequest};
-use tandem::protocol::types::Position;
+use tandem_client::{Answer, Fate, Operation, Session, WriteTo, block_on};
 use tandem_local::stage::{WHOLE, member};
 use tandem_local::{Place, Plan, Stage, bar, wait};
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest, ElasticRequest};
+use tandem_protocol::types::Position;
 
 use crate::report::Report;
 

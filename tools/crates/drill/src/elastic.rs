@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use tandem::clock;
-use tandem::protocol::time::Span;
-use tandem::protocol::types::ServerId;
 use tandem_local::figures::{Spread, ms};
 use tandem_local::stage::WHOLE;
 use tandem_local::{ADMIN, Load, Place, Plan, Stage, bar};
+use tandem_os::clock;
+use tandem_protocol::time::Span;
+use tandem_protocol::types::ServerId;
 
 use crate::report::Report;
 use crate::scale::Scale;

@@ -12,15 +12,15 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::Args;
 use indicatif::ProgressBar;
-use tandem::config::ClusterConfig;
-use tandem::net::{
-    CloseReason, Connection, Credentials, Endpoint, EndpointOptions, FrameHandler, Lane,
-};
-use tandem::protocol::message::ClusterRequest;
-use tandem::wire::{self, Frame};
+use tandem_config::ClusterConfig;
 use tandem_local::figures::ms;
 use tandem_local::stage::epochs;
 use tandem_local::{CLIENT, Place, Plan, Stage, bar, on_this_thread};
+use tandem_net::{
+    CloseReason, Connection, Credentials, Endpoint, EndpointOptions, FrameHandler, Lane,
+};
+use tandem_protocol::message::ClusterRequest;
+use tandem_protocol::wire::{self, Frame};
 use tokio::task::spawn_local;
 
 use crate::report::Report;
@@ -149,7 +149,7 @@ fn roomy() -> EndpointOptions {
 
 struct Target {
     address: SocketAddr,
-    expected: tandem::identity::Identity,
+    expected: tandem_protocol::identity::Identity,
 }
 
 /// One client of the flood.

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
-use tandem::clock;
-use tandem::protocol::meta::Status;
-use tandem::protocol::types::{KeySet, ServerId};
 use tandem_local::figures::ms;
 use tandem_local::stage::WHOLE;
 use tandem_local::{Place, Plan, Stage, ports, status, wait};
+use tandem_os::clock;
+use tandem_protocol::status::Status;
+use tandem_protocol::types::{KeySet, ServerId};
 
 use crate::report::Report;
 use crate::scale::Scale;

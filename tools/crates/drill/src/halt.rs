@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
-use tandem::clock;
 use tandem_local::figures::{Spread, ms};
 use tandem_local::stage::WHOLE;
 use tandem_local::{Place, Plan, Role, Stage, bar};
+use tandem_os::clock;
 
 use crate::report::Report;
 use crate::scale::Scale;

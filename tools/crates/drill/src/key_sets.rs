@@ -5,11 +5,11 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::Args;
 use serde_json::json;
-use tandem::clock;
-use tandem::protocol::time::Span;
 use tandem_local::figures::{hundredth, median, ms};
 use tandem_local::stage::{WHOLE, member};
 use tandem_local::{Place, Plan, Role, Stage};
+use tandem_os::clock;
+use tandem_protocol::time::Span;
 
 use crate::report::Report;
 

@@ -9,13 +9,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use clap::Args;
-use tandem::client::{Client, Session, block_on};
-use tandem::clock;
-use tandem::protocol::time::{Span, Time};
-use tandem::store::durable::runs_on_disk;
+use tandem_client::{Client, Session, block_on};
+use tandem_disk::durable::runs_on_disk;
 use tandem_local::figures::ms;
 use tandem_local::stage::epochs;
 use tandem_local::{Place, Plan, Stage, on_this_thread};
+use tandem_os::clock;
+use tandem_protocol::time::{Span, Time};
 
 use crate::report::Report;
 

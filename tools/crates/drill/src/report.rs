@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use anyhow::Result;
 use serde_json::{Map, Value, json};
-use tandem::client::Client;
+use tandem_client::Client;
 use tandem_local::Load;
 
 /// The result of a completed drill.

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Args;
-use tandem::clock;
-use tandem::protocol::meta::Status;
-use tandem::protocol::types::ServerId;
 use tandem_local::figures::{Spread, ms};
 use tandem_local::stage::WHOLE;
 use tandem_local::{Place, Plan, Stage, bar, status, wait};
+use tandem_os::clock;
+use tandem_protocol::status::Status;
+use tandem_protocol::types::ServerId;
 
 use crate::report::Report;
 use crate::scale::Scale;

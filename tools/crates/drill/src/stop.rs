@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Args;
-use tandem::protocol::placement;
 use tandem_local::figures::{Spread, ms};
 use tandem_local::stage::WHOLE;
 use tandem_local::{Place, Plan, Restart, Role, Stage, bar, restart};
+use tandem_protocol::placement;
 
 use crate::report::Report;
 use crate::scale::Scale;

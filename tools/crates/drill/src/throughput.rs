@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use bytes::Bytes;
 use clap::Args;
-use tandem::client::Client;
+use tandem_client::Client;
 use tandem_local::throughput::{self, Choice, Found, Pace, Source, Work};
 use tandem_local::{Place, Plan, Stage, on_this_thread};
 

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use tandem::client::{Operation, block_on};
-use tandem::protocol::time::Span;
-use tandem::protocol::types::ServerId;
+use tandem_client::{Operation, block_on};
 use tandem_local::figures::{Spread, ms};
 use tandem_local::stage::WHOLE;
 use tandem_local::{Load, Place, Plan, Restart, Role, Stage, bar, restart};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::ServerId;
 
 use crate::report::Report;
 use crate::scale::Scale;

@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
-use tandem::client::{Client, ClientOptions, Operation, WatchEvent, WatchFrom, block_on};
-use tandem::clock;
-use tandem::protocol::meta::ServerStatus;
-use tandem::protocol::time::{Span, Time};
-use tandem::protocol::types::ServerId;
+use tandem_client::{Client, ClientOptions, Operation, WatchEvent, WatchFrom, block_on};
 use tandem_local::stage::WHOLE;
 use tandem_local::{CLIENT, Place, Plan, Stage, bar, on_this_thread};
+use tandem_os::clock;
+use tandem_protocol::status::ServerStatus;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::ServerId;
 use tokio::time::{sleep, timeout};
 
 use crate::elastic::take;

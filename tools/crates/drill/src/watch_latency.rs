@@ -13,12 +13,12 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use tandem::client::{Client, WatchEvent, WatchFrom, block_on};
-use tandem::clock;
-use tandem::protocol::time::{Span, Time};
+use tandem_client::{Client, WatchEvent, WatchFrom, block_on};
 use tandem_local::figures::{Spread, ms};
 use tandem_local::stage::WHOLE;
 use tandem_local::{Place, Plan, Stage, bar, keys_led_by};
+use tandem_os::clock;
+use tandem_protocol::time::{Span, Time};
 
 use crate::report::Report;
 
@@ -29,7 +29,7 @@ const LATENCY_MAX: Span = Span::from_millis(100);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Events of the watch, each with its time of arrival.
-type Events = Receiver<(tandem::client::Result<WatchEvent>, Time)>;
+type Events = Receiver<(tandem_client::Result<WatchEvent>, Time)>;
 
 /// Runs the drill.
 ///

@@ -7,9 +7,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-use tandem::protocol::placement;
-use tandem::protocol::types::{Epoch, KeySet, LossEpoch, Op, Position};
-use tandem::sim::rng::Rng;
+use tandem_protocol::placement;
+use tandem_protocol::types::{Epoch, KeySet, LossEpoch, Op, Position};
+use tandem_sim::rng::Rng;
 
 use crate::history::History;
 use crate::model::State;

@@ -8,7 +8,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tandem::protocol::types::{Epoch, LossEpoch, Op, Position, Revision};
+use tandem_protocol::types::{Epoch, LossEpoch, Op, Position, Revision};
 
 use crate::operation::{Answer, Ending, Expect, Operation, Outcome, Reply, Text, What};
 

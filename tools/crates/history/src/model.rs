@@ -1,6 +1,6 @@
 //! One key as a sequential object: the effect of each operation, and its allowed answers.
 
-use tandem::protocol::types::Revision;
+use tandem_protocol::types::Revision;
 
 use crate::operation::{Answer, Expect, Reply, Text, What};
 

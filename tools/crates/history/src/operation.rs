@@ -4,8 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tandem::protocol::message;
-use tandem::protocol::types::{Position, Revision, Written};
+use tandem_protocol::message;
+use tandem_protocol::types::{Position, Revision, Written};
 
 /// A key or a value; shared, because a history contains each of them many times.
 pub type Text = Arc<str>;

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use tandem::protocol::time::Time;
+use tandem_protocol::time::Time;
 
 use crate::history::{History, ReadError};
 use crate::line;
@@ -54,7 +54,7 @@ pub struct Begun {
 
 impl Recorder {
     /// Starts a history that `close` will write to `path`; until then it is in a journal beside
-    /// that file. All stamps must come from one `clock`: in tools, `tandem::clock::now`.
+    /// that file. All stamps must come from one `clock`: in tools, `tandem_os::clock::now`.
     ///
     /// # Errors
     /// The journal cannot be made.

@@ -21,8 +21,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tandem::protocol::placement;
-use tandem::protocol::types::{KeySet, LossEpoch, Op, Position, Revision};
+use tandem_protocol::placement;
+use tandem_protocol::types::{KeySet, LossEpoch, Op, Position, Revision};
 
 use crate::model::State;
 use crate::operation::{Answer, Named, Operation, Reply, Text, What};

@@ -5,12 +5,12 @@
 //! operations, right and wrong ones. Longer histories follow, correct ones and ones with a single
 //! wrong answer.
 
-use tandem::sim::rng::Rng;
 use tandem_history::generate::{Settings, generate};
 use tandem_history::{
     Answer, Checker, Conclusion, Ending, Expect, History, Judged, Operation, Options, Reply, Text,
     What, check,
 };
+use tandem_sim::rng::Rng;
 
 use super::brute;
 

@@ -1,7 +1,7 @@
 //! A short notation for hand-made operations: `put("a").at(0, 10).op(1)`.
 
-use tandem::protocol::types::{Epoch, LossEpoch, Op, Position, Revision};
 use tandem_history::{Answer, Ending, Expect, History, Operation, Reply, Text, What};
+use tandem_protocol::types::{Epoch, LossEpoch, Op, Position, Revision};
 
 /// An operation that is being built; by default on key "k", with an unknown outcome.
 #[derive(Clone)]

@@ -8,12 +8,12 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use tandem::clock;
-use tandem::config::ClusterConfig;
-use tandem::identity::{Identity, PartyRole};
-use tandem::protocol::time::Span;
-use tandem::protocol::types::ServerId;
 use tandem_certs::Issue;
+use tandem_config::ClusterConfig;
+use tandem_os::clock;
+use tandem_protocol::identity::{Identity, PartyRole};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::ServerId;
 
 use crate::plan::Plan;
 use crate::process::{Process, Role};
@@ -29,7 +29,7 @@ const SHOWN_MAX: Span = Span::from_millis(1_000);
 const STOP_ROUNDS_MAX: usize = 5;
 
 /// The default log filter, plus the debug lines that summary lines aggregate.
-const LOG_EACH_KEY_SET: &str = "info,fjall=warn,lsm_tree=warn,tandem::roles::summary=debug";
+const LOG_EACH_KEY_SET: &str = "info,fjall=warn,lsm_tree=warn,tandem_server::summary=debug";
 
 /// Environment variables of a test build: the step at which the metaserver dies, and the file that
 /// must exist for that.

@@ -1,6 +1,6 @@
 //! Figures as results tell them: medians, worst cases, and rounding.
 
-use tandem::protocol::time::Span;
+use tandem_protocol::time::Span;
 
 /// The median and the longest of some spans; both zero if there are none.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]

@@ -1,9 +1,9 @@
 //! Keys of chosen key sets.
 
 use anyhow::{Context, Result};
-use tandem::protocol::meta::{ServerStatus, Status};
-use tandem::protocol::placement;
-use tandem::protocol::types::KeySet;
+use tandem_protocol::placement;
+use tandem_protocol::status::{ServerStatus, Status};
+use tandem_protocol::types::KeySet;
 
 use crate::stage::member;
 

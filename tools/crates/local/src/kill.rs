@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use tandem::client::{Client, block_on};
-use tandem::clock;
-use tandem::protocol::meta::ServerStatus;
-use tandem::protocol::meta::durable::Recovery;
-use tandem::protocol::time::{Span, Time};
+use tandem_client::{Client, block_on};
+use tandem_os::clock;
+use tandem_protocol::records::Recovery;
+use tandem_protocol::status::ServerStatus;
+use tandem_protocol::time::{Span, Time};
 
 use crate::stage::member;
 use crate::{Load, Stage, keys_led_by};

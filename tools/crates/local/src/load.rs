@@ -9,9 +9,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
-use tandem::client::{Client, Error, Session, block_on};
-use tandem::clock;
-use tandem::protocol::time::{Span, Time};
+use tandem_client::{Client, Error, Session, block_on};
+use tandem_os::clock;
+use tandem_protocol::time::{Span, Time};
 
 use crate::ledger::{Ledger, Violation};
 

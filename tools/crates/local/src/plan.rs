@@ -156,7 +156,7 @@ mod tests {
     //! Goal: the product accepts the `cluster.toml` of a plan, with the intended settings.
     //! Method: parse the text with the product's own reader.
 
-    use tandem::config::ClusterConfig;
+    use tandem_config::ClusterConfig;
 
     use super::*;
 

@@ -63,9 +63,8 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::time::Duration;
 
-    use crate::wait::until;
-
     use super::*;
+    use crate::wait::until;
 
     const ROUNDS: usize = 40;
 

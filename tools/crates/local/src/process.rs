@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
-use tandem::protocol::types::ServerId;
+use tandem_protocol::types::ServerId;
 
 /// The role of a process in its cluster.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]

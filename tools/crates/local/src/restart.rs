@@ -1,8 +1,8 @@
 //! Restarts one process in order under load, and measures what clients notice.
 
 use anyhow::{Context, Result};
-use tandem::clock;
-use tandem::protocol::time::Span;
+use tandem_os::clock;
+use tandem_protocol::time::Span;
 
 use crate::stage::WHOLE;
 use crate::{Load, Role, Slowest, Stage};

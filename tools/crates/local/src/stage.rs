@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tandem::client::{Client, ClientOptions, block_on};
-use tandem::clock;
-use tandem::protocol::meta::durable::{Recovery, Step};
-use tandem::protocol::meta::{ServerStatus, Status};
-use tandem::protocol::time::{Span, Time};
-use tandem::protocol::types::{Epoch, KeySet, Member};
+use tandem_client::{Client, ClientOptions, block_on};
+use tandem_os::clock;
+use tandem_protocol::records::{Recovery, Step};
+use tandem_protocol::status::{ServerStatus, Status};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{Epoch, KeySet, Member};
 
 use crate::{CLIENT, Cluster, Load, Plan, Process, Role, scratch, status, wait};
 

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use tandem::client::Client;
-use tandem::protocol::message::{ClusterAnswer, ClusterRequest};
-use tandem::protocol::meta::Status;
-use tandem::protocol::view::SetState;
+use tandem_client::Client;
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
+use tandem_protocol::status::Status;
+use tandem_protocol::view::SetState;
 
 /// Timeout of one question to the metaserver.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -38,8 +38,8 @@ mod tests {
     //! Goal: a cluster counts as whole only if each of its key sets is.
     //! Method: statuses made by hand, each with one defect.
 
-    use tandem::protocol::meta::SetStatus;
-    use tandem::protocol::types::KeySet;
+    use tandem_protocol::status::SetStatus;
+    use tandem_protocol::types::KeySet;
 
     use super::*;
 

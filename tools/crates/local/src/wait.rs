@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use tandem::clock;
-use tandem::protocol::time::Span;
+use tandem_os::clock;
+use tandem_protocol::time::Span;
 
 /// Between two checks of a condition.
 const PAUSE: Duration = Duration::from_millis(5);

@@ -177,7 +177,7 @@ mod tests {
     //! property.
     //! Method: the smallest worlds, with and without a planted bug.
 
-    use tandem::protocol::mutants::{Mutant, plant};
+    use tandem_protocol::mutants::{Mutant, plant};
 
     use super::*;
 

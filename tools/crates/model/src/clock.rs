@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use tandem::clock;
-use tandem::protocol::time::Time;
+use tandem_os::clock;
+use tandem_protocol::time::Time;
 
 /// When something began.
 #[derive(Clone, Copy, Debug)]

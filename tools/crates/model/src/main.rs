@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 use serde_json::{Value, json};
-use tandem::protocol::mutants::{Mutant, plant};
+use tandem_protocol::mutants::{Mutant, plant};
 
 use crate::checker::{Bounds, End, Outcome, explore};
 use crate::mutants::Reach;

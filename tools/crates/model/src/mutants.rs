@@ -3,7 +3,7 @@
 //! Bugs of the metaserver are also planted in `world::authority`, which has the rules of the
 //! nondeterministic metaserver.
 
-use tandem::protocol::mutants::Mutant;
+use tandem_protocol::mutants::Mutant;
 
 /// Whether the explorer can find a mutant.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

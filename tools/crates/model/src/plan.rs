@@ -3,10 +3,10 @@
 //! Some events are unlimited: time passes, messages are delayed, datagrams are lost or reordered.
 //! All others have a budget, so that a world is finite.
 
-use tandem::protocol::mutants::Mutant;
-use tandem::protocol::time::Span;
-use tandem::protocol::timing::Timing;
-use tandem::protocol::types::Member;
+use tandem_protocol::mutants::Mutant;
+use tandem_protocol::time::Span;
+use tandem_protocol::timing::Timing;
+use tandem_protocol::types::Member;
 
 /// One tick of the world on an exact clock, in nanoseconds.
 pub const TICK: u64 = 1_000_000;

@@ -1,7 +1,7 @@
 //! The results of a search, as text and as JSON.
 
 use serde_json::{Value, json};
-use tandem::protocol::mutants::Mutant;
+use tandem_protocol::mutants::Mutant;
 
 use crate::checker::{Counterexample, End, Outcome};
 use crate::plan::Plan;

@@ -1,6 +1,6 @@
 //! The worlds that are explored.
 
-use tandem::protocol::timing::DRIFT_PPM;
+use tandem_protocol::timing::DRIFT_PPM;
 
 use crate::plan::{Budget, Plan, What, Write};
 

@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use tandem::clock;
-use tandem::protocol::message::ClusterRequest;
-use tandem::protocol::meta::stage::{Cluster, settings};
-use tandem::protocol::time::Span;
-use tandem::protocol::types::ServerId;
+use tandem_metaserver::stage::{Cluster, settings};
+use tandem_os::clock;
+use tandem_protocol::message::ClusterRequest;
+use tandem_protocol::time::Span;
+use tandem_protocol::types::ServerId;
 
 /// Numbers of servers.
 const SERVERS: [u16; 5] = [3, 10, 30, 100, 300];

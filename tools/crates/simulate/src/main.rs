@@ -15,10 +15,10 @@ use std::thread;
 
 use anyhow::{Context, Result, anyhow};
 use clap::Parser;
-use tandem::clock;
-use tandem::protocol::time::Span;
-use tandem::sim::features::{Feature, Features};
-use tandem::sim::{Options, Report, simulate};
+use tandem_os::clock;
+use tandem_protocol::time::Span;
+use tandem_sim::features::{Feature, Features};
+use tandem_sim::{Options, Report, simulate};
 use tandem_simulate::Output;
 use tandem_simulate::shrink::shrink;
 use tandem_simulate::trace_file::{self, Recipe};

@@ -4,8 +4,8 @@
 //! end a fault stay, because they do no harm. A run with scripted faults may differ from the run
 //! that drew them if two events happen at the same instant; then nothing is dropped.
 
-use tandem::sim::faults::Fault;
-use tandem::sim::{Options, Report, simulate_with};
+use tandem_sim::faults::Fault;
+use tandem_sim::{Options, Report, simulate_with};
 
 /// A reduced run: the indices of its faults, and its report.
 pub struct Smaller {

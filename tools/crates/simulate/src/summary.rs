@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde_json::{Map, Value, json};
-use tandem::clock;
-use tandem::protocol::time::Time;
-use tandem::sim::Report;
-use tandem::sim::counts::{Count, Counts};
-use tandem::sim::coverage::{self, Coverage, MOMENTS};
-use tandem::sim::features::Feature;
+use tandem_os::clock;
+use tandem_protocol::time::Time;
+use tandem_sim::Report;
+use tandem_sim::counts::{Count, Counts};
+use tandem_sim::coverage::{self, Coverage, MOMENTS};
+use tandem_sim::features::Feature;
 
 /// The results of all runs.
 pub struct Summary {

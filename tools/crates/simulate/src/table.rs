@@ -1,10 +1,10 @@
 //! The state of every node of a world at one moment, as tables.
 
 use serde_json::{Value, json};
-use tandem::protocol::meta::durable::{Recovery, SetRow};
-use tandem::protocol::types::{Configuration, Member, ServerId};
-use tandem::sim::network::{Phase, Side};
-use tandem::sim::{Node, World};
+use tandem_protocol::records::{Recovery, SetRow};
+use tandem_protocol::types::{Configuration, Member, ServerId};
+use tandem_sim::network::{Phase, Side};
+use tandem_sim::{Node, World};
 
 /// One row: the node or key set, and its columns.
 pub struct Row {
@@ -57,7 +57,7 @@ impl Table {
 pub fn tables(world: &World) -> Vec<Table> {
     let servers = world.servers.keys().flat_map(|&server| replicas(world, server)).collect();
     let sets = world.meta.disk.sets().map(|row| set_row(world, row)).collect();
-    let open = |it: &&Recovery| it.step != tandem::protocol::meta::durable::Step::Done;
+    let open = |it: &&Recovery| it.step != tandem_protocol::records::Step::Done;
     let recoveries = world.meta.disk.recoveries().filter(open).map(recovery_row).collect();
     let cuts = world
         .network
@@ -182,7 +182,7 @@ fn configuration(it: &Configuration) -> String {
 }
 
 fn recovery_row(it: &Recovery) -> Row {
-    let sets = |sets: &[tandem::protocol::types::KeySet]| {
+    let sets = |sets: &[tandem_protocol::types::KeySet]| {
         sets.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
     };
     Row {
@@ -201,10 +201,11 @@ mod tests {
     //! Goal: the tables contain every server and every key set of a world.
     //! Method: a quiet world shortly after its creation.
 
+    use tandem_protocol::time::Span;
+    use tandem_sim::Settings;
+    use tandem_sim::trace::Trace;
+
     use super::*;
-    use tandem::protocol::time::Span;
-    use tandem::sim::Settings;
-    use tandem::sim::trace::Trace;
 
     #[test]
     fn everyone_is_in_the_tables() {

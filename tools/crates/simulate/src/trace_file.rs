@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
-use tandem::protocol::time::{Span, Time};
-use tandem::sim::faults::Fault;
-use tandem::sim::features::Features;
-use tandem::sim::{Options, Report, simulate, simulate_with};
+use tandem_protocol::time::{Span, Time};
+use tandem_sim::faults::Fault;
+use tandem_sim::features::Features;
+use tandem_sim::{Options, Report, simulate, simulate_with};
 
 /// The most lines of text in a file.
 const LINES_MAX: usize = 20_000;

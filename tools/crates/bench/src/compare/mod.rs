@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
-use tandem::config::KEY_SETS;
+use tandem_config::KEY_SETS;
 use tandem_local::figures::median;
 use tandem_local::throughput::{Choice, Found, Pace, Work};
 use tandem_local::{Output, Plan};

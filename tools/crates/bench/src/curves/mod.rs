@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
-use tandem::config::KEY_SETS;
+use tandem_config::KEY_SETS;
 use tandem_local::throughput::{Choice, Pace, Work};
 use tandem_local::{Output, Plan, resident};
 

@@ -18,9 +18,9 @@ use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
-use tandem::clock;
-use tandem::protocol::time::{Span, Time};
-use tandem::sim::rng::Rng;
+use tandem_os::clock;
+use tandem_protocol::time::{Span, Time};
+use tandem_sim::rng::Rng;
 
 use crate::cluster::Stage;
 use crate::nodes::{Edge, Node};

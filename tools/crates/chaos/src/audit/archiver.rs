@@ -15,10 +15,10 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Context, Result, anyhow, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use tandem::clock;
-use tandem::protocol::time::{Span, Time};
-use tandem::sim::rng::Rng;
 use tandem_local::wait;
+use tandem_os::clock;
+use tandem_protocol::time::{Span, Time};
+use tandem_sim::rng::Rng;
 
 use crate::cluster::Stage;
 use crate::nodes::Node;

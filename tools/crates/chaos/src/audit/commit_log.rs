@@ -12,9 +12,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tandem::protocol::time::Time;
-use tandem::protocol::types::{KeySet, Revision};
 use tandem_history::Text;
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{KeySet, Revision};
 
 use super::limits::HistoryLosses;
 use super::watcher::{Event, Observation};

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use tandem::protocol::time::{Span, Time};
-use tandem::sim::rng::Rng;
+use tandem_protocol::time::{Span, Time};
+use tandem_sim::rng::Rng;
 
 use super::limits::HistoryLosses;
 

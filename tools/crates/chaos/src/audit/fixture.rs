@@ -1,9 +1,9 @@
 //! Writes and events of one key set for the tests of the audit. The write of op `n` is invoked at
 //! `100 n` ms and acknowledged 10 ms later.
 
-use tandem::protocol::time::{Span, Time};
-use tandem::protocol::types::{KeySet, LossEpoch, Op, Revision};
 use tandem_history::Text;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{KeySet, LossEpoch, Op, Revision};
 
 use super::watcher::{Event, Observation};
 use super::{Acknowledgement, Change, Effect, Write};

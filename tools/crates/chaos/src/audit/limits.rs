@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use tandem::protocol::time::{Span, Time};
+use tandem_protocol::time::{Span, Time};
 
 use super::{Write, overlap};
 use crate::nemesis::Kind;

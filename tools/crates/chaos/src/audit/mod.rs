@@ -26,10 +26,10 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
-use tandem::clock;
-use tandem::protocol::time::Time;
-use tandem::sim::rng::Rng;
 use tandem_local::Place;
+use tandem_os::clock;
+use tandem_protocol::time::Time;
+use tandem_sim::rng::Rng;
 
 use crate::Arguments;
 use crate::apps;

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use tandem::client::{ScanOptions, Session, block_on};
-use tandem::protocol::time::Time;
+use tandem_client::{ScanOptions, Session, block_on};
 use tandem_history::Text;
 use tandem_local::{ADMIN, Place, Plan, Stage};
+use tandem_protocol::time::Time;
 
 use super::archiver::timestamp;
 use super::state::{State, Stored};

@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use tandem::protocol::placement;
-use tandem::protocol::time::{Span, Time};
-use tandem::protocol::types::Revision;
 use tandem_history::Text;
+use tandem_protocol::placement;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::Revision;
 
 use super::Effect;
 use super::commit_log::{Commit, CommitLog, SetLog};

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use bytes::Bytes;
-use tandem::client::{Client, Watch, WatchEvent, WatchFrom, block_on};
-use tandem::clock;
-use tandem::protocol::placement;
-use tandem::protocol::time::Time;
-use tandem::protocol::types::{KeySet, Revision};
+use tandem_client::{Client, Watch, WatchEvent, WatchFrom, block_on};
 use tandem_history::Text;
 use tandem_local::{key_in, on_this_thread, wait};
+use tandem_os::clock;
+use tandem_protocol::placement;
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{KeySet, Revision};
 
 use super::state::{State, Stored};
 use super::{Acknowledgement, Change, Effect, Write};

@@ -1,9 +1,9 @@
 //! The writes of a run as their clients saw them, in one form for all kinds of operations.
 
-use tandem::protocol::placement;
-use tandem::protocol::time::Time;
-use tandem::protocol::types::{KeySet, Revision};
 use tandem_history::{Ending, History, Operation, Reply, Text, What};
+use tandem_protocol::placement;
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{KeySet, Revision};
 
 use crate::load::{LONG_TTL_MS, value_bytes};
 

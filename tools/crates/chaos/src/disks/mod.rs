@@ -21,7 +21,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tandem::config::ClusterConfig;
+use tandem_config::ClusterConfig;
 use tandem_local::wait;
 
 /// The size of an image; only written data takes space.

@@ -6,10 +6,10 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tandem::client::{Client, ReadFrom, Session, block_on};
-use tandem::clock;
-use tandem::protocol::placement;
-use tandem::protocol::time::{Span, Time};
+use tandem_client::{Client, ReadFrom, Session, block_on};
+use tandem_os::clock;
+use tandem_protocol::placement;
+use tandem_protocol::time::{Span, Time};
 
 use super::Shared;
 use crate::audit::{Acknowledgement, Change, Effect, Write};

@@ -4,9 +4,9 @@
 //! names, which are unique like all values. A returned value with any wrong byte has no name.
 
 use bytes::Bytes;
-use tandem::client::Error;
-use tandem::protocol::message::{self, Operation};
+use tandem_client::Error;
 use tandem_history::{Outcome, Text, What};
+use tandem_protocol::message::{self, Operation};
 
 use super::keys::Use;
 
@@ -113,7 +113,7 @@ mod tests {
     //! Goal: large values reach the limit, and only an undamaged value has its name.
     //! Method: name, pad and name again; then change one byte, or drop one.
 
-    use tandem::protocol::types::{Epoch, LossEpoch, Op, Position};
+    use tandem_protocol::types::{Epoch, LossEpoch, Op, Position};
 
     use super::*;
 

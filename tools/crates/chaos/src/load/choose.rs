@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use tandem::protocol::types::Revision;
-use tandem::sim::rng::Rng;
 use tandem_history::{Expect, Outcome, Reply, Text, What};
+use tandem_protocol::types::Revision;
+use tandem_sim::rng::Rng;
 
 use super::asked::Asked;
 use super::keys::Use;

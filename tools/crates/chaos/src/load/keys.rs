@@ -5,10 +5,10 @@
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use tandem::protocol::types::KeySet;
-use tandem::sim::rng::Rng;
 use tandem_history::Text;
 use tandem_local::key_in;
+use tandem_protocol::types::KeySet;
+use tandem_sim::rng::Rng;
 
 /// Keys of a key set that are in use at a time.
 pub const SLOTS: usize = 5;
@@ -147,7 +147,7 @@ mod tests {
 
     use std::collections::BTreeMap;
 
-    use tandem::protocol::placement;
+    use tandem_protocol::placement;
 
     use super::*;
 

@@ -24,11 +24,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
 use anyhow::{Context, Result, anyhow};
-use tandem::client::Client;
-use tandem::clock;
-use tandem::protocol::time::Time;
-use tandem::protocol::types::KeySet;
+use tandem_client::Client;
 use tandem_history::{Outcome, Recorder, Text};
+use tandem_os::clock;
+use tandem_protocol::time::Time;
+use tandem_protocol::types::KeySet;
 
 use crate::audit::Write;
 use crate::cluster::Stage;

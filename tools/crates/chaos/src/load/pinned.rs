@@ -11,17 +11,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use tandem::config::{ClusterConfig, ServerConfig};
-use tandem::identity::Identity;
-use tandem::net::{
-    CloseReason, Connection, Credentials, Endpoint, EndpointOptions, FrameHandler, Lane,
-};
-use tandem::protocol::message::{AckLevel, Answer, ReadLevel, Request};
-use tandem::protocol::types::KeySet;
-use tandem::sim::rng::Rng;
-use tandem::wire::{self, Frame};
+use tandem_config::{ClusterConfig, ServerConfig};
 use tandem_history::Outcome;
 use tandem_local::{CLIENT, on_this_thread};
+use tandem_net::{
+    CloseReason, Connection, Credentials, Endpoint, EndpointOptions, FrameHandler, Lane,
+};
+use tandem_protocol::identity::Identity;
+use tandem_protocol::message::{AckLevel, Answer, ReadLevel, Request};
+use tandem_protocol::types::KeySet;
+use tandem_protocol::wire::{self, Frame};
+use tandem_sim::rng::Rng;
 use tokio::sync::oneshot;
 use tokio::task::spawn_local;
 

@@ -6,12 +6,12 @@
 
 use anyhow::Result;
 use bytes::Bytes;
-use tandem::client::{Session, block_on};
-use tandem::protocol::message::{Answer, Operation};
-use tandem::protocol::placement;
-use tandem::protocol::types::{KeySet, Position, Record};
-use tandem::sim::rng::Rng;
+use tandem_client::{Session, block_on};
 use tandem_history::{Answer as Read, Outcome, Reply, Text, What};
+use tandem_protocol::message::{Answer, Operation};
+use tandem_protocol::placement;
+use tandem_protocol::types::{KeySet, Position, Record};
+use tandem_sim::rng::Rng;
 
 use super::Shared;
 use super::asked::named;
@@ -149,8 +149,8 @@ mod tests {
     //! Goal: a page that misses a key, has an old value, or has a wrong record fails a run.
     //! Method: pages made by hand, and the history's checkers on the resulting reads.
 
-    use tandem::protocol::types::{Epoch, LossEpoch, Op, Revision};
     use tandem_history::{Conclusion, Ending, History, Operation, Options, check};
+    use tandem_protocol::types::{Epoch, LossEpoch, Op, Revision};
 
     use super::*;
 

@@ -8,12 +8,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use tandem::client::{Client, ReadFrom, Session, block_on};
-use tandem::clock;
-use tandem::protocol::time::{Span, Time};
-use tandem::protocol::types::KeySet;
-use tandem::sim::rng::Rng;
+use tandem_client::{Client, ReadFrom, Session, block_on};
 use tandem_history::{Begun, Outcome, What};
+use tandem_os::clock;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::KeySet;
+use tandem_sim::rng::Rng;
 
 use super::asked::Asked;
 use super::choose::{self, Memory};

@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tandem::client::{Client, Commit, CommitError, Lifetime, Session, Transaction, block_on};
-use tandem::clock;
-use tandem::protocol::types::KeySet;
-use tandem::sim::rng::Rng;
+use tandem_client::{Client, Commit, CommitError, Lifetime, Session, Transaction, block_on};
 use tandem_history::Text;
 use tandem_local::key_in;
+use tandem_os::clock;
+use tandem_protocol::types::KeySet;
+use tandem_sim::rng::Rng;
 
 use super::Shared;
 use super::asked::padded;
@@ -58,7 +58,7 @@ async fn prepare(
     set: KeySet,
     shared: &Shared,
     rng: &mut Rng,
-) -> tandem::client::Result<Prepared> {
+) -> tandem_client::Result<Prepared> {
     let key = |name| key_in(set, shared.keys.key_sets, name);
     let mut transaction = session.transaction();
     let read = [transaction.get(key(PAIR[0])).await?, transaction.get(key(PAIR[1])).await?];

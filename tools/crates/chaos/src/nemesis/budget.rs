@@ -11,11 +11,11 @@
 //! Faults after the kill destroy nothing and are always fair: cuts, losses and pauses cost no copy,
 //! and neither does a kill that leaves the disk. The metaserver always keeps its disk.
 
-use tandem::protocol::meta::durable::Step;
-use tandem::protocol::meta::{ServerState, Status};
-use tandem::protocol::time::{Span, Time};
-use tandem::protocol::types::{Configuration, ServerId};
 use tandem_local::status;
+use tandem_protocol::records::Step;
+use tandem_protocol::status::{ServerState, Status};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{Configuration, ServerId};
 
 use crate::nodes::Node;
 use crate::timeline::Record;
@@ -105,9 +105,9 @@ mod tests {
     //! Goal: no kill is allowed that could destroy the last copy, and fair ones are allowed.
     //! Method: a cluster of three servers with all copies, and one fault at a time.
 
-    use tandem::protocol::meta::{ServerStatus, SetStatus};
-    use tandem::protocol::types::{Epoch, Incarnation, KeySet, LossEpoch, Member};
-    use tandem::protocol::view::SetState;
+    use tandem_protocol::status::{ServerStatus, SetStatus};
+    use tandem_protocol::types::{Epoch, Incarnation, KeySet, LossEpoch, Member};
+    use tandem_protocol::view::SetState;
 
     use super::*;
     use crate::nemesis::Kind;

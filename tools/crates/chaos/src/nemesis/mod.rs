@@ -17,11 +17,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use tandem::clock;
-use tandem::protocol::message::{ClusterRequest, ElasticRequest, Membership};
-use tandem::protocol::time::{Span, Time};
-use tandem::protocol::types::{KeySet, ServerId};
 use tandem_local::{Role, wait};
+use tandem_os::clock;
+use tandem_protocol::message::{ClusterRequest, ElasticRequest, Membership};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{KeySet, ServerId};
 
 use crate::cluster::Stage;
 use crate::disks::Disks;

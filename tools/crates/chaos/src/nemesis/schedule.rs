@@ -6,8 +6,8 @@
 
 use std::fmt::Write;
 
-use tandem::protocol::time::Span;
-use tandem::sim::rng::Rng;
+use tandem_protocol::time::Span;
+use tandem_sim::rng::Rng;
 
 use super::kind::Kind;
 use crate::nodes::{Edge, Node};

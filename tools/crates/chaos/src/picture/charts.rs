@@ -1,7 +1,7 @@
 //! Panels with a scale: operations, latency, and the longest pauses.
 
-use tandem::protocol::time::{Span, Time};
 use tandem_local::svg::{Font, Place};
+use tandem_protocol::time::{Span, Time};
 
 use super::{BAD, Drawing, GOOD, GRID, HEAD, INK, LEFT, RIGHT, SMALL, SOFT};
 use crate::judge::longest;

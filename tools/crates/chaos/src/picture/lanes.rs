@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use tandem::protocol::meta::ServerState;
-use tandem::protocol::time::{Span, Time};
 use tandem_local::svg::{Font, Place};
+use tandem_protocol::status::ServerState;
+use tandem_protocol::time::{Span, Time};
 
 use super::{Drawing, INK, LEFT, SMALL, SOFT, colour};
 use crate::nemesis::Kind;

@@ -13,8 +13,8 @@
 mod charts;
 mod lanes;
 
-use tandem::protocol::time::Time;
 use tandem_local::svg::{Font, Page, Place};
+use tandem_protocol::time::Time;
 
 use crate::judge::{Findings, longest};
 use crate::nemesis::Kind;
@@ -94,7 +94,7 @@ impl Drawing<'_> {
         let step = steps.into_iter().find(|it| length / it <= 15).unwrap_or(3_600);
         (0..=length)
             .step_by(step as usize)
-            .map(|it| (self.outcome.begin + tandem::protocol::time::Span(it * 1_000_000_000), it))
+            .map(|it| (self.outcome.begin + tandem_protocol::time::Span(it * 1_000_000_000), it))
             .collect()
     }
 

@@ -1,7 +1,7 @@
 //! The impairments of one direction of a link, and their effect on each packet.
 
-use tandem::protocol::time::{Span, Time};
-use tandem::sim::rng::Rng;
+use tandem_protocol::time::{Span, Time};
+use tandem_sim::rng::Rng;
 
 /// The longest queue of a rate-limited edge, in time; further packets are dropped, as by a small
 /// buffer.

@@ -4,8 +4,8 @@ use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use tandem::clock;
-use tandem::protocol::time::Span;
+use tandem_os::clock;
+use tandem_protocol::time::Span;
 
 use super::Board;
 use crate::nodes::Node;

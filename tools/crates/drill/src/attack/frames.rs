@@ -14,10 +14,10 @@ use quinn::{Connection, ConnectionError};
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tandem::config::ClusterConfig;
-use tandem::identity::NODE_NAME;
-use tandem::net::ALPN;
-use tandem::wire::{self, Limits};
+use tandem_config::ClusterConfig;
+use tandem_net::ALPN;
+use tandem_protocol::identity::NODE_NAME;
+use tandem_protocol::wire::{self, Limits};
 
 use super::Met;
 use super::handshakes::{Kind, Target};

@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use indicatif::ProgressBar;
-use tandem::clock;
-use tandem::config::ClusterConfig;
-use tandem::identity::Identity;
-use tandem::net::{CloseReason, Credentials, Endpoint, EndpointOptions, HandshakeError};
-use tandem::protocol::message::{Hello, Purpose};
-use tandem::protocol::meta::Status;
-use tandem::protocol::types::{ClusterId, Incarnation, Member, ServerId};
-use tandem::wire::{self, HelloRefusal};
 use tandem_certs::{Authority, Pem, Validity, issue_leaf, make_ca};
+use tandem_config::ClusterConfig;
 use tandem_local::{CLIENT, Cluster};
+use tandem_net::{CloseReason, Credentials, Endpoint, EndpointOptions, HandshakeError};
+use tandem_os::clock;
+use tandem_protocol::identity::Identity;
+use tandem_protocol::message::{Hello, Purpose};
+use tandem_protocol::status::Status;
+use tandem_protocol::types::{ClusterId, Incarnation, Member, ServerId};
+use tandem_protocol::wire::{self, HelloRefusal};
 use tokio::task::JoinSet;
 
 use super::Met;
@@ -289,7 +289,7 @@ fn misnamed(config: &ClusterConfig) -> Result<Pem> {
     let key = KeyPair::generate()?;
     let mut params = CertificateParams::default();
     let uri = "tandem://other/server/2".try_into()?;
-    let node = tandem::identity::NODE_NAME.try_into()?;
+    let node = tandem_protocol::identity::NODE_NAME.try_into()?;
     params.subject_alt_names = vec![SanType::URI(uri), SanType::DnsName(node)];
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];

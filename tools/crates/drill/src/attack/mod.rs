@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::Args;
 use serde_json::json;
-use tandem::client::block_on;
+use tandem_client::block_on;
 use tandem_local::stage::epochs;
 use tandem_local::{Place, Plan, Stage, bar, on_this_thread};
 

@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Result, ensure};
-use tandem::clock;
-use tandem::protocol::time::Span;
+use tandem_os::clock;
+use tandem_protocol::time::Span;
 
 use crate::data::Data;
 use crate::files::SourceFile;

@@ -2,10 +2,10 @@
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use tandem::client::{Client, ClientOptions, Session};
-use tandem::config::ClusterConfig;
-use tandem::protocol::meta::Status;
+use tandem_client::{Client, ClientOptions, Session};
+use tandem_config::ClusterConfig;
 use tandem_local::{CLIENT, status};
+use tandem_protocol::status::Status;
 
 /// A client of the cluster; clones share its connections.
 #[derive(Clone)]

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use tandem::protocol::meta::durable::{Recovery, Step};
-use tandem::protocol::types::Member;
 use tandem_local::status::is_whole;
+use tandem_protocol::records::{Recovery, Step};
+use tandem_protocol::types::Member;
 
 use crate::data::Data;
 

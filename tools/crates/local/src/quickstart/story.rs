@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context, Result};
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
-use tandem::clock;
-use tandem::protocol::meta::Status;
-use tandem::protocol::placement;
-use tandem::protocol::time::{Span, Time};
-use tandem::protocol::types::Member;
 use tandem_local::status::is_whole;
 use tandem_local::{Cluster, Role};
+use tandem_os::clock;
+use tandem_protocol::placement;
+use tandem_protocol::status::Status;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::Member;
 
 use crate::data::Data;
 use crate::files::{self, SourceFile};

@@ -14,8 +14,8 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use tandem::clock;
-use tandem::protocol::time::{Span, Time};
+use tandem_os::clock;
+use tandem_protocol::time::{Span, Time};
 use tokio::sync::Notify;
 
 /// Interval between two checks of what is due. The runtime's timers tick in milliseconds, longer

@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 
 use anyhow::Result;
-use tandem::clock;
+use tandem_os::clock;
 
 use super::found::SharedFound;
 use super::{Pipeline, Source, Window};

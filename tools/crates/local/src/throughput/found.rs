@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use hdrhistogram::Histogram;
-use tandem::protocol::time::{Span, Time};
+use tandem_protocol::time::{Span, Time};
 
 use super::{Kind, Ticket, Window};
 

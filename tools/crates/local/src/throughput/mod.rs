@@ -25,8 +25,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
-use tandem::clock;
-use tandem::protocol::time::{Span, Time};
+use tandem_os::clock;
+use tandem_protocol::time::{Span, Time};
 
 pub use found::Found;
 pub use open::IN_FLIGHT_MAX;

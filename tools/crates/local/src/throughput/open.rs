@@ -6,7 +6,7 @@ use std::future::poll_fn;
 use std::task::{Context, Poll};
 
 use anyhow::Result;
-use tandem::clock;
+use tandem_os::clock;
 
 use super::arrivals::Inbox;
 use super::found::SharedFound;

@@ -3,7 +3,7 @@
 use std::task::{Context, Poll, ready};
 
 use anyhow::{Result, bail};
-use tandem::client::{self, Answer, Ended, Operation, Session};
+use tandem_client::{self as client, Answer, Ended, Operation, Session};
 
 use super::{Pipeline, Request, Ticket};
 

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use clap::ValueEnum;
-use tandem::protocol::time::Time;
+use tandem_protocol::time::Time;
 
 use super::zipfian::Zipfian;
 use super::{Kind, Request, Ticket};

@@ -2,10 +2,10 @@
 
 use std::rc::Rc;
 
-use tandem::protocol::effect::WorkerInput;
-use tandem::protocol::message::{ChangeRefusal, ToServer};
-use tandem::protocol::types::{KeySet, LinkId, Member, RecoveryId};
-use tandem::protocol::view::Resignation;
+use tandem_protocol::message::{ChangeRefusal, ToServer};
+use tandem_protocol::types::{KeySet, LinkId, Member, RecoveryId};
+use tandem_protocol::view::Resignation;
+use tandem_replication::effect::WorkerInput;
 
 use super::World;
 use super::authority::Asked;

@@ -11,12 +11,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tandem::protocol::message::{ChangeId, ChangeKind, ChangeRefusal, ToServer};
-use tandem::protocol::mutants::Mutant;
-use tandem::protocol::types::{
+use tandem_protocol::message::{ChangeId, ChangeKind, ChangeRefusal, ToServer};
+use tandem_protocol::mutants::Mutant;
+use tandem_protocol::types::{
     ClusterId, Configuration, Epoch, Incarnation, LossEpoch, Member, ServerId, ViewVersion,
 };
-use tandem::protocol::view::{Resignation, ServerEntry, SetEntry, SetState, Update, View};
+use tandem_protocol::view::{Resignation, ServerEntry, SetEntry, SetState, Update, View};
 
 use super::judge::SET;
 

@@ -6,9 +6,9 @@
 //! ignores: it tries again anyway.
 
 use bytes::Bytes;
-use tandem::protocol::effect::Ticket;
-use tandem::protocol::message::{AckLevel, Operation, ReadLevel, Request};
-use tandem::protocol::types::{LinkId, Origin, RequestNumber, Revision, SessionId};
+use tandem_protocol::message::{AckLevel, Operation, ReadLevel, Request};
+use tandem_protocol::types::Ticket;
+use tandem_protocol::types::{LinkId, Origin, RequestNumber, Revision, SessionId};
 
 use super::judge::KEY;
 use crate::plan::{What, Write};

@@ -3,12 +3,12 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use tandem::protocol::effect::WorkerInput;
-use tandem::protocol::message::{PeerMessage, ToServer};
-use tandem::protocol::mutants::Mutant;
-use tandem::protocol::types::{Incarnation, LinkId, Member};
-use tandem::protocol::view::{ServerEntry, Update};
-use tandem::sim::truth::Fact;
+use tandem_protocol::message::{PeerMessage, ToServer};
+use tandem_protocol::mutants::Mutant;
+use tandem_protocol::types::{Incarnation, LinkId, Member};
+use tandem_protocol::view::{ServerEntry, Update};
+use tandem_replication::effect::WorkerInput;
+use tandem_sim::truth::Fact;
 
 use super::World;
 use super::act::Action;

@@ -1,10 +1,10 @@
 //! The checks of every state: the simulator's truth and its properties, and a read at every server.
 
-use tandem::protocol::message::Answer;
-use tandem::protocol::time::Time;
-use tandem::protocol::types::{Key, KeySet, LossEpoch, Op, Position, Value};
-use tandem::sim::invariants::Invariants;
-use tandem::sim::truth::{Fact, Truth};
+use tandem_protocol::message::Answer;
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{Key, KeySet, LossEpoch, Op, Position, Value};
+use tandem_sim::invariants::Invariants;
+use tandem_sim::truth::{Fact, Truth};
 
 use super::node::Node;
 
@@ -53,8 +53,8 @@ impl Judge {
     /// A committed write may have been read, so every primary that opens must have it.
     fn judge_opening(
         &self,
-        process: tandem::sim::Process,
-        epoch: tandem::protocol::types::Epoch,
+        process: tandem_sim::Process,
+        epoch: tandem_protocol::types::Epoch,
     ) -> Result<(), Violation> {
         // A primary may open in an epoch that has passed; without a lease it answers no reads.
         if self.truth.configurations.get(&SET).map(|it| it.epoch) != Some(epoch) {

@@ -8,9 +8,9 @@ use std::collections::VecDeque;
 use std::hash::Hash;
 use std::rc::Rc;
 
-use tandem::protocol::effect::Lane;
-use tandem::protocol::message::PeerMessage;
-use tandem::protocol::types::{LinkId, Member};
+use tandem_protocol::message::PeerMessage;
+use tandem_protocol::types::{LinkId, Member};
+use tandem_replication::effect::Lane;
 
 use crate::hash::Fingerprint;
 

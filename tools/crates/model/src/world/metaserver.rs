@@ -11,16 +11,18 @@ use std::hash::{Hash, Hasher};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 
-use tandem::protocol::Machine;
-use tandem::protocol::effect::{MetaEffect, MetaInput, MetaNote, WorkerInput};
-use tandem::protocol::message::{Registration, ToMeta};
-use tandem::protocol::meta::durable::MetaRecord;
-use tandem::protocol::meta::{Elastic, MetaServer, MetaSettings};
-use tandem::protocol::space::Thresholds;
-use tandem::protocol::time::{Span, Time};
-use tandem::protocol::types::{ClusterId, Epoch, LinkId, Member, WorkerId};
-use tandem::sim::Process;
-use tandem::sim::truth::Fact;
+use tandem_metaserver::effect::{MetaEffect, MetaInput, MetaNote};
+use tandem_metaserver::{MetaServer, MetaSettings};
+use tandem_protocol::Machine;
+use tandem_protocol::message::{Registration, ToMeta};
+use tandem_protocol::records::MetaRecord;
+use tandem_protocol::settings::Elastic;
+use tandem_protocol::space::Thresholds;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{ClusterId, Epoch, LinkId, Member, WorkerId};
+use tandem_replication::effect::WorkerInput;
+use tandem_sim::Process;
+use tandem_sim::truth::Fact;
 
 use super::World;
 use super::act::Action;

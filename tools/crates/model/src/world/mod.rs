@@ -3,7 +3,7 @@
 //! ```text
 //!   World::enabled -> actions -> World::step -> another World
 //!                                   |
-//!          the production machines (`tandem::protocol::worker::Worker`), their store in memory,
+//!          the production machines (`tandem_replication::worker::Worker`), their store in memory,
 //!          links and control links between them, a nondeterministic metaserver, clients, a judge
 //! ```
 //!
@@ -27,13 +27,13 @@ use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 use std::rc::Rc;
 
-use tandem::protocol::effect::WorkerInput;
-use tandem::protocol::message::{Answer, ToServer};
-use tandem::protocol::time::Time;
-use tandem::protocol::types::{Configuration, LinkId, Member};
-use tandem::sim::Process;
-use tandem::sim::server_disk::ServerDisk;
-use tandem::sim::truth::Fact;
+use tandem_protocol::message::{Answer, ToServer};
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{Configuration, LinkId, Member};
+use tandem_replication::effect::WorkerInput;
+use tandem_sim::Process;
+use tandem_sim::server_disk::ServerDisk;
+use tandem_sim::truth::Fact;
 
 pub use act::Action;
 

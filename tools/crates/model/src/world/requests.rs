@@ -1,10 +1,11 @@
 //! Clients' attempts at servers, and the servers' answers.
 
-use tandem::protocol::effect::{Ticket, WorkerInput};
-use tandem::protocol::message::Answer;
-use tandem::protocol::time::Span;
-use tandem::sim::Process;
-use tandem::sim::truth::{Ending, Fact, OperationId};
+use tandem_protocol::message::Answer;
+use tandem_protocol::time::Span;
+use tandem_protocol::types::Ticket;
+use tandem_replication::effect::WorkerInput;
+use tandem_sim::Process;
+use tandem_sim::truth::{Ending, Fact, OperationId};
 
 use super::act::Action;
 use super::client::{self, Fate, READER};

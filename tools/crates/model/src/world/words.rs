@@ -1,7 +1,7 @@
 //! Actions as text, for a counterexample.
 
-use tandem::protocol::message::{PeerMessage, ToServer};
-use tandem::protocol::types::{Configuration, Member};
+use tandem_protocol::message::{PeerMessage, ToServer};
+use tandem_protocol::types::{Configuration, Member};
 
 use super::World;
 use super::act::{Action, Way};
@@ -71,7 +71,7 @@ fn message(it: &PeerMessage) -> String {
     }
 }
 
-fn epochs(epochs: impl Iterator<Item = tandem::protocol::types::Epoch>) -> String {
+fn epochs(epochs: impl Iterator<Item = tandem_protocol::types::Epoch>) -> String {
     epochs.map(|it| it.to_string()).collect::<Vec<_>>().join(", ")
 }
 
@@ -82,7 +82,7 @@ fn order(it: &ToServer) -> String {
             let sets = update.sets.iter().filter_map(|it| it.configuration.as_ref());
             parts.extend(sets.map(configuration));
             parts.extend(update.dead.iter().map(|it| format!("{it} is dead")));
-            let word = |it: &tandem::protocol::view::Resignation| {
+            let word = |it: &tandem_protocol::view::Resignation| {
                 format!("{} resigned in {}", it.member, it.epoch)
             };
             parts.extend(update.resigned.iter().map(word));
@@ -166,12 +166,7 @@ impl World {
         }
     }
 
-    fn describe_arrival(
-        &self,
-        link: tandem::protocol::types::LinkId,
-        to: Side,
-        way: Way,
-    ) -> String {
+    fn describe_arrival(&self, link: tandem_protocol::types::LinkId, to: Side, way: Way) -> String {
         let Some(link) = self.links.iter().find(|it| it.id == link) else { return String::new() };
         let inbound = link.to(to);
         let next = match way {

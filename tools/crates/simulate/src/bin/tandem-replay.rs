@@ -11,9 +11,8 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::Parser;
 use serde_json::{Map, Value, json};
-use tandem::protocol::time::{Span, Time};
-use tandem::sim::{Options, Report, World, simulate_with};
-
+use tandem_protocol::time::{Span, Time};
+use tandem_sim::{Options, Report, World, simulate_with};
 use tandem_simulate::Output;
 use tandem_simulate::table::{Table, tables};
 use tandem_simulate::trace_file;

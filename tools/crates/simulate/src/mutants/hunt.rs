@@ -2,10 +2,10 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use tandem::clock;
-use tandem::mutants::{Mutant, plant};
-use tandem::protocol::time::Span;
-use tandem::sim::{Options, simulate};
+use tandem_os::clock;
+use tandem_protocol::mutants::{Mutant, plant};
+use tandem_protocol::time::Span;
+use tandem_sim::{Options, simulate};
 
 use crate::cases;
 use crate::kills::{Kill, Place};

@@ -10,7 +10,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
-use tandem::mutants::Mutant;
+use tandem_protocol::mutants::Mutant;
 
 const HEAD: &str = "\
 # What found each planted bug: its name, the check that was broken, and where. Written by

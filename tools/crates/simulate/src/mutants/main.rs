@@ -22,9 +22,9 @@ use std::thread;
 use anyhow::{Context, Result};
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
-use tandem::mutants::Mutant;
-use tandem_simulate::Output;
+use tandem_protocol::mutants::Mutant;
 
+use crate::Output;
 use crate::hunt::{Hunt, replay, search};
 use crate::kills::Kills;
 use crate::report::Row;

@@ -1,7 +1,7 @@
 //! The table of mutants: which ones were found, by which check, and after how many tries.
 
 use serde_json::json;
-use tandem::mutants::Mutant;
+use tandem_protocol::mutants::Mutant;
 
 use crate::kills::{Kill, Place};
 

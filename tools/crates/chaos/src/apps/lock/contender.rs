@@ -5,8 +5,8 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result};
 use rustix::process::{Pid, Signal, kill_process};
-use tandem::clock;
-use tandem::protocol::time::{Span, Time};
+use tandem_os::clock;
+use tandem_protocol::time::{Span, Time};
 
 use super::plan::{Fault, LONG, Plan};
 use super::{TTL, key};

@@ -20,8 +20,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use tandem::clock;
-use tandem::protocol::time::Span;
+use tandem_os::clock;
+use tandem_protocol::time::Span;
 
 use super::{PREFIX, Site};
 use crate::nodes::{CONTENDERS, Node};

@@ -3,8 +3,8 @@
 use std::fmt;
 
 use rustix::process::Signal;
-use tandem::protocol::time::Span;
-use tandem::sim::rng::Rng;
+use tandem_protocol::time::Span;
+use tandem_sim::rng::Rng;
 
 use super::TTL;
 use crate::apps::Deck;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use anyhow::{Context, Result};
-use tandem::clock;
-use tandem::protocol::time::Time;
+use tandem_os::clock;
+use tandem_protocol::time::Time;
 
 use super::connection::{Outcome, numbers, ok, request};
 use super::sequence::new_id;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use anyhow::{Context, Result};
-use tandem::clock;
+use tandem_os::clock;
 
 use super::connection::{Outcome, integer, request};
 use super::sequence::{Call, check_counter, check_log, entry, new_id, position};

@@ -19,9 +19,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use serde_json::{Map, Value, json};
-use tandem::client::block_on;
-use tandem::clock;
-use tandem::protocol::time::Span;
+use tandem_client::block_on;
+use tandem_os::clock;
+use tandem_protocol::time::Span;
 
 use super::Site;
 use crate::nodes::{Node, SIDECARS};

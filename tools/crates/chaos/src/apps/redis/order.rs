@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
 use anyhow::{Context, Result};
-use tandem::protocol::time::Span;
-use tandem::protocol::types::KeySet;
 use tandem_local::key_in;
+use tandem_protocol::time::Span;
+use tandem_protocol::types::KeySet;
 
 use super::connection::{Outcome, Request, number, ok, request};
 use super::workload::{Caller, ReadKey, Tally, Workload, lock};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use redis_protocol::resp2::types::OwnedFrame;
-use tandem::protocol::time::Time;
+use tandem_protocol::time::Time;
 
 use super::connection::{Outcome, integer};
 

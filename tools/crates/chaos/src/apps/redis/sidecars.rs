@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
-use tandem::clock;
-use tandem::protocol::time::Span;
-use tandem::sim::rng::Rng;
 use tandem_local::wait;
+use tandem_os::clock;
+use tandem_protocol::time::Span;
+use tandem_sim::rng::Rng;
 
 use super::connection::Connection;
 use crate::apps::{Deck, Site};

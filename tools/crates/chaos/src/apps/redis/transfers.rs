@@ -8,7 +8,7 @@ use std::sync::Mutex;
 
 use anyhow::{Context, Result, ensure};
 use redis_protocol::resp2::types::OwnedFrame;
-use tandem::clock;
+use tandem_os::clock;
 
 use super::connection::{Connection, Outcome, Request, numbers, ok, request};
 use super::sequence::{Call, check_log, entries, entry, new_id, position};

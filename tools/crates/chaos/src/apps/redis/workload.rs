@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::Result;
-use tandem::protocol::types::KeySet;
-use tandem::sim::rng::Rng;
 use tandem_local::key_in;
+use tandem_protocol::types::KeySet;
+use tandem_sim::rng::Rng;
 
 use super::connection::{Connection, Outcome};
 use crate::apps::PREFIX;

@@ -6,7 +6,7 @@ use std::io::{Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use tandem::config::ClusterConfig;
+use tandem_config::ClusterConfig;
 
 /// Length of a log file's header, which says where the previous file ended.
 const LOG_HEADER_BYTES: u64 = 40;

@@ -21,11 +21,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use tandem::clock;
-use tandem::protocol::time::Time;
-use tandem::protocol::types::ServerId;
-use tandem::sim::rng::Rng;
 use tandem_local::{Role, bar, wait};
+use tandem_os::clock;
+use tandem_protocol::time::Time;
+use tandem_protocol::types::ServerId;
+use tandem_sim::rng::Rng;
 
 use super::budget::is_whole;
 use super::kind::Kind;

@@ -1,7 +1,7 @@
 //! The moments of faults after the latest start: from the opening of the logs, before any key set
 //! is served, until every key set has all its copies.
 
-use tandem::sim::rng::Rng;
+use tandem_sim::rng::Rng;
 
 /// When the power is cut, or a process is killed before that.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]

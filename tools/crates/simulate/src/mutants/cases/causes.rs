@@ -1,6 +1,6 @@
 //! Cases of planned work and failures.
 
-use tandem::sim::simulate_maintenance;
+use tandem_sim::simulate_maintenance;
 
 /// Graceful stops, some of which a crash interrupts.
 pub fn maintenance() -> Result<(), String> {

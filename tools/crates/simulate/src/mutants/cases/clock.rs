@@ -1,9 +1,9 @@
 //! Cases of the TTL clock. The metaserver has fake servers around it.
 
-use tandem::protocol::message::{Disk, ToMeta, ToServer};
-use tandem::protocol::meta::stage::{Cluster, settings};
-use tandem::protocol::time::Span;
-use tandem::protocol::types::{Expiry, Incarnation, ServerId};
+use tandem_metaserver::stage::{Cluster, settings};
+use tandem_protocol::message::{Disk, ToMeta, ToServer};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{Expiry, Incarnation, ServerId};
 
 use super::demand;
 

@@ -2,16 +2,16 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use tandem::protocol::Machine;
-use tandem::protocol::effect::MetaInput;
-use tandem::protocol::message::{Disk, LogEnd, Operation, Registration, ToMeta};
-use tandem::protocol::time::Span;
-use tandem::protocol::types::{
+use tandem_metaserver::effect::MetaInput;
+use tandem_protocol::Machine;
+use tandem_protocol::message::{Disk, LogEnd, Operation, Registration, ToMeta};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{
     Age, Epoch, Incarnation, Key, LinkId, Member, Op, Place, ServerId, Value, WorkerId,
 };
-use tandem::sim::faults::Fault;
-use tandem::sim::workload::keys_for;
-use tandem::sim::{Node, Settings, World};
+use tandem_sim::faults::Fault;
+use tandem_sim::workload::keys_for;
+use tandem_sim::{Node, Settings, World};
 
 use super::demand;
 use super::metaserver::{SET, born, named, node, quiet, until};

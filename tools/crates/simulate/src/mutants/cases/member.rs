@@ -1,19 +1,19 @@
 //! Cases of one member: its promises, its data and its answers. The test plays its peers.
 
 use bytes::Bytes;
-use tandem::protocol::effect::{StoreEffect, StoreRead, WorkerEffect, WorkerInput};
-use tandem::protocol::limits::Limits;
-use tandem::protocol::message::{
+use tandem_protocol::limits::Limits;
+use tandem_protocol::message::{
     Answer, ChangeKind, Expect, LeaseAsk, Operation, PeerMessage, Refusal, ToMeta, ToServer,
 };
-use tandem::protocol::space::Level;
-use tandem::protocol::time::Span;
-use tandem::protocol::timing::Timing;
-use tandem::protocol::types::{Epoch, LogId, Op, RecoveryId, RunId};
-use tandem::protocol::worker::stage::{
+use tandem_protocol::space::Level;
+use tandem_protocol::time::Span;
+use tandem_protocol::timing::Timing;
+use tandem_protocol::types::{Epoch, LogId, Op, RecoveryId, RunId};
+use tandem_replication::effect::{StoreEffect, StoreRead, WorkerEffect, WorkerInput};
+use tandem_replication::worker::stage::{
     SET, Stage, configuration, entry, member, open_primary, settings,
 };
-use tandem::protocol::worker::{Worker, WorkerSettings};
+use tandem_replication::worker::{Worker, WorkerSettings};
 
 use super::demand;
 

@@ -1,18 +1,18 @@
 //! Cases of the metaserver: which members it installs, and which reports it relies on. They use a
 //! quiet simulated cluster.
 
-use tandem::protocol::Machine;
-use tandem::protocol::effect::MetaInput;
-use tandem::protocol::message::{ChangeId, ChangeKind, Operation, Purpose, ToMeta};
-use tandem::protocol::time::Span;
-use tandem::protocol::types::{
+use tandem_metaserver::effect::MetaInput;
+use tandem_protocol::Machine;
+use tandem_protocol::message::{ChangeId, ChangeKind, Operation, Purpose, ToMeta};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{
     Configuration, Epoch, KeySet, LinkId, Member, Op, RecoveryId, ServerId, Value,
 };
-use tandem::sim::features::{Feature, Features};
-use tandem::sim::network::Side;
-use tandem::sim::trace::Trace;
-use tandem::sim::workload::keys_for;
-use tandem::sim::{Node, Options, Settings, World, simulate};
+use tandem_sim::features::{Feature, Features};
+use tandem_sim::network::Side;
+use tandem_sim::trace::Trace;
+use tandem_sim::workload::keys_for;
+use tandem_sim::{Node, Options, Settings, World, simulate};
 
 use super::demand;
 

@@ -13,7 +13,7 @@ mod near;
 mod revisions;
 mod settings;
 
-use tandem::mutants::Mutant;
+use tandem_protocol::mutants::Mutant;
 
 /// A case: its name, the mutant that it detects, and the property that it checks.
 pub struct Case {

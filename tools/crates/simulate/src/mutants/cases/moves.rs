@@ -1,10 +1,11 @@
 //! Cases of servers that come and go. The metaserver has fake servers around it.
 
-use tandem::protocol::message::{Load, Membership, ToMeta};
-use tandem::protocol::meta::stage::{Cluster, settings};
-use tandem::protocol::meta::{Elastic, MetaSettings, Scaling};
-use tandem::protocol::time::Span;
-use tandem::protocol::types::{KeySet, ServerId};
+use tandem_metaserver::MetaSettings;
+use tandem_metaserver::stage::{Cluster, settings};
+use tandem_protocol::message::{Load, Membership, ToMeta};
+use tandem_protocol::settings::{Elastic, Scaling};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{KeySet, ServerId};
 
 use super::demand;
 

@@ -1,14 +1,14 @@
 //! Cases of reads that any copy may answer, and of writes that the primary answers alone. The test
 //! plays the other server.
 
-use tandem::protocol::limits::Limits;
-use tandem::protocol::message::{
+use tandem_protocol::limits::Limits;
+use tandem_protocol::message::{
     Action, Answer, KeyUpdate, Lifetime, OnPending, Only, PeerMessage, Update,
 };
-use tandem::protocol::time::Time;
-use tandem::protocol::timing::Timing;
-use tandem::protocol::types::{Epoch, Key, Op, Value};
-use tandem::protocol::worker::stage::{SET, Stage, configuration, entry, open_primary};
+use tandem_protocol::time::Time;
+use tandem_protocol::timing::Timing;
+use tandem_protocol::types::{Epoch, Key, Op, Value};
+use tandem_replication::worker::stage::{SET, Stage, configuration, entry, open_primary};
 
 use super::demand;
 

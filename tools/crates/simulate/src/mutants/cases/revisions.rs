@@ -1,12 +1,12 @@
 //! Cases of raised revisions and of fencing tokens.
 
-use tandem::protocol::effect::{WorkerEffect, WorkerInput};
-use tandem::protocol::limits::Limits;
-use tandem::protocol::message::{ClusterRequest, Seal, ToMeta, ToServer};
-use tandem::protocol::meta::stage::{Cluster, settings};
-use tandem::protocol::token::fencing_token;
-use tandem::protocol::types::{Epoch, LossEpoch, Op, Revision};
-use tandem::protocol::worker::stage::{SET, open_primary};
+use tandem_metaserver::stage::{Cluster, settings};
+use tandem_protocol::limits::Limits;
+use tandem_protocol::message::{ClusterRequest, Seal, ToMeta, ToServer};
+use tandem_protocol::token::fencing_token;
+use tandem_protocol::types::{Epoch, LossEpoch, Op, Revision};
+use tandem_replication::effect::{WorkerEffect, WorkerInput};
+use tandem_replication::worker::stage::{SET, open_primary};
 
 use super::demand;
 

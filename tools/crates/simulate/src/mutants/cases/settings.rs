@@ -1,9 +1,9 @@
 //! Cases of the cluster settings. The metaserver has fake servers around it.
 
-use tandem::protocol::message::ToMeta;
-use tandem::protocol::meta::stage::{Cluster, settings};
-use tandem::protocol::settings::SettingsFile;
-use tandem::protocol::time::Span;
+use tandem_metaserver::stage::{Cluster, settings};
+use tandem_protocol::message::ToMeta;
+use tandem_protocol::settings::SettingsFile;
+use tandem_protocol::time::Span;
 
 use super::demand;
 

@@ -1,0 +1,154 @@
+//! The files of a folder: each is a value, and its path below the folder its key.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use bytes::Bytes;
+use walkdir::{DirEntry, WalkDir};
+
+use super::item::{Item, Items, Record};
+use super::signature::{REDIS_ADVICE, is_redis};
+
+/// The link that Kubernetes turns when a mounted map changes; what is beside it leads through it.
+const TURNED: &str = "..data";
+
+/// # Errors
+/// `root` is the `appendonlydir` of Redis 7 or later, whose files are useless as values.
+pub(super) fn refuse_redis(root: &Path) -> Result<(), String> {
+    // `items` reports a directory that cannot be read.
+    let mut entries = root.read_dir().into_iter().flatten().flatten();
+    if entries.any(|it| it.file_name().as_encoded_bytes().ends_with(b".aof.manifest")) {
+        return Err(format!("it is a Redis append-only directory, {REDIS_ADVICE}"));
+    }
+    Ok(())
+}
+
+/// Warns about the first file of Redis's that is stored as a value.
+pub(super) fn with_redis_warning(items: Items<'_>) -> Items<'_> {
+    let mut has_warned = false;
+    Box::new(items.flat_map(move |item| {
+        let note = match &item {
+            Ok(Item::Record(Record { key, value, .. })) if !has_warned && is_redis(value) => {
+                has_warned = true;
+                let key = tandem_protocol::text::named(key);
+                let words =
+                    format!("{key} is stored as one value; it is a Redis file, {REDIS_ADVICE}");
+                Some(Ok(Item::Note(words)))
+            }
+            _ => None,
+        };
+        note.into_iter().chain([item])
+    }))
+}
+
+/// The files below `root` in the order of their paths. Links are followed. What cannot be read,
+/// or is longer than `length_max` bytes, is told of.
+pub(super) fn items(root: &Path, length_max: usize) -> Items<'_> {
+    let entries = WalkDir::new(root).follow_links(true).sort_by_file_name().into_iter();
+    let entries = entries.filter_entry(|entry| !is_behind_the_turned(entry));
+    Box::new(entries.filter_map(move |entry| {
+        let missing = |words: String| Some(Ok(Item::Missing(words)));
+        let entry = match entry {
+            Ok(entry) => entry,
+            Err(error) => return missing(reason(&error)),
+        };
+        let (path, kind) = (entry.path(), entry.file_type());
+        if kind.is_dir() {
+            return None;
+        }
+        if !kind.is_file() {
+            return missing(format!("{} is not a regular file: skipped", path.display()));
+        }
+        let key = path.strip_prefix(root).unwrap_or(path).as_os_str().as_encoded_bytes();
+        match read(path, length_max) {
+            Ok(value) => {
+                let key = Bytes::copy_from_slice(key);
+                Some(Ok(Item::Record(Record { key, value, ttl: None })))
+            }
+            Err(words) => missing(format!("cannot read {}: {words}", path.display())),
+        }
+    }))
+}
+
+fn read(path: &Path, length_max: usize) -> Result<Bytes, String> {
+    let mut value = Vec::new();
+    let file = File::open(path).map_err(|error| error.to_string())?;
+    file.take(length_max as u64 + 1).read_to_end(&mut value).map_err(|error| error.to_string())?;
+    if value.len() > length_max {
+        return Err(format!(
+            "the file exceeds the maximum value size of {length_max} bytes (value_bytes_max)"
+        ));
+    }
+    Ok(value.into())
+}
+
+/// Whether an entry is what `..data` leads to, or that link: its files stand beside it already.
+fn is_behind_the_turned(entry: &DirEntry) -> bool {
+    let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b"..");
+    let folder = entry.path().parent().filter(|_| entry.depth() > 0 && is_hidden);
+    folder.is_some_and(|folder| folder.join(TURNED).is_symlink())
+}
+
+fn reason(error: &walkdir::Error) -> String {
+    let path = error.path().unwrap_or(Path::new("")).display();
+    match (error.loop_ancestor(), error.io_error()) {
+        (Some(above), _) => {
+            format!("{path} is a symbolic link loop to {}: skipped", above.display())
+        }
+        (None, Some(error)) => format!("cannot read {path}: {error}"),
+        (None, None) => format!("cannot read {path}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: every file below a folder becomes one key, and what cannot is told of.
+    //! Method: a folder with links, a loop, a mounted map and a file that is too long.
+
+    use std::fs::{create_dir_all, write};
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn keys_are_paths_below_the_folder() -> std::io::Result<()> {
+        let folder = tempfile::tempdir()?;
+        let root = folder.path();
+        for below in ["b/c", "map/..2026"] {
+            create_dir_all(root.join(below))?;
+        }
+        for (name, value) in [("a", "1"), ("b/c/d", "2"), ("map/..2026/conf", "3"), ("z", "12345")]
+        {
+            write(root.join(name), value)?;
+        }
+        for (from, to) in [
+            ("..2026", "map/..data"),
+            ("..data/conf", "map/conf"),
+            ("..", "b/up"),
+            ("nowhere", "broken"),
+            ("b", "link"),
+        ] {
+            symlink(from, root.join(to))?;
+        }
+        let (mut keys, mut missing) = (Vec::new(), Vec::new());
+        for item in items(root, 4) {
+            match item {
+                Ok(Item::Record(Record { key, value, .. })) => {
+                    keys.push(format!("{}={}", key.escape_ascii(), value.escape_ascii()));
+                }
+                Ok(Item::Note(words) | Item::Missing(words)) | Err(words) => missing.push(words),
+            }
+        }
+        assert_eq!(keys, ["a=1", "b/c/d=2", "link/c/d=2", "map/conf=3"]);
+        let parts = [
+            "b/up is a symbolic link loop",
+            "broken",
+            "link/up is a symbolic link loop",
+            "size of 4 bytes",
+        ];
+        assert_eq!(missing.len(), parts.len(), "{missing:?}");
+        assert!(parts.iter().all(|part| missing.iter().any(|it| it.contains(part))), "{missing:?}");
+        Ok(())
+    }
+}

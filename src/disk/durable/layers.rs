@@ -1,0 +1,437 @@
+//! The records as readers see them: recent changes, over those of a checkpoint under way, over the
+//! store.
+//!
+//! ```text
+//!   recent    changes since the last checkpoint began        in memory
+//!   frozen    changes that a checkpoint under way writes     in memory, shared with its thread
+//!   base      records as of the last checkpoint that ended   on the disk
+//! ```
+
+use std::collections::BTreeMap;
+use std::iter::Peekable;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tandem_protocol::types::{Changes, Entry, Key, KeyChange, KeySet, Op, Record, Revision, Value};
+use tandem_replication::effect::{PageSize, StoreRead, WorkerInput};
+use tandem_store::trail::Trail;
+use tandem_store::{ChunkRange, Page, kept_value};
+
+use super::base::{Base, BaseError, Reach};
+use super::overlay::{Changed, Overlay, Span};
+use super::rows::KEY_MAX;
+use super::sizes::SetSizes;
+
+/// How much of the base a walk reads at a time.
+const STEP: Reach = Reach { rows: 256, bytes: 16 << 20 };
+
+/// A page ends after this many deleted rows, or this many bytes of records, even if it has no
+/// record. The caller asks for the next page, and other requests are served in between.
+const DELETED_MAX: usize = 1_024;
+const LOOKED_AT_MAX: usize = 1 << 20;
+
+/// Deletes of one key set while a copy runs, by key.
+pub type Tombstones = BTreeMap<Box<[u8]>, Revision>;
+
+/// All layers of one worker.
+pub struct Layers {
+    pub recent: Overlay,
+    pub frozen: Option<Arc<Overlay>>,
+    pub base: Arc<dyn Base>,
+    /// Deletes while a copy runs, by key set. Older chunks must not undo them.
+    tombstones: Vec<Tombstones>,
+    /// Keys that the latest writes changed, by key set.
+    trails: Vec<Trail>,
+    pub(super) sizes: SetSizes,
+}
+
+impl Layers {
+    #[must_use]
+    pub fn new(key_sets: u16, base: Arc<dyn Base>) -> Layers {
+        let count = usize::from(key_sets);
+        let tombstones = vec![Tombstones::new(); count];
+        let trails = vec![Trail::default(); count];
+        let sizes = SetSizes::new(count, base.count() == 0);
+        Layers { recent: Overlay::new(count), frozen: None, base, tombstones, trails, sizes }
+    }
+
+    /// Changes a key; none = deletes it.
+    fn write(&mut self, set: KeySet, key: &[u8], value: Option<Value>, revision: Revision) {
+        self.sizes.note(set, key, value.as_ref().map(Value::len));
+        self.recent.note(set, key, value, revision);
+    }
+
+    /// Loads the records whose keys are too long for the store's rows. They stay in memory.
+    pub fn restore_outsized(&mut self) -> Result<(), BaseError> {
+        for (set, Record { key, value, revision }) in self.base.outsized()? {
+            if usize::from(set.0) < self.tombstones.len() {
+                self.write(set, &key, Some(value), revision);
+            }
+        }
+        Ok(())
+    }
+
+    /// Freezes the recent changes for a checkpoint.
+    pub fn freeze(&mut self) -> Arc<Overlay> {
+        let fresh = Overlay::new(self.tombstones.len());
+        let frozen = Arc::new(std::mem::replace(&mut self.recent, fresh));
+        for (set, Record { key, value, revision }) in frozen.outsized(KEY_MAX) {
+            self.recent.note(set, &key, Some(value), revision);
+        }
+        self.frozen = Some(frozen.clone());
+        frozen
+    }
+
+    /// The completion of a read.
+    ///
+    /// # Errors
+    /// The base cannot be read.
+    pub fn answer(&self, read: &StoreRead) -> Result<WorkerInput, BaseError> {
+        Ok(match *read {
+            StoreRead::Get { set, token, ref key } => {
+                let found = self.get(set, key)?;
+                WorkerInput::ReadDone { set, token, key: key.clone(), found }
+            }
+            StoreRead::Range { set, token, ref prefix, ref after, size } => {
+                let page = self.range(set, prefix, after.as_deref(), size)?;
+                let (records, through) = (page.records, page.through);
+                WorkerInput::RangeDone { set, token, records, through }
+            }
+            StoreRead::Changes { set, token, span, items_max, bytes_max } => {
+                let found = self.changes(set, span, items_max, bytes_max)?;
+                WorkerInput::ChangesDone { set, token, found }
+            }
+        })
+    }
+
+    /// # Errors
+    /// The base cannot be read.
+    pub fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<(Value, Revision)>, BaseError> {
+        let known = |changed: &Changed| Some((changed.value.clone()?, changed.revision));
+        for overlay in [Some(&self.recent), self.frozen.as_deref()].into_iter().flatten() {
+            let changes = overlay.set(set);
+            if let Some(changed) = changes.get(key) {
+                return Ok(known(changed));
+            }
+            if changes.void {
+                return Ok(None);
+            }
+        }
+        self.base.get(set, key)
+    }
+
+    /// As `MemoryEngine::range`.
+    ///
+    /// # Errors
+    /// The base cannot be read.
+    pub fn range(
+        &self,
+        set: KeySet,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        size: PageSize,
+    ) -> Result<Page, BaseError> {
+        let from = match after {
+            Some(after) if after >= prefix => Bound::Excluded(after),
+            Some(_) | None => Bound::Included(prefix),
+        };
+        // A read of the base costs more than the rows that it returns, unless they are large.
+        let reach = Reach { bytes: STEP.bytes.min(size.bytes_max as usize), ..STEP };
+        let looked_at_max = LOOKED_AT_MAX.max(size.bytes_max as usize);
+        let mut page = Page::default();
+        let (mut bytes, mut looked_at, mut deleted) = (0, 0, 0);
+        let mut walk = self.walk(set, from, reach);
+        while let Some(step) = walk.next()?.filter(|step| step.key().starts_with(prefix)) {
+            match step {
+                Step::Record(mut record) => {
+                    bytes += size.bytes_of(&record.key, record.value.len());
+                    if size.is_passed(page.records.len(), bytes)
+                        && let Some(last) = page.records.last()
+                    {
+                        page.through = Some(last.key.clone());
+                        break;
+                    }
+                    looked_at += record.key.len() + record.value.len();
+                    if size.keys_alone {
+                        record.value = Value::new();
+                    }
+                    page.records.push(record);
+                    if looked_at >= looked_at_max {
+                        page.through = page.records.last().map(|last| last.key.clone());
+                        break;
+                    }
+                }
+                Step::Deleted { key, rows } => {
+                    deleted += rows;
+                    if deleted >= DELETED_MAX {
+                        page.through = Some(key);
+                        break;
+                    }
+                }
+            }
+        }
+        Ok(page)
+    }
+
+    /// As `MemoryEngine::changes`.
+    ///
+    /// # Errors
+    /// The base cannot be read.
+    pub fn changes(
+        &self,
+        set: KeySet,
+        span: (Op, Op),
+        items_max: u32,
+        bytes_max: u32,
+    ) -> Result<Option<Changes>, BaseError> {
+        let trail = &self.trails[usize::from(set.0)];
+        trail.changes(span, (items_max, bytes_max), |key| self.get(set, key))
+    }
+
+    /// As `MemoryEngine::apply`.
+    ///
+    /// # Errors
+    /// The base cannot be read.
+    pub fn apply(
+        &mut self,
+        set: KeySet,
+        revision: Revision,
+        entry: &Entry,
+        keep_tombstone: bool,
+    ) -> Result<(), BaseError> {
+        let keys = entry.changes().map(|it| &it.key[..]);
+        self.trails[usize::from(set.0)].push(revision.op, keys);
+        for KeyChange { key, value, .. } in entry.changes() {
+            if keep_tombstone && self.revision(set, key)?.is_some_and(|own| revision <= own) {
+                continue;
+            }
+            let tombstones = &mut self.tombstones[usize::from(set.0)];
+            tombstones.remove(&key[..]);
+            if value.is_none() && keep_tombstone {
+                tombstones.insert(Box::from(&key[..]), revision);
+            }
+            self.write(set, key, value.map(kept_value), revision);
+        }
+        Ok(())
+    }
+
+    /// As `MemoryEngine::store_chunk`.
+    ///
+    /// # Errors
+    /// The base cannot be read.
+    pub fn store_chunk(
+        &mut self,
+        set: KeySet,
+        range: ChunkRange<'_>,
+        read_at: Revision,
+        records: &[Record],
+    ) -> Result<(), BaseError> {
+        self.trails[usize::from(set.0)].forget(read_at.op);
+        for (key, revision) in self.outdated(set, range, read_at)? {
+            self.tombstones[usize::from(set.0)].remove(&key[..]);
+            self.write(set, &key, None, revision);
+        }
+        for record in records.iter().filter(|record| range.contains(&record.key)) {
+            // Records that are left in the range are newer than the chunk.
+            if self.revision(set, &record.key)?.is_none() {
+                let value = Some(kept_value(&record.value));
+                self.write(set, &record.key, value, record.revision);
+            }
+        }
+        Ok(())
+    }
+
+    /// As `MemoryEngine::store_changes`.
+    ///
+    /// # Errors
+    /// The base cannot be read.
+    pub fn store_changes(
+        &mut self,
+        set: KeySet,
+        read_at: Revision,
+        records: &[Record],
+        deleted: &[Key],
+    ) -> Result<(), BaseError> {
+        self.trails[usize::from(set.0)].forget(read_at.op);
+        let puts = records.iter().map(|it| (&it.key, Some(&it.value), it.revision));
+        let deletes = deleted.iter().map(|key| (key, None, read_at));
+        for (key, value, revision) in puts.chain(deletes) {
+            if self.revision(set, key)?.is_none_or(|own| own <= read_at) {
+                self.tombstones[usize::from(set.0)].remove(&key[..]);
+                self.write(set, key, value.map(kept_value), revision);
+            }
+        }
+        Ok(())
+    }
+
+    #[must_use]
+    pub fn tombstones(&self, set: KeySet) -> &Tombstones {
+        &self.tombstones[usize::from(set.0)]
+    }
+
+    /// Restores the deletes that a checkpoint stored.
+    pub fn restore_tombstones(&mut self, set: KeySet, tombstones: Tombstones) {
+        self.tombstones[usize::from(set.0)] = tombstones;
+    }
+
+    pub fn drop_tombstones(&mut self, set: KeySet) {
+        self.tombstones[usize::from(set.0)].clear();
+    }
+
+    /// As `MemoryEngine::clear`.
+    pub fn clear(&mut self, set: KeySet, at: Op) {
+        self.drop_tombstones(set);
+        self.recent.clear(set);
+        self.sizes.clear(set);
+        self.rebase(set, at);
+    }
+
+    /// As `MemoryEngine::rebase`. A restart uses it too, because it knows no earlier changes.
+    pub fn rebase(&mut self, set: KeySet, at: Op) {
+        self.trails[usize::from(set.0)].restart(at);
+    }
+
+    /// The revision of the key's record or tombstone.
+    fn revision(&self, set: KeySet, key: &[u8]) -> Result<Option<Revision>, BaseError> {
+        if let Some(&revision) = self.tombstones[usize::from(set.0)].get(key) {
+            return Ok(Some(revision));
+        }
+        Ok(self.get(set, key)?.map(|(_, revision)| revision))
+    }
+
+    /// The keys of `range` whose record or tombstone is not newer than `read_at`.
+    fn outdated(
+        &self,
+        set: KeySet,
+        range: ChunkRange<'_>,
+        read_at: Revision,
+    ) -> Result<Vec<(Bytes, Revision)>, BaseError> {
+        let mut outdated = Vec::new();
+        if range.is_empty() {
+            return Ok(outdated);
+        }
+        let from = range.after.map_or(Bound::Unbounded, Bound::Excluded);
+        let through = range.through.map_or(Bound::Unbounded, Bound::Included);
+        let mut walk = self.walk(set, from, STEP);
+        while let Some(step) = walk.next()?.filter(|step| range.contains(step.key())) {
+            if let Step::Record(record) = step
+                && record.revision <= read_at
+            {
+                outdated.push((record.key, record.revision));
+            }
+        }
+        let tombstones = self.tombstones[usize::from(set.0)].range::<[u8], _>((from, through));
+        let old = tombstones.filter(|&(_, &revision)| revision <= read_at);
+        outdated.extend(old.map(|(key, &revision)| (Bytes::copy_from_slice(key), revision)));
+        Ok(outdated)
+    }
+
+    /// The records from a bound on, in the order of their keys. `reach` limits each read of the
+    /// base.
+    fn walk<'a>(&'a self, set: KeySet, from: Bound<&[u8]>, reach: Reach) -> Walk<'a> {
+        let recent = self.recent.set(set);
+        let frozen = self.frozen.as_deref().map(|overlay| overlay.set(set));
+        let frozen = frozen.filter(|_| !recent.void);
+        let void = recent.void || frozen.is_some_and(|it| it.void);
+        let over = std::iter::once(recent).chain(frozen);
+        Walk {
+            overlays: over.map(|changes| changes.range(from).peekable()).collect(),
+            base: (!void).then(|| BaseWalk {
+                base: &*self.base,
+                set,
+                from: Some(from.map(Bytes::copy_from_slice)),
+                reach,
+                found: Vec::new().into_iter().peekable(),
+            }),
+        }
+    }
+}
+
+/// A step of a walk.
+enum Step {
+    Record(Record),
+    /// There is no record between the previous step and this key, or at this key. `rows` counts the
+    /// deleted rows that were read to find that out.
+    Deleted {
+        key: Key,
+        rows: usize,
+    },
+}
+
+impl Step {
+    fn key(&self) -> &Key {
+        match self {
+            Step::Record(record) => &record.key,
+            Step::Deleted { key, .. } => key,
+        }
+    }
+}
+
+/// A walk over the records of all layers.
+struct Walk<'a> {
+    /// Newest first.
+    overlays: Vec<Peekable<Span<'a>>>,
+    base: Option<BaseWalk<'a>>,
+}
+
+/// A walk over the base, which is read in parts.
+struct BaseWalk<'a> {
+    base: &'a dyn Base,
+    set: KeySet,
+    /// Where the next read begins; none after the last.
+    from: Option<Bound<Key>>,
+    reach: Reach,
+    found: Peekable<std::vec::IntoIter<Step>>,
+}
+
+impl BaseWalk<'_> {
+    fn peek(&mut self) -> Result<Option<&Step>, BaseError> {
+        if self.found.peek().is_none()
+            && let Some(from) = self.from.take()
+        {
+            let from = from.as_ref().map(|key| &key[..]);
+            let Page { records, through } = self.base.range(self.set, from, self.reach)?;
+            let last = records.last().map(|it| it.key.clone());
+            let mut found: Vec<Step> = records.into_iter().map(Step::Record).collect();
+            if let Some(key) = through {
+                self.from = Some(Bound::Excluded(key.clone()));
+                if last.as_ref() != Some(&key) {
+                    found.push(Step::Deleted { key, rows: self.reach.rows });
+                }
+            }
+            self.found = found.into_iter().peekable();
+        }
+        Ok(self.found.peek())
+    }
+}
+
+impl Walk<'_> {
+    /// The next step. The newest layer that has a key hides it in the older ones.
+    fn next(&mut self) -> Result<Option<Step>, BaseError> {
+        let mut least: Option<Bytes> = match &mut self.base {
+            Some(base) => base.peek()?.map(|step| step.key().clone()),
+            None => None,
+        };
+        for overlay in &mut self.overlays {
+            if let Some((key, _)) = overlay.peek()
+                && least.as_ref().is_none_or(|least| key[..] < least[..])
+            {
+                least = Some(Bytes::copy_from_slice(key));
+            }
+        }
+        let Some(key) = least else { return Ok(None) };
+        let mut newest = None;
+        for overlay in &mut self.overlays {
+            if let Some((_, changed)) = overlay.next_if(|(it, _)| it[..] == key[..]) {
+                newest.get_or_insert(changed);
+            }
+        }
+        let below = self.base.as_mut().and_then(|base| base.found.next_if(|it| *it.key() == key));
+        let Some(Changed { value, revision }) = newest else { return Ok(below) };
+        Ok(Some(match value.clone() {
+            Some(value) => Step::Record(Record { key, value, revision: *revision }),
+            None => Step::Deleted { key, rows: 1 },
+        }))
+    }
+}

@@ -1,0 +1,468 @@
+//! The durable engine: a write-ahead log that every acknowledgement depends on, and a store behind
+//! it.
+//!
+//! ```text
+//!   effects --> Layers (recent changes)                      reads --> recent, frozen, base
+//!          \--> batch --> [writer's thread: Log, one sync] --> completions
+//!                                   |
+//!   checkpoint: freeze, new log file --> [checkpoint's thread: Base] --> remove old log files
+//!
+//!   restart:  Base --> records, and the state of each set as of the checkpoint
+//!             Log  --> the effects since then, applied again --> RecoveredReplica of each set
+//! ```
+//!
+//! All key sets of a worker share the log, and no other journal is written before an
+//! acknowledgement. Effects that gather during a sync are the next batch. A commit needs no sync: a
+//! recovered replica finds the entry in its log above the commit point, and commits it again.
+//!
+//! This module has no threads and no clock: `roles/server` passes batches to the writer and reports
+//! what is synced.
+
+mod apart;
+pub mod base;
+mod checkpoint;
+mod failure;
+pub mod files;
+mod frames;
+mod layers;
+mod library;
+mod lists;
+pub mod log;
+mod merges;
+mod opening;
+mod overlay;
+pub mod record;
+mod rows;
+mod sample;
+mod sizes;
+mod steady;
+pub mod store;
+mod tables;
+#[cfg(test)]
+mod tests;
+mod view;
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::Arc;
+
+use self::apart::Reads;
+pub use self::apart::{Lookup, Rows};
+use self::base::{Base, BaseError};
+pub use self::checkpoint::Checkpoint;
+use self::checkpoint::{Removed, decode_row};
+use self::files::Folder;
+use self::layers::Layers;
+pub use self::lists::runs_on_disk;
+use self::log::{Log, LogError, Refused};
+pub use self::merges::RUNS_MAX;
+pub use self::overlay::Overlay;
+use self::record::LogRecord;
+pub use self::sizes::{CountedPage, PageToCount};
+pub use self::tables::Means;
+use tandem_protocol::limits::Limits;
+use tandem_protocol::types::{Incarnation, KeySet};
+use tandem_protocol::wire::Pieces;
+use tandem_replication::effect::{PageSize, StoreEffect, StoreRead, WorkerInput};
+use tandem_replication::recovered_replica::RecoveredReplica;
+use tandem_store::kept::Kept;
+use tandem_store::{ChunkRange, Page};
+
+/// A checkpoint is due once the log has grown by this many files since the last one.
+pub const CHECKPOINT_FILES: u64 = 2;
+
+/// Why a worker's durable state cannot be used.
+#[derive(Debug)]
+pub enum DurableError {
+    Log(LogError),
+    Base(BaseError),
+    /// The state has more key sets than the configuration.
+    KeySets {
+        found: KeySet,
+        said: u16,
+    },
+}
+
+impl fmt::Display for DurableError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            DurableError::Log(error) => error.fmt(f),
+            DurableError::Base(error) => error.fmt(f),
+            DurableError::KeySets { found, said } => write!(
+                f,
+                "the store contains key set {found}, but cluster.toml has key_sets = {said}: set \
+                 the value that the cluster was created with"
+            ),
+        }
+    }
+}
+
+impl std::error::Error for DurableError {}
+
+impl DurableError {
+    /// The state is not what was written: none of it may be used.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        matches!(
+            self,
+            DurableError::Log(LogError::Damaged { .. }) | DurableError::Base(BaseError::Damaged(_))
+        )
+    }
+
+    /// The disk has no space to open the state; nothing was changed.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        matches!(
+            self,
+            DurableError::Log(LogError::Full { .. }) | DurableError::Base(BaseError::Full(_))
+        )
+    }
+}
+
+impl From<LogError> for DurableError {
+    fn from(error: LogError) -> DurableError {
+        DurableError::Log(error)
+    }
+}
+
+impl From<BaseError> for DurableError {
+    fn from(error: BaseError) -> DurableError {
+        DurableError::Base(error)
+    }
+}
+
+/// What a restart finds.
+pub struct Found {
+    pub engine: DurableEngine,
+    pub log: Log,
+    /// The incarnation whose state this is; none if there was none yet.
+    pub identity: Option<Incarnation>,
+    /// The state of every key set, as a recovered replica needs it.
+    pub recovered_replica: Vec<RecoveredReplica>,
+}
+
+/// A batch for the log.
+pub struct Batch {
+    /// Batches are numbered from 1.
+    pub number: u64,
+    pub payload: Pieces,
+}
+
+/// The engine of one worker.
+pub struct DurableEngine {
+    layers: Layers,
+    /// Present if values may be large.
+    reads: Option<Reads>,
+    identity: Option<Incarnation>,
+    /// Records that are in no batch yet.
+    batch: Pieces,
+    /// `batch` has to be written soon, because something waits for it.
+    urgent: bool,
+    batches: u64,
+    /// Completions, by the number of the batch that they wait for.
+    waiting: VecDeque<(u64, WorkerInput)>,
+    /// Bytes of batches since the last checkpoint began.
+    since_checkpoint: u64,
+    checkpoint_bytes: u64,
+    /// How far the log may grow beyond `checkpoint_bytes` while a checkpoint waits.
+    lag_bytes: u64,
+    /// Deletes since the last checkpoint that was made to free space.
+    removed: Removed,
+    /// The disk is nearly full: the space of deleted records has to be freed soon.
+    is_tight: bool,
+    /// The first log file after the last completed checkpoint.
+    log_from: u64,
+    /// Key sets for which a restart found state, until the first checkpoint has them.
+    found: Vec<KeySet>,
+}
+
+impl DurableEngine {
+    /// Opens a worker's state. `folder` holds the log, `base` the last checkpoint.
+    ///
+    /// # Errors
+    /// The state is not what was written, or cannot be read.
+    pub fn open(
+        folder: Box<dyn Folder>,
+        base: Arc<dyn Base>,
+        key_sets: u16,
+        limits: &Limits,
+        file_bytes: u64,
+    ) -> Result<Found, DurableError> {
+        let meta = base.meta()?;
+        let (reads, base) = if limits.allow_large() {
+            let (reads, base) = Reads::of(base);
+            (Some(reads), base)
+        } else {
+            (None, base)
+        };
+        let mut replay = Replay {
+            layers: Layers::new(key_sets, base),
+            kept: vec![Kept::default(); usize::from(key_sets)],
+            identity: meta.identity,
+            dedup_records_max: limits.dedup_records_max,
+        };
+        replay.layers.restore_outsized()?;
+        for (set, encoded) in meta.sets {
+            let (recovered_replica, tombstones) = decode_row(&encoded).map_err(|detail| {
+                BaseError::Foreign(format!(
+                    "from another version (the metadata of key set {set} {detail})"
+                ))
+            })?;
+            let Some(kept) = replay.kept.get_mut(usize::from(set.0)) else {
+                // A start with too many key sets in its configuration may have stored empty rows.
+                if recovered_replica == Kept::default().recovered_replica(set)
+                    && tombstones.is_empty()
+                {
+                    continue;
+                }
+                return Err(DurableError::KeySets { found: set, said: key_sets });
+            };
+            *kept = Kept::from_inheritance(recovered_replica);
+            replay.layers.restore_tombstones(set, tombstones);
+            replay.layers.rebase(set, kept.committed());
+        }
+        let mut failure = None;
+        let log_from = meta.log_from.max(1);
+        let log = Log::open(folder, log_from, file_bytes, |payload| {
+            for record in LogRecord::decode(payload).map_err(Refused::Unknown)? {
+                if let Err(error) = replay.take(record) {
+                    let detail = error.to_string();
+                    failure = Some(error);
+                    return Err(Refused::Wrong(detail));
+                }
+            }
+            Ok(())
+        });
+        if let Some(error @ (DurableError::Base(_) | DurableError::KeySets { .. })) = failure {
+            return Err(error);
+        }
+        let log = log?;
+        let Replay { mut layers, kept, identity, .. } = replay;
+        // No chunk of a copy from before the restart can arrive, so tombstones are not needed.
+        (0..key_sets).for_each(|set| layers.drop_tombstones(KeySet(set)));
+        let sets = (0..).map(KeySet).zip(&kept);
+        let recovered_replica: Vec<_> =
+            sets.map(|(set, kept)| kept.recovered_replica(set)).collect();
+        if let Some(gap) = recovered_replica.iter().find(|it| !it.is_contiguous()) {
+            let detail =
+                format!("the log of key set {} has a gap after op {}", gap.set, gap.committed);
+            return Err(BaseError::Damaged(detail).into());
+        }
+        let is_known = |it: &&RecoveredReplica| **it != Kept::default().recovered_replica(it.set);
+        let found = recovered_replica.iter().filter(is_known).map(|it| it.set).collect();
+        let engine = DurableEngine {
+            layers,
+            reads,
+            identity,
+            batch: Pieces::default(),
+            urgent: false,
+            batches: 0,
+            waiting: VecDeque::new(),
+            since_checkpoint: log.bytes(),
+            removed: Removed::default(),
+            is_tight: false,
+            checkpoint_bytes: CHECKPOINT_FILES * file_bytes,
+            lag_bytes: CHECKPOINT_FILES * file_bytes,
+            log_from,
+            found,
+        };
+        Ok(Found { engine, log, identity, recovered_replica })
+    }
+
+    /// As `MemoryEngine::range`, to read a disk without a server.
+    ///
+    /// # Errors
+    /// The disk cannot be read.
+    pub fn range(
+        &self,
+        set: KeySet,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        size: PageSize,
+    ) -> Result<Page, BaseError> {
+        self.layers.range(set, prefix, after, size)
+    }
+
+    /// The state from here on belongs to `incarnation`.
+    pub fn become_incarnation(&mut self, incarnation: Incarnation) {
+        self.identity = Some(incarnation);
+        self.urgent = true;
+        LogRecord::Identity(incarnation).encode(&mut self.batch);
+    }
+
+    /// Answers a read if that is possible at once. Other answers come from `found`.
+    ///
+    /// # Errors
+    /// The store cannot be read: no request may be answered from it.
+    pub fn read(&mut self, read: StoreRead) -> Result<Option<WorkerInput>, BaseError> {
+        match &mut self.reads {
+            Some(reads) => reads.begin(&self.layers, read),
+            None => self.layers.answer(&read).map(Some),
+        }
+    }
+
+    /// The records, for reads that may wait for the disk.
+    #[must_use]
+    pub fn layers(&self) -> &Layers {
+        &self.layers
+    }
+
+    /// As `Layers::page_to_count`.
+    pub fn page_to_count(&mut self, set: KeySet) -> Option<PageToCount> {
+        self.layers.page_to_count(set)
+    }
+
+    /// As `Layers::count_page`.
+    pub fn count_page(&mut self, page: CountedPage) {
+        self.layers.count_page(page);
+    }
+
+    /// Performs an effect. Its completion comes from `synced`.
+    ///
+    /// # Errors
+    /// The store cannot be read: no request may be answered from it.
+    pub fn perform(&mut self, effect: StoreEffect) -> Result<(), BaseError> {
+        if let Some(record) = LogRecord::of(&effect) {
+            record.encode(&mut self.batch);
+        }
+        let layers = &mut self.layers;
+        match effect {
+            StoreEffect::Append { set, entries } => {
+                if let Some(last) = entries.last() {
+                    self.wait(WorkerInput::Appended { set, through: last.op });
+                }
+            }
+            StoreEffect::Cut { .. } => {}
+            StoreEffect::Apply { set, revision, entry, keep_tombstone } => {
+                self.removed.keys += entry.changes().filter(|it| it.value.is_none()).count() as u64;
+                layers.apply(set, revision, &entry, keep_tombstone)?;
+            }
+            StoreEffect::StoreChunk { set, run, after, through, read_at, records } => {
+                let range = ChunkRange { after: after.as_deref(), through: through.as_deref() };
+                layers.store_chunk(set, range, read_at, &records)?;
+                self.wait(WorkerInput::ChunkStored { set, run, through });
+            }
+            StoreEffect::StoreChanges { set, run, through, read_at, records, deleted } => {
+                layers.store_changes(set, read_at, &records, &deleted)?;
+                self.wait(WorkerInput::ChunkStored { set, run, through });
+            }
+            StoreEffect::DropTombstones { set } => layers.drop_tombstones(set),
+            StoreEffect::Clear { set, at, .. } => {
+                self.removed.cleared = true;
+                layers.clear(set, at);
+            }
+            StoreEffect::Rebase { set, at, .. } => layers.rebase(set, at),
+            // The replica keeps expiries itself, and gives them to a checkpoint.
+            StoreEffect::Expire { .. } => {}
+            StoreEffect::Remember { set, number, .. } => {
+                self.wait(WorkerInput::Remembered { set, number });
+            }
+            StoreEffect::Settle => self.wait(WorkerInput::Settled),
+        }
+        Ok(())
+    }
+
+    /// The next lookup that a read waits for. It runs outside the worker's thread.
+    pub fn next_lookup(&mut self) -> Option<Lookup> {
+        self.reads.as_mut().and_then(Reads::next_lookup)
+    }
+
+    /// Takes the result of a lookup; returns the completions of reads that it finishes.
+    ///
+    /// # Errors
+    /// As for `perform`.
+    pub fn found(&mut self, rows: Rows) -> Result<Vec<WorkerInput>, BaseError> {
+        self.reads.as_mut().map_or_else(|| Ok(Vec::new()), |it| it.found(&self.layers, rows))
+    }
+
+    fn wait(&mut self, completion: WorkerInput) {
+        self.urgent = true;
+        self.waiting.push_back((self.batches + 1, completion));
+    }
+
+    /// Whether a batch has to be written.
+    #[must_use]
+    pub fn is_due(&self) -> bool {
+        self.urgent
+    }
+
+    /// The next batch, if it has to be written.
+    pub fn next_batch(&mut self) -> Option<Batch> {
+        self.urgent.then(|| self.take_batch())
+    }
+
+    fn take_batch(&mut self) -> Batch {
+        self.urgent = false;
+        self.batches += 1;
+        self.since_checkpoint += self.batch.len() as u64;
+        Batch { number: self.batches, payload: std::mem::take(&mut self.batch) }
+    }
+
+    /// The batches up to `number` are durable: returns the completions that waited for them.
+    pub fn synced(&mut self, number: u64) -> impl Iterator<Item = WorkerInput> + use<> {
+        let done = self.waiting.iter().take_while(|&&(batch, _)| batch <= number).count();
+        let done: Vec<_> = self.waiting.drain(..done).collect();
+        done.into_iter().map(|(_, completion)| completion)
+    }
+}
+
+/// The state while the log is read, which applies its effects again.
+struct Replay {
+    layers: Layers,
+    kept: Vec<Kept>,
+    identity: Option<Incarnation>,
+    dedup_records_max: usize,
+}
+
+impl Replay {
+    fn take(&mut self, record: LogRecord) -> Result<(), DurableError> {
+        let layers = &mut self.layers;
+        if let Some(set) = record.set()
+            && usize::from(set.0) >= self.kept.len()
+        {
+            let said = u16::try_from(self.kept.len()).unwrap_or(u16::MAX);
+            return Err(DurableError::KeySets { found: set, said });
+        }
+        let sets = &mut self.kept;
+        let place = |set: KeySet| usize::from(set.0);
+        match record {
+            LogRecord::Identity(incarnation) => self.identity = Some(incarnation),
+            LogRecord::Append { set, entries } => sets[place(set)].append(entries),
+            LogRecord::Cut { set, through } => sets[place(set)].cut(through),
+            LogRecord::Commit { set, revision, epoch, keep_tombstone } => {
+                let kept = &mut sets[place(set)];
+                let Some(entry) = kept.entry(revision.op) else {
+                    let detail = format!("op {} of key set {set} is committed", revision.op);
+                    return Err(
+                        BaseError::Damaged(format!("{detail} but missing from the log")).into()
+                    );
+                };
+                let mut entry = (**entry).clone();
+                entry.epoch = epoch;
+                layers.apply(set, revision, &entry, keep_tombstone)?;
+                kept.commit(&entry, revision, self.dedup_records_max);
+            }
+            LogRecord::Chunk { set, after, through, read_at, records } => {
+                let range = ChunkRange { after: after.as_deref(), through: through.as_deref() };
+                layers.store_chunk(set, range, read_at, &records)?;
+            }
+            LogRecord::DropTombstones { set } => layers.drop_tombstones(set),
+            LogRecord::Clear { set, at, dedup } => {
+                layers.clear(set, at);
+                sets[place(set)].restart(at, dedup);
+            }
+            LogRecord::Rebase { set, at, dedup } => {
+                layers.rebase(set, at);
+                sets[place(set)].restart(at, dedup);
+            }
+            LogRecord::Changes { set, read_at, records, deleted } => {
+                layers.store_changes(set, read_at, &records, &deleted)?;
+            }
+            LogRecord::Expire { set, keys } => sets[place(set)].expire(&keys),
+            LogRecord::Remember { set, persistent_state } => {
+                sets[place(set)].remember(persistent_state)
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,106 @@
+//! Changes above a checkpoint: new values of records, and deletes.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map;
+use std::ops::Bound;
+
+use bytes::Bytes;
+use tandem_protocol::types::{KeySet, Record, Revision, Value};
+
+/// The latest change of a key.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Changed {
+    pub revision: Revision,
+    /// None = deleted.
+    pub value: Option<Value>,
+}
+
+/// The changes of one key set.
+#[derive(Clone, Debug, Default)]
+pub struct Changes {
+    /// The set was cleared: its records in older layers are void.
+    pub void: bool,
+    keys: BTreeMap<Box<[u8]>, Changed>,
+}
+
+/// The changes of all key sets.
+#[derive(Clone, Debug)]
+pub struct Overlay {
+    sets: Vec<Changes>,
+    /// Length of the longest key that was ever noted.
+    key_bytes: usize,
+}
+
+/// A span of changes, in the order of their keys.
+pub type Span<'a> = btree_map::Range<'a, Box<[u8]>, Changed>;
+
+impl Changes {
+    #[must_use]
+    pub fn get(&self, key: &[u8]) -> Option<&Changed> {
+        self.keys.get(key)
+    }
+
+    pub fn range(&self, from: Bound<&[u8]>) -> Span<'_> {
+        self.keys.range::<[u8], _>((from, Bound::Unbounded))
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&[u8], &Changed)> {
+        self.keys.iter().map(|(key, changed)| (&key[..], changed))
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty() && !self.void
+    }
+}
+
+impl Overlay {
+    /// No changes of the key sets `0..count`.
+    #[must_use]
+    pub fn new(count: usize) -> Overlay {
+        Overlay { sets: vec![Changes::default(); count], key_bytes: 0 }
+    }
+
+    #[must_use]
+    pub fn set(&self, set: KeySet) -> &Changes {
+        &self.sets[usize::from(set.0)]
+    }
+
+    pub fn sets(&self) -> impl Iterator<Item = (KeySet, &Changes)> {
+        (0..).map(KeySet).zip(&self.sets)
+    }
+
+    /// The records whose keys are longer than `key_bytes_max`. Usually no key is that long, and
+    /// then no change is looked at.
+    pub fn outsized(&self, key_bytes_max: usize) -> impl Iterator<Item = (KeySet, Record)> {
+        let sets = self.sets().filter(move |_| self.key_bytes > key_bytes_max);
+        let records = sets.flat_map(|(set, changes)| changes.iter().map(move |it| (set, it)));
+        let long = records.filter(move |(_, (key, _))| key.len() > key_bytes_max);
+        long.filter_map(|(set, (key, Changed { revision, value }))| {
+            let (key, value) = (Bytes::copy_from_slice(key), value.clone()?);
+            Some((set, Record { key, value, revision: *revision }))
+        })
+    }
+
+    /// Notes the change of a key; the value is copied.
+    pub fn put(&mut self, set: KeySet, key: &[u8], value: Option<&[u8]>, revision: Revision) {
+        self.note(set, key, value.map(Value::copy_from_slice), revision);
+    }
+
+    /// As `put`, without a copy of the value.
+    pub fn note(&mut self, set: KeySet, key: &[u8], value: Option<Value>, revision: Revision) {
+        self.key_bytes = self.key_bytes.max(key.len());
+        let changes = &mut self.sets[usize::from(set.0)].keys;
+        let changed = Changed { revision, value };
+        if let Some(known) = changes.get_mut(key) {
+            *known = changed;
+        } else {
+            changes.insert(Box::from(key), changed);
+        }
+    }
+
+    /// Drops the changes of `set`; its records in older layers are void.
+    pub fn clear(&mut self, set: KeySet) {
+        self.sets[usize::from(set.0)] = Changes { void: true, ..Changes::default() };
+    }
+}

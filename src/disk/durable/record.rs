@@ -1,0 +1,174 @@
+//! The records of the log: one for each effect, in the order in which the effects were performed.
+//!
+//! Records are encoded with postcard, one after the other. The enum is append-only, and no record
+//! ever gets another field, because a decoder could not tell that field from the next record. A
+//! record of an unknown kind is from a later version: the reader stops there and changes nothing.
+
+use std::rc::Rc;
+
+use serde::{Deserialize, Serialize};
+use tandem_protocol::message::DedupSnapshot;
+use tandem_protocol::types::{
+    Entry, Epoch, Expiry, Incarnation, Key, KeySet, Op, Record, Revision,
+};
+use tandem_protocol::wire::{Pieces, find};
+use tandem_replication::effect::StoreEffect;
+use tandem_replication::recovered_replica::PersistentState;
+
+/// One effect on a durable engine.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum LogRecord {
+    /// The state from here on belongs to this incarnation.
+    Identity(Incarnation),
+    Append {
+        set: KeySet,
+        entries: Vec<Rc<Entry>>,
+    },
+    Cut {
+        set: KeySet,
+        through: Op,
+    },
+    /// The log's entry of this op is committed. It was last prepared in `epoch`.
+    Commit {
+        set: KeySet,
+        revision: Revision,
+        epoch: Epoch,
+        keep_tombstone: bool,
+    },
+    Chunk {
+        set: KeySet,
+        after: Option<Key>,
+        through: Option<Key>,
+        read_at: Revision,
+        records: Vec<Record>,
+    },
+    DropTombstones {
+        set: KeySet,
+    },
+    Clear {
+        set: KeySet,
+        at: Op,
+        dedup: DedupSnapshot,
+    },
+    Remember {
+        set: KeySet,
+        persistent_state: PersistentState,
+    },
+    /// As `Clear`, but the records stay.
+    Rebase {
+        set: KeySet,
+        at: Op,
+        dedup: DedupSnapshot,
+    },
+    /// These keys get their state as of `read_at`, except where there is a newer one.
+    Changes {
+        set: KeySet,
+        read_at: Revision,
+        records: Vec<Record>,
+        deleted: Vec<Key>,
+    },
+    /// Expiries of keys, as a copy run sent them.
+    Expire {
+        set: KeySet,
+        keys: Vec<(Key, Expiry)>,
+    },
+}
+
+impl LogRecord {
+    /// The record of an effect; none if the effect changes nothing durable.
+    #[must_use]
+    pub fn of(effect: &StoreEffect) -> Option<LogRecord> {
+        Some(match effect {
+            StoreEffect::Append { set, entries } => {
+                LogRecord::Append { set: *set, entries: entries.clone() }
+            }
+            StoreEffect::Cut { set, through } => LogRecord::Cut { set: *set, through: *through },
+            StoreEffect::Apply { set, revision, entry, keep_tombstone } => LogRecord::Commit {
+                set: *set,
+                revision: *revision,
+                epoch: entry.epoch,
+                keep_tombstone: *keep_tombstone,
+            },
+            StoreEffect::StoreChunk { set, after, through, read_at, records, run: _ } => {
+                LogRecord::Chunk {
+                    set: *set,
+                    after: after.clone(),
+                    through: through.clone(),
+                    read_at: *read_at,
+                    records: records.clone(),
+                }
+            }
+            StoreEffect::DropTombstones { set } => LogRecord::DropTombstones { set: *set },
+            StoreEffect::Clear { set, at, dedup } => {
+                LogRecord::Clear { set: *set, at: *at, dedup: dedup.clone() }
+            }
+            StoreEffect::Rebase { set, at, dedup } => {
+                LogRecord::Rebase { set: *set, at: *at, dedup: dedup.clone() }
+            }
+            StoreEffect::StoreChanges { set, read_at, records, deleted, .. } => {
+                LogRecord::Changes {
+                    set: *set,
+                    read_at: *read_at,
+                    records: records.clone(),
+                    deleted: deleted.clone(),
+                }
+            }
+            StoreEffect::Expire { set, keys } => {
+                LogRecord::Expire { set: *set, keys: keys.clone() }
+            }
+            StoreEffect::Remember { set, persistent_state, number: _ } => {
+                LogRecord::Remember { set: *set, persistent_state: persistent_state.clone() }
+            }
+            StoreEffect::Settle => return None,
+        })
+    }
+
+    /// The key set that the record changes.
+    #[must_use]
+    pub fn set(&self) -> Option<KeySet> {
+        match *self {
+            LogRecord::Identity(_) => None,
+            LogRecord::Append { set, .. }
+            | LogRecord::Cut { set, .. }
+            | LogRecord::Commit { set, .. }
+            | LogRecord::Chunk { set, .. }
+            | LogRecord::DropTombstones { set }
+            | LogRecord::Clear { set, .. }
+            | LogRecord::Remember { set, .. }
+            | LogRecord::Rebase { set, .. }
+            | LogRecord::Expire { set, .. }
+            | LogRecord::Changes { set, .. } => Some(set),
+        }
+    }
+
+    /// Appends the record's bytes to `batch`; large values are shared and not copied.
+    pub fn encode(&self, batch: &mut Pieces) {
+        let (entries, records) = match self {
+            LogRecord::Append { entries, .. } => (&entries[..], &[][..]),
+            LogRecord::Chunk { records, .. } | LogRecord::Changes { records, .. } => {
+                (&[][..], &records[..])
+            }
+            _ => (&[][..], &[][..]),
+        };
+        let value = |part: &[u8]| {
+            let written = entries.iter().flat_map(|it| it.changes()).filter_map(|it| it.value);
+            find(written.chain(records.iter().map(|it| &it.value)), part)
+        };
+        batch.append(self, value).expect("a record always encodes, into memory");
+    }
+
+    /// Decodes the records of a batch.
+    ///
+    /// # Errors
+    /// Another version of the program wrote the batch, because its checksum is correct.
+    pub fn decode(mut batch: &[u8]) -> Result<Vec<LogRecord>, String> {
+        let mut records = Vec::new();
+        while !batch.is_empty() {
+            let (record, rest) = postcard::take_from_bytes(batch)
+                .map_err(|error| format!("cannot decode a record: {error}"))?;
+            records.push(record);
+            batch = rest;
+        }
+        Ok(records)
+    }
+}

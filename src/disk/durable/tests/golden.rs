@@ -1,0 +1,203 @@
+//! Goal: every later version reads existing disks. The bytes of a log record or a checkpoint's row
+//! never change, and rows without their later parts are valid.
+//! Method: one sample of each variant is compared with `golden.txt`, which has a line `name hex`
+//! for each. After a variant was *added*, `TANDEM_GOLDEN=write cargo test -p tandem --lib durable`
+//! writes the file again. A difference in an existing line breaks existing servers. The decoder
+//! shows that no variant is missing: the number after the last sampled one must be unknown to it.
+
+use std::collections::BTreeSet;
+use std::fmt::Write;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use tandem_protocol::message::{DedupRecord, DedupSnapshot};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::*;
+use tandem_protocol::wire::Pieces;
+use tandem_replication::history::History;
+use tandem_replication::lease::PersistedPromise;
+use tandem_replication::recovered_replica::{PersistentState, RecoveredReplica};
+
+use super::super::checkpoint::{decode_row, encode_row};
+use super::super::record::LogRecord;
+use crate::durable::layers::Tombstones;
+
+const GOLDEN: &str = include_str!("golden.txt");
+const SET: KeySet = KeySet(300);
+const REVISION: Revision = Revision { loss_epoch: LossEpoch(1), op: Op(1_000) };
+
+fn entry(op: u64, change: Change) -> Rc<Entry> {
+    let origin = Origin {
+        session: SessionId(77),
+        number: RequestNumber(11),
+        answered_below: RequestNumber(9),
+        base: REVISION,
+    };
+    Rc::new(Entry {
+        epoch: Epoch(7),
+        born: Epoch(6),
+        op: Op(op),
+        origin: Some(origin),
+        key: Bytes::from("key"),
+        change,
+        written: Written::Stored,
+    })
+}
+
+fn dedup() -> DedupSnapshot {
+    let record = DedupRecord {
+        session: SessionId(77),
+        number: RequestNumber(11),
+        answered_below: RequestNumber(9),
+        position: Position { loss_epoch: LossEpoch(1), epoch: Epoch(7), op: Op(999) },
+        written: Written::Counter(-3),
+    };
+    DedupSnapshot { horizon: Op(5), records: vec![record] }
+}
+
+fn persistent_state() -> PersistentState {
+    let member = |server: u16| Member {
+        server: ServerId(server),
+        incarnation: Incarnation(40 + u64::from(server)),
+    };
+    let configuration = Configuration {
+        loss_epoch: LossEpoch(1),
+        epoch: Epoch(7),
+        primary: member(1),
+        secondaries: vec![member(2)],
+    };
+    let kept = PersistedPromise { primary: member(1), epoch: Epoch(7), promise: Span(310_000_000) };
+    let (configuration, persisted) = (Some(configuration), vec![kept]);
+    PersistentState { configuration, persisted, whole_from: Some(Op(990)) }
+}
+
+fn records() -> Vec<(&'static str, LogRecord)> {
+    let set = SET;
+    let record =
+        || Record { key: Bytes::from("key"), value: Bytes::from("value"), revision: REVISION };
+    let entries = vec![
+        entry(1_001, Change::Put(Bytes::from("value"))),
+        entry(1_002, Change::Delete),
+        entry(1_003, Change::Expiring(Bytes::from("value"), Expiry(1_795_000_000_000))),
+    ];
+    let (key, at) = (Bytes::from("key"), Op(1_000));
+    vec![
+        ("identity", LogRecord::Identity(Incarnation(41))),
+        ("append", LogRecord::Append { set, entries }),
+        ("cut", LogRecord::Cut { set, through: Op(1_002) }),
+        (
+            "commit",
+            LogRecord::Commit { set, revision: REVISION, epoch: Epoch(7), keep_tombstone: true },
+        ),
+        (
+            "chunk",
+            LogRecord::Chunk {
+                set,
+                after: Some(Bytes::from("a")),
+                through: None,
+                read_at: REVISION,
+                records: vec![record()],
+            },
+        ),
+        ("drop_tombstones", LogRecord::DropTombstones { set }),
+        ("clear", LogRecord::Clear { set, at, dedup: dedup() }),
+        ("remember", LogRecord::Remember { set, persistent_state: persistent_state() }),
+        ("rebase", LogRecord::Rebase { set, at, dedup: dedup() }),
+        (
+            "changes",
+            LogRecord::Changes {
+                set,
+                read_at: REVISION,
+                records: vec![record()],
+                deleted: vec![key.clone()],
+            },
+        ),
+        ("expire", LogRecord::Expire { set, keys: vec![(key, Expiry(1_795_000_000_000))] }),
+    ]
+}
+
+fn row() -> (RecoveredReplica, Tombstones) {
+    let mut history = History::default();
+    history.record(LogId { epoch: Epoch(6), op: Op(900) });
+    let recovered_replica = RecoveredReplica {
+        set: SET,
+        persistent_state: persistent_state(),
+        committed: Op(1_000),
+        committed_epoch: Epoch(7),
+        dedup: dedup(),
+        window: vec![entry(1_001, Change::Put(Bytes::from("value")))],
+        expiries: vec![(Bytes::from("key"), Expiry(1_795_000_000_000))],
+        history,
+    };
+    (recovered_replica, Tombstones::from([(Box::from(&b"gone"[..]), REVISION)]))
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().fold(String::new(), |mut hex, byte| {
+        write!(hex, "{byte:02x}").expect("strings take all that is written");
+        hex
+    })
+}
+
+#[test]
+fn no_record_changes_its_bytes() {
+    let mut text = String::new();
+    for (name, record) in records() {
+        let mut batch = Pieces::default();
+        record.encode(&mut batch);
+        let bytes = batch.joined();
+        assert_eq!(LogRecord::decode(&bytes).expect("it was just encoded"), [record]);
+        writeln!(text, "record.{name} {}", hex(&bytes)).expect("strings take all that is written");
+    }
+    let (recovered_replica, tombstones) = row();
+    let bytes = encode_row(&recovered_replica, &tombstones);
+    writeln!(text, "row {}", hex(&bytes)).expect("strings take all that is written");
+    if std::env::var_os("TANDEM_GOLDEN").is_some_and(|value| value == "write") {
+        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/durable/tests/golden.txt");
+        std::fs::write(file, &text).expect("the source tree can be written");
+        return;
+    }
+    assert_eq!(text, GOLDEN, "what is on disks changed");
+}
+
+#[test]
+fn every_kind_of_record_has_a_sample() {
+    let first = |record: &LogRecord| {
+        let mut batch = Pieces::default();
+        record.encode(&mut batch);
+        batch.joined()[0]
+    };
+    let sampled: BTreeSet<u8> = records().iter().map(|(_, record)| first(record)).collect();
+    let count = u8::try_from(sampled.len()).expect("there are a few");
+    assert!(sampled.iter().copied().eq(0..count), "a variant has no sample: {sampled:?}");
+    let next = [&[count][..], &[0; 64]].concat();
+    assert!(LogRecord::decode(&next).is_err(), "a variant after the last sampled one decodes");
+}
+
+#[test]
+fn rows_of_earlier_versions_are_read() {
+    let (recovered_replica, tombstones) = row();
+    let read =
+        decode_row(&encode_row(&recovered_replica, &tombstones)).expect("it was just encoded");
+    assert_eq!(read, (recovered_replica.clone(), tombstones.clone()));
+    // An older row has its last write only in its duplicate records, if at all.
+    let history = History::starting_at(recovered_replica.committed, &recovered_replica.dedup);
+    let older = RecoveredReplica { history, ..recovered_replica.clone() };
+    let row = (&recovered_replica, &tombstones, &recovered_replica.expiries);
+    let read = decode_row(&postcard::to_stdvec(&row).expect("it always encodes"));
+    assert_eq!(read.expect("a row without a history"), (older.clone(), tombstones.clone()));
+    let row = postcard::to_stdvec(&(&recovered_replica, &tombstones)).expect("it always encodes");
+    let read = decode_row(&row).expect("a row without expiries");
+    assert_eq!(read, (RecoveredReplica { expiries: Vec::new(), ..older }, tombstones));
+}
+
+#[test]
+fn the_first_release_ignores_the_history_in_a_row() {
+    let (recovered_replica, tombstones) = row();
+    let row = encode_row(&recovered_replica, &tombstones);
+    // The first release reads rows like this.
+    let ((_, _), rest): ((RecoveredReplica, Tombstones), &[u8]) =
+        postcard::take_from_bytes(&row).expect("the first parts");
+    let expiries: Vec<(Key, Expiry)> = postcard::from_bytes(rest).expect("the expiries");
+    assert_eq!(expiries, recovered_replica.expiries);
+}

@@ -1,0 +1,152 @@
+//! Goal: the store takes what the limits allow, to the last byte. Its first level never has more
+//! runs than the library can record, and a store that has too many is repaired.
+//! Method: the largest allowed records are written, merged, and read after a restart; many small
+//! checkpoints, with and without merges.
+
+use std::ops::Bound;
+
+use tandem_protocol::limits::KEY_BYTES_MAX;
+use tandem_protocol::types::{Incarnation, KeySet, LossEpoch, Op, Revision};
+use tempfile::{TempDir, tempdir};
+
+use super::super::base::{Base as _, Meta, Reach};
+use super::super::merges::RUNS_MAX;
+use super::super::store::Store;
+use super::super::tables::Tables;
+use super::model::Model;
+use super::torn::Torn;
+use super::{FILE_BYTES, KEY_SETS, MEANS, Overlay};
+
+#[test]
+fn the_longest_keys_are_kept() {
+    let folder = tempdir().expect("a folder");
+    let longest = |last| [vec![0xff; KEY_BYTES_MAX as usize - 1], vec![last]].concat();
+    let keys: Vec<_> = (0..4).map(longest).collect();
+    let revision = |op| Revision { loss_epoch: LossEpoch(0), op: Op(op) };
+    let store = Store::open(folder.path(), MEANS).expect("a folder of its own");
+    for (key, op) in keys.iter().zip(1..) {
+        let mut changes = Overlay::new(1);
+        changes.put(KeySet(0), key, Some(b"value"), revision(op));
+        store.checkpoint(&changes, &Meta::default()).expect("a checkpoint");
+    }
+    store.reclaim().expect("there is room");
+    drop(store);
+    let store = Store::open(folder.path(), MEANS).expect("it was written by the store");
+    for (key, op) in keys.iter().zip(1..) {
+        let found = store.get(KeySet(0), key).expect("it can be read");
+        assert_eq!(found.map(|(_, revision)| revision), Some(revision(op)));
+    }
+    let page = store.range(KeySet(0), Bound::Unbounded, Reach::ALL).expect("it can be read");
+    assert!(page.records.iter().map(|record| &record.key[..]).eq(keys.iter().map(|key| &key[..])));
+}
+
+/// Changes two keys: one that every checkpoint changes, and one that only this one does.
+fn changes(number: u64) -> Overlay {
+    let revision = Revision { loss_epoch: LossEpoch(0), op: Op(number) };
+    let mut changes = Overlay::new(1);
+    changes.put(KeySet(0), b"every", Some(&number.to_be_bytes()), revision);
+    changes.put(KeySet(0), &number.to_be_bytes(), Some(b"value"), revision);
+    changes
+}
+
+/// Checks that all of `count` changes are there, and that reads see the latest.
+fn check_whole(store: &Store, count: u64) {
+    let found = store.get(KeySet(0), b"every").expect("it can be read").map(|it| it.1.op);
+    assert_eq!(found, Some(Op(count)));
+    let page = store.range(KeySet(0), Bound::Unbounded, Reach::ALL).expect("it can be read");
+    assert_eq!(page.records.len() as u64, count + 1);
+    for number in 1..=count {
+        let found = store.get(KeySet(0), &number.to_be_bytes()).expect("it can be read");
+        assert_eq!(found.map(|it| it.1.op), Some(Op(number)), "of {count}");
+    }
+}
+
+/// A store without merges, as earlier versions could leave it.
+fn unmerged(count: u64) -> TempDir {
+    let folder = tempdir().expect("a folder");
+    let (tables, _) = Tables::open(folder.path(), MEANS).expect("a folder of its own");
+    for number in 1..=count {
+        tables.checkpoint(&changes(number), &Meta::default()).expect("a checkpoint");
+    }
+    assert_eq!(tables.runs() as u64, count);
+    folder
+}
+
+#[test]
+fn runs_that_an_earlier_version_left_are_merged() {
+    const COUNT: u64 = u8::MAX as u64;
+    let folder = unmerged(COUNT);
+    let store = Store::open(folder.path(), MEANS).expect("their number can be written");
+    check_whole(&store, COUNT);
+    store.merge().expect("there is room");
+    assert!(store.runs() < RUNS_MAX / 2, "{} runs are left", store.runs());
+    check_whole(&store, COUNT);
+}
+
+#[test]
+fn more_runs_than_can_be_written_are_found_again() {
+    for count in [256, 300, 520] {
+        let folder = unmerged(count);
+        let store = Store::open(folder.path(), MEANS).expect("the list explains itself");
+        check_whole(&store, count);
+        store.merge().expect("there is room");
+        check_whole(&store, count);
+        drop(store);
+        let store = Store::open(folder.path(), MEANS).expect("it was written by the store");
+        check_whole(&store, count);
+    }
+}
+
+#[test]
+fn a_checkpoint_merges_where_nobody_else_does() {
+    const COUNT: u64 = 3 * RUNS_MAX as u64;
+    let folder = tempdir().expect("a folder");
+    let store = Store::open(folder.path(), MEANS).expect("a folder of its own");
+    for number in 1..=COUNT {
+        store.checkpoint(&changes(number), &Meta::default()).expect("a checkpoint");
+        assert!(store.runs() <= RUNS_MAX, "{} runs after {number}", store.runs());
+    }
+    check_whole(&store, COUNT);
+}
+
+#[test]
+fn writers_are_held_back_while_a_checkpoint_waits() {
+    let found = super::open(&Torn::default()).expect("an empty disk");
+    let mut engine = found.engine;
+    engine.become_incarnation(Incarnation(1));
+    let (_, waits) = engine.begin_checkpoint(Model::new(KEY_SETS).holdings());
+    engine.allow_lag(8 * FILE_BYTES);
+    // The bytes that make the next checkpoint due, half of the allowed lag, and the other half.
+    for (bytes, strained) in [(0, 0..=0), (5, 0..=0), (4, 50..=100), (3, 100..=100)] {
+        let mut written = 0;
+        while written < bytes * FILE_BYTES {
+            engine.become_incarnation(Incarnation(2));
+            written += engine.next_batch().expect("something waits for it").payload.len() as u64;
+        }
+        let strain = (engine.strain() * 100.0) as u64;
+        assert!(strained.contains(&strain), "{strain} % instead of {strained:?}");
+    }
+    drop(waits);
+    engine.end_checkpoint(1);
+    engine.begin_checkpoint(Model::new(KEY_SETS).holdings());
+    assert!(engine.strain() <= 0.0, "the next one has it all");
+}
+
+#[test]
+fn small_checkpoints_over_a_large_store_are_merged_among_themselves() {
+    let folder = tempdir().expect("a folder");
+    let store = Store::open(folder.path(), MEANS).expect("a folder of its own");
+    let mut large = changes(1);
+    let revision = Revision { loss_epoch: LossEpoch(0), op: Op(1) };
+    large.put(KeySet(0), b"large", Some(&vec![1; 8 << 20]), revision);
+    store.checkpoint(&large, &Meta::default()).expect("a checkpoint");
+    store.reclaim().expect("there is room");
+    for number in 2..=100 {
+        store.checkpoint(&changes(number), &Meta::default()).expect("a checkpoint");
+        store.merge().expect("there is room");
+        assert!(store.runs() <= RUNS_MAX / 2, "{} runs after {number}", store.runs());
+        let found = store.get(KeySet(0), b"every").expect("it can be read").map(|it| it.1.op);
+        assert_eq!(found, Some(Op(number)), "the latest lies on top");
+    }
+    assert!(store.runs() > 0, "the large table was not written again");
+}

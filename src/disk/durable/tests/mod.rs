@@ -1,0 +1,293 @@
+//! Goal: after any power cut, kill or failed sync, a worker's state is what was synced, or that and
+//! some further batches, complete and in order. What a process continued from stays. Damaged data
+//! is never served.
+//! Method: random effects, as replicas emit them, on the real engine and log. The disk has a cache,
+//! and loses or tears whatever was not synced. After every end, a model in memory checks whether
+//! some prefix of the effects explains the state that is found. A disk whose syncs do nothing, and
+//! planted bugs, show that the check can fail. The library behind the log writes to real files
+//! only, so a store of complete files replaces it here; `store_and_model_agree` compares the
+//! library with the model.
+
+mod apart;
+mod base;
+mod golden;
+mod limits;
+mod lives;
+mod model;
+mod opening;
+mod sizes;
+mod torn;
+mod unfinished;
+
+use std::cell::Cell;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use tandem_protocol::limits::Limits;
+use tandem_protocol::types::{KeySet, LossEpoch, Op, Revision};
+use tempfile::{TempDir, tempdir};
+
+use self::lives::{Kind, Life, lives, open};
+use self::model::{Generator, KINDS, KINDS_WITHOUT_CHANGES, Model};
+use self::torn::Torn;
+use super::base::{Base, Meta, Reach};
+use super::files::Directory;
+use super::log::{Bug, Log, LogError};
+use super::store::Store;
+use super::{DurableEngine, Found, Means, Overlay};
+
+const KEY_SETS: u16 = 3;
+const MEANS: Means = Means { cache_bytes: 1 << 20, files: 32 };
+/// Small, so that there are many files.
+const FILE_BYTES: u64 = 4 << 10;
+
+/// Random numbers that are the same for the same seed (splitmix64).
+pub struct Dice(u64);
+
+impl Dice {
+    pub fn below(&mut self, bound: u64) -> u64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        (mixed ^ (mixed >> 31)) % bound
+    }
+}
+
+thread_local! {
+    static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
+}
+
+/// Whether this bug is planted in this thread's logs.
+pub(super) fn is_planted(bug: Bug) -> bool {
+    PLANTED.get() == Some(bug)
+}
+
+/// How many lives of a worker to run, each of some dozen writes, syncs and checkpoints.
+/// `TANDEM_POWER_CUTS` sets another number.
+fn wanted(usual: u64) -> u64 {
+    let wanted = std::env::var("TANDEM_POWER_CUTS").ok();
+    wanted.and_then(|it| it.parse().ok()).unwrap_or(usual)
+}
+
+#[test]
+fn synced_data_survives_power_cuts() {
+    for seed in 0..wanted(400) / 4 {
+        lives(seed, Kind::Honest, KINDS).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+    }
+}
+
+#[test]
+fn a_disk_that_is_full_at_times_loses_nothing() {
+    for seed in 0..wanted(400) / 4 {
+        lives(seed, Kind::Filling, KINDS).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+    }
+}
+
+/// All kinds of ends: kills that leave the cache alone, failed syncs that leave it clean, full
+/// disks, power cuts.
+#[test]
+fn what_a_process_went_on_from_outlives_everything() {
+    let threads = std::thread::available_parallelism().map_or(1, |it| it.get() as u64);
+    std::thread::scope(|scope| {
+        for first in 0..threads {
+            scope.spawn(move || {
+                for seed in (first..wanted(2_000) / 4).step_by(threads as usize) {
+                    let kept = lives(seed, Kind::Cached, KINDS);
+                    kept.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+                }
+            });
+        }
+    });
+}
+
+#[test]
+fn planted_bugs_are_found() {
+    for bug in [Bug::NotSyncedAtOpen, Bug::SyncTriedAgain] {
+        PLANTED.set(Some(bug));
+        let found = (0..1_000).find(|&seed| lives(seed, Kind::Cached, KINDS).is_err());
+        PLANTED.set(None);
+        assert!(found.is_some(), "{bug:?} was not found");
+    }
+}
+
+/// Regression seeds. 574: a checkpoint during a copy must keep the deletes that later chunks must
+/// not undo. 1380, 2204: the model must not keep deletes for a copy run of an earlier life, because
+/// chunks of that run cannot arrive.
+#[test]
+fn regression_seeds() {
+    lives(574, Kind::Honest, KINDS_WITHOUT_CHANGES)
+        .unwrap_or_else(|error| panic!("seed 574: {error}"));
+    for (seed, kind) in [(1380, Kind::Honest), (2204, Kind::Filling)] {
+        lives(seed, kind, KINDS).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+    }
+}
+
+#[test]
+fn a_disk_that_ignores_syncs_is_detected() {
+    let found_out = (0..40).filter(|&seed| lives(seed, Kind::Lying, KINDS).is_err()).count();
+    assert!(found_out > 20, "only {found_out} of 40 lying disks were found out");
+}
+
+#[test]
+fn damaged_data_is_never_served() {
+    let mut found = 0;
+    for seed in 0..wanted(200) / 2 {
+        let mut dice = Dice(seed);
+        let disk = Torn::default();
+        let Found { engine, log, .. } = open(&disk).expect("an empty disk opens");
+        let mut all = Model::new(KEY_SETS);
+        let mut generator = Generator::of(&all, KINDS);
+        let mut run = Life::of(engine, log);
+        for _ in 0..80 {
+            assert!(run.step(&mut dice, &mut generator, &mut all).is_ok(), "the disk is sound");
+        }
+        let batch = run.engine.take_batch();
+        assert!(run.write_batch(batch).is_ok(), "the disk is sound");
+        run.log.sync().expect("this disk refuses nothing");
+        drop(run);
+        let place = disk.flip(&mut dice);
+        match open(&disk) {
+            Err(_) => found += 1,
+            Ok(opened) => {
+                assert!(all.is_found(&opened), "seed {seed}: {place} changed what is found");
+            }
+        }
+    }
+    assert!(found > 20, "hardly a flipped bit was ever found: {found}");
+}
+
+/// The real store in a folder of its own, reopened again and again.
+#[test]
+fn store_and_model_agree() {
+    let folder = tempdir().expect("a folder");
+    let place = folder.path();
+    let mut dice = Dice(7);
+    let mut all = Model::new(KEY_SETS);
+    for _ in 0..6 {
+        let store = Store::open(&place.join("store"), MEANS).expect("a store opens again");
+        let folder = Directory::open(&place.join("log")).expect("a folder can be made");
+        let limits = Limits::default();
+        let (folder, store) = (Box::new(folder), Arc::new(store));
+        let found = DurableEngine::open(folder, store, KEY_SETS, &limits, FILE_BYTES);
+        let found = found.expect("it is what was written");
+        assert!(all.is_found(&found), "a restart finds what was synced");
+        let Found { engine, log, .. } = found;
+        let mut run = Life::of(engine, log);
+        let mut generator = Generator::of(&all, KINDS);
+        for _ in 0..200 {
+            assert!(run.step(&mut dice, &mut generator, &mut all).is_ok(), "the disk is sound");
+        }
+        let batch = run.engine.take_batch();
+        assert!(run.write_batch(batch).is_ok(), "the disk is sound");
+        run.log.sync().expect("this disk refuses nothing");
+    }
+}
+
+/// A full disk refuses a batch as a whole, once the space that was allocated ahead is used up. The
+/// batch can be appended when there is space again.
+#[test]
+fn a_full_disk_refuses_whole_batches_and_loses_none() {
+    let disk = Torn::default();
+    let open = || {
+        let mut found = Vec::new();
+        let log = Log::open(Box::new(disk.clone()), 1, FILE_BYTES, |payload| {
+            found.push(payload.to_vec());
+            Ok(())
+        });
+        (log.expect("it is what was written"), found)
+    };
+    let (mut log, _) = open();
+    disk.fill(true);
+    let mut taken = Vec::new();
+    let refused = loop {
+        let payload = vec![taken.len() as u8; 1_000];
+        match log.append(&payload) {
+            Ok(()) => taken.push(payload),
+            Err(error) => break error,
+        }
+    };
+    assert!(matches!(refused, LogError::Full { .. }), "{refused}");
+    assert_eq!(log.number(), 2, "the second file had its space");
+    assert!(matches!(log.cut(), Err(LogError::Full { .. })));
+    disk.fill(false);
+    taken.push(b"there is room".to_vec());
+    log.append(b"there is room").expect("there is room");
+    log.sync().expect("this disk refuses nothing");
+    assert_eq!(open().1, taken, "all of it, once, in its order");
+}
+
+/// A store of 200 records of 4 KiB in each of two key sets, in a folder of its own.
+fn filled_store() -> (TempDir, Store) {
+    let folder = tempdir().expect("a folder");
+    let store = Store::open(folder.path(), MEANS).expect("a folder of its own");
+    let mut changes = Overlay::new(2);
+    let mut dice = Dice(1);
+    for number in 0..400_u64 {
+        let value: Vec<u8> = (0..512).flat_map(|_| dice.below(u64::MAX).to_le_bytes()).collect();
+        let revision = Revision { loss_epoch: LossEpoch(0), op: Op(number + 1) };
+        let key = number.to_be_bytes();
+        changes.put(KeySet((number % 2) as u16), &key, Some(&value), revision);
+    }
+    store.checkpoint(&changes, &Meta::default()).expect("a checkpoint");
+    (folder, store)
+}
+
+#[test]
+fn reclaim_frees_the_space_of_deleted_records() {
+    let (_folder, store) = filled_store();
+    let before = store.bytes();
+    let mut changes = Overlay::new(2);
+    changes.clear(KeySet(0));
+    let at = Revision { loss_epoch: LossEpoch(0), op: Op(500) };
+    for number in (1..200_u64).step_by(2) {
+        changes.put(KeySet(1), &number.to_be_bytes(), None, at);
+    }
+    store.checkpoint(&changes, &Meta::default()).expect("a checkpoint");
+    assert!(store.bytes() >= before, "deletes are rows too");
+    store.reclaim().expect("there is room");
+    let after = store.bytes();
+    assert!(after < before / 3, "a quarter of {before} bytes is left: {after}");
+    let left = |set| store.range(KeySet(set), Bound::Unbounded, Reach::ALL).expect("records");
+    assert_eq!(left(1).records.len(), 100);
+    assert_eq!(left(0).records, []);
+}
+
+#[test]
+fn merges_leave_no_files_behind() {
+    let (folder, store) = filled_store();
+    for _ in 0..10 {
+        store.reclaim().expect("there is room");
+    }
+    let (stored, held) = (store.bytes(), super::files::held(folder.path()).expect("a folder"));
+    assert!(held < stored * 3 / 2, "{held} bytes on the disk for {stored}");
+}
+
+#[test]
+fn tables_of_a_cleared_key_set_are_removed_at_once() {
+    const LARGE: usize = 1 << 20;
+    let folder = tempdir().expect("a folder");
+    let store = Store::open(folder.path(), MEANS).expect("a folder of its own");
+    let mut changes = Overlay::new(3);
+    let mut dice = Dice(2);
+    let revision = Revision { loss_epoch: LossEpoch(0), op: Op(1) };
+    for (set, count) in [(0, 4_u64), (1, 150), (2, 4)] {
+        for number in 0..count {
+            let words = (0..LARGE / 8).flat_map(|_| dice.below(u64::MAX).to_le_bytes());
+            let value: Vec<u8> = words.collect();
+            changes.put(KeySet(set), &number.to_be_bytes(), Some(&value), revision);
+        }
+    }
+    store.checkpoint(&changes, &Meta::default()).expect("a checkpoint");
+    let before = store.bytes();
+    let mut changes = Overlay::new(3);
+    changes.clear(KeySet(1));
+    store.checkpoint(&changes, &Meta::default()).expect("a checkpoint");
+    let after = store.bytes();
+    assert!(after < before * 7 / 10, "{before} bytes became {after}");
+    let held = super::files::held(folder.path()).expect("a folder");
+    assert!(held < before * 7 / 10, "{held} bytes on the disk");
+    for (set, count) in [(0, 4), (1, 0), (2, 4)] {
+        let left = store.range(KeySet(set), Bound::Unbounded, Reach::ALL).expect("records");
+        assert_eq!(left.records.len(), count, "of key set {set}");
+    }
+}

@@ -1,0 +1,304 @@
+//! A model in memory of what effects on an engine lead to; and random effects, as replicas emit
+//! them.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use tandem_protocol::limits::Limits;
+use tandem_protocol::message::DedupSnapshot;
+use tandem_protocol::types::{
+    Change, Entry, Epoch, Expiry, KeySet, LossEpoch, Op, Origin, Part, Record, RequestNumber,
+    Revision, RunId, SessionId, Written,
+};
+use tandem_replication::effect::{PageSize, StoreEffect};
+use tandem_replication::recovered_replica::{Holdings, PersistentState, RecoveredReplica};
+use tandem_store::kept::Kept;
+use tandem_store::{ChunkRange, MemoryEngine};
+
+use super::super::Found;
+use super::{Dice, KEY_SETS};
+
+/// The state that effects lead to.
+#[derive(Clone)]
+pub struct Model {
+    kept: Vec<Kept>,
+    pub store: MemoryEngine,
+}
+
+impl Model {
+    pub fn new(key_sets: u16) -> Model {
+        Model {
+            kept: vec![Kept::default(); usize::from(key_sets)],
+            store: MemoryEngine::new(key_sets),
+        }
+    }
+
+    fn kept(&mut self, set: KeySet) -> &mut Kept {
+        &mut self.kept[usize::from(set.0)]
+    }
+
+    pub fn carry_out(&mut self, effect: &StoreEffect) {
+        match effect.clone() {
+            StoreEffect::Append { set, entries } => self.kept(set).append(entries),
+            StoreEffect::Cut { set, through } => self.kept(set).cut(through),
+            StoreEffect::Apply { set, revision, entry, keep_tombstone } => {
+                self.store.apply(set, revision, &entry, keep_tombstone);
+                self.kept(set).commit(&entry, revision, Limits::default().dedup_records_max);
+            }
+            StoreEffect::StoreChunk { set, after, through, read_at, records, .. } => {
+                let range = ChunkRange { after: after.as_deref(), through: through.as_deref() };
+                self.store.store_chunk(set, range, read_at, &records);
+            }
+            StoreEffect::DropTombstones { set } => self.store.drop_tombstones(set),
+            StoreEffect::Clear { set, at, dedup } => {
+                self.store.clear(set, at);
+                self.kept(set).restart(at, dedup);
+            }
+            StoreEffect::Expire { set, keys } => self.kept(set).expire(&keys),
+            StoreEffect::Rebase { set, at, dedup } => {
+                self.store.rebase(set, at);
+                self.kept(set).restart(at, dedup);
+            }
+            StoreEffect::StoreChanges { set, read_at, records, deleted, .. } => {
+                self.store.store_changes(set, read_at, &records, &deleted);
+            }
+            StoreEffect::Remember { set, persistent_state, .. } => {
+                self.kept(set).remember(persistent_state)
+            }
+            other => panic!("{other:?} is never drawn"),
+        }
+    }
+
+    pub fn inheritances(&self) -> impl Iterator<Item = RecoveredReplica> {
+        (0..).map(KeySet).zip(&self.kept).map(|(set, kept)| kept.recovered_replica(set))
+    }
+
+    /// What the replicas of a worker would pass to a checkpoint.
+    pub fn holdings(&self) -> Holdings {
+        Holdings::of_model(self.inheritances())
+    }
+
+    /// Whether a restart found the state of this model.
+    pub fn is_found(&self, found: &Found) -> bool {
+        let kept = self.inheritances().eq(found.recovered_replica.iter().cloned());
+        kept && (0..KEY_SETS).map(KeySet).all(|set| {
+            let own = self.store.range(set, b"", None, PageSize::ALL);
+            let layers = &found.engine.layers;
+            let there = layers.range(set, b"", None, PageSize::ALL).expect("it is readable");
+            let point = |record: &Record| {
+                layers.get(set, &record.key).expect("it is readable")
+                    == Some((record.value.clone(), record.revision))
+            };
+            own == there && own.records.iter().all(point)
+        })
+    }
+}
+
+impl Model {
+    /// Starts a new life: no chunk of an earlier one can arrive, so tombstones are not needed.
+    pub fn restart(&mut self) {
+        (0..KEY_SETS).for_each(|set| self.store.drop_tombstones(KeySet(set)));
+    }
+
+    /// Describes how the state that a restart found differs from this model.
+    pub fn differences(&self, found: &Found) -> String {
+        let mut words = String::new();
+        for (own, there) in self.inheritances().zip(&found.recovered_replica) {
+            if own != *there {
+                words += &format!("\n own   {own:?}\n found {there:?}");
+            }
+        }
+        for set in (0..KEY_SETS).map(KeySet) {
+            let own = self.store.range(set, b"", None, PageSize::ALL).records;
+            let there = found.engine.layers.range(set, b"", None, PageSize::ALL);
+            let there = there.expect("it is readable").records;
+            let short = |it: &Record| (it.key.clone(), it.revision, it.value.len());
+            let (own, there): (Vec<_>, Vec<_>) =
+                (own.iter().map(short).collect(), there.iter().map(short).collect());
+            if own != there {
+                words += &format!("\n own   {own:?}\n found {there:?}");
+            }
+        }
+        words
+    }
+}
+
+/// Generates what a replica of each key set would do next.
+pub struct Generator {
+    sets: Vec<Progress>,
+    numbers: u64,
+    /// Number of kinds of effects; the last kinds belong to copies by difference.
+    kinds: u64,
+}
+
+/// The number of all kinds, and the number without copies by difference.
+pub const KINDS: u64 = 19;
+pub const KINDS_WITHOUT_CHANGES: u64 = 16;
+
+#[derive(Clone, Default)]
+struct Progress {
+    epoch: u64,
+    committed: u64,
+    window: Vec<Rc<Entry>>,
+    copying: bool,
+}
+
+impl Generator {
+    /// Continues from the state that a restart found.
+    pub fn of(model: &Model, kinds: u64) -> Generator {
+        let progress = |it: RecoveredReplica| Progress {
+            epoch: it.window.last().map_or(it.committed_epoch, |entry| entry.epoch).0 + 1,
+            committed: it.committed.0,
+            window: it.window,
+            copying: false,
+        };
+        Generator { sets: model.inheritances().map(progress).collect(), numbers: 0, kinds }
+    }
+
+    pub fn effect(&mut self, dice: &mut Dice) -> StoreEffect {
+        let index = dice.below(u64::from(KEY_SETS)) as usize;
+        let set = KeySet(index as u16);
+        self.numbers += 1;
+        let number = self.numbers;
+        let progress = &mut self.sets[index];
+        match dice.below(self.kinds) {
+            0..=5 => progress.append(dice, set, number, self.kinds == KINDS),
+            6..=10 if !progress.window.is_empty() => progress.apply(set),
+            11 => {
+                let keep = dice.below(progress.window.len() as u64 + 1) as usize;
+                progress.window.truncate(keep);
+                progress.epoch += 1;
+                StoreEffect::Cut { set, through: Op(progress.committed + keep as u64) }
+            }
+            12 => {
+                *progress = Progress { copying: true, ..progress.clone() };
+                progress.window.clear();
+                progress.committed += dice.below(3);
+                let dedup = DedupSnapshot { horizon: Op(dice.below(3)), records: Vec::new() };
+                StoreEffect::Clear { set, at: Op(progress.committed), dedup }
+            }
+            16 if progress.window.is_empty() => {
+                *progress = Progress { copying: true, ..progress.clone() };
+                progress.committed += dice.below(3);
+                let dedup = DedupSnapshot { horizon: Op(dice.below(3)), records: Vec::new() };
+                StoreEffect::Rebase { set, at: Op(progress.committed), dedup }
+            }
+            17 if progress.copying && progress.window.is_empty() => {
+                StoreEffect::Expire { set, keys: vec![(key(dice), Expiry(number))] }
+            }
+            17 | 18 if progress.copying => progress.changes(dice, set),
+            13 | 14 if progress.copying => progress.chunk(dice, set),
+            15 if progress.copying => {
+                progress.copying = false;
+                StoreEffect::DropTombstones { set }
+            }
+            _ => {
+                let whole_from = (dice.below(2) == 0).then(|| Op(dice.below(50)));
+                let persistent_state = PersistentState { whole_from, ..PersistentState::default() };
+                StoreEffect::Remember { set, number, persistent_state }
+            }
+        }
+    }
+}
+
+fn key(dice: &mut Dice) -> Bytes {
+    Bytes::from(format!("key {:02}", dice.below(24)))
+}
+
+fn value(dice: &mut Dice) -> Bytes {
+    let bytes = match dice.below(4) {
+        0 => 0,
+        1 => dice.below(1_500) as usize,
+        _ => dice.below(60) as usize,
+    };
+    let fill = dice.below(4) as u8 * 60;
+    Bytes::from(vec![fill; bytes])
+}
+
+impl Progress {
+    fn revision(&self) -> Revision {
+        Revision { loss_epoch: LossEpoch(0), op: Op(self.committed) }
+    }
+
+    /// Appends the next entries, or replaces a part of the window.
+    fn append(&mut self, dice: &mut Dice, set: KeySet, number: u64, expiring: bool) -> StoreEffect {
+        if dice.below(4) == 0 {
+            self.window.truncate(dice.below(self.window.len() as u64 + 1) as usize);
+            self.epoch += 1;
+        }
+        let first = self.window.len();
+        for _ in 0..=dice.below(3) {
+            let op = Op(self.committed + self.window.len() as u64 + 1);
+            let delete = dice.below(4) == 0;
+            let change = match (delete, expiring && number.is_multiple_of(3)) {
+                (true, _) => Change::Delete,
+                (false, true) => Change::Expiring(value(dice), Expiry(number)),
+                (false, false) => Change::Put(value(dice)),
+            };
+            let several = number.is_multiple_of(7).then(|| {
+                let mut keys: Vec<Bytes> = (0..3).map(|_| key(dice)).collect();
+                keys.sort_unstable();
+                keys.dedup();
+                let part = |key| {
+                    let value = (dice.below(3) > 0).then(|| value(dice));
+                    Part { key, value, expiry: None }
+                };
+                keys.into_iter().map(part).collect()
+            });
+            let change = several.map_or(change, Change::Several);
+            let origin = (dice.below(3) > 0).then(|| Origin {
+                session: SessionId(u128::from(dice.below(5))),
+                number: RequestNumber(number * 4 + self.window.len() as u64 % 4),
+                answered_below: RequestNumber(number.saturating_sub(dice.below(9)) * 4),
+                base: Revision::default(),
+            });
+            self.window.push(Rc::new(Entry {
+                epoch: Epoch(self.epoch),
+                born: Epoch(self.epoch),
+                op,
+                origin,
+                key: key(dice),
+                change,
+                written: Written::Stored,
+            }));
+        }
+        StoreEffect::Append { set, entries: self.window[first..].to_vec() }
+    }
+
+    fn apply(&mut self, set: KeySet) -> StoreEffect {
+        let entry = self.window.remove(0);
+        self.committed = entry.op.0;
+        let keep_tombstone = self.copying;
+        StoreEffect::Apply { set, revision: self.revision(), entry, keep_tombstone }
+    }
+
+    /// Records as of an op, and the revision of that op.
+    fn records(&self, dice: &mut Dice) -> (Vec<Record>, Revision) {
+        let read_at = self.committed.saturating_sub(dice.below(4));
+        let read_at = Revision { loss_epoch: LossEpoch(0), op: Op(read_at) };
+        let mut keys: Vec<Bytes> = (0..dice.below(5)).map(|_| key(dice)).collect();
+        keys.sort_unstable();
+        keys.dedup();
+        let records = keys.into_iter().map(|key| {
+            let revision = Revision { op: Op(dice.below(read_at.op.0 + 1)), ..read_at };
+            Record { key, value: value(dice), revision }
+        });
+        (records.collect(), read_at)
+    }
+
+    fn changes(&self, dice: &mut Dice, set: KeySet) -> StoreEffect {
+        let (records, read_at) = self.records(dice);
+        let drawn = (0..dice.below(4)).map(|_| key(dice));
+        let deleted = drawn.filter(|key| records.iter().all(|it| it.key != key)).collect();
+        let (run, through) = (RunId(1), None);
+        StoreEffect::StoreChanges { set, run, through, read_at, records, deleted }
+    }
+
+    fn chunk(&self, dice: &mut Dice, set: KeySet) -> StoreEffect {
+        let mut ends = [key(dice), key(dice)];
+        ends.sort_unstable();
+        let [after, through] = ends.map(|end| (dice.below(4) > 0).then_some(end));
+        let (records, read_at) = self.records(dice);
+        StoreEffect::StoreChunk { set, run: RunId(1), after, through, read_at, records }
+    }
+}

@@ -1,0 +1,119 @@
+//! Goal: the durable engine knows the size of each key set after writes, deletes, copies,
+//! checkpoints and restarts, also if they happen during a recount.
+//! Method: the real store, compared with the exact counters of the memory engine.
+
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use tandem_protocol::limits::Limits;
+use tandem_protocol::space::DataSize;
+use tandem_protocol::types::{Change, Entry, Epoch, Key, KeySet, Op, Revision, Value, Written};
+use tandem_replication::effect::StoreEffect;
+use tempfile::tempdir;
+
+use super::super::files::Directory;
+use super::super::store::Store;
+use super::super::{DurableEngine, Found};
+use super::lives::{Life, open};
+use super::model::{Generator, KINDS, Model};
+use super::torn::Torn;
+use super::{Dice, FILE_BYTES, KEY_SETS, MEANS};
+
+const SET: KeySet = KeySet(0);
+
+fn recount(engine: &mut DurableEngine, set: KeySet) {
+    while let Some(page) = engine.page_to_count(set) {
+        engine.count_page(page.read().expect("the store is readable"));
+    }
+}
+
+#[test]
+fn sizes_agree_with_the_model_across_restarts_and_concurrent_writes() {
+    let mut unknown = 0;
+    for seed in 0..30 {
+        let (disk, mut dice, mut model) = (Torn::default(), Dice(seed), Model::new(KEY_SETS));
+        for _ in 0..4 {
+            let Found { engine, log, .. } = open(&disk).expect("the disk is sound");
+            model.restart();
+            let (mut life, mut generator) = (Life::of(engine, log), Generator::of(&model, KINDS));
+            let mut in_flight = None;
+            for _ in 0..200 {
+                assert!(life.step(&mut dice, &mut generator, &mut model).is_ok());
+                let set = KeySet(dice.below(KEY_SETS.into()) as u16);
+                if dice.below(20) == 0 {
+                    match in_flight.take() {
+                        Some(page) => life.engine.count_page(page),
+                        None => {
+                            let page = life.engine.page_to_count(set);
+                            in_flight = page.map(|it| it.read().expect("the store is readable"));
+                        }
+                    }
+                }
+                match life.engine.layers.size(set) {
+                    Some(size) => assert_eq!(size, model.store.set_stats(set), "seed {seed}"),
+                    None => unknown += 1,
+                }
+            }
+            for set in (0..KEY_SETS).map(KeySet) {
+                recount(&mut life.engine, set);
+                assert_eq!(life.engine.layers.size(set), Some(model.store.set_stats(set)));
+            }
+            let batch = life.engine.take_batch();
+            assert!(life.write_batch(batch).is_ok());
+            life.log.sync().expect("the disk is sound");
+        }
+    }
+    assert!(unknown > 1_000, "only {unknown} steps happened during a recount");
+}
+
+fn open_real(path: &Path) -> DurableEngine {
+    let store = Arc::new(Store::open(&path.join("store"), MEANS).expect("a store"));
+    let folder = Box::new(Directory::open(&path.join("log")).expect("a folder"));
+    let found = DurableEngine::open(folder, store, KEY_SETS, &Limits::default(), FILE_BYTES);
+    found.expect("the state is intact").engine
+}
+
+fn apply(engine: &mut DurableEngine, keys: std::ops::Range<u64>, change: &Change) {
+    for key in keys {
+        let (key, change) = (Key::copy_from_slice(&key.to_be_bytes()), change.clone());
+        let (epoch, born, op, written) = (Epoch(1), Epoch(1), Op(1), Written::Stored);
+        let entry = Rc::new(Entry { epoch, born, op, origin: None, key, change, written });
+        let revision = Revision { op, ..Revision::default() };
+        let effect = StoreEffect::Apply { set: SET, revision, entry, keep_tombstone: false };
+        engine.perform(effect).expect("the store is readable");
+    }
+}
+
+fn checkpoint(engine: &mut DurableEngine) {
+    let (_, mut checkpoint) = engine.begin_checkpoint(Model::new(KEY_SETS).holdings());
+    checkpoint.write(1).expect("there is room");
+    engine.end_checkpoint(1);
+}
+
+#[test]
+fn a_large_key_set_is_estimated_and_becomes_exact_again_after_deletes() {
+    let folder = tempdir().expect("a folder");
+    let mut engine = open_real(folder.path());
+    let put = Change::Put(Value::from_static(b"12"));
+    apply(&mut engine, 0..12_000, &put);
+    checkpoint(&mut engine);
+    let estimate = engine.layers.size(SET).expect("a new store needs no recount");
+    assert!(estimate.keys.abs_diff(12_000) < 600 && estimate.bytes.abs_diff(120_000) < 6_000);
+    drop(engine);
+
+    let mut engine = open_real(folder.path());
+    assert_eq!(engine.layers.size(SET), None);
+    recount(&mut engine, SET);
+    assert_eq!(engine.layers.size(SET), Some(estimate));
+
+    apply(&mut engine, 12_000..12_007, &put);
+    apply(&mut engine, 1_500..12_000, &Change::Delete);
+    // This page has keys that are deleted and checkpointed before it is counted.
+    let stale = engine.page_to_count(SET).expect("the sample is depleted").read();
+    apply(&mut engine, 0..100, &Change::Delete);
+    checkpoint(&mut engine);
+    engine.count_page(stale.expect("the store is readable"));
+    recount(&mut engine, SET);
+    assert_eq!(engine.layers.size(SET), Some(DataSize { keys: 1_407, bytes: 14_070 }));
+}

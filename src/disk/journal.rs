@@ -1,0 +1,409 @@
+//! The journal: the metaserver's durable state, in one `redb` file.
+//!
+//! A record is the complete new value of one row, so the file holds only the latest values and does
+//! not grow with history. A row is `(kind, id) -> format version, postcard of the record`. A batch
+//! of records is one transaction: it is durable when `commit` returns, and after a crash it is
+//! there in full or not at all.
+//!
+//! A full disk loses nothing: the same records may be given to `commit` again, which first reopens
+//! the file as a restart would. Any other failed write is final. The metaserver must stop then,
+//! because it is unknown which part of the batch the disk returns later.
+
+mod room;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use redb::{
+    Builder, Database, Durability, MultimapTableDefinition, ReadableDatabase,
+    ReadableMultimapTable, ReadableTable, TableDefinition, TableError, TableHandle as _,
+};
+
+use self::room::Roomy;
+pub use self::room::release_reserve;
+use tandem_os::persist;
+use tandem_protocol::records::MetaRecord;
+
+use crate::durable::log::is_full;
+use crate::rows::{FORMAT, MetaStore, RowError, decode, encode, is_extension, row};
+
+/// The file in the metaserver's state directory.
+const FILE: &str = "meta.redb";
+/// A journal that is being created; it is renamed to `FILE` when it is complete.
+const FILE_NEW: &str = "meta.redb.new";
+/// A journal whose rows were moved to etcd.
+const FILE_ASIDE: &str = "meta.redb.moved";
+/// Locked while the journal is open, so that no second metaserver opens the directory.
+const LOCK: &str = "meta.lock";
+
+const ROWS: TableDefinition<'static, (u8, u64), &[u8]> = TableDefinition::new("rows");
+
+/// Rows about the disks of servers and about lost writes have a table of their own. Versions that
+/// do not know it can open the journal, and leave these rows alone.
+const DISKS: TableDefinition<'static, (u8, u64), &[u8]> = TableDefinition::new("disks");
+
+/// Extension rows, with one value for each key. The table is a multimap because d42ed80 refuses a
+/// journal with an unknown ordinary table, which would rule out a rollback.
+const EXTENSIONS: MultimapTableDefinition<'static, (u8, u64), &[u8]> =
+    MultimapTableDefinition::new("extensions");
+
+/// The metaserver's durable state, open.
+#[derive(Debug)]
+pub struct Journal {
+    /// None after a failed write, until the file is opened again.
+    database: Option<Database>,
+    /// Every row as the last commit left it.
+    rows: BTreeMap<(u8, u64), MetaRecord>,
+    dir: PathBuf,
+    path: PathBuf,
+    lock: File,
+}
+
+/// Why the journal cannot be used.
+#[derive(Debug)]
+pub enum JournalError {
+    /// Another process has it open.
+    InUse { path: PathBuf },
+    /// The content of the file is not what was written.
+    Damaged { path: PathBuf, detail: String },
+    /// The file was written by another version of the program.
+    Foreign { path: PathBuf, found: u8 },
+    /// The file is intact, but has content that this version does not know.
+    Unknown { path: PathBuf, detail: String },
+    /// The disk is full: nothing is lost, and the same call may be repeated.
+    Full { path: PathBuf },
+    /// etcd has reached its quota. The records may have been applied, and must be repeated
+    /// unchanged.
+    EtcdFull,
+    /// etcd cannot be used with the configured settings.
+    Etcd { path: PathBuf, detail: String },
+    /// Another metaserver has taken over, and this one may write no more.
+    Deposed { reason: String },
+    /// The disk or the system refused.
+    Io { path: PathBuf, detail: String },
+}
+
+impl fmt::Display for JournalError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            JournalError::InUse { path } => write!(
+                f,
+                "the metaserver's state in {} is in use by another process: stop that metaserver \
+                 first, or configure a separate state directory",
+                path.display()
+            ),
+            JournalError::Damaged { path, detail } => write!(
+                f,
+                "the metaserver's state in {} is corrupt ({detail}): restore an intact copy of \
+                 this file; never delete it while the cluster's servers hold data",
+                path.display()
+            ),
+            JournalError::Foreign { path, found } => write!(
+                f,
+                "the metaserver's state in {} has format {found}, but this version reads format \
+                 {FORMAT}: run the version of Tandem that wrote it",
+                path.display()
+            ),
+            JournalError::Unknown { path, detail } => write!(
+                f,
+                "the metaserver's state in {} was written by another version of Tandem, and this \
+                 version cannot read it ({detail}): run that version; nothing was changed",
+                path.display()
+            ),
+            JournalError::Full { path } => write!(
+                f,
+                "the disk that holds the metaserver's state in {} is full: free some space",
+                path.display()
+            ),
+            JournalError::EtcdFull => f.write_str(
+                "etcd's database space is exceeded: compact and defragment etcd, then run \
+                 `etcdctl alarm disarm`",
+            ),
+            JournalError::Etcd { path, detail } => {
+                write!(f, "cannot use the metaserver's state in {}: {detail}", path.display())
+            }
+            JournalError::Deposed { reason } => {
+                write!(f, "this metaserver is no longer active: {reason}")
+            }
+            JournalError::Io { path, detail } => write!(
+                f,
+                "cannot read or write the metaserver's state in {} ({detail}): check the disk, its \
+                 free space and the permissions, then restart the metaserver",
+                path.display()
+            ),
+        }
+    }
+}
+
+impl std::error::Error for JournalError {}
+
+impl Journal {
+    /// Whether there is a journal in `dir`.
+    #[must_use]
+    pub fn is_in(dir: &Path) -> bool {
+        dir.join(FILE).exists()
+    }
+
+    /// Whether the journal of `dir` was put aside.
+    #[must_use]
+    pub fn is_aside(dir: &Path) -> bool {
+        dir.join(FILE_ASIDE).exists()
+    }
+
+    /// Removes the journal that was put aside, once its rows are here again.
+    ///
+    /// # Errors
+    /// The file system refused.
+    pub fn forget_aside(&self) -> Result<(), JournalError> {
+        match fs::remove_file(self.dir.join(FILE_ASIDE)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Err(io_error(&self.path, &error))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Puts the journal aside once its rows are in etcd.
+    ///
+    /// # Errors
+    /// The file system refused.
+    pub fn put_aside(self) -> Result<(), JournalError> {
+        let moved = self.dir.join(FILE_ASIDE);
+        fs::rename(&self.path, moved)
+            .and_then(|()| persist::sync_folder(&self.dir))
+            .map_err(|error| io_error(&self.path, &error))
+    }
+
+    /// Opens the journal in directory `dir`, which is created if it is missing. Returns its records
+    /// in the order cluster, servers, key sets, recoveries, disks, losses, each by number.
+    pub fn open(dir: &Path) -> Result<(Journal, Vec<MetaRecord>), JournalError> {
+        let path = dir.join(FILE);
+        let lock = lock(dir, &path)?;
+        if !path.try_exists().map_err(|error| io_error(&path, &error))? {
+            create(dir, &path)?;
+        }
+        let database = open_file(&path)?;
+        let records = read(&database, &path)?;
+        let rows = records.iter().map(|record| (row(record), record.clone())).collect();
+        let dir = dir.to_owned();
+        let journal = Journal { database: Some(database), rows, dir, path, lock };
+        journal.keep_reserve();
+        Ok((journal, records))
+    }
+
+    /// Reserves space for a full disk. If that fails, the next commit tries again.
+    fn keep_reserve(&self) {
+        if let Err(error) = room::reserve(&self.dir)
+            && !is_full(&error)
+        {
+            tracing::warn!(dir = %self.dir.display(), "cannot reserve emergency disk space: \
+                {error}");
+        }
+    }
+
+    /// The file, for messages.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+}
+
+impl MetaStore for Journal {
+    fn commit(&mut self, records: &[MetaRecord]) -> Result<(), JournalError> {
+        // A database whose write fails is closed and not put back. Its file is as after a crash.
+        let database = match self.database.take() {
+            Some(database) => database,
+            None => open_file(&self.path)?,
+        };
+        write(&database, records).map_err(|error| outside(&self.path, error))?;
+        self.database = Some(database);
+        for record in records {
+            if let MetaRecord::RecoveryForgotten(_) = record {
+                self.rows.remove(&row(record));
+            } else {
+                self.rows.insert(row(record), record.clone());
+            }
+        }
+        self.keep_reserve();
+        Ok(())
+    }
+
+    fn records(&self) -> Vec<MetaRecord> {
+        self.rows.values().cloned().collect()
+    }
+
+    fn release_reserve(&self) -> Result<bool, JournalError> {
+        release_reserve(&self.dir).map_err(|error| io_error(&self.path, &error))
+    }
+}
+
+impl Drop for Journal {
+    /// Unlocks explicitly: a process that is being started holds copies of all descriptors for a
+    /// moment, so closing the file does not release the lock.
+    fn drop(&mut self) {
+        self.lock.unlock().expect("an open file can be unlocked");
+    }
+}
+
+fn lock(dir: &Path, path: &Path) -> Result<File, JournalError> {
+    let file = persist::make_folder(dir)
+        .and_then(|()| File::options().create(true).append(true).open(dir.join(LOCK)))
+        .map_err(|error| io_error(path, &error))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => Err(JournalError::InUse { path: path.to_owned() }),
+        Err(TryLockError::Error(error)) => Err(io_error(path, &error)),
+    }
+}
+
+/// Creates an empty journal under another name first. An empty file under the journal's own name is
+/// therefore always damage, and never an interrupted first start.
+fn create(dir: &Path, path: &Path) -> Result<(), JournalError> {
+    let new = dir.join(FILE_NEW);
+    match fs::remove_file(&new) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            return Err(io_error(path, &error));
+        }
+        Ok(()) | Err(_) => {}
+    }
+    let file = Roomy::create(&new).map_err(|error| io_error(path, &error))?;
+    let database = Builder::new().create_with_backend(file);
+    let database = database.map_err(|error| outside(path, error))?;
+    write(&database, &[]).map_err(|error| outside(path, error))?;
+    database.close().map_err(|error| outside(path, error))?;
+    fs::rename(&new, path)
+        .and_then(|()| persist::sync_folder(dir))
+        .map_err(|error| io_error(path, &error))
+}
+
+/// Opens an existing journal. An empty file is refused, because `redb` would take it for a new one.
+fn open_file(path: &Path) -> Result<Database, JournalError> {
+    let io_error = |error: io::Error| io_error(path, &error);
+    if fs::metadata(path).map_err(io_error)?.len() == 0 {
+        let detail = "the file is empty".to_owned();
+        return Err(JournalError::Damaged { path: path.to_owned(), detail });
+    }
+    let file = Roomy::open(path).and_then(|file| {
+        // An interrupted start may have left the file's name unsynced.
+        persist::sync_folder(persist::parent(path))?;
+        Ok(file)
+    });
+    let file = file.map_err(io_error)?;
+    let opened = Builder::new().set_check_integrity_on_open(true).create_with_backend(file);
+    opened.map_err(|error| outside(path, error))
+}
+
+fn write(database: &Database, records: &[MetaRecord]) -> Result<(), redb::Error> {
+    let mut transaction = database.begin_write()?;
+    transaction.set_durability(Durability::Immediate)?;
+    fill(&transaction, records)?;
+    transaction.commit()?;
+    Ok(())
+}
+
+fn fill(transaction: &redb::WriteTransaction, records: &[MetaRecord]) -> Result<(), redb::Error> {
+    let mut rows = transaction.open_table(ROWS)?;
+    let mut disks = transaction.open_table(DISKS)?;
+    let mut extensions = transaction.open_multimap_table(EXTENSIONS)?;
+    for record in records {
+        if let MetaRecord::RecoveryForgotten(_) = record {
+            rows.remove(row(record))?;
+            continue;
+        }
+        if is_extension(row(record).0) {
+            extensions.remove_all(row(record))?;
+            extensions.insert(row(record), encode(record).as_slice())?;
+            continue;
+        }
+        let table = match record {
+            MetaRecord::Disk(_)
+            | MetaRecord::Loss(_)
+            | MetaRecord::Drain(_)
+            | MetaRecord::Membership(..) => &mut disks,
+            _ => &mut rows,
+        };
+        table.insert(row(record), encode(record).as_slice())?;
+    }
+    Ok(())
+}
+
+fn read(database: &Database, path: &Path) -> Result<Vec<MetaRecord>, JournalError> {
+    let transaction = database.begin_read().map_err(|error| outside(path, error))?;
+    let tables = transaction.list_tables().map_err(|error| outside(path, error))?;
+    let known = [ROWS.name(), DISKS.name()];
+    let mut unknown = tables.map(|it| it.name().to_owned()).filter(|it| !known.contains(&&**it));
+    if let Some(table) = unknown.next() {
+        let detail = format!("unknown table '{table}'");
+        return Err(JournalError::Unknown { path: path.to_owned(), detail });
+    }
+    let mut records = Vec::new();
+    for table in [ROWS, DISKS] {
+        let rows = match transaction.open_table(table) {
+            Err(TableError::TableDoesNotExist(_)) if table.name() == DISKS.name() => continue,
+            opened => opened.map_err(|error| outside(path, error))?,
+        };
+        for found in rows.iter().map_err(|error| outside(path, error))? {
+            let (key, value) = found.map_err(|error| outside(path, error))?;
+            let record = decode(key.value(), value.value());
+            records.push(record.map_err(|error| row_error(path, error))?);
+        }
+    }
+    let extensions = match transaction.open_multimap_table(EXTENSIONS) {
+        Err(TableError::TableDoesNotExist(_)) => return Ok(records),
+        opened => opened.map_err(|error| outside(path, error))?,
+    };
+    for found in extensions.iter().map_err(|error| outside(path, error))? {
+        let (key, values) = found.map_err(|error| outside(path, error))?;
+        for value in values {
+            let value = value.map_err(|error| outside(path, error))?;
+            let record = decode(key.value(), value.value());
+            records.push(record.map_err(|error| row_error(path, error))?);
+        }
+    }
+    Ok(records)
+}
+
+fn row_error(path: &Path, error: RowError) -> JournalError {
+    let path = path.to_owned();
+    match error {
+        RowError::Damaged(detail) => JournalError::Damaged { path, detail },
+        // The file's checksums are correct, so another version of the program wrote this.
+        RowError::Unknown(detail) => JournalError::Unknown { path, detail },
+        RowError::Foreign(found) => JournalError::Foreign { path, found },
+    }
+}
+
+fn io_error(path: &Path, error: &io::Error) -> JournalError {
+    if is_full(error) {
+        return JournalError::Full { path: path.to_owned() };
+    }
+    JournalError::Io { path: path.to_owned(), detail: error.to_string() }
+}
+
+/// Sorts a failure of the file by what an operator has to do about it.
+fn outside(path: &Path, error: impl Into<redb::Error>) -> JournalError {
+    let path = path.to_owned();
+    match error.into() {
+        redb::Error::DatabaseAlreadyOpen => JournalError::InUse { path },
+        redb::Error::UpgradeRequired(found) => JournalError::Foreign { path, found },
+        redb::Error::Io(error) if is_full(&error) => JournalError::Full { path },
+        redb::Error::Io(error)
+            if !matches!(
+                error.kind(),
+                io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof
+            ) =>
+        {
+            JournalError::Io { path, detail: error.to_string() }
+        }
+        error @ (redb::Error::PreviousIo | redb::Error::LockPoisoned(_)) => {
+            JournalError::Io { path, detail: error.to_string() }
+        }
+        error => JournalError::Damaged { path, detail: error.to_string() },
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,370 @@
+//! Tests of the journal.
+//!
+//! Goal: after any end of the process, `open` returns exactly the rows of the last `commit` that
+//! returned, or says clearly why it cannot.
+//! Method: real files in a scratch directory. A copy of the file, taken in the middle of a
+//! transaction, stands for a killed process. Damage is written into the file. For a failed sync, a
+//! disk has only a part of the data.
+
+use std::cell::{Cell, RefCell};
+
+use tandem_protocol::records::{ClusterRow, Recovery, ServerRow, SetRow, Step};
+use tandem_protocol::types::{
+    ClusterId, Configuration, Epoch, Incarnation, KeySet, LossEpoch, Member, Op, RecoveryId,
+    ServerId, ViewVersion,
+};
+use tandem_protocol::view::{ServerEntry, SetState};
+use tempfile::tempdir;
+
+use super::*;
+
+thread_local! {
+    /// Writes and growths of this thread's journals that still find space; none = all do.
+    static ROOM: Cell<Option<u32>> = const { Cell::new(None) };
+}
+
+/// Uses up space for one write.
+pub(super) fn spend_room() -> io::Result<()> {
+    match ROOM.get() {
+        None => Ok(()),
+        Some(0) => Err(io::ErrorKind::StorageFull.into()),
+        Some(left) => {
+            ROOM.set(Some(left - 1));
+            Ok(())
+        }
+    }
+}
+
+fn member(server: u16, incarnation: u64) -> Member {
+    Member { server: ServerId(server), incarnation: Incarnation(incarnation) }
+}
+
+fn cluster(incarnation_last: u64) -> MetaRecord {
+    MetaRecord::Cluster(ClusterRow {
+        cluster: ClusterId([7; 16]),
+        sets: 256,
+        copies: 2,
+        incarnation_last: Incarnation(incarnation_last),
+        recovery_last: RecoveryId(3),
+        version: ViewVersion(5),
+        born: true,
+    })
+}
+
+fn server(id: u16, process: u32) -> MetaRecord {
+    let workers = vec!["127.0.0.1:7101".parse().expect("an address")];
+    let entry = ServerEntry { id: ServerId(id), incarnation: Incarnation(9), workers };
+    let (dead, fenced, leaving, inherits) = (false, false, false, Vec::new());
+    MetaRecord::Server(ServerRow { entry, dead, fenced, leaving, process, inherits })
+}
+
+fn set(number: u16, epoch: u64) -> MetaRecord {
+    let configuration = Configuration {
+        loss_epoch: LossEpoch(1),
+        epoch: Epoch(epoch),
+        primary: member(1, 4),
+        secondaries: vec![member(2, 5)],
+    };
+    MetaRecord::Set(SetRow {
+        set: KeySet(number),
+        configuration: Some(configuration),
+        state: SetState::Available,
+        target: vec![ServerId(1), ServerId(2)],
+        refused: vec![(member(1, 4), 17)],
+        ex_member: Some((member(3, 6), Op(99))),
+    })
+}
+
+fn recovery(id: u64, step: Step) -> MetaRecord {
+    MetaRecord::Recovery(Recovery {
+        id: RecoveryId(id),
+        failed: member(3, 6),
+        primary_of: vec![KeySet(1)],
+        secondary_of: vec![KeySet(2)],
+        step,
+        took_ms: [Some(210), None, None, None],
+        dropped: 0,
+    })
+}
+
+fn records(dir: &Path) -> Vec<MetaRecord> {
+    Journal::open(dir).expect("an intact journal opens").1
+}
+
+#[test]
+fn a_new_journal_is_empty_and_opens_again() {
+    let scratch = tempdir().expect("a folder");
+    let dir = scratch.path().join("made/on/the/way");
+    assert_eq!(records(&dir), []);
+    assert_eq!(records(&dir), []);
+}
+
+#[test]
+fn reopening_returns_the_latest_value_of_each_row() {
+    let scratch = tempdir().expect("a folder");
+    let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
+    let first = [set(258, 1), set(2, 1), server(2, 10), server(1, 11), cluster(4)];
+    journal.commit(&first).expect("commits");
+    journal.commit(&[recovery(1, Step::Done), recovery(2, Step::Invalidate)]).expect("commits");
+    let forgotten = MetaRecord::RecoveryForgotten(RecoveryId(1));
+    let both = [set(2, 5), set(2, 6), forgotten.clone(), recovery(2, Step::Resume)];
+    journal.commit(&both).expect("commits");
+    journal.commit(&[forgotten]).expect("forgetting twice is harmless");
+    drop(journal);
+    let expected = [
+        cluster(4),
+        server(1, 11),
+        server(2, 10),
+        set(2, 6),
+        set(258, 1),
+        recovery(2, Step::Resume),
+    ];
+    assert_eq!(records(scratch.path()), expected);
+}
+
+#[test]
+fn an_uncommitted_batch_changes_nothing() {
+    let (scratch, image) = (tempdir().expect("a folder"), tempdir().expect("a folder"));
+    let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
+    journal.commit(&[cluster(1), set(1, 1)]).expect("commits");
+    let database = journal.database.as_ref().expect("it was opened");
+    let transaction = database.begin_write().expect("begins");
+    let batch: Vec<MetaRecord> = (1..=256).map(|number| set(number, 2)).collect();
+    fill(&transaction, &batch).expect("fills");
+    fs::copy(journal.path(), image.path().join(FILE)).expect("the image of a killed process");
+    drop(transaction);
+    drop(journal);
+    assert_eq!(records(scratch.path()), [cluster(1), set(1, 1)]);
+    assert_eq!(records(image.path()), [cluster(1), set(1, 1)]);
+}
+
+#[test]
+fn a_kill_after_the_commit_loses_nothing() {
+    let (scratch, image) = (tempdir().expect("a folder"), tempdir().expect("a folder"));
+    let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
+    let mut batch = vec![cluster(1)];
+    batch.extend((1..=256).map(|number| set(number, 2)));
+    journal.commit(&batch).expect("commits");
+    fs::copy(journal.path(), image.path().join(FILE)).expect("the image of a killed process");
+    assert_eq!(records(image.path()), batch);
+}
+
+#[test]
+fn an_interrupted_first_start_is_repeated() {
+    let scratch = tempdir().expect("a folder");
+    fs::write(scratch.path().join(FILE_NEW), b"half a file").expect("writes");
+    assert_eq!(records(scratch.path()), []);
+}
+
+#[test]
+fn a_second_metaserver_is_refused() {
+    let scratch = tempdir().expect("a folder");
+    let first = Journal::open(scratch.path()).expect("opens");
+    let error = Journal::open(scratch.path()).expect_err("the first one is still there");
+    assert!(matches!(error, JournalError::InUse { .. }), "{error}");
+    assert!(error.to_string().contains("stop that metaserver first"), "{error}");
+    drop(first);
+    assert_eq!(records(scratch.path()), []);
+}
+
+#[test]
+fn damage_is_reported_with_file_and_remedy() {
+    let scratch = tempdir().expect("a folder");
+    let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
+    journal.commit(&[cluster(1), set(1, 1)]).expect("commits");
+    drop(journal);
+    let path = scratch.path().join(FILE);
+    let intact = fs::read(&path).expect("reads");
+    // One bit in every copy of a row, which is found by the cluster's UUID in it.
+    let mut flipped = intact.clone();
+    let needle = [7_u8; 16];
+    for place in 0..flipped.len() - needle.len() {
+        if flipped[place..].starts_with(&needle) {
+            flipped[place] ^= 1;
+        }
+    }
+    assert_ne!(flipped, intact);
+    let garbage = b"not a database at all".repeat(400);
+    let half = intact[..intact.len() / 2].to_vec();
+    for damaged in [Vec::new(), garbage, half, flipped] {
+        fs::write(&path, &damaged).expect("writes");
+        let error = Journal::open(scratch.path()).expect_err("damage must not pass for a state");
+        assert!(matches!(error, JournalError::Damaged { .. }), "{error:?}");
+        let text = error.to_string();
+        assert!(text.contains(FILE) && text.contains("restore an intact copy"), "{text}");
+        assert_eq!(fs::read(&path).expect("reads").is_empty(), damaged.is_empty());
+    }
+    fs::write(&path, &intact).expect("writes");
+    assert_eq!(records(scratch.path()), [cluster(1), set(1, 1)]);
+}
+
+#[test]
+fn rows_of_another_format_or_place_are_refused() {
+    let scratch = tempdir().expect("a folder");
+    let encoded = |format: u8, record: &MetaRecord| {
+        postcard::to_extend(record, vec![format]).expect("encodes")
+    };
+    let mut long = encoded(FORMAT, &set(1, 1));
+    long.push(0);
+    let forgotten = encoded(FORMAT, &MetaRecord::RecoveryForgotten(RecoveryId(1)));
+    let cases = [
+        ((3, 1), encoded(FORMAT + 1, &set(1, 1)), "has format 3"),
+        (
+            (3, 2),
+            encoded(FORMAT, &set(1, 1)),
+            "row 2 of kind 3 contains the record of a different row",
+        ),
+        ((3, 1), long, "has trailing bytes"),
+        ((3, 1), vec![FORMAT, 200], "cannot be decoded"),
+        ((3, 1), Vec::new(), "is empty"),
+        ((4, 1), forgotten, "is not a row"),
+    ];
+    for (key, value, message) in cases {
+        let (journal, _) = Journal::open(scratch.path()).expect("opens");
+        let database = journal.database.as_ref().expect("it was opened");
+        let transaction = database.begin_write().expect("begins");
+        transaction.delete_table(ROWS).expect("empties");
+        let mut rows = transaction.open_table(ROWS).expect("opens");
+        rows.insert(key, value.as_slice()).expect("inserts");
+        drop(rows);
+        transaction.commit().expect("commits");
+        drop(journal);
+        let error = Journal::open(scratch.path()).expect_err(message).to_string();
+        assert!(error.contains(message), "{error}");
+        fs::remove_file(scratch.path().join(FILE)).expect("the journal is there");
+    }
+}
+
+#[test]
+fn a_commit_refused_by_a_full_disk_succeeds_once_there_is_room() {
+    let first: Vec<MetaRecord> = (0..200).map(|number| set(number, 1)).collect();
+    let second: Vec<MetaRecord> = (0..2_000).map(|number| set(number, 2)).collect();
+    let mut reached_end = false;
+    for room in 0.. {
+        let scratch = tempdir().expect("a folder");
+        let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
+        journal.commit(&first).expect("commits");
+        ROOM.set(Some(room));
+        let refused = journal.commit(&second);
+        if refused.is_ok() {
+            ROOM.set(None);
+            reached_end = true;
+        } else {
+            let error = refused.expect_err("just so");
+            assert!(matches!(error, JournalError::Full { .. }), "{error:?}");
+            assert_eq!(journal.records(), first);
+            // Another attempt on a full disk changes nothing.
+            ROOM.set(Some(0));
+            assert!(journal.commit(&second).is_err());
+            ROOM.set(None);
+            journal.commit(&second).expect("there is room");
+        }
+        assert_eq!(journal.records(), second);
+        drop(journal);
+        assert_eq!(records(scratch.path()), second);
+        if reached_end {
+            assert!(room > 10, "only {room} writes were refused");
+            return;
+        }
+    }
+}
+
+#[test]
+fn room_is_kept_for_a_full_disk() {
+    let scratch = tempdir().expect("a folder");
+    let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
+    assert!(journal.release_reserve().expect("it can be removed"));
+    assert!(!journal.release_reserve().expect("it is gone"));
+    journal.commit(&[cluster(1)]).expect("commits");
+    assert!(journal.release_reserve().expect("the commit reserved it again"));
+}
+
+/// A disk below a journal that is being renewed. A sync that fails writes any of the pending
+/// sectors.
+struct Failing {
+    disk: RefCell<Vec<u8>>,
+    waiting: RefCell<Vec<(usize, Vec<u8>)>>,
+    syncs_left: Cell<u32>,
+    dice: Cell<u64>,
+}
+
+impl Failing {
+    fn is_lucky(&self) -> bool {
+        let next = self.dice.get().wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        self.dice.set(next);
+        next >> 63 == 0
+    }
+}
+
+impl room::Renewed for Failing {
+    fn put(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let place = |index| offset as usize + index * 512;
+        let sectors = bytes.chunks(512).enumerate().map(|(index, it)| (place(index), it.to_vec()));
+        self.waiting.borrow_mut().extend(sectors);
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        let left = self.syncs_left.get().checked_sub(1);
+        self.syncs_left.set(left.unwrap_or(0));
+        for (place, sector) in self.waiting.take() {
+            if left.is_some() || self.is_lucky() {
+                self.disk.borrow_mut()[place..place + sector.len()].copy_from_slice(&sector);
+            }
+        }
+        left.map(|_| ()).ok_or_else(|| io::Error::other("the power went"))
+    }
+}
+
+#[test]
+fn an_open_makes_cached_rows_durable_and_may_be_interrupted() {
+    let scratch = tempdir().expect("a folder");
+    let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
+    let first: Vec<MetaRecord> = (0..200).map(|number| set(number, 1)).collect();
+    journal.commit(&first).expect("commits");
+    let durable = fs::read(journal.path()).expect("reads");
+    let second: Vec<MetaRecord> = (0..200).map(|number| set(number, 2)).collect();
+    journal.commit(&second).expect("commits");
+    // The sync of this commit failed, but the next process reads it from the page cache.
+    let cached = fs::read(journal.path()).expect("reads");
+    drop(journal);
+    let mut before = 0;
+    for seed in 0..60 {
+        let mut disk = durable.clone();
+        disk.resize(cached.len(), 0);
+        let failing = Failing {
+            disk: RefCell::new(disk),
+            waiting: RefCell::default(),
+            syncs_left: Cell::new(0),
+            dice: Cell::new(seed),
+        };
+        // The commit itself: a part of it reached the disk.
+        room::Renewed::put(&failing, 0, &cached).expect("takes it");
+        room::Renewed::sync(&failing).expect_err("it fails");
+        failing.syncs_left.set((seed % 3) as u32);
+        let renewed = room::renew(&failing, &cached);
+        assert_eq!(renewed.is_ok(), seed % 3 == 2);
+        fs::write(scratch.path().join(FILE), failing.disk.take()).expect("writes");
+        let found = records(scratch.path());
+        let is_old = found == first;
+        assert!(is_old || found == second, "seed {seed}: neither of both");
+        assert!(!is_old || renewed.is_err(), "seed {seed}: it was renewed");
+        before += u32::from(is_old);
+    }
+    assert!(before > 5, "hardly a cut was ever seen: {before}");
+}
+
+#[test]
+fn a_journal_with_a_table_of_a_later_version_is_refused() {
+    let scratch = tempdir().expect("a folder");
+    let (journal, _) = Journal::open(scratch.path()).expect("opens");
+    let database = journal.database.as_ref().expect("it was opened");
+    let transaction = database.begin_write().expect("begins");
+    let later = TableDefinition::<u8, u8>::new("later");
+    drop(transaction.open_table(later).expect("makes it"));
+    transaction.commit().expect("commits");
+    drop(journal);
+    let error = Journal::open(scratch.path()).expect_err("it is not known");
+    assert!(matches!(error, JournalError::Unknown { .. }), "{error}");
+    assert!(error.to_string().contains("run that version"), "{error}");
+}

@@ -1,0 +1,5 @@
+//! Storage on disk: the durable engine of a server, and the journal of the metaserver.
+
+pub mod durable;
+pub mod journal;
+pub mod rows;

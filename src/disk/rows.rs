@@ -1,0 +1,105 @@
+//! The rows of the metaserver's durable state: how they are encoded, and what every store of them
+//! does.
+
+use tandem_protocol::records::MetaRecord;
+
+use crate::journal::JournalError;
+
+/// Version of the rows' encoding; rows of other versions are refused.
+pub const FORMAT: u8 = 2;
+
+/// Rows of this kind and above are *extension rows*. Each store keeps them where d42ed80 does not
+/// look, so that version can still open the state during a rolling upgrade or after a rollback. It
+/// then changes the other rows without updating these, which their readers must tolerate.
+const FIRST_EXTENSION_KIND: u8 = 16;
+
+/// Whether rows of `kind` are extension rows.
+#[must_use]
+pub fn is_extension(kind: u8) -> bool {
+    kind >= FIRST_EXTENSION_KIND
+}
+
+/// Where the metaserver's durable rows are.
+pub trait MetaStore: Send {
+    /// Makes `records` durable, all or none. A later record replaces an earlier one of the same
+    /// row.
+    ///
+    /// # Errors
+    /// `Full`, `EtcdFull`: nothing is lost, and the same records may be given again. After any
+    /// other error the store must not be used again.
+    fn commit(&mut self, records: &[MetaRecord]) -> Result<(), JournalError>;
+
+    /// Every row as of the last commit: cluster, servers, key sets, recoveries, disks, losses, each
+    /// by number.
+    fn records(&self) -> Vec<MetaRecord>;
+
+    /// Frees the space that is reserved for a full disk; true = there was some.
+    ///
+    /// # Errors
+    /// The file system refused.
+    fn release_reserve(&self) -> Result<bool, JournalError> {
+        Ok(false)
+    }
+
+    /// Calls `tell` once this process may not write any more, even if it writes nothing.
+    fn on_deposed(&mut self, tell: Box<dyn FnOnce(JournalError) + Send>) {
+        drop(tell);
+    }
+}
+
+/// Why a stored row is none.
+#[derive(Debug)]
+pub enum RowError {
+    Damaged(String),
+    /// Another version of the program wrote it.
+    Unknown(String),
+    /// It has this format.
+    Foreign(u8),
+}
+
+/// The row of a record: its kind, and its number within the kind.
+pub fn row(record: &MetaRecord) -> (u8, u64) {
+    match record {
+        MetaRecord::Cluster(_) => (1, 0),
+        MetaRecord::Server(server) => (2, u64::from(server.entry.id.0)),
+        MetaRecord::Set(set) => (3, u64::from(set.set.0)),
+        MetaRecord::Recovery(recovery) => (4, recovery.id.0),
+        MetaRecord::RecoveryForgotten(id) => (4, id.0),
+        MetaRecord::Disk(disk) => (5, u64::from(disk.server.0)),
+        MetaRecord::Loss(loss) => (6, u64::from(loss.set.0)),
+        MetaRecord::Drain(row) => (7, u64::from(row.server.0)),
+        MetaRecord::Membership(server, _) => (8, u64::from(server.0)),
+        MetaRecord::LastBackup(_) => (20, 0),
+        MetaRecord::Settings(_) => (24, 0),
+        MetaRecord::Causes(_) => (28, 0),
+    }
+}
+
+/// The encoding of a row.
+#[must_use]
+pub fn encode(record: &MetaRecord) -> Vec<u8> {
+    let encoded = postcard::to_extend(record, vec![FORMAT]);
+    encoded.expect("a record always encodes, into memory")
+}
+
+/// The record that `value`, the row `key`, holds.
+///
+/// # Errors
+/// It holds none that this version knows.
+pub fn decode(key: (u8, u64), value: &[u8]) -> Result<MetaRecord, RowError> {
+    let row_is = |what: &str| format!("row {} of kind {} {what}", key.1, key.0);
+    let damaged = |what| RowError::Damaged(row_is(what));
+    let (&format, encoded) = value.split_first().ok_or_else(|| damaged("is empty"))?;
+    if format != FORMAT {
+        return Err(RowError::Foreign(format));
+    }
+    match postcard::take_from_bytes::<MetaRecord>(encoded) {
+        Ok((MetaRecord::RecoveryForgotten(_), _)) => {
+            Err(damaged("contains a record that is not a row"))
+        }
+        Ok((record, [])) if row(&record) == key => Ok(record),
+        Ok((_, [])) => Err(damaged("contains the record of a different row")),
+        Ok((_, _)) => Err(RowError::Unknown(row_is("has trailing bytes"))),
+        Err(error) => Err(RowError::Unknown(row_is(&format!("cannot be decoded: {error}")))),
+    }
+}

@@ -1,0 +1,289 @@
+//! The metaserver's inputs and effects: the contract between the state machine and its drivers.
+
+use tandem_protocol::message::{
+    ClusterAnswer, ClusterRequest, Decision, Delay, LogEnd, RegistrationRefusal, StopPhase, ToMeta,
+    ToServer,
+};
+use tandem_protocol::records::{Cause, MetaRecord};
+use tandem_protocol::settings::{Difference, SettingsFile, VersionedSettings};
+use tandem_protocol::types::Ticket;
+use tandem_protocol::types::{KeySet, LinkId, Member, Op, ServerId, WorkerId};
+use tandem_protocol::view::View;
+
+/// What happens to the metaserver.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub enum MetaInput {
+    Tick,
+    /// A server's control link is up: its certificate names `server`; `member` is what its
+    /// `Hello` claims, incarnation 0 before registration.
+    ServerUp {
+        link: LinkId,
+        member: Member,
+        worker: WorkerId,
+    },
+    ServerDown {
+        link: LinkId,
+    },
+    FromServer {
+        link: LinkId,
+        message: ToMeta,
+    },
+    /// A client's or an administrator's request; `admin` by certificate.
+    Request {
+        ticket: Ticket,
+        request: ClusterRequest,
+        admin: bool,
+    },
+    /// All records of `Persist` effects up to this number are durable.
+    Persisted {
+        number: u64,
+    },
+    /// The disk is full: `Persist` effects wait for room. `durable` is what the disk holds.
+    DiskFull {
+        durable: Vec<MetaRecord>,
+    },
+    /// The disk has room again.
+    DiskRoomy,
+    /// The content of `cluster.toml`, or why it is unusable: before the first `Tick`, and after
+    /// every change.
+    SettingsFile(Result<Box<SettingsFile>, String>),
+    /// The host of `member` reports that no process listens at the member's address. That is a
+    /// reason to suspect the member, and no proof.
+    Refused {
+        member: Member,
+    },
+    /// A process that was spawned, or adopted, for `server` has ended, as the kernel reports.
+    ProcessExited {
+        server: ServerId,
+        process: u32,
+    },
+    /// A process was started for `server`.
+    ProcessStarted {
+        server: ServerId,
+        process: u32,
+    },
+}
+
+/// What the metaserver wants done.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub enum MetaEffect {
+    /// Make these records durable, in one transaction; completes as `Persisted`.
+    Persist {
+        number: u64,
+        records: Vec<MetaRecord>,
+    },
+    Send {
+        link: LinkId,
+        message: ToServer,
+    },
+    /// As a datagram.
+    SendDatagram {
+        link: LinkId,
+        message: ToServer,
+    },
+    CloseLink {
+        link: LinkId,
+        reason: &'static str,
+    },
+    Reply {
+        ticket: Ticket,
+        answer: ClusterAnswer,
+    },
+    /// Start a process for `server`; only where `spawn = true`.
+    Spawn {
+        server: ServerId,
+    },
+    /// The durable view, which the driver hands out to clients.
+    ViewChanged {
+        view: View,
+    },
+    /// The stop of the cluster is over: the process may end. The servers in `left` may still run.
+    MayExit {
+        left: Vec<ServerId>,
+    },
+    Note {
+        note: MetaNote,
+    },
+    /// These cluster settings are durable.
+    SettingsChanged {
+        settings: Box<VersionedSettings>,
+    },
+}
+
+/// What the metaserver reports for the log; the driver words it.
+///
+/// - `Unfit`: the metaserver refuses a server whose state is newer than its own.
+/// - `WentBack`: a server's disk and process were put back in time together.
+/// - `Outdated`: a server knows a configuration that this metaserver never made, so the
+///   metaserver's state is old.
+/// - `NeverIssued`: a server has an incarnation that this metaserver never issued, so the
+///   metaserver's state is old.
+/// - `StaysOutdated`: what prevents the metaserver from bringing its state up to date.
+/// - `CaughtUp`: the servers from whose reports the new state is made.
+/// - `Raised`: a key set continues with its data in a higher loss epoch.
+/// - `TakenBack`: a lost key set goes on from an old copy.
+/// - `Gone`: a key set is served without some of its acknowledged writes.
+/// - `Replaced`: in how many key sets other servers take the places of `server`.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub enum MetaNote {
+    LostWrite {
+        set: KeySet,
+        epoch: tandem_protocol::types::Epoch,
+        op: Op,
+    },
+    Decided {
+        decision: Decision,
+    },
+    Registered {
+        member: Member,
+    },
+    Suspected {
+        member: Member,
+    },
+    Heard {
+        member: Member,
+    },
+    Dead {
+        member: Member,
+    },
+    /// A graceful stop has ended the incarnation.
+    Stopped {
+        member: Member,
+    },
+    Promoted {
+        set: KeySet,
+        epoch: tandem_protocol::types::Epoch,
+        primary: Member,
+    },
+    Removed {
+        set: KeySet,
+        epoch: tandem_protocol::types::Epoch,
+        member: Member,
+    },
+    LetGo {
+        set: KeySet,
+        epoch: tandem_protocol::types::Epoch,
+        member: Member,
+    },
+    Added {
+        set: KeySet,
+        epoch: tandem_protocol::types::Epoch,
+        member: Member,
+    },
+    HandedOver {
+        set: KeySet,
+        epoch: tandem_protocol::types::Epoch,
+        to: Member,
+    },
+    Moving {
+        set: KeySet,
+        from: ServerId,
+        to: ServerId,
+    },
+    Replaced {
+        server: ServerId,
+        sets: u16,
+    },
+    /// `Replaced`, for a server that is drained, unlisted or a spare.
+    Vacated {
+        server: ServerId,
+        sets: u16,
+    },
+    Lost {
+        set: KeySet,
+    },
+    Raised {
+        set: KeySet,
+        loss_epoch: tandem_protocol::types::LossEpoch,
+    },
+    TakenBack {
+        set: KeySet,
+        from: Member,
+        copy: LogEnd,
+        committed: Op,
+    },
+    Gone {
+        set: KeySet,
+        primary: Member,
+        gone: tandem_protocol::records::Gone,
+    },
+    Born {
+        sets: u16,
+    },
+    RecoveryStarted {
+        recovery: tandem_protocol::types::RecoveryId,
+        failed: Member,
+    },
+    /// A failure that interrupted planned work, or that leaves nothing to repair.
+    Failed {
+        recovery: tandem_protocol::types::RecoveryId,
+        member: Member,
+    },
+    PlannedStarted {
+        recovery: tandem_protocol::types::RecoveryId,
+        server: ServerId,
+        cause: Cause,
+    },
+    RecoveryStep {
+        recovery: tandem_protocol::types::RecoveryId,
+        step: tandem_protocol::records::Step,
+    },
+    RecoveryDone {
+        recovery: tandem_protocol::types::RecoveryId,
+    },
+    Misbehaved {
+        link: LinkId,
+        reason: &'static str,
+    },
+    Unfit {
+        server: ServerId,
+        reason: RegistrationRefusal,
+    },
+    NeverIssued {
+        member: Member,
+    },
+    StopEntered {
+        phase: StopPhase,
+    },
+    Delayed {
+        server: ServerId,
+        delay: Delay,
+    },
+    WentBack {
+        member: Member,
+    },
+    Outdated {
+        member: Member,
+        set: KeySet,
+        epoch: tandem_protocol::types::Epoch,
+    },
+    StaysOutdated {
+        gaps: Vec<crate::rebuild::Gap>,
+    },
+    CaughtUp {
+        servers: Vec<Member>,
+    },
+    SettingsChanged {
+        version: u64,
+        cause: SettingsCause,
+        changes: Difference,
+    },
+    /// `cluster.toml` differs from the settings by `changes`, which are not an edit.
+    SettingsFileIgnored {
+        changes: Difference,
+    },
+    /// `cluster.toml` cannot be applied.
+    SettingsRejected {
+        error: String,
+    },
+}
+
+/// The source of a change of the cluster settings.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
+pub enum SettingsCause {
+    File,
+    Apply,
+    Revoke,
+    /// This server had stored settings that the metaserver's state lacked.
+    Server(ServerId),
+}

@@ -1,0 +1,335 @@
+//! The reasons why a state cannot be rebuilt, with messages that tell what to do.
+
+use std::fmt;
+
+use tandem_protocol::types::{ClusterId, KeySet, Member, ServerId};
+
+/// One reason why no state is written. `sets` are the key sets that it concerns.
+#[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
+pub enum Gap {
+    /// No server that answered knows a configuration. Servers that were started since may hold
+    /// everything on their disks.
+    Nothing { silent: Vec<ServerId>, anew: Vec<ServerId> },
+    /// The servers belong to different clusters.
+    Clusters { clusters: Vec<(ClusterId, Vec<ServerId>)> },
+    /// The servers differ about the number of key sets.
+    KeySets { counts: Vec<(usize, Vec<ServerId>)> },
+    /// `cluster.toml` has another number of key sets than the servers' disks.
+    KeySetsSaid { said: usize, found: usize },
+    /// `cluster.toml` asks for fewer copies than any key set has.
+    Copies { said: u16, fewest: usize },
+    /// The server did not answer, or not all of its workers did.
+    Silent { server: ServerId, sets: Vec<KeySet> },
+    /// The member's process is gone, and the process that was started since has no memory.
+    StartedAnew { member: Member, sets: Vec<KeySet> },
+    /// The member's process is gone, and the process that was started since has the memory of
+    /// another incarnation.
+    OtherMemory { member: Member, found: Member, sets: Vec<KeySet> },
+    /// Another incarnation of the member's server answered.
+    Replaced { member: Member, by: Member, sets: Vec<KeySet> },
+    /// The member answered, but other servers know that it was declared dead or superseded.
+    CalledDead { member: Member, sets: Vec<KeySet> },
+    /// The member does not hold a complete copy.
+    NoCopy { member: Member, sets: Vec<KeySet> },
+    /// No server knows a configuration of these key sets.
+    Unknown { sets: Vec<KeySet> },
+    /// What the servers know kept changing.
+    Unsettled,
+}
+
+impl Gap {
+    /// Its kind, for programs.
+    #[must_use]
+    pub fn name(&self) -> &'static str {
+        match self {
+            Gap::Nothing { .. } => "nothing",
+            Gap::Clusters { .. } => "clusters",
+            Gap::KeySets { .. } => "key-sets",
+            Gap::KeySetsSaid { .. } => "key-sets-said",
+            Gap::Copies { .. } => "copies",
+            Gap::Silent { .. } => "silent",
+            Gap::StartedAnew { .. } => "started-anew",
+            Gap::OtherMemory { .. } => "other-memory",
+            Gap::Replaced { .. } => "replaced",
+            Gap::CalledDead { .. } => "called-dead",
+            Gap::NoCopy { .. } => "no-copy",
+            Gap::Unknown { .. } => "unknown",
+            Gap::Unsettled => "unsettled",
+        }
+    }
+
+    /// The server that it is about, if it is about a single one.
+    #[must_use]
+    pub fn server(&self) -> Option<ServerId> {
+        match self {
+            Gap::Silent { server, .. } => Some(*server),
+            Gap::StartedAnew { member, .. }
+            | Gap::OtherMemory { member, .. }
+            | Gap::Replaced { member, .. }
+            | Gap::CalledDead { member, .. }
+            | Gap::NoCopy { member, .. } => Some(member.server),
+            Gap::Nothing { .. }
+            | Gap::Clusters { .. }
+            | Gap::KeySets { .. }
+            | Gap::KeySetsSaid { .. }
+            | Gap::Copies { .. }
+            | Gap::Unknown { .. }
+            | Gap::Unsettled => None,
+        }
+    }
+
+    /// The key sets that it concerns; empty if it concerns all of them.
+    #[must_use]
+    pub fn sets(&self) -> &[KeySet] {
+        match self {
+            Gap::Silent { sets, .. }
+            | Gap::StartedAnew { sets, .. }
+            | Gap::OtherMemory { sets, .. }
+            | Gap::Replaced { sets, .. }
+            | Gap::CalledDead { sets, .. }
+            | Gap::NoCopy { sets, .. }
+            | Gap::Unknown { sets } => sets,
+            Gap::Nothing { .. }
+            | Gap::Clusters { .. }
+            | Gap::KeySets { .. }
+            | Gap::KeySetsSaid { .. }
+            | Gap::Copies { .. }
+            | Gap::Unsettled => &[],
+        }
+    }
+
+    /// Whether it may be enough to ask again later.
+    #[must_use]
+    pub fn may_pass(&self) -> bool {
+        match self {
+            Gap::Silent { .. } | Gap::Unsettled => true,
+            Gap::Nothing { silent, .. } => !silent.is_empty(),
+            Gap::Clusters { .. }
+            | Gap::KeySets { .. }
+            | Gap::KeySetsSaid { .. }
+            | Gap::Copies { .. }
+            | Gap::StartedAnew { .. }
+            | Gap::OtherMemory { .. }
+            | Gap::Replaced { .. }
+            | Gap::CalledDead { .. }
+            | Gap::NoCopy { .. }
+            | Gap::Unknown { .. } => false,
+        }
+    }
+
+    fn sets_mut(&mut self) -> Option<&mut Vec<KeySet>> {
+        match self {
+            Gap::Silent { sets, .. }
+            | Gap::StartedAnew { sets, .. }
+            | Gap::OtherMemory { sets, .. }
+            | Gap::Replaced { sets, .. }
+            | Gap::CalledDead { sets, .. }
+            | Gap::NoCopy { sets, .. }
+            | Gap::Unknown { sets } => Some(sets),
+            Gap::Nothing { .. }
+            | Gap::Clusters { .. }
+            | Gap::KeySets { .. }
+            | Gap::KeySetsSaid { .. }
+            | Gap::Copies { .. }
+            | Gap::Unsettled => None,
+        }
+    }
+
+    /// Whether both are the same reason, maybe for different key sets.
+    fn is_alike(&self, other: &Gap) -> bool {
+        let bare = |it: &Gap| {
+            let mut it = it.clone();
+            it.sets_mut().into_iter().for_each(Vec::clear);
+            it
+        };
+        bare(self) == bare(other)
+    }
+}
+
+/// What to do if the memory of a server is missing.
+fn remedy(server: ServerId) -> String {
+    format!(
+        "start the server with its most recent state directory. If that directory is permanently \
+         lost, add `--without {}` to `tandem --role meta rebuild`; these key sets are then LOST \
+         until `tandem admin recover` restores them from stale replicas on other servers",
+        server.0
+    )
+}
+
+impl fmt::Display for Gap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let held_up = sets_in_words(self.sets());
+        match self {
+            Gap::Nothing { silent, anew } => write_nothing(f, silent, anew),
+            Gap::Clusters { clusters } => {
+                f.write_str("the servers belong to different clusters:")?;
+                for (cluster, those) in clusters {
+                    write!(f, " {} to {cluster};", servers(those))?;
+                }
+                f.write_str(" stop the servers that do not belong to this cluster, then retry")
+            }
+            Gap::KeySets { counts } => {
+                f.write_str("the servers disagree on the number of key sets:")?;
+                for (count, those) in counts {
+                    write!(f, " {count} on {};", servers(those))?;
+                }
+                f.write_str(" stop the servers that do not belong to this cluster, then retry")
+            }
+            Gap::KeySetsSaid { said, found } => write!(
+                f,
+                "cluster.toml has key_sets = {said}, but the servers report {found}: set the value \
+                 that the cluster was created with"
+            ),
+            Gap::Copies { said, fewest } => write!(
+                f,
+                "cluster.toml has replicas = {said}, but every key set has at least {fewest} \
+                 replicas: set the value that the cluster was created with"
+            ),
+            Gap::Silent { server, sets } => write_silent(f, *server, sets),
+            Gap::StartedAnew { member, .. } => write!(
+                f,
+                "server {} was started without the data of {member}, which is needed for \
+                 {held_up}: {}",
+                member.server.0,
+                remedy(member.server)
+            ),
+            Gap::OtherMemory { member, found, .. } => write!(
+                f,
+                "server {} was started with the data of {found}, but the data of {member} is \
+                 needed for {held_up}: {}",
+                member.server.0,
+                remedy(member.server)
+            ),
+            Gap::Replaced { member, by, .. } => write!(
+                f,
+                "the data of {member} is needed for {held_up}, but server {} has since restarted \
+                 as {by}: {}",
+                member.server.0,
+                remedy(member.server)
+            ),
+            Gap::CalledDead { member, .. } => write!(
+                f,
+                "{member} is needed for {held_up} and is responding, but was declared dead: \
+                 restart server {}, then retry",
+                member.server.0
+            ),
+            Gap::NoCopy { member, .. } => write!(
+                f,
+                "{member} is needed for {held_up}, but has no complete replica: {}",
+                remedy(member.server)
+            ),
+            Gap::Unknown { .. } => write!(
+                f,
+                "no server reported the replicas of {held_up}: start all servers with their most \
+                 recent state directories, then retry"
+            ),
+            Gap::Unsettled => {
+                f.write_str("the cluster membership kept changing during the rebuild: retry")
+            }
+        }
+    }
+}
+
+fn write_nothing(
+    f: &mut fmt::Formatter<'_>,
+    silent: &[ServerId],
+    anew: &[ServerId],
+) -> fmt::Result {
+    f.write_str("none of the servers that responded has a key set; ")?;
+    if !silent.is_empty() {
+        return write!(
+            f,
+            "{} did not respond: make sure that every server is running and can reach the \
+             metaserver's address, then retry",
+            servers(silent)
+        );
+    }
+    if !anew.is_empty() {
+        return write!(
+            f,
+            "{} started without data after the metaserver was lost. Restart with the most recent \
+             state directories; if those are also lost, create a new cluster and restore a backup",
+            servers(anew)
+        );
+    }
+    f.write_str(
+        "all servers responded, so the cluster never stored any data: stop the servers, move their \
+         state directories elsewhere, and restart the metaserver and the servers",
+    )
+}
+
+fn write_silent(f: &mut fmt::Formatter<'_>, server: ServerId, sets: &[KeySet]) -> fmt::Result {
+    write!(f, "server {} did not respond, ", server.0)?;
+    if sets.is_empty() {
+        return write!(
+            f,
+            "and may have newer state than the others: make sure that it is running and can reach \
+             the metaserver's address. If the server is permanently lost, make sure that its \
+             process has exited and add `--without {}`",
+            server.0
+        );
+    }
+    write!(
+        f,
+        "but is needed for {}: if it is running, make sure that it can reach the metaserver's \
+         address; otherwise, {}",
+        sets_in_words(sets),
+        remedy(server)
+    )
+}
+
+fn servers(those: &[ServerId]) -> String {
+    let numbers: Vec<String> = those.iter().map(|it| it.0.to_string()).collect();
+    match numbers.as_slice() {
+        [one] => format!("server {one}"),
+        many => format!("servers {}", many.join(", ")),
+    }
+}
+
+/// Key sets as people read them, neighbours together.
+#[must_use]
+pub fn sets_in_words(sets: &[KeySet]) -> String {
+    let mut runs: Vec<(u16, u16)> = Vec::new();
+    for set in sets {
+        match runs.last_mut() {
+            Some((_, last)) if last.checked_add(1) == Some(set.0) => *last = set.0,
+            Some(_) | None => runs.push((set.0, set.0)),
+        }
+    }
+    let run = |(first, last): (u16, u16)| match last - first {
+        0 => first.to_string(),
+        1 => format!("{first}, {last}"),
+        _ => format!("{first} to {last}"),
+    };
+    let words: Vec<String> = runs.into_iter().map(run).collect();
+    match sets {
+        [_] => format!("key set {}", words.join(", ")),
+        _ => format!("key sets {}", words.join(", ")),
+    }
+}
+
+/// Collects reasons. The same reason for several key sets is listed once.
+#[derive(Debug, Default)]
+pub(super) struct Gaps(Vec<Gap>);
+
+impl Gaps {
+    pub(super) fn add(&mut self, gap: Gap) {
+        if !self.0.iter().any(|it| it.is_alike(&gap)) {
+            self.0.push(gap);
+        }
+    }
+
+    /// Adds a reason that concerns `set`.
+    pub(super) fn at(&mut self, gap: Gap, set: KeySet) {
+        self.add(gap.clone());
+        let place = self.0.iter_mut().find(|it| it.is_alike(&gap));
+        let sets = place.and_then(Gap::sets_mut);
+        if let Some(sets) = sets.filter(|sets| sets.last() != Some(&set)) {
+            sets.push(set);
+        }
+    }
+
+    pub(super) fn into_result(self) -> Result<(), Vec<Gap>> {
+        if self.0.is_empty() { Ok(()) } else { Err(self.0) }
+    }
+}

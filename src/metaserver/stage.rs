@@ -1,0 +1,507 @@
+//! A stage for the metaserver: its disk, and fake servers around it. Unit tests use it, and so does
+//! what measures the metaserver.
+//!
+//! Time moves in steps of half a heartbeat. In every step each server that is up sends a heartbeat
+//! that follows from its own merged view, and answers the messages that it was sent. If a test
+//! wants anything else, it sets a field of `Fake` or sends a message by hand.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use tandem_protocol::Machine;
+use tandem_protocol::limits::COPIES_MAX;
+use tandem_protocol::message::{
+    Activity, ChangeId, ChangeKind, ChangeRefusal, ClusterAnswer, ClusterRequest, ElasticRequest,
+    Membership, ProbeReport, Registration, ReplicaStateReport, SetReport, StateReport, ToMeta,
+    ToServer,
+};
+use tandem_protocol::records::{MetaRecord, Recovery, Step};
+use tandem_protocol::settings::Elastic;
+use tandem_protocol::settings::{ClusterSettings, FileOrigin, SettingsFile};
+use tandem_protocol::space::Thresholds;
+use tandem_protocol::status::Status;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::timing::Timing;
+use tandem_protocol::types::Ticket;
+use tandem_protocol::types::{
+    ClusterId, Configuration, Epoch, Incarnation, KeySet, LinkId, Member, Op, ServerId, WorkerId,
+};
+use tandem_protocol::view::{SetEntry, View};
+
+use crate::effect::{MetaEffect, MetaInput, MetaNote};
+use crate::{MetaServer, MetaSettings};
+
+pub const CLUSTER: ClusterId = ClusterId([7; 16]);
+
+/// How many steps a test waits for a condition.
+const STEPS_MAX: usize = 2_000;
+
+/// A server as the metaserver sees it.
+pub struct Fake {
+    pub member: Member,
+    pub link: LinkId,
+    pub view: View,
+    /// It sends heartbeats, and answers questions.
+    pub up: bool,
+    /// Suspected servers that it still hears.
+    pub hears: BTreeSet<ServerId>,
+    /// Followers from which it gets nothing.
+    pub misses: BTreeSet<ServerId>,
+    /// Its last prepared op, in every set.
+    pub last_op: Op,
+    /// As primary it reports its sets as open.
+    pub serves: bool,
+    /// It obeys copy and handover orders.
+    pub obeys: bool,
+    /// It asks to be removed from key sets where it is not needed.
+    pub departs: bool,
+    /// It reports what it knows to a metaserver that asks.
+    pub reports_state: bool,
+    process: u32,
+    sequence: u64,
+    number: u64,
+}
+
+pub struct Cluster {
+    pub settings: MetaSettings,
+    pub meta: MetaServer,
+    pub now: Time,
+    /// Everything persisted, in order.
+    pub disk: Vec<MetaRecord>,
+    /// Persists that are issued and not durable, while `slow_disk`.
+    pub writing: Vec<(u64, Vec<MetaRecord>)>,
+    pub slow_disk: bool,
+    /// The number of transactions that were issued.
+    pub persists: u64,
+    pub servers: BTreeMap<ServerId, Fake>,
+    /// Everything sent since the test last cleared it.
+    pub sent: Vec<(LinkId, ToServer)>,
+    pub notes: Vec<MetaNote>,
+    pub spawned: Vec<ServerId>,
+    pub replies: Vec<ClusterAnswer>,
+    /// The servers that may still run when the metaserver may end.
+    pub ended: Option<Vec<ServerId>>,
+    pub link_last: u64,
+    /// Measures the time that the metaserver takes.
+    pub clock: Option<fn() -> Time>,
+    /// Whether the time for taking in heartbeats is measured too.
+    pub counts_heartbeats: bool,
+    pub spent: Span,
+    process_last: u32,
+}
+
+pub fn settings(servers: u16, key_sets: u16, copies: u16) -> MetaSettings {
+    MetaSettings {
+        durable: false,
+        thresholds: Thresholds::default(),
+        timing: Timing::default(),
+        servers: (1..=servers).map(|id| (ServerId(id), false)).collect(),
+        zones: BTreeMap::new(),
+        everywhere: false,
+        elastic: Elastic::default(),
+        key_sets,
+        copies,
+        min_write_copies: 1,
+        copies_max: COPIES_MAX,
+        replace_after: Span::from_millis(10_000),
+        new_cluster: CLUSTER,
+        wall_ahead_ms: 1_795_000_000_000,
+    }
+}
+
+impl Cluster {
+    /// A metaserver on empty state, without servers.
+    pub fn empty(settings: MetaSettings) -> Cluster {
+        let now = Time(1_000_000_000);
+        Cluster {
+            meta: MetaServer::new(settings.clone(), Vec::new(), now),
+            settings,
+            now,
+            disk: Vec::new(),
+            writing: Vec::new(),
+            slow_disk: false,
+            persists: 0,
+            servers: BTreeMap::new(),
+            sent: Vec::new(),
+            notes: Vec::new(),
+            spawned: Vec::new(),
+            replies: Vec::new(),
+            ended: None,
+            link_last: 0,
+            clock: None,
+            counts_heartbeats: true,
+            spent: Span::ZERO,
+            process_last: 100,
+        }
+    }
+
+    /// A born cluster whose servers are all up and whose preferred primaries are open.
+    pub fn born(settings: MetaSettings) -> Cluster {
+        let mut cluster = Cluster::empty(settings);
+        for (server, _) in cluster.settings.servers.clone() {
+            cluster.start(server);
+        }
+        cluster.until("all sets are open", |it| it.status().sets.iter().all(|set| set.open));
+        cluster
+    }
+
+    pub fn input(&mut self, input: MetaInput) {
+        let mut effects = Vec::new();
+        let is_heartbeat =
+            matches!(input, MetaInput::FromServer { message: ToMeta::Heartbeat { .. }, .. });
+        let clock = self.clock.filter(|_| self.counts_heartbeats || !is_heartbeat);
+        let begun = clock.map(|clock| clock());
+        self.meta.handle(self.now, input, &mut effects);
+        if self.meta.deadline() == Some(Time(0)) {
+            self.meta.handle(self.now, MetaInput::Tick, &mut effects);
+        }
+        if let Some((clock, begun)) = clock.zip(begun) {
+            self.spent = self.spent + clock().since(begun);
+        }
+        for effect in effects {
+            self.perform(effect);
+        }
+    }
+
+    fn perform(&mut self, effect: MetaEffect) {
+        match effect {
+            MetaEffect::Persist { number, records } => {
+                self.persists += 1;
+                self.writing.push((number, records));
+                if !self.slow_disk {
+                    self.finish_writing();
+                }
+            }
+            MetaEffect::Send { link, message } => {
+                if let Some(fake) = self.servers.values_mut().find(|it| it.link == link) {
+                    fake.take(&message);
+                }
+                self.sent.push((link, message));
+            }
+            MetaEffect::SendDatagram { .. }
+            | MetaEffect::ViewChanged { .. }
+            | MetaEffect::SettingsChanged { .. } => {}
+            MetaEffect::CloseLink { link, reason } => {
+                self.notes.push(MetaNote::Misbehaved { link, reason });
+            }
+            MetaEffect::Reply { ticket: _, answer } => self.replies.push(answer),
+            MetaEffect::Spawn { server } => self.spawned.push(server),
+            MetaEffect::MayExit { left } => self.ended = Some(left),
+            MetaEffect::Note { note } => self.notes.push(note),
+        }
+    }
+
+    /// The file of metaserver 0 that lists `servers`, and has the other settings of this cluster.
+    #[must_use]
+    pub fn file(&self, servers: &[u16]) -> SettingsFile {
+        let settings = ClusterSettings {
+            servers: servers.iter().map(|&id| (ServerId(id), None)).collect(),
+            elastic: self.settings.elastic,
+            ..ClusterSettings::default()
+        };
+        SettingsFile { origin: FileOrigin::default(), settings, spawn: Default::default() }
+    }
+
+    pub fn read_file(&mut self, file: SettingsFile) {
+        self.input(MetaInput::SettingsFile(Ok(Box::new(file))));
+    }
+
+    /// The time that the metaserver has taken since this was last called.
+    pub fn take_spent(&mut self) -> Span {
+        std::mem::take(&mut self.spent)
+    }
+
+    /// The disk finishes all writes that it was given.
+    pub fn finish_writing(&mut self) {
+        for (number, records) in std::mem::take(&mut self.writing) {
+            self.disk.extend(records);
+            self.input(MetaInput::Persisted { number });
+        }
+    }
+
+    pub fn say(&mut self, server: u16, message: ToMeta) {
+        let link = self.fake(server).link;
+        self.input(MetaInput::FromServer { link, message });
+    }
+
+    pub fn fake(&mut self, server: u16) -> &mut Fake {
+        self.servers.get_mut(&ServerId(server)).expect("the test started this server")
+    }
+
+    pub fn member(&self, server: u16) -> Member {
+        self.servers[&ServerId(server)].member
+    }
+
+    pub fn registration(&self, server: ServerId, process: u32) -> Registration {
+        let port = 4_000 + server.0;
+        Registration {
+            server,
+            workers: vec![SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port)],
+            cluster: None,
+            highest_epoch: Epoch(0),
+            inherits: None,
+            process,
+        }
+    }
+
+    /// Starts a process of `server`, which registers over a new link.
+    pub fn start(&mut self, server: ServerId) {
+        self.process_last += 1;
+        let process = self.process_last;
+        let registration = self.registration(server, process);
+        self.start_as(server, registration);
+    }
+
+    pub fn start_as(&mut self, server: ServerId, registration: Registration) {
+        self.start_with(server, registration.process, ToMeta::Register(registration));
+    }
+
+    /// Starts a process whose first message is `registers`.
+    pub fn start_with(&mut self, server: ServerId, process: u32, registers: ToMeta) {
+        let member = Member { server, incarnation: Incarnation(0) };
+        let link = self.new_link();
+        let fake = Fake {
+            member,
+            link,
+            view: View::unborn(CLUSTER, self.settings.key_sets),
+            up: true,
+            hears: BTreeSet::new(),
+            misses: BTreeSet::new(),
+            last_op: Op(0),
+            serves: true,
+            obeys: true,
+            departs: true,
+            reports_state: false,
+            process,
+            sequence: 0,
+            number: 0,
+        };
+        self.servers.insert(server, fake);
+        self.input(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
+        self.input(MetaInput::FromServer { link, message: registers });
+    }
+
+    pub fn new_link(&mut self) -> LinkId {
+        self.link_last += 1;
+        LinkId(self.link_last)
+    }
+
+    pub fn process(&self, server: u16) -> u32 {
+        self.servers[&ServerId(server)].process
+    }
+
+    /// The metaserver dies and starts again from its disk; the servers dial it again.
+    pub fn restart_meta(&mut self) {
+        self.writing.clear();
+        self.meta = MetaServer::new(self.settings.clone(), self.disk.clone(), self.now);
+        self.sent.clear();
+        let up: Vec<_> = self.servers.values().filter(|it| it.up).map(|it| it.member).collect();
+        for member in up {
+            let link = self.new_link();
+            self.fake(member.server.0).link = link;
+            self.input(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
+        }
+    }
+
+    /// Half a heartbeat passes.
+    pub fn step(&mut self) {
+        self.now += self.settings.timing.heartbeat.scaled(1, 2);
+        let mut said = Vec::new();
+        let sent = std::mem::take(&mut self.sent);
+        for fake in self.servers.values_mut().filter(|it| it.up) {
+            fake.heartbeat(&mut said);
+            let own = fake.link;
+            for (_, message) in sent.iter().filter(|(link, _)| *link == own) {
+                fake.answer(message, &mut said);
+            }
+        }
+        for (link, message) in said {
+            self.input(MetaInput::FromServer { link, message });
+        }
+        self.input(MetaInput::Tick);
+    }
+
+    pub fn run(&mut self, span: Span) {
+        let end = self.now + span;
+        while self.now < end {
+            self.step();
+        }
+    }
+
+    pub fn until(&mut self, what: &str, condition: impl Fn(&mut Cluster) -> bool) {
+        for _ in 0..STEPS_MAX {
+            if condition(self) {
+                return;
+            }
+            self.step();
+        }
+        panic!("waited in vain until {what}: {:#?}", self.status());
+    }
+
+    pub fn ask(&mut self, request: ClusterRequest) -> ClusterAnswer {
+        let ticket = Ticket { link: LinkId(9_999), request: 1 };
+        self.input(MetaInput::Request { ticket, request, admin: true });
+        self.replies.pop().expect("a request is answered at once while nothing is being written")
+    }
+
+    /// An administrator allows, removes or forbids a server.
+    pub fn wish(&mut self, server: u16, wish: Membership) -> ClusterAnswer {
+        self.ask(ClusterRequest::Elastic(ElasticRequest::Membership(ServerId(server), wish)))
+    }
+
+    pub fn status(&mut self) -> Status {
+        match self.ask(ClusterRequest::Status) {
+            ClusterAnswer::Status(status) => *status,
+            other => panic!("a status was asked for, this came: {other:?}"),
+        }
+    }
+
+    pub fn configuration(&mut self, set: u16) -> Configuration {
+        let status = self.status().sets.remove(usize::from(set));
+        status.configuration.expect("the set was created")
+    }
+
+    /// The newest recovery.
+    pub fn recovery(&mut self) -> Recovery {
+        self.status().recoveries.pop().expect("a recovery was written down")
+    }
+
+    /// The step that the newest recovery has reached, if there is one.
+    pub fn stands_at(&mut self) -> Option<Step> {
+        self.status().recoveries.last().map(|it| it.step)
+    }
+
+    /// Asks for a change in `server`'s name, in the current epoch, and returns the outcome.
+    pub fn change(
+        &mut self,
+        server: u16,
+        set: u16,
+        number: u64,
+        kind: ChangeKind,
+    ) -> Result<Configuration, ChangeRefusal> {
+        let epoch = self.configuration(set).epoch;
+        let id = ChangeId { member: self.member(server), number };
+        self.sent.clear();
+        self.say(server, ToMeta::Change { id, set: KeySet(set), epoch, kind });
+        let mut outcomes = self.sent.iter().filter_map(|(_, message)| match message {
+            ToServer::Changed { id: answered, outcome, .. } if *answered == id => Some(outcome),
+            _ => None,
+        });
+        outcomes.next_back().expect("a change is answered").clone()
+    }
+}
+
+impl Fake {
+    fn take(&mut self, message: &ToServer) {
+        match message {
+            ToServer::Registered { member, view, .. } => {
+                self.member = *member;
+                self.view = view.clone();
+            }
+            ToServer::Update(update) => self.view.merge(update),
+            _ => {}
+        }
+    }
+
+    fn reports(&self) -> Vec<SetReport> {
+        let report = |set, epoch, activity| SetReport {
+            set,
+            epoch,
+            activity,
+            committed: self.last_op,
+            prepared: self.last_op,
+        };
+        let mut reports = Vec::new();
+        for entry in &self.view.sets {
+            let Some(configuration) = &entry.configuration else { continue };
+            if configuration.primary == self.member && self.serves {
+                reports.push(report(entry.set, configuration.epoch, Activity::Open));
+            } else if configuration.secondaries.contains(&self.member) {
+                reports.push(report(entry.set, configuration.epoch, Activity::Secondary));
+            }
+        }
+        reports
+    }
+
+    fn state_report(&self, round: u64) -> StateReport {
+        let replica = |entry: &SetEntry| {
+            let named = entry.configuration.as_ref().is_some_and(|it| it.contains(self.member));
+            let activity = named.then_some(Activity::Secondary);
+            ReplicaStateReport { set: entry.set, activity, whole: named, proposed: None }
+        };
+        StateReport {
+            round,
+            cluster: self.view.cluster,
+            version: self.view.version,
+            process: self.process,
+            servers: self.view.servers.clone(),
+            dead: self.view.dead.clone(),
+            sets: self.view.sets.clone(),
+            replicas: self.view.sets.iter().map(replica).collect(),
+        }
+    }
+
+    fn heartbeat(&mut self, said: &mut Vec<(LinkId, ToMeta)>) {
+        self.sequence += 1;
+        if self.member.incarnation > Incarnation(0) {
+            let message = ToMeta::Heartbeat { sequence: self.sequence, sets: self.reports() };
+            said.push((self.link, message));
+        }
+    }
+
+    fn answer(&mut self, message: &ToServer, said: &mut Vec<(LinkId, ToMeta)>) {
+        let answer = match message {
+            ToServer::Probe { nonce, suspect, sets } => {
+                let report = |&(set, epoch): &(KeySet, Epoch)| ProbeReport {
+                    set,
+                    epoch,
+                    hears: self.hears.contains(&suspect.server),
+                    last_epoch: Epoch(1),
+                    last_op: self.last_op,
+                };
+                let reports = sets.iter().map(report).collect();
+                Some(ToMeta::ProbeAnswer { nonce: *nonce, reports })
+            }
+            ToServer::ConfirmRemoval { nonce, member, sets }
+                if self.misses.contains(&member.server) =>
+            {
+                let sets = sets.iter().map(|&(set, epoch)| (set, epoch, self.last_op)).collect();
+                Some(ToMeta::RemovalConfirmed { nonce: *nonce, member: *member, sets })
+            }
+            ToServer::ConfirmLeave { nonce, member, sets } => {
+                let sets = sets.iter().map(|&(set, epoch)| (set, epoch, self.last_op)).collect();
+                Some(ToMeta::RemovalConfirmed { nonce: *nonce, member: *member, sets })
+            }
+            ToServer::ReportState { round } if self.reports_state => {
+                Some(ToMeta::StateReport(Box::new(self.state_report(*round))))
+            }
+            ToServer::NotInTarget { sets } if self.departs => {
+                let follows = |&&(set, epoch): &&(KeySet, Epoch)| {
+                    let known = self.view.configuration(set);
+                    known.is_some_and(|it| {
+                        it.epoch == epoch && it.secondaries.contains(&self.member)
+                    })
+                };
+                let sets: Vec<_> = sets.iter().filter(follows).copied().collect();
+                (!sets.is_empty()).then_some(ToMeta::RequestRemoval { sets })
+            }
+            _ => None,
+        };
+        said.extend(answer.map(|message| (self.link, message)));
+        if !self.obeys {
+            return;
+        }
+        let (sets, kind) = match message {
+            ToServer::Copy { recovery, learner, sets } => {
+                (sets, ChangeKind::Add { learner: *learner, recovery: *recovery })
+            }
+            ToServer::HandOver { to, sets } => (sets, ChangeKind::HandOver { to: *to }),
+            _ => return,
+        };
+        for &(set, epoch) in sets {
+            self.number += 1;
+            let id = ChangeId { member: self.member, number: self.number };
+            said.push((self.link, ToMeta::Change { id, set, epoch, kind }));
+        }
+    }
+}

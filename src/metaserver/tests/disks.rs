@@ -1,0 +1,307 @@
+//! Goal: a process stands for its predecessor only with the newest disk of its server, and never
+//! while that predecessor may run elsewhere (rules 10 and 11).
+//! Method: two durable servers that enroll with disks made by hand: older, and in other places.
+
+use tandem_protocol::message::{
+    ClusterAnswer, ClusterRefusal, ClusterRequest, Delay, Disk, LogEnd, Registration, StoredSet,
+    ToMeta, ToServer,
+};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{
+    Age, Epoch, Incarnation, KeySet, Member, Op, Place, ServerId, WorkerId,
+};
+
+use super::cluster::{CLUSTER, Cluster, settings};
+use crate::MetaSettings;
+use crate::effect::{MetaInput, MetaNote};
+use crate::rebuild::JUMP;
+
+pub(super) const HERE: Place = Place([1; 16]);
+pub(super) const ELSEWHERE: Place = Place([2; 16]);
+
+/// Registers server `id` with a disk; `op` is where its log of the only key set ends.
+pub(super) fn enroll(
+    cluster: &mut Cluster,
+    id: u16,
+    inherits: Option<Member>,
+    disk: (Place, u64),
+    op: u64,
+) {
+    let server = ServerId(id);
+    let process = 1_000 + u32::try_from(cluster.link_last).expect("few links");
+    let mut registration = cluster.registration(server, process);
+    registration.inherits = inherits.map(|it| it.incarnation);
+    let disk = Disk { place: disk.0, age: Age(disk.1) };
+    let logs = vec![LogEnd { set: KeySet(0), epoch: Epoch(1), op: Op(op) }];
+    cluster.sent.clear();
+    cluster.start_with(server, process, ToMeta::Enroll { registration, disk, logs });
+}
+
+/// Two durable servers with one key set on both; the disks are of age 5.
+pub(super) fn pair() -> Cluster {
+    let mut cluster = Cluster::empty(MetaSettings { durable: true, ..settings(2, 1, 2) });
+    enroll(&mut cluster, 1, None, (HERE, 1), 0);
+    enroll(&mut cluster, 2, None, (HERE, 1), 0);
+    cluster.until("the key set is open", |it| it.status().sets.iter().all(|set| set.open));
+    for id in [1, 2] {
+        cluster.say(id, ToMeta::Aged { age: Age(5) });
+    }
+    cluster
+}
+
+pub(super) fn is_registered(cluster: &Cluster, id: u16) -> bool {
+    cluster.member(id).incarnation > Incarnation(0)
+}
+
+fn delays(cluster: &Cluster) -> Vec<Delay> {
+    let delay = |(_, message): &(_, ToServer)| match message {
+        ToServer::Delayed(delay) => Some(*delay),
+        _ => None,
+    };
+    cluster.sent.iter().filter_map(delay).collect()
+}
+
+#[test]
+fn the_same_place_proves_the_predecessor_dead() {
+    let mut cluster = pair();
+    let before = cluster.member(2);
+    enroll(&mut cluster, 2, Some(before), (HERE, 5), 0);
+    assert!(is_registered(&cluster, 2), "{:?}", cluster.sent);
+    let (now, configuration) = (cluster.member(2), cluster.configuration(0));
+    assert!(configuration.contains(now), "it stands for its predecessor: {configuration:?}");
+}
+
+#[test]
+fn a_copy_waits_while_the_original_is_heard() {
+    let mut cluster = pair();
+    let original = cluster.member(1);
+    let fake = cluster.servers.remove(&ServerId(1)).expect("it was started");
+    enroll(&mut cluster, 1, Some(original), (ELSEWHERE, 5), 0);
+    assert_eq!(delays(&cluster), [Delay::Alive { member: original }]);
+    // The original goes on, and the copy only waits.
+    cluster.servers.insert(ServerId(1), fake);
+    cluster.run(Span::from_millis(3_000));
+    assert_eq!(cluster.member(1), original);
+    assert!(cluster.configuration(0).contains(original));
+    assert!(cluster.status().sets[0].open);
+}
+
+#[test]
+fn a_copy_waits_while_promises_to_the_original_may_hold() {
+    for restarts in [false, true] {
+        let mut cluster = pair();
+        let original = cluster.configuration(0).primary;
+        let (first, second) = (original.server.0, 3 - original.server.0);
+        cluster.fake(second).serves = false;
+        cluster.fake(first).up = false;
+        cluster.until("the other leads", |it| it.configuration(0).primary.server.0 == second);
+        if restarts {
+            cluster.restart_meta();
+        }
+        enroll(&mut cluster, first, Some(original), (ELSEWHERE, 4), 0);
+        cluster.run(Span::from_millis(3_000));
+        assert!(!is_registered(&cluster, first), "its primary would answer reads beside another");
+        cluster.fake(second).serves = true;
+        cluster.until("the copy is let in", |it| is_registered(it, first));
+    }
+}
+
+#[test]
+fn a_moved_disk_is_taken_once_the_server_is_silent_elsewhere() {
+    let mut cluster = pair();
+    let members = [cluster.member(1), cluster.member(2)];
+    cluster.fake(1).up = false;
+    cluster.fake(2).up = false;
+    cluster.run(Span::from_millis(1_000));
+    enroll(&mut cluster, 2, Some(members[1]), (ELSEWHERE, 5), 0);
+    cluster.until("the moved disk is taken", |it| is_registered(it, 2));
+    let moved = cluster.member(2);
+    assert!(cluster.configuration(0).contains(moved), "nobody else has what it holds");
+}
+
+#[test]
+fn an_older_disk_is_no_memory_and_waits_for_the_newest() {
+    let mut cluster = pair();
+    let members = [cluster.member(1), cluster.member(2)];
+    cluster.fake(1).up = false;
+    cluster.fake(2).up = false;
+    cluster.run(Span::from_millis(1_000));
+    enroll(&mut cluster, 1, Some(members[0]), (ELSEWHERE, 4), 7);
+    cluster.run(Span::from_millis(10_000));
+    assert!(!is_registered(&cluster, 1), "it would serve what was true once");
+    let needed =
+        MetaNote::Delayed { server: ServerId(1), delay: Delay::Needed { member: members[0] } };
+    assert!(cluster.notes.contains(&needed), "{:?}", cluster.notes);
+    // The honest copy comes back: it leads, and the older disk gets a new copy.
+    enroll(&mut cluster, 2, Some(members[1]), (HERE, 5), 9);
+    cluster.until("the honest copy serves", |it| it.status().sets[0].open);
+    let leader = cluster.member(2);
+    assert_eq!(cluster.configuration(0).primary, leader);
+    cluster.until("the older disk may be copied to", |it| is_registered(it, 1));
+    assert!(!cluster.notes.iter().any(|it| matches!(it, MetaNote::Lost { .. })));
+}
+
+#[test]
+fn of_recovered_members_the_longest_log_leads() {
+    let mut cluster = pair();
+    let members = [cluster.member(1), cluster.member(2)];
+    assert_eq!(cluster.configuration(0).primary, members[0]);
+    cluster.fake(1).up = false;
+    cluster.fake(2).up = false;
+    enroll(&mut cluster, 1, Some(members[0]), (HERE, 5), 7);
+    cluster.fake(1).serves = false;
+    enroll(&mut cluster, 2, Some(members[1]), (HERE, 5), 9);
+    cluster.until("both are back", |it| is_registered(it, 1) && is_registered(it, 2));
+    let longest = cluster.member(2);
+    assert_eq!(cluster.configuration(0).primary, longest);
+    assert_eq!(cluster.configuration(0).copies(), 2);
+}
+
+#[test]
+fn a_member_that_ran_all_the_time_leads_before_a_recovered_one() {
+    let mut cluster = pair();
+    let members = [cluster.member(1), cluster.member(2)];
+    cluster.fake(1).up = false;
+    enroll(&mut cluster, 1, Some(members[0]), (HERE, 5), 7);
+    assert_eq!(cluster.configuration(0).primary, members[1]);
+    let recovered = cluster.member(1);
+    assert!(cluster.configuration(0).contains(recovered));
+}
+
+#[test]
+fn an_empty_disk_does_not_take_the_place_of_the_only_copy() {
+    let mut cluster = Cluster::empty(MetaSettings { durable: true, ..settings(1, 1, 1) });
+    enroll(&mut cluster, 1, None, (HERE, 1), 0);
+    cluster.until("the key set is open", |it| it.status().sets.iter().all(|set| set.open));
+    let only = cluster.member(1);
+    cluster.fake(1).up = false;
+    enroll(&mut cluster, 1, None, (ELSEWHERE, 0), 0);
+    cluster.run(Span::from_millis(5_000));
+    assert!(!is_registered(&cluster, 1));
+    // When an administrator fences the member, the wait ends, and the key set is lost.
+    assert_eq!(cluster.ask(ClusterRequest::Fence { member: only }), ClusterAnswer::Fenced);
+    cluster.until("the empty server is taken", |it| is_registered(it, 1));
+    assert!(cluster.notes.iter().any(|it| matches!(it, MetaNote::Lost { .. })));
+}
+
+#[test]
+fn a_process_that_went_back_in_time_has_to_start_again() {
+    let mut cluster = pair();
+    cluster.sent.clear();
+    cluster.say(1, ToMeta::Aged { age: Age(4) });
+    assert!(matches!(cluster.sent[..], [(_, ToServer::RegistrationRefused(_))]));
+}
+
+#[test]
+fn a_metaserver_with_an_old_state_decides_nothing() {
+    let mut cluster = pair();
+    let mut older = Cluster::empty(cluster.settings.clone());
+    older.disk = cluster.disk.clone();
+    let dead = cluster.member(2);
+    cluster.ask(ClusterRequest::FenceAlive { member: dead });
+    cluster.until("server 2 is removed", |it| it.configuration(0).copies() == 1);
+    older.servers = std::mem::take(&mut cluster.servers);
+    older.restart_meta();
+    older.run(Span::from_millis(2_000));
+    assert!(older.notes.iter().any(|it| matches!(it, MetaNote::Outdated { .. })));
+    let status = older.ask(ClusterRequest::Status);
+    assert_eq!(status, ClusterAnswer::Refused(ClusterRefusal::Outdated));
+    let epochs = older.sent.iter().filter(|(_, it)| matches!(it, ToServer::Update(_))).count();
+    assert_eq!(epochs, 0, "it says nothing of configurations");
+}
+
+#[test]
+fn an_old_state_is_brought_up_to_date_once_every_server_has_told_its_own() {
+    let mut cluster = pair();
+    let mut older = Cluster::empty(cluster.settings.clone());
+    older.disk = cluster.disk.clone();
+    let before = cluster.member(2);
+    enroll(&mut cluster, 2, Some(before), (HERE, 5), 0);
+    cluster.until("server 2 is back", |it| is_registered(it, 2) && it.status().sets[0].open);
+    let newest = cluster.configuration(0);
+    older.servers = std::mem::take(&mut cluster.servers);
+    older.restart_meta();
+    older.fake(1).reports_state = true;
+    let caught_up =
+        |it: &Cluster| it.notes.iter().any(|it| matches!(it, MetaNote::CaughtUp { .. }));
+    older.run(Span::from_millis(5_000));
+    assert!(!caught_up(&older), "server 2 may know more");
+    let silent = |it: &MetaNote| matches!(it, MetaNote::StaysOutdated { gaps } if gaps.len() == 1);
+    assert_eq!(older.notes.iter().filter(|it| silent(it)).count(), 1, "{:?}", older.notes);
+    older.fake(2).reports_state = true;
+    // Over a new link the server is asked again.
+    let (link, member) = (older.new_link(), older.member(2));
+    older.fake(2).link = link;
+    older.input(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
+    older.run(Span::from_millis(5_000));
+    assert!(caught_up(&older), "{:?}", older.notes);
+    let configuration = older.configuration(0);
+    assert!(configuration.epoch.0 > JUMP && configuration.members().eq(newest.members()));
+    older.until("it is served", |it| it.status().sets[0].open);
+    older.restart_meta();
+    assert_eq!(older.configuration(0), configuration, "all of it is durable");
+    older.fake(1).up = false;
+    older.fake(2).misses.insert(ServerId(1));
+    older.until("a failure is one as ever", |it| it.configuration(0).primary == member);
+}
+
+#[test]
+fn an_old_state_is_brought_up_to_date_from_the_disks_of_servers_that_start_with_it() {
+    let mut cluster = pair();
+    let mut older = Cluster::empty(cluster.settings.clone());
+    older.disk = cluster.disk.clone();
+    let before = cluster.member(2);
+    enroll(&mut cluster, 2, Some(before), (HERE, 5), 0);
+    cluster.until("server 2 is back", |it| is_registered(it, 2) && it.status().sets[0].open);
+    let newest = cluster.configuration(0);
+    older.restart_meta();
+    for (id, process) in [(1, 71), (2, 72)] {
+        assert!(!is_proven_old(&older) || id == 2);
+        let registration = Registration {
+            cluster: Some(CLUSTER),
+            inherits: Some(cluster.member(id).incarnation),
+            ..older.registration(ServerId(id), process)
+        };
+        let end = Some(LogEnd { set: KeySet(0), epoch: Epoch(1), op: Op(0) });
+        let sets = vec![StoredSet { set: KeySet(0), configuration: Some(newest.clone()), end }];
+        let disk = Disk { place: HERE, age: Age(6) };
+        let message = ToMeta::EnrollWith { registration, disk, sets };
+        older.start_with(ServerId(id), process, message);
+        older.run(Span::from_millis(3_000));
+        assert_eq!(is_registered(&older, 1), id == 2, "server 2 may know more");
+    }
+    older.until("it is served", |it| it.status().sets[0].open);
+    assert!(older.configuration(0).epoch.0 > JUMP);
+}
+
+fn is_proven_old(cluster: &Cluster) -> bool {
+    let proof =
+        |it: &MetaNote| matches!(it, MetaNote::Outdated { .. } | MetaNote::NeverIssued { .. });
+    cluster.notes.iter().any(proof)
+}
+
+#[test]
+fn a_server_with_a_number_that_was_never_given_proves_the_state_old() {
+    let mut older = pair();
+    let member = Member { server: ServerId(1), incarnation: Incarnation(99) };
+    let link = older.new_link();
+    older.input(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
+    assert!(!is_proven_old(&older), "a greeting alone is a claim");
+    let message = ToMeta::Heartbeat { sequence: 1, sets: Vec::new() };
+    older.input(MetaInput::FromServer { link, message });
+    assert!(is_proven_old(&older));
+    let asked = |(it, message): &(_, ToServer)| {
+        *it == link && matches!(message, ToServer::ReportState { .. })
+    };
+    assert!(older.sent.iter().any(asked), "it is asked what it knows");
+}
+
+#[test]
+fn a_member_that_is_needed_is_not_fenced_by_a_wrong_number() {
+    let mut cluster = pair();
+    let member = cluster.member(1);
+    let refused = cluster.ask(ClusterRequest::Fence { member });
+    assert_eq!(refused, ClusterAnswer::Refused(ClusterRefusal::Alive(member)));
+    assert!(cluster.status().sets[0].open);
+    assert_eq!(cluster.ask(ClusterRequest::FenceAlive { member }), ClusterAnswer::Fenced);
+}

@@ -1,0 +1,73 @@
+//! Goal: a metaserver whose disk is full takes no step, reports only what is durable, refuses every
+//! request for a change, and goes on by itself when there is room.
+//! Method: a disk that takes nothing, with a server that dies meanwhile.
+
+use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, ToMeta};
+use tandem_protocol::status::ServerState;
+use tandem_protocol::time::Span;
+use tandem_protocol::types::ServerId;
+
+use super::cluster::{Cluster, settings};
+use crate::MetaSettings;
+use crate::effect::MetaInput;
+
+fn fill_up(cluster: &mut Cluster) {
+    cluster.slow_disk = true;
+    // The first row that is to become durable finds no room.
+    cluster.say(1, ToMeta::Left);
+    assert!(!cluster.writing.is_empty(), "a death is written down");
+    cluster.fake(1).up = false;
+    let durable = cluster.disk.clone();
+    cluster.input(MetaInput::DiskFull { durable });
+}
+
+#[test]
+fn on_a_full_disk_nothing_is_decided_and_what_is_durable_is_told() {
+    let mut cluster = Cluster::born(MetaSettings { durable: true, ..settings(3, 6, 2) });
+    let before = cluster.status();
+    fill_up(&mut cluster);
+    let waiting = cluster.writing.len();
+    cluster.sent.clear();
+    cluster.run(Span::from_millis(5_000));
+    assert_eq!(cluster.writing.len(), waiting, "a step was taken that cannot be durable");
+    let status = cluster.status();
+    assert_ne!(status.servers[0].state, ServerState::Dead, "that is not durable");
+    let configurations = |it: &tandem_protocol::status::Status| -> Vec<_> {
+        it.sets.iter().map(|set| set.configuration.clone()).collect()
+    };
+    assert_eq!(configurations(&status), configurations(&before));
+    let others = status.sets.iter().filter(|set| {
+        set.configuration.as_ref().is_some_and(|it| it.primary.server != ServerId(1))
+    });
+    assert!(others.clone().count() > 0 && others.clone().all(|set| set.open), "{status:?}");
+    let ClusterAnswer::Overview(overview) = cluster.ask(ClusterRequest::Overview) else {
+        panic!("the overview is refused");
+    };
+    assert_eq!(overview.status, status);
+    assert_eq!(
+        cluster.ask(ClusterRequest::Shortages),
+        ClusterAnswer::Shortages(overview.shortages)
+    );
+    let member = cluster.member(2);
+    let fenced = cluster.ask(ClusterRequest::Fence { member });
+    assert_eq!(fenced, ClusterAnswer::Refused(ClusterRefusal::DiskFull));
+    assert!(matches!(cluster.ask(ClusterRequest::View), ClusterAnswer::View(_)));
+}
+
+#[test]
+fn with_room_again_the_recovery_happens_by_itself() {
+    let mut cluster = Cluster::born(settings(3, 6, 2));
+    fill_up(&mut cluster);
+    cluster.run(Span::from_millis(5_000));
+    cluster.slow_disk = false;
+    cluster.finish_writing();
+    cluster.input(MetaInput::DiskRoomy);
+    assert_eq!(cluster.status().servers[0].state, ServerState::Dead);
+    cluster.until("the others serve everything", |it| {
+        let dead = it.member(1);
+        it.status().sets.iter().all(|set| {
+            let named = set.configuration.as_ref().is_none_or(|it| it.contains(dead));
+            set.open && !named
+        })
+    });
+}

@@ -1,0 +1,147 @@
+//! Goal: a lost set is reopened from an old copy only if an administrator asks for it, and only
+//! after its server has confirmed that it keeps the copy; lost writes are reported until an
+//! administrator takes note.
+//! Method: two durable servers, one of which comes back with a disk that is too old.
+
+use tandem_protocol::message::{
+    ClusterAnswer, ClusterRefusal, ClusterRequest, LogEnd, OldCopy, SetLoss, ToMeta, ToServer,
+};
+use tandem_protocol::records::Gone;
+use tandem_protocol::status::ServerState;
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{Epoch, KeySet, LossEpoch, Member, Op, ServerId};
+use tandem_protocol::view::SetState;
+
+use super::cluster::Cluster;
+use super::disks::{ELSEWHERE, HERE, enroll, is_registered, pair};
+use crate::effect::MetaNote;
+
+const SET: KeySet = KeySet(0);
+const COPY: OldCopy =
+    OldCopy { end: LogEnd { set: SET, epoch: Epoch(1), op: Op(7) }, written: None };
+
+fn losses(cluster: &mut Cluster) -> Vec<SetLoss> {
+    match cluster.ask(ClusterRequest::Losses) {
+        ClusterAnswer::Losses(losses) => losses,
+        other => panic!("losses were asked for, this came: {other:?}"),
+    }
+}
+
+fn take_back(cluster: &mut Cluster, server: u16) -> ClusterAnswer {
+    cluster.ask(ClusterRequest::TakeBack { set: SET, from: ServerId(server) })
+}
+
+/// The set was committed up to op 9 when both its members went down.
+fn down() -> (Cluster, [Member; 2]) {
+    let mut cluster = pair();
+    let members = [cluster.member(1), cluster.member(2)];
+    for server in [1, 2] {
+        cluster.fake(server).last_op = Op(9);
+    }
+    cluster.run(Span::from_millis(500));
+    for server in [1, 2] {
+        cluster.fake(server).up = false;
+    }
+    (cluster, members)
+}
+
+/// The set was committed up to op 9 and is lost; server 1 is back with its copy as of op 7.
+fn lost() -> Cluster {
+    let (mut cluster, members) = down();
+    for member in members {
+        cluster.ask(ClusterRequest::FenceAlive { member });
+    }
+    cluster.until("the set is lost", |it| it.status().sets[0].state == SetState::Lost);
+    enroll(&mut cluster, 1, Some(members[0]), (ELSEWHERE, 4), 7);
+    cluster.until("the old disk's server is taken", |it| is_registered(it, 1));
+    cluster.say(1, ToMeta::OldCopies { copies: vec![COPY] });
+    cluster
+}
+
+/// The loss epoch that server 1 is asked to keep its copy for.
+fn offered(cluster: &mut Cluster) -> LossEpoch {
+    cluster.sent.clear();
+    for _ in 0..100 {
+        cluster.step();
+        let asked = cluster.sent.iter().find_map(|(_, message)| match message {
+            ToServer::TakeBack { loss_epoch, .. } => Some(*loss_epoch),
+            _ => None,
+        });
+        if let Some(loss_epoch) = asked {
+            return loss_epoch;
+        }
+    }
+    panic!("server 1 is not asked");
+}
+
+#[test]
+fn a_lost_set_goes_on_from_an_old_copy_once_that_is_kept() {
+    let mut cluster = lost();
+    let copies = vec![(ServerId(1), COPY)];
+    let loss = SetLoss { set: SET, lost: true, committed: Op(9), copies, gone: None };
+    assert_eq!(losses(&mut cluster), [loss]);
+    let none = ClusterRefusal::NoOldCopy { set: SET, server: ServerId(2) };
+    assert_eq!(take_back(&mut cluster, 2), ClusterAnswer::Refused(none));
+    assert_eq!(take_back(&mut cluster, 1), ClusterAnswer::TakingBack { done: false });
+    let loss_epoch = offered(&mut cluster);
+    cluster.say(1, ToMeta::Kept { set: SET, loss_epoch: LossEpoch(loss_epoch.0 + 1) });
+    cluster.run(Span::from_millis(1_000));
+    assert_eq!(cluster.status().sets[0].state, SetState::Lost, "nothing is kept yet");
+    cluster.fake(1).last_op = Op(7);
+    cluster.say(1, ToMeta::Kept { set: SET, loss_epoch });
+    let (configuration, member) = (cluster.configuration(0), cluster.member(1));
+    assert_eq!((configuration.loss_epoch, configuration.primary), (loss_epoch, member));
+    assert_eq!(take_back(&mut cluster, 1), ClusterAnswer::TakingBack { done: true });
+    cluster.until("it is served", |it| it.status().sets[0].open);
+    assert!(losses(&mut cluster).is_empty(), "an administrator knows of it");
+    assert!(cluster.notes.iter().any(|it| matches!(it, MetaNote::TakenBack { .. })));
+}
+
+#[test]
+fn a_copy_that_was_kept_in_vain_is_in_no_later_configuration() {
+    let mut cluster = lost();
+    take_back(&mut cluster, 1);
+    let in_vain = offered(&mut cluster);
+    // The metaserver forgets what it asked for, but not the number.
+    cluster.restart_meta();
+    cluster.until("server 1 is heard", |it| it.status().servers[0].state == ServerState::Up);
+    cluster.say(1, ToMeta::OldCopies { copies: vec![COPY] });
+    cluster.say(1, ToMeta::Kept { set: SET, loss_epoch: in_vain });
+    assert_eq!(cluster.status().sets[0].state, SetState::Lost);
+    let revived = cluster.ask(ClusterRequest::Revive { sets: vec![SET] });
+    assert_eq!(revived, ClusterAnswer::Revived { sets: vec![SET] });
+    assert!(cluster.configuration(0).loss_epoch > in_vain);
+}
+
+#[test]
+fn acknowledged_writes_that_are_gone_are_named_until_somebody_takes_note() {
+    let (mut cluster, members) = down();
+    // The disk was put back by less than a second, which its age does not show.
+    enroll(&mut cluster, 1, Some(members[0]), (HERE, 5), 7);
+    cluster.fake(1).last_op = Op(7);
+    cluster.ask(ClusterRequest::FenceAlive { member: members[1] });
+    cluster.until("it is served", |it| it.status().sets[0].open);
+    let gone = Gone { after: Op(7), through: Op(9) };
+    cluster
+        .until("the loss is known", |it| losses(it).first().and_then(|it| it.gone) == Some(gone));
+    cluster.restart_meta();
+    assert_eq!(losses(&mut cluster)[0].gone, Some(gone));
+    assert_eq!(
+        cluster.ask(ClusterRequest::AcceptLoss { sets: vec![SET] }),
+        ClusterAnswer::LossAccepted
+    );
+    cluster.run(Span::from_millis(1_000));
+    assert!(losses(&mut cluster).is_empty());
+}
+
+#[test]
+fn a_secondary_that_is_heard_before_its_primary_tells_of_no_loss() {
+    let mut cluster = pair();
+    let primary = cluster.configuration(0).primary.server.0;
+    for (server, op) in [(primary, 7), (3 - primary, 9)] {
+        cluster.fake(server).last_op = Op(op);
+    }
+    cluster.run(Span::from_millis(500));
+    assert!(cluster.status().sets[0].open);
+    assert_eq!(losses(&mut cluster), []);
+}

@@ -1,0 +1,62 @@
+//! Goal: a server joins without the file, and stays out while an administrator wants that.
+//! Method: fake servers, and restarts of the metaserver after each step.
+
+use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, Membership};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::ServerId;
+
+use super::cluster::{Cluster, settings};
+use super::targets::{is_whole, share};
+
+const NEW: ServerId = ServerId(7);
+
+/// How many servers are listed, and the copies of the new one, once all moves are over.
+fn settled(cluster: &mut Cluster) -> (usize, usize) {
+    cluster.restart_meta();
+    cluster.run(Span::from_millis(20_000));
+    assert!(is_whole(cluster));
+    (cluster.status().servers.len(), share(cluster, NEW.0).1)
+}
+
+fn joined() -> Cluster {
+    let mut cluster = Cluster::born(settings(3, 8, 2));
+    cluster.start(NEW);
+    assert_eq!(settled(&mut cluster), (4, 4));
+    cluster
+}
+
+#[test]
+fn only_an_empty_server_is_removed_and_it_may_join_again() {
+    let mut cluster = joined();
+    let holds = ClusterAnswer::Refused(ClusterRefusal::Holds { server: NEW, sets: 4 });
+    assert_eq!(cluster.wish(7, Membership::Removed), holds);
+    cluster.ask(ClusterRequest::Drain { server: NEW, drained: true });
+    assert_eq!(settled(&mut cluster), (4, 0));
+    cluster.wish(7, Membership::Removed);
+    assert_eq!(settled(&mut cluster), (3, 0));
+    cluster.start(NEW);
+    assert_eq!(settled(&mut cluster), (4, 4));
+}
+
+#[test]
+fn a_forbidden_server_gives_its_copies_away_until_it_is_allowed() {
+    let mut cluster = joined();
+    cluster.wish(7, Membership::Forbidden);
+    assert_eq!(settled(&mut cluster), (3, 0));
+    cluster.wish(7, Membership::Joined);
+    assert_eq!(settled(&mut cluster), (4, 4));
+    cluster.wish(1, Membership::Forbidden);
+    cluster.wish(2, Membership::Forbidden);
+    let needed = ClusterAnswer::Refused(ClusterRefusal::Needed(NEW));
+    assert_eq!(cluster.wish(7, Membership::Forbidden), needed);
+}
+
+#[test]
+fn a_server_that_the_file_has_listed_and_dropped_stays_out() {
+    let mut cluster = joined();
+    cluster.read_file(cluster.file(&[1, 2, 3, 7]));
+    cluster.read_file(cluster.file(&[1, 2, 3]));
+    assert_eq!(settled(&mut cluster), (3, 0));
+    cluster.start(NEW);
+    assert_eq!(cluster.status().servers.len(), 3);
+}

@@ -1,0 +1,245 @@
+//! Goal: identities are issued once, and clusters do not mix.
+//! Method: registrations of every kind, and the answers over their links.
+
+use tandem_protocol::message::{
+    ClusterRequest, Membership, Registration, RegistrationRefusal, ToMeta, ToServer,
+};
+use tandem_protocol::records::Step;
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{
+    ClusterId, Epoch, Incarnation, KeySet, Member, ServerId, ViewVersion, WorkerId,
+};
+use tandem_protocol::view::SetState;
+
+use super::cluster::{CLUSTER, Cluster, settings};
+use crate::effect::{MetaInput, MetaNote};
+
+fn refusal(cluster: &mut Cluster, change: impl Fn(&mut Registration)) -> RegistrationRefusal {
+    let mut registration = cluster.registration(ServerId(1), 50);
+    change(&mut registration);
+    let server = registration.server;
+    cluster.sent.clear();
+    cluster.start_as(server, registration);
+    match cluster.sent.as_slice() {
+        [(_, ToServer::RegistrationRefused(refusal))] => *refusal,
+        other => panic!("one refusal was expected, not {other:?}"),
+    }
+}
+
+#[test]
+fn birth_names_live_incarnations_once_all_have_registered() {
+    let mut cluster = Cluster::empty(settings(3, 6, 2));
+    cluster.start(ServerId(1));
+    cluster.start(ServerId(2));
+    cluster.run(Span::from_millis(1_000));
+    assert!(cluster.status().sets.iter().all(|set| set.state == SetState::Unborn));
+    cluster.start(ServerId(3));
+    let configuration = cluster.configuration(0);
+    assert_eq!(configuration.epoch, Epoch(1));
+    assert_eq!(configuration.primary, cluster.member(1));
+    assert_eq!(cluster.fake(3).view.configuration(KeySet(0)), Some(&configuration));
+    assert!(cluster.fake(3).view.version > ViewVersion(0));
+}
+
+#[test]
+fn birth_goes_on_without_a_missing_server_after_a_while() {
+    let mut cluster = Cluster::empty(settings(3, 6, 2));
+    cluster.start(ServerId(1));
+    cluster.run(super::super::creation::BIRTH_WAIT + Span::from_millis(1_000));
+    assert!(cluster.status().sets[0].configuration.is_none(), "one server is too few");
+    cluster.start(ServerId(3));
+    assert_eq!(cluster.configuration(0).copies(), 2);
+}
+
+#[test]
+fn an_empty_metaserver_refuses_a_known_cluster() {
+    let mut cluster = Cluster::empty(settings(1, 1, 1));
+    let foreign = Some(ClusterId([9; 16]));
+    assert_eq!(
+        refusal(&mut cluster, |it| it.cluster = foreign),
+        RegistrationRefusal::MetaserverEmpty
+    );
+    assert_eq!(
+        refusal(&mut cluster, |it| it.highest_epoch = Epoch(3)),
+        RegistrationRefusal::MetaserverEmpty
+    );
+    // A server that stored this cluster's id before the key sets were created is accepted.
+    let mut registration = cluster.registration(ServerId(1), 51);
+    registration.cluster = Some(CLUSTER);
+    cluster.start_as(ServerId(1), registration);
+    assert_eq!(cluster.member(1).incarnation, Incarnation(1));
+}
+
+#[test]
+fn strangers_are_refused() {
+    let mut cluster = Cluster::born(settings(2, 2, 2));
+    let foreign = Some(ClusterId([9; 16]));
+    assert_eq!(
+        refusal(&mut cluster, |it| it.cluster = foreign),
+        RegistrationRefusal::OtherCluster { ours: CLUSTER }
+    );
+    cluster.wish(8, Membership::Forbidden);
+    assert_eq!(
+        refusal(&mut cluster, |it| it.server = ServerId(8)),
+        RegistrationRefusal::UnknownServer
+    );
+}
+
+#[test]
+fn a_server_that_is_registered_elsewhere_is_told_that_this_metaserver_knows_too_little() {
+    let told = |cluster: &mut Cluster, incarnation: u64| {
+        let (link, server) = (cluster.new_link(), ServerId(1));
+        let member = Member { server, incarnation: Incarnation(incarnation) };
+        cluster.sent.clear();
+        cluster.notes.clear();
+        cluster.input(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
+        let message = ToMeta::Heartbeat { sequence: 1, sets: Vec::new() };
+        cluster.input(MetaInput::FromServer { link, message });
+        let last = cluster.notes.last();
+        assert!(matches!(last, Some(MetaNote::Unfit { .. })), "{:?}", cluster.notes);
+        match cluster.sent.as_slice() {
+            [.., (_, ToServer::RegistrationRefused(refusal))] => *refusal,
+            other => panic!("a refusal was expected, not {other:?}"),
+        }
+    };
+    let mut empty = Cluster::empty(settings(1, 1, 1));
+    assert_eq!(told(&mut empty, 4), RegistrationRefusal::MetaserverEmpty);
+    let mut older = Cluster::born(settings(1, 1, 1));
+    assert_eq!(told(&mut older, 99), RegistrationRefusal::MetaserverOutdated);
+    let recovered = |it: &mut Registration| it.inherits = Some(Incarnation(99));
+    assert_eq!(refusal(&mut older, recovered), RegistrationRefusal::MetaserverOutdated);
+}
+
+#[test]
+fn a_superseded_incarnation_is_not_heard() {
+    let mut cluster = Cluster::born(settings(2, 2, 2));
+    let (old, link) = (cluster.member(1), cluster.fake(1).link);
+    cluster.start(ServerId(1));
+    assert!(cluster.member(1).incarnation > old.incarnation);
+    cluster.sent.clear();
+    let again = cluster.registration(ServerId(1), 1);
+    cluster.input(MetaInput::FromServer { link, message: ToMeta::Register(again) });
+    cluster.input(MetaInput::FromServer { link, message: ToMeta::Leaving });
+    let link = cluster.new_link();
+    cluster.input(MetaInput::ServerUp { link, member: old, worker: WorkerId(0) });
+    let superseded = ToServer::RegistrationRefused(RegistrationRefusal::Superseded);
+    assert_eq!(cluster.sent.iter().filter(|(_, it)| *it == superseded).count(), 2);
+    assert!(
+        !cluster
+            .status()
+            .servers
+            .iter()
+            .any(|it| it.primary_of == 0 && it.incarnation == old.incarnation)
+    );
+}
+
+#[test]
+fn a_server_that_learned_its_identity_over_an_older_link_has_to_dial_anew() {
+    // The server dials before it learns that it is registered. If the metaserver did not close that
+    // link, the server would send on it for ever without having registered there.
+    let mut cluster = Cluster::born(settings(2, 2, 2));
+    let (link, server) = (cluster.new_link(), ServerId(1));
+    let member = Member { server, incarnation: Incarnation(0) };
+    cluster.input(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
+    let closed = |it: &Cluster| {
+        it.notes
+            .iter()
+            .any(|note| matches!(note, MetaNote::Misbehaved { link: it, .. } if *it == link))
+    };
+    assert!(!closed(&cluster), "it may register yet");
+    let message = ToMeta::Heartbeat { sequence: 1, sets: Vec::new() };
+    cluster.input(MetaInput::FromServer { link, message });
+    assert!(closed(&cluster));
+}
+
+#[test]
+fn a_registration_repeated_on_its_link_gives_the_same_identity() {
+    let mut cluster = Cluster::born(settings(2, 2, 2));
+    let member = cluster.member(1);
+    let registration = cluster.registration(ServerId(1), cluster.process(1));
+    cluster.say(1, ToMeta::Register(registration));
+    assert_eq!(cluster.member(1), member);
+}
+
+#[test]
+fn a_recovered_server_stands_for_its_predecessor_an_epoch_later() {
+    let mut cluster = Cluster::born(settings(2, 2, 2));
+    let predecessor = cluster.member(1);
+    let mut registration = cluster.registration(ServerId(1), 60);
+    registration.inherits = Some(predecessor.incarnation);
+    cluster.start_as(ServerId(1), registration);
+    let recovered = cluster.member(1);
+    assert_ne!(recovered, predecessor);
+    for set in 0..2 {
+        let configuration = cluster.configuration(set);
+        assert_eq!(configuration.epoch, Epoch(2));
+        assert!(configuration.contains(recovered) && !configuration.contains(predecessor));
+    }
+    assert_eq!(cluster.configuration(0).primary, recovered);
+    // The crash is listed, and leaves nothing to repair.
+    let recovery = cluster.recovery();
+    assert_eq!((recovery.failed, recovery.step), (predecessor, Step::Done));
+    assert!(recovery.primary_of.is_empty() && recovery.secondary_of.is_empty());
+}
+
+#[test]
+fn a_fenced_incarnation_does_not_return() {
+    let mut cluster = Cluster::born(settings(2, 2, 2));
+    let predecessor = cluster.member(1);
+    cluster.ask(ClusterRequest::FenceAlive { member: predecessor });
+    let mut registration = cluster.registration(ServerId(1), 60);
+    registration.inherits = Some(predecessor.incarnation);
+    cluster.start_as(ServerId(1), registration);
+    let unheard = Member { incarnation: Incarnation(99), ..predecessor };
+    for set in 0..2 {
+        assert!(!cluster.configuration(set).contains(cluster.member(1)));
+    }
+    assert!(matches!(
+        cluster.ask(ClusterRequest::FenceAlive { member: unheard }),
+        tandem_protocol::message::ClusterAnswer::Refused(_)
+    ));
+}
+
+/// Server 1 starts again with the memory of `inherits`, and may end before it learns its
+/// incarnation.
+fn come_back(cluster: &mut Cluster, process: u32, inherits: Incarnation) -> Member {
+    let mut registration = cluster.registration(ServerId(1), process);
+    registration.inherits = Some(inherits);
+    cluster.start_as(ServerId(1), registration);
+    cluster.member(1)
+}
+
+#[test]
+fn a_crash_before_the_registration_reply_keeps_recovery_possible() {
+    // The power fails between the durable registration and its answer, several times in a row.
+    let mut cluster = Cluster::born(settings(2, 2, 2));
+    let memory = cluster.member(1).incarnation;
+    for process in 60..63 {
+        let recovered = come_back(&mut cluster, process, memory);
+        assert!(
+            cluster.configuration(0).contains(recovered),
+            "{recovered} stands for its predecessor"
+        );
+        cluster.restart_meta();
+    }
+    // Once a process has shown that it stored its incarnation, the older memory does not count.
+    let known = cluster.member(1).incarnation;
+    let recovered = come_back(&mut cluster, 63, known);
+    assert!(cluster.configuration(0).contains(recovered));
+    let stale = come_back(&mut cluster, 64, memory);
+    assert!(!cluster.configuration(0).contains(stale), "{stale} has an older memory");
+    let again = come_back(&mut cluster, 65, memory);
+    assert!(!cluster.configuration(0).contains(again), "repeating it proves nothing");
+}
+
+#[test]
+fn a_late_registration_does_not_invalidate_newer_data() {
+    // A process registers and dies. The next one registers and lives. Then a late registration of
+    // the dead process supersedes the living one.
+    let mut cluster = Cluster::born(settings(2, 2, 2));
+    let memory = cluster.member(1).incarnation;
+    let living = come_back(&mut cluster, 61, memory);
+    come_back(&mut cluster, 60, memory);
+    let again = come_back(&mut cluster, 62, living.incarnation);
+    assert!(cluster.configuration(0).contains(again), "{again} stands for its predecessor");
+}

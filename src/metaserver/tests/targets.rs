@@ -1,0 +1,313 @@
+//! Goal: copies of a server that is gone are made again on servers with room, evenly; a server that
+//! is new, or comes back, gets its share; a server that was taken out of `cluster.toml` is emptied
+//! first.
+//! Method: fake servers die for good, join, or leave the settings; what each holds is read from the
+//! status.
+
+use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, Next, ToMeta};
+use tandem_protocol::space::Space;
+use tandem_protocol::status::{ServerState, SetStatus};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{KeySet, ServerId};
+
+use super::cluster::{Cluster, settings};
+use crate::MetaSettings;
+use crate::effect::MetaNote;
+
+/// Key sets that a server leads, and those that it holds.
+pub(super) fn share(cluster: &mut Cluster, server: u16) -> (usize, usize) {
+    let status = cluster.status();
+    let configurations = status.sets.iter().filter_map(|it| it.configuration.as_ref());
+    let is_on = |it: ServerId| it == ServerId(server);
+    configurations.fold((0, 0), |(led, held), it| {
+        let holds = it.members().any(|member| is_on(member.server));
+        (led + usize::from(is_on(it.primary.server)), held + usize::from(holds))
+    })
+}
+
+/// Every key set serves, with as many copies as it should have and no more.
+pub(super) fn is_whole(cluster: &mut Cluster) -> bool {
+    let copies = usize::from(cluster.settings.copies);
+    let whole = |it: &SetStatus| {
+        let members = it.configuration.as_ref().map(|it| it.copies());
+        it.open && it.redundant && members == Some(copies)
+    };
+    cluster.status().sets.iter().all(whole)
+}
+
+pub(super) fn kill(cluster: &mut Cluster, server: u16) {
+    let member = cluster.member(server);
+    cluster.fake(server).up = false;
+    cluster.ask(ClusterRequest::FenceAlive { member });
+}
+
+pub(super) fn assert_even(cluster: &mut Cluster, servers: &[u16]) {
+    let shares: Vec<_> = servers.iter().map(|&server| share(cluster, server)).collect();
+    let spread = |of: fn(&(usize, usize)) -> usize| {
+        let (least, most) = (shares.iter().map(of).min(), shares.iter().map(of).max());
+        most.unwrap_or(0) - least.unwrap_or(0)
+    };
+    assert!(spread(|it| it.0) <= 1 && spread(|it| it.1) <= 1, "{shares:?}");
+}
+
+fn replaced(cluster: &Cluster) -> usize {
+    cluster.notes.iter().filter(|it| matches!(it, MetaNote::Replaced { .. })).count()
+}
+
+#[test]
+fn servers_that_are_left_take_over_from_each_that_dies_until_there_are_too_few() {
+    let mut cluster = Cluster::born(settings(6, 24, 2));
+    for dead in 1..=4 {
+        kill(&mut cluster, dead);
+        cluster.run(Span::from_millis(5_000));
+        assert_eq!(replaced(&cluster), usize::from(dead) - 1, "it may come back");
+        cluster.until("all is whole", is_whole);
+        // Roles are evened out a few at a time.
+        cluster.run(Span::from_millis(5_000));
+        let left: Vec<_> = (dead + 1..=6).collect();
+        assert_even(&mut cluster, &left);
+    }
+    kill(&mut cluster, 5);
+    cluster.run(Span::from_millis(20_000));
+    assert_eq!(share(&mut cluster, 6), (24, 24), "the last one has everything");
+}
+
+#[test]
+fn shortages_say_what_happens_next_and_an_administrator_need_not_wait() {
+    let mut cluster = Cluster::born(settings(3, 18, 2));
+    let shortages = |cluster: &mut Cluster| match cluster.ask(ClusterRequest::Shortages) {
+        ClusterAnswer::Shortages(found) => found,
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(shortages(&mut cluster), []);
+    kill(&mut cluster, 1);
+    cluster.run(Span::from_millis(2_000));
+    let found = shortages(&mut cluster);
+    assert_eq!((found.len(), found[0].server, found[0].sets.len()), (1, ServerId(1), 12));
+    assert!(
+        matches!(found[0].next, Next::Replaced { within } if within < Span::from_millis(9_000))
+    );
+    let up = cluster.ask(ClusterRequest::Replace { server: ServerId(2) });
+    assert_eq!(up, ClusterAnswer::Refused(ClusterRefusal::NotAway(ServerId(2))));
+    assert_eq!(replaced(&cluster), 0);
+    assert_eq!(
+        cluster.ask(ClusterRequest::Replace { server: ServerId(1) }),
+        ClusterAnswer::Replaced
+    );
+    cluster.run(Span::from_millis(1_000));
+    assert_eq!(replaced(&cluster), 1);
+    cluster.until("all is whole", is_whole);
+    assert_eq!(shortages(&mut cluster), []);
+    // Each of the two others has everything, so neither can take the place of another server.
+    kill(&mut cluster, 2);
+    cluster.run(Span::from_millis(15_000));
+    assert!(shortages(&mut cluster).iter().all(|it| it.next == Next::NoRoom));
+}
+
+#[test]
+fn whoever_comes_back_late_gets_its_share_and_nothing_moves_after_that() {
+    let mut cluster = Cluster::born(settings(3, 18, 2));
+    kill(&mut cluster, 1);
+    cluster.until("all is whole", is_whole);
+    assert_eq!(share(&mut cluster, 1).1, 0);
+    cluster.start(ServerId(1));
+    cluster.until("it has its share", |it| share(it, 1).1 == 12 && is_whole(it));
+    cluster.run(Span::from_millis(20_000));
+    assert_even(&mut cluster, &[1, 2, 3]);
+    let before = cluster.status().sets;
+    cluster.run(Span::from_millis(20_000));
+    assert_eq!(cluster.status().sets, before);
+}
+
+#[test]
+fn a_server_that_is_back_in_time_keeps_its_places() {
+    let mut cluster = Cluster::born(settings(4, 16, 2));
+    let before = share(&mut cluster, 1);
+    kill(&mut cluster, 1);
+    cluster.run(Span::from_millis(8_000));
+    cluster.start(ServerId(1));
+    cluster.until("it leads again what it led", |it| is_whole(it) && share(it, 1) == before);
+    assert_eq!(replaced(&cluster), 0);
+}
+
+#[test]
+fn a_new_server_gets_its_share() {
+    let mut cluster = Cluster::born(settings(3, 24, 2));
+    cluster.settings = settings(4, 24, 2);
+    cluster.restart_meta();
+    cluster.start(ServerId(4));
+    cluster.until("it has its share", |it| share(it, 4).1 == 12 && is_whole(it));
+    cluster.run(Span::from_millis(20_000));
+    assert_even(&mut cluster, &[1, 2, 3, 4]);
+}
+
+#[test]
+fn a_server_that_the_configuration_has_no_more_serves_until_others_have_its_copies() {
+    let mut cluster = Cluster::born(settings(4, 16, 2));
+    let left =
+        MetaSettings { servers: settings(4, 16, 2).servers[1..].to_vec(), ..settings(4, 16, 2) };
+    cluster.settings = left;
+    cluster.restart_meta();
+    let state = |it: &mut Cluster| {
+        let found = it.status().servers.into_iter().find(|it| it.id == ServerId(1));
+        found.map(|it| it.state)
+    };
+    assert_eq!(state(&mut cluster), Some(ServerState::Leaving));
+    let mut fewest = 2;
+    for _ in 0..2_000 {
+        let sets = cluster.status().sets;
+        let copies = sets.iter().filter_map(|it| Some(it.configuration.as_ref()?.copies()));
+        fewest = copies.min().unwrap_or(0).min(fewest);
+        cluster.step();
+    }
+    assert_eq!((share(&mut cluster, 1), fewest), ((0, 0), 2));
+    assert_eq!(state(&mut cluster), None, "nobody needs it any more");
+    assert!(is_whole(&mut cluster));
+    assert_even(&mut cluster, &[2, 3, 4]);
+}
+
+#[test]
+fn a_drained_server_is_emptied_and_gets_its_share_again() {
+    let mut cluster = Cluster::born(settings(3, 18, 2));
+    let drain = |cluster: &mut Cluster, server, drained| {
+        cluster.ask(ClusterRequest::Drain { server: ServerId(server), drained })
+    };
+    let unknown = ClusterAnswer::Refused(ClusterRefusal::UnknownServer(ServerId(9)));
+    assert_eq!(drain(&mut cluster, 9, true), unknown);
+    assert_eq!(drain(&mut cluster, 1, true), ClusterAnswer::Moving { left: 12 });
+    let needed = ClusterAnswer::Refused(ClusterRefusal::Needed(ServerId(2)));
+    assert_eq!(drain(&mut cluster, 2, true), needed, "two copies need two servers");
+    cluster.restart_meta();
+    cluster.until("it is empty", |cluster| share(cluster, 1).1 == 0 && is_whole(cluster));
+    assert_eq!(drain(&mut cluster, 1, true), ClusterAnswer::Moving { left: 0 });
+    assert_eq!(drain(&mut cluster, 1, false), ClusterAnswer::Moving { left: 0 });
+    cluster.until("it has its share", |cluster| share(cluster, 1).1 == 12 && is_whole(cluster));
+}
+
+#[test]
+fn the_number_of_copies_changes_while_all_is_served() {
+    let mut cluster = Cluster::born(settings(4, 20, 2));
+    let set = |cluster: &mut Cluster, copies| cluster.ask(ClusterRequest::SetCopies { copies });
+    let too_few = ClusterAnswer::Refused(ClusterRefusal::TooFewServers { servers: 4 });
+    assert_eq!(set(&mut cluster, 5), too_few);
+    let floor = ClusterAnswer::Refused(ClusterRefusal::BelowFloor { floor: 1 });
+    assert_eq!(set(&mut cluster, 0), floor);
+    for copies in [3, 4, 1, 2] {
+        assert_eq!(set(&mut cluster, copies), ClusterAnswer::Moving { left: 20 });
+        cluster.settings.copies = copies;
+        cluster.until("all have them", is_whole);
+        assert_eq!(set(&mut cluster, copies), ClusterAnswer::Moving { left: 0 });
+        cluster.run(Span::from_millis(20_000));
+        assert_even(&mut cluster, &[1, 2, 3, 4]);
+    }
+}
+
+/// Settings with the servers 1 to `zones.len()` in these zones.
+fn zoned(zones: &[u16], key_sets: u16, copies: u16) -> MetaSettings {
+    let servers = (1..).map(ServerId).zip(zones.iter().copied());
+    let count = zones.len() as u16;
+    MetaSettings { zones: servers.collect(), ..settings(count, key_sets, copies) }
+}
+
+/// Key sets with two copies in one zone.
+fn crowded(cluster: &mut Cluster) -> usize {
+    let zones = cluster.settings.zones.clone();
+    let sets = cluster.status().sets;
+    let is_crowded = |it: &&SetStatus| {
+        let members = it.configuration.iter().flat_map(|it| it.members());
+        let mut found: Vec<_> = members.map(|it| zones[&it.server]).collect();
+        found.sort_unstable();
+        found.windows(2).any(|pair| pair[0] == pair[1])
+    };
+    sets.iter().filter(is_crowded).count()
+}
+
+#[test]
+fn copies_are_in_different_zones() {
+    let mut cluster = Cluster::born(zoned(&[1, 1, 2, 2], 16, 2));
+    assert_eq!(crowded(&mut cluster), 0);
+    // One server is left of zone 2: it takes all that its neighbour had.
+    kill(&mut cluster, 4);
+    cluster.until("all is whole", is_whole);
+    assert_eq!((crowded(&mut cluster), share(&mut cluster, 3).1), (0, 16));
+    cluster.run(Span::from_millis(20_000));
+    assert_eq!((crowded(&mut cluster), share(&mut cluster, 3).1), (0, 16));
+}
+
+#[test]
+fn copies_in_a_shared_zone_are_the_first_to_go() {
+    let mut cluster = Cluster::born(settings(3, 12, 3));
+    cluster.settings = zoned(&[1, 2, 2], 12, 3);
+    cluster.restart_meta();
+    assert_eq!(crowded(&mut cluster), 12);
+    cluster.ask(ClusterRequest::SetCopies { copies: 2 });
+    cluster.until("one copy fewer is left", |it| {
+        let two = |set: &u16| it.configuration(*set).copies() == 2;
+        let left: Vec<u16> = (0..12).filter(two).collect();
+        let crowded = crowded(it);
+        assert_eq!(crowded, 12 - left.len(), "the copies that are left are apart");
+        left.len() == 12
+    });
+}
+
+#[test]
+fn zones_that_are_named_later_part_the_copies() {
+    let mut cluster = Cluster::born(settings(4, 16, 2));
+    cluster.settings = zoned(&[1, 1, 2, 2], 16, 2);
+    assert!(crowded(&mut cluster) > 0);
+    cluster.restart_meta();
+    cluster.until("no zone has two copies", |it| crowded(it) == 0 && is_whole(it));
+    cluster.run(Span::from_millis(20_000));
+    assert_eq!(crowded(&mut cluster), 0);
+}
+
+#[test]
+fn every_server_has_every_key_set_if_that_is_wanted() {
+    let everywhere = |servers| MetaSettings { everywhere: true, ..settings(servers, 8, servers) };
+    let is_served =
+        |cluster: &mut Cluster| cluster.status().sets.iter().all(|it| it.open && it.redundant);
+    let mut cluster = Cluster::born(everywhere(3));
+    assert_eq!(share(&mut cluster, 3).1, 8);
+    let copies = cluster.ask(ClusterRequest::SetCopies { copies: 2 });
+    assert_eq!(copies, ClusterAnswer::Refused(ClusterRefusal::Everywhere));
+    cluster.settings = everywhere(4);
+    cluster.restart_meta();
+    cluster.start(ServerId(4));
+    cluster.until("the new server has all", |it| share(it, 4).1 == 8 && is_served(it));
+    kill(&mut cluster, 1);
+    cluster.until("nothing is missing without it", |it| is_served(it) && share(it, 1).1 == 0);
+    assert_eq!(cluster.ask(ClusterRequest::Shortages), ClusterAnswer::Shortages(Vec::new()));
+    cluster.start(ServerId(1));
+    cluster.until("it has all again", |it| share(it, 1).1 == 8 && is_served(it));
+}
+
+#[test]
+fn an_administrator_chooses_a_primary() {
+    let mut cluster = Cluster::born(settings(3, 6, 2));
+    let configuration = cluster.configuration(0);
+    let (old, new) = (configuration.primary.server, configuration.secondaries[0].server);
+    let set = KeySet(0);
+    let choose =
+        |cluster: &mut Cluster, server| cluster.ask(ClusterRequest::ChoosePrimary { set, server });
+    let other = ServerId(6 - old.0 - new.0);
+    let refused = ClusterAnswer::Refused(ClusterRefusal::NoCopy { set, server: other });
+    assert_eq!(choose(&mut cluster, other), refused);
+    assert_eq!(choose(&mut cluster, new), ClusterAnswer::Moving { left: 1 });
+    cluster.until("it leads", |it| it.configuration(0).primary.server == new);
+    assert_eq!(choose(&mut cluster, new), ClusterAnswer::Moving { left: 0 });
+    cluster.run(Span::from_millis(20_000));
+    assert_eq!(cluster.configuration(0).primary.server, new, "nothing takes the choice back");
+}
+
+#[test]
+fn several_new_servers_get_their_share_on_a_disk_with_other_data() {
+    let mut cluster = Cluster::born(settings(3, 24, 2));
+    cluster.settings = settings(6, 24, 2);
+    cluster.restart_meta();
+    (4..=6).for_each(|id| cluster.start(ServerId(id)));
+    let space = Space { used: 360, capacity: 1_000, ..Space::default() };
+    (1..=6).for_each(|id| cluster.say(id, ToMeta::Space(space)));
+    cluster.until("shares are even", |it| {
+        is_whole(it) && (1..=6).all(|server| share(it, server).1 == 8)
+    });
+}

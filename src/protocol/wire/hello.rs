@@ -1,0 +1,193 @@
+//! The admission of a connection: versions, and the checks of a `Hello`.
+//!
+//! There are two checks. `check_party` compares the `Hello` with the party that the dialler's
+//! certificate proves. `admit` compares it with the identity of the accepting side. A link is up
+//! only after both. Each refusal has a type, and is sent to the dialler.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::versions::FEATURES;
+use crate::identity::{Identity, PartyRole};
+use crate::message::{Hello, HelloAck, Purpose};
+use crate::types::{ClusterId, Member, ServerId, WorkerId};
+
+/// The oldest minor version of the protocol that this build speaks.
+pub const VERSION_MIN: u16 = 1;
+
+/// The newest minor version of the protocol that this build speaks.
+pub const VERSION_MAX: u16 = 1;
+
+/// A client's `Hello` to the server `to`, or to any server. A client does not know the cluster's id
+/// yet, and its certificate identifies it.
+#[must_use]
+pub fn client_hello(to: Option<Member>) -> Hello {
+    Hello {
+        version_min: VERSION_MIN,
+        version_max: VERSION_MAX,
+        features: FEATURES,
+        cluster: ClusterId::default(),
+        purpose: Purpose::Client,
+        from: None,
+        from_worker: WorkerId(0),
+        to,
+    }
+}
+
+/// Why a `Hello` is refused. Append-only, because it is sent to other versions.
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub enum HelloRefusal {
+    /// There is no common version; `min` and `max` are those of the accepting side.
+    Version { min: u16, max: u16 },
+    /// The dialler belongs to another cluster than the accepting side.
+    OtherCluster { ours: ClusterId },
+    /// The dialler's certificate, which has this role, does not allow this purpose.
+    Role { role: String, purpose: Purpose },
+    /// The `Hello` names another server than the certificate.
+    WrongSender { certificate: String, claimed: Option<Member> },
+    /// The dialler wants to reach another party. `ours` is the accepting side, if it is a server.
+    WrongDestination { ours: Option<Member>, meant: Option<Member> },
+    /// The accepting side takes no connections of this purpose.
+    WrongPurpose { purpose: Purpose },
+    /// The dialler's incarnation has a successor or is proven dead.
+    Superseded { member: Member },
+    /// The limit for connections of this kind is reached: try again later.
+    Full,
+    /// The accepting side is not ready, or is about to stop: try again later, or elsewhere.
+    NotReady,
+}
+
+impl fmt::Display for HelloRefusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            HelloRefusal::Version { min, max } => write!(
+                f,
+                "no common protocol version: the listener supports {min} to {max}; \
+                 upgrade the older process"
+            ),
+            HelloRefusal::OtherCluster { ours } => write!(
+                f,
+                "cluster ID mismatch: the listener belongs to cluster {ours}; check the \
+                 configuration and state directory of the connecting process"
+            ),
+            HelloRefusal::Role { role, purpose } => write!(
+                f,
+                "a certificate with the role {role} cannot open {purpose:?} connections; use a \
+                 certificate with the required role"
+            ),
+            HelloRefusal::WrongSender { certificate, claimed } => write!(
+                f,
+                "the certificate was issued to {certificate}, but the connecting process \
+                 identifies as {}",
+                Named(*claimed)
+            ),
+            HelloRefusal::WrongDestination { ours, meant } => write!(
+                f,
+                "the connection was meant for {}, but reached {}; the connecting process has an \
+                 outdated view of the cluster",
+                Named(*meant),
+                Named(*ours)
+            ),
+            HelloRefusal::WrongPurpose { purpose } => {
+                write!(f, "this port does not accept {purpose:?} connections; check the address")
+            }
+            HelloRefusal::Superseded { member } => {
+                write!(
+                    f,
+                    "{member} was replaced by a newer process or confirmed dead; restart the \
+                     server"
+                )
+            }
+            HelloRefusal::Full => f.write_str("too many connections; retry later"),
+            HelloRefusal::NotReady => {
+                f.write_str("the process is not ready or is shutting down; retry later")
+            }
+        }
+    }
+}
+
+impl std::error::Error for HelloRefusal {}
+
+/// Shows a member to people; none stands for the metaserver or a client.
+struct Named(Option<Member>);
+
+impl fmt::Display for Named {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Some(member) => fmt::Display::fmt(&member, f),
+            None => f.write_str("a process that is not a server"),
+        }
+    }
+}
+
+/// Compares a `Hello` with the party that the dialler's certificate proves.
+///
+/// # Errors
+/// The party may not open connections of this purpose, or is not the one that the `Hello` names.
+pub fn check_party(party: &Identity, hello: &Hello) -> Result<(), HelloRefusal> {
+    let allowed = match hello.purpose {
+        Purpose::Replication | Purpose::Bulk | Purpose::Control => {
+            matches!(party.role, PartyRole::Server)
+        }
+        Purpose::Client => matches!(party.role, PartyRole::Client | PartyRole::Admin),
+    };
+    if !allowed {
+        let role = party.role.name().to_owned();
+        return Err(HelloRefusal::Role { role, purpose: hello.purpose });
+    }
+    let claimed: Option<ServerId> = hello.from.map(|member| member.server);
+    if claimed != party.server_id() {
+        let certificate = party.to_string();
+        return Err(HelloRefusal::WrongSender { certificate, claimed: hello.from });
+    }
+    Ok(())
+}
+
+/// The side that accepts a connection.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Local {
+    /// Zero if it is not known yet.
+    pub cluster: ClusterId,
+    /// None at the metaserver.
+    pub member: Option<Member>,
+}
+
+impl Local {
+    /// Compares a `Hello` with this side, and returns the answer, without `bases`.
+    ///
+    /// # Errors
+    /// There is no common version, or the `Hello` is for another cluster or another party.
+    pub fn admit(&self, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
+        let version = VERSION_MAX.min(hello.version_max);
+        if version < VERSION_MIN || version < hello.version_min {
+            return Err(HelloRefusal::Version { min: VERSION_MIN, max: VERSION_MAX });
+        }
+        let unknown = ClusterId::default();
+        let differ = self.cluster != hello.cluster;
+        if differ && self.cluster != unknown && hello.cluster != unknown {
+            return Err(HelloRefusal::OtherCluster { ours: self.cluster });
+        }
+        let fits = match hello.purpose {
+            Purpose::Replication | Purpose::Bulk => self.member.is_some(),
+            Purpose::Control => self.member.is_none(),
+            Purpose::Client => true,
+        };
+        if !fits {
+            return Err(HelloRefusal::WrongPurpose { purpose: hello.purpose });
+        }
+        // A client without a view names no server. Servers always name the one that they want to
+        // reach.
+        let anyone = hello.purpose == Purpose::Client && hello.to.is_none();
+        if !anyone && hello.to != self.member {
+            return Err(HelloRefusal::WrongDestination { ours: self.member, meant: hello.to });
+        }
+        Ok(HelloAck {
+            version,
+            features: hello.features & FEATURES,
+            cluster: self.cluster,
+            from: self.member,
+            bases: Vec::new(),
+        })
+    }
+}

@@ -1,0 +1,239 @@
+//! The messages between servers. Writes are decoded without a copy of their keys and values.
+
+use std::rc::Rc;
+
+use bytes::{Bytes, BytesMut};
+use serde::Deserialize;
+
+use super::frame::{Frame, HEADER_BYTES_USUAL, WireError, decode, encode, in_pieces, no_tail};
+use super::limits::{Kind, Limits};
+use super::pieces::{Pieces, find};
+use super::raw::Raw;
+use super::request::records_of;
+use crate::limits::LARGE_BYTES;
+use crate::message::PeerMessage;
+use crate::types::{Change, Entry, Epoch, Expiry, Op, Origin, Part, Record, Value, Written};
+
+/// The numbers of `PeerMessage`'s variants that carry values.
+const PREPARE: u8 = 1;
+const COPY_CHUNK: u8 = 6;
+const COPY_CHANGES: u8 = 12;
+
+/// The smallest size of an entry.
+const ENTRY_BYTES_MIN: usize = 7;
+
+/// The longest encodings of numbers in postcard: of 32 bits (as lengths of keys and values), 64,
+/// 128.
+const LENGTH_BYTES_MAX: usize = 5;
+const NUMBER_BYTES_MAX: usize = 10;
+const SESSION_BYTES_MAX: usize = 19;
+
+/// The largest size of a record without its key and value.
+const RECORD_BYTES_MAX: usize = 3 * LENGTH_BYTES_MAX + NUMBER_BYTES_MAX;
+
+/// The largest size of an entry without its key and value. It has its numbers; its origin, which is
+/// a session, three numbers and a loss epoch; its expiry and result; and the tags between them.
+const ENTRY_BYTES_MAX: usize = 8 * NUMBER_BYTES_MAX + SESSION_BYTES_MAX + 3 * LENGTH_BYTES_MAX + 8;
+
+/// The largest size of a part of a transaction without its key and value.
+const PART_BYTES_MAX: usize = 2 * LENGTH_BYTES_MAX + NUMBER_BYTES_MAX + 2;
+
+/// Appends one frame.
+///
+/// # Errors
+/// The frame is larger than the limits allow; the buffer is unchanged.
+pub fn encode_peer(
+    buffer: &mut BytesMut,
+    limits: &Limits,
+    message: &PeerMessage,
+) -> Result<(), WireError> {
+    let header = (message, HEADER_BYTES_USUAL + peer_bytes(message));
+    encode(buffer, limits, (Kind::Peer, 0), header, &[])
+}
+
+/// Whether the message should be sent with `peer_pieces`, because it is too large to be copied at
+/// once.
+#[must_use]
+pub fn is_large_peer(message: &PeerMessage) -> bool {
+    peer_bytes(message) > LARGE_BYTES
+}
+
+/// The frame of `encode_peer` in pieces; large values are not copied.
+///
+/// # Errors
+/// As for `encode_peer`.
+pub fn peer_pieces(limits: &Limits, message: &PeerMessage) -> Result<Vec<Bytes>, WireError> {
+    let (entries, records) = contents(message);
+    let value = |part: &[u8]| {
+        let written = entries.iter().flat_map(|it| it.changes()).filter_map(|it| it.value);
+        find(written.chain(records.iter().map(|it| &it.value)), part)
+    };
+    let mut body = Pieces::default();
+    body.append(message, value).map_err(|_| WireError::Malformed { kind: Kind::Peer })?;
+    in_pieces(limits, (Kind::Peer, 0), body)
+}
+
+/// Decodes the message in `frame`.
+///
+/// # Errors
+/// The frame is not exactly one such message.
+pub fn decode_peer<'a>(frame: impl Into<Frame<'a>>) -> Result<PeerMessage, WireError> {
+    let frame = frame.into();
+    match (frame.kind, frame.body.first()) {
+        (Kind::Peer, Some(&PREPARE)) => decode_prepare(frame),
+        (Kind::Peer, Some(&COPY_CHUNK)) => decode_chunk(frame),
+        (Kind::Peer, Some(&COPY_CHANGES)) => decode_changes(frame),
+        _ => decode(frame, Kind::Peer),
+    }
+}
+
+/// Decodes a `Prepare`. Its keys and values share the frame's memory, which is therefore kept until
+/// the writes commit.
+fn decode_prepare(frame: Frame<'_>) -> Result<PeerMessage, WireError> {
+    let mut rest = &frame.body[1..];
+    let (set, epoch) = next(&mut rest)?;
+    let count: usize = next(&mut rest)?;
+    // A false count allocates little, because the frame's length limits it.
+    let mut entries = Vec::with_capacity(count.min(rest.len() / ENTRY_BYTES_MIN));
+    for _ in 0..count {
+        let header: EntryHeader<'_> = next(&mut rest)?;
+        entries.push(Rc::new(header.entry(frame)));
+    }
+    let (commit, ask) = next(&mut rest)?;
+    no_tail(Kind::Peer, rest)?;
+    Ok(PeerMessage::Prepare { set, epoch, entries, commit, ask })
+}
+
+/// Decodes a `CopyChunk`. Its records share the frame's memory until they are stored.
+fn decode_chunk(frame: Frame<'_>) -> Result<PeerMessage, WireError> {
+    let mut rest = &frame.body[1..];
+    let (set, run, after, through, read_at) = next(&mut rest)?;
+    let records = records_of(next(&mut rest)?, frame);
+    no_tail(Kind::Peer, rest)?;
+    Ok(PeerMessage::CopyChunk { set, run, after, through, read_at, records })
+}
+
+/// Decodes a `CopyChanges`, as `decode_chunk` does.
+fn decode_changes(frame: Frame<'_>) -> Result<PeerMessage, WireError> {
+    let mut rest = &frame.body[1..];
+    let (set, run, after, ends, through, read_at) = next(&mut rest)?;
+    let records = records_of(next(&mut rest)?, frame);
+    let deleted = next(&mut rest)?;
+    no_tail(Kind::Peer, rest)?;
+    Ok(PeerMessage::CopyChanges { set, run, after, ends, through, read_at, records, deleted })
+}
+
+/// Decodes the next part of a message and removes it from `rest`.
+fn next<'a, T: Deserialize<'a>>(rest: &mut &'a [u8]) -> Result<T, WireError> {
+    let malformed = WireError::Malformed { kind: Kind::Peer };
+    let (part, behind) = postcard::take_from_bytes(rest).map_err(|_| malformed)?;
+    *rest = behind;
+    Ok(part)
+}
+
+/// An entry whose key and value are slices of the frame.
+#[derive(Deserialize)]
+struct EntryHeader<'a> {
+    epoch: Epoch,
+    born: Epoch,
+    op: Op,
+    origin: Option<Origin>,
+    #[serde(borrow)]
+    key: Raw<'a>,
+    #[serde(borrow)]
+    change: ChangeHeader<'a>,
+    written: Written,
+}
+
+#[derive(Deserialize)]
+enum ChangeHeader<'a> {
+    Put(#[serde(borrow)] Raw<'a>),
+    Delete,
+    Expiring(#[serde(borrow)] Raw<'a>, Expiry),
+    Several(#[serde(borrow)] Vec<PartHeader<'a>>),
+}
+
+#[derive(Deserialize)]
+struct PartHeader<'a> {
+    #[serde(borrow)]
+    key: Raw<'a>,
+    #[serde(borrow)]
+    value: Option<Raw<'a>>,
+    expiry: Option<Expiry>,
+}
+
+impl EntryHeader<'_> {
+    fn entry(self, frame: Frame<'_>) -> Entry {
+        let EntryHeader { epoch, born, op, origin, key, change, written } = self;
+        let change = match change {
+            ChangeHeader::Put(value) => Change::Put(value.share(frame)),
+            ChangeHeader::Delete => Change::Delete,
+            ChangeHeader::Expiring(value, expiry) => Change::Expiring(value.share(frame), expiry),
+            ChangeHeader::Several(parts) => {
+                let part = |it: PartHeader<'_>| Part {
+                    key: it.key.share(frame),
+                    value: it.value.map(|value| value.share(frame)),
+                    expiry: it.expiry,
+                };
+                Change::Several(parts.into_iter().map(part).collect())
+            }
+        };
+        Entry { epoch, born, op, origin, key: key.share(frame), change, written }
+    }
+}
+
+/// The approximate size of a message's lists, usually more than the actual one.
+fn peer_bytes(message: &PeerMessage) -> usize {
+    let (entries, records) = contents(message);
+    let deleted = match message {
+        PeerMessage::CopyChanges { deleted, .. } => &deleted[..],
+        _ => &[],
+    };
+    let deleted = deleted.iter().map(|key| key.len() + LENGTH_BYTES_MAX);
+    let entries = entries.iter().map(|it| entry_bytes(it));
+    entries.chain(records.iter().map(record_bytes)).chain(deleted).sum()
+}
+
+/// The parts of a message that have values.
+fn contents(message: &PeerMessage) -> (&[Rc<Entry>], &[Record]) {
+    match message {
+        PeerMessage::Prepare { entries, .. } => (entries, &[]),
+        PeerMessage::CopyChunk { records, .. } | PeerMessage::CopyChanges { records, .. } => {
+            (&[], records)
+        }
+        PeerMessage::Told { changes, .. } => (&[], changes),
+        PeerMessage::NewEpoch { .. }
+        | PeerMessage::Ack { .. }
+        | PeerMessage::Fenced { .. }
+        | PeerMessage::Resigned { .. }
+        | PeerMessage::RunStart { .. }
+        | PeerMessage::ChunkStored { .. }
+        | PeerMessage::RunLost { .. }
+        | PeerMessage::Beacon { .. }
+        | PeerMessage::Grant { .. }
+        | PeerMessage::RunBase { .. }
+        | PeerMessage::RunExpiries { .. }
+        | PeerMessage::Space { .. }
+        | PeerMessage::Behind { .. }
+        | PeerMessage::RunHolds { .. }
+        | PeerMessage::Clock { .. }
+        | PeerMessage::History { .. }
+        | PeerMessage::Watched { .. }
+        | PeerMessage::AskPoint { .. }
+        | PeerMessage::Point { .. } => (&[], &[]),
+    }
+}
+
+pub(super) fn entry_bytes(entry: &Entry) -> usize {
+    let length = |value: Option<&Value>| value.map_or(0, |it| it.len());
+    let part = |it: &Part| PART_BYTES_MAX + it.key.len() + length(it.value.as_ref());
+    let change = match &entry.change {
+        Change::Several(parts) => parts.iter().map(part).sum(),
+        change => length(change.value()),
+    };
+    ENTRY_BYTES_MAX + entry.key.len() + change
+}
+
+pub(super) fn record_bytes(record: &Record) -> usize {
+    RECORD_BYTES_MAX + record.key.len() + record.value.len()
+}

@@ -1,0 +1,90 @@
+//! Goal: a batch has the same frames as single reads, up to the first invalid one; the estimated
+//! size of an entry or a record fits the longest one.
+//! Method: streams with an invalid frame, an incomplete one, and more frames than the limit; an
+//! entry and a record whose numbers have their longest encodings.
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::get;
+use crate::types::{
+    Change, Entry, Epoch, Expiry, LossEpoch, Op, Origin, Record, RequestNumber, Revision,
+    SessionId, Written,
+};
+use crate::wire::peer::{entry_bytes, record_bytes};
+use crate::wire::{Decoder, FrameBuf, Limits, WireError, encode_request};
+
+fn stream(count: u64) -> BytesMut {
+    let mut stream = BytesMut::new();
+    for id in 0..count {
+        let request = get(Bytes::from(format!("key {id}")));
+        encode_request(&mut stream, &Limits::default(), id, &request).expect("within limits");
+    }
+    stream
+}
+
+fn ids(buffer: &mut BytesMut, count_max: usize) -> Result<Vec<u64>, WireError> {
+    let frames = Decoder::new(Limits::default()).batch(buffer, count_max)?;
+    Ok(frames.iter().map(|frame| frame.request).collect())
+}
+
+#[test]
+fn a_batch_ends_at_its_limit_and_at_an_incomplete_frame() {
+    let mut buffer = stream(5);
+    let whole = stream(6);
+    buffer.extend_from_slice(&whole[buffer.len()..whole.len() - 1]);
+    assert_eq!(ids(&mut buffer, 3), Ok(vec![0, 1, 2]));
+    assert_eq!(ids(&mut buffer, 3), Ok(vec![3, 4]));
+    assert_eq!(ids(&mut buffer, 3), Ok(vec![]));
+    buffer.extend_from_slice(&whole[whole.len() - 1..]);
+    assert_eq!(ids(&mut buffer, 3), Ok(vec![5]));
+    assert!(buffer.is_empty());
+}
+
+#[test]
+fn frames_before_an_invalid_one_are_taken_first() {
+    let mut buffer = stream(2);
+    buffer.put_u32_le(9);
+    buffer.put_u8(0);
+    assert_eq!(ids(&mut buffer, 9), Ok(vec![0, 1]));
+    assert_eq!(ids(&mut buffer, 9), Err(WireError::UnknownKind { number: 0 }));
+}
+
+#[test]
+fn a_batch_has_the_same_frames_as_single_reads() {
+    let decoder = Decoder::new(Limits::default());
+    let (mut together, mut single) = (stream(9), stream(9));
+    let frames = decoder.batch(&mut together, 100).expect("good frames");
+    let mut one_by_one = Vec::new();
+    while let Some(frame) = decoder.next(&mut single).expect("good frames") {
+        one_by_one.push(frame);
+    }
+    assert_eq!(frames.iter().map(FrameBuf::from).collect::<Vec<_>>(), one_by_one);
+    assert_eq!(one_by_one.len(), 9);
+}
+
+#[test]
+fn the_estimated_size_fits_the_longest_message() {
+    let base = Revision { loss_epoch: LossEpoch(u32::MAX), op: Op(u64::MAX) };
+    let entry = Entry {
+        epoch: Epoch(u64::MAX),
+        born: Epoch(u64::MAX),
+        op: Op(u64::MAX),
+        origin: Some(Origin {
+            session: SessionId(u128::MAX),
+            number: RequestNumber(u64::MAX),
+            answered_below: RequestNumber(u64::MAX),
+            base,
+        }),
+        key: Bytes::from(vec![b'k'; 1_024]),
+        change: Change::Expiring(Bytes::from(vec![b'v'; 1 << 20]), Expiry(u64::MAX)),
+        written: Written::Counter(i64::MIN),
+    };
+    let length = postcard::to_stdvec(&entry).expect("it encodes").len();
+    let room = entry_bytes(&entry);
+    assert!((length..length + 40).contains(&room), "room for {room}, it takes {length}");
+    let (key, value) = (entry.key.clone(), Bytes::from(vec![b'v'; 1 << 20]));
+    let record = Record { key, value, revision: base };
+    let length = postcard::to_stdvec(&record).expect("it encodes").len();
+    let room = record_bytes(&record);
+    assert!((length..length + 40).contains(&room), "room for {room}, it takes {length}");
+}

@@ -1,0 +1,90 @@
+//! Goal: the joined pieces of a message are its frame, and no step copies large values. Memory is
+//! reserved only for a large frame of which a part has arrived.
+//! Method: all samples, encoded in both ways; values of more than `LARGE_BYTES`, found by address.
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::samples::{Message, SET};
+use super::*;
+use crate::limits::LARGE_BYTES;
+use crate::message::PeerMessage;
+use crate::types::{Op, Record, RunId};
+
+const LARGEST: Limits = Limits { key_bytes_max: 1_024, value_bytes_max: 64 << 20 };
+
+fn in_one_piece(encode: impl FnOnce(&mut BytesMut) -> Result<(), WireError>) -> Bytes {
+    let mut buffer = BytesMut::new();
+    encode(&mut buffer).expect("within the limits");
+    buffer.freeze()
+}
+
+#[test]
+fn joined_pieces_equal_the_whole_frame() {
+    let limits = &LARGEST;
+    for (name, message) in samples::all() {
+        let (pieces, whole) = match &message {
+            Message::Peer(it) => {
+                (peer_pieces(limits, it), in_one_piece(|out| encode_peer(out, limits, it)))
+            }
+            Message::Answer(it) => (
+                answer_pieces(limits, 7, it),
+                in_one_piece(|out| encode_answer(out, limits, 7, it)),
+            ),
+            Message::Request(it) => (
+                request_pieces(limits, 7, it),
+                in_one_piece(|out| encode_request(out, limits, 7, it)),
+            ),
+            _ => continue,
+        };
+        assert_eq!(pieces.expect("within the limits").concat(), whole, "{name}");
+    }
+}
+
+#[test]
+fn large_values_are_not_copied() {
+    let value = Bytes::from(vec![7; LARGE_BYTES + 1]);
+    let small = Bytes::from_static(b"small");
+    let record = |value: &Bytes| Record {
+        key: Bytes::from_static(b"key"),
+        value: value.clone(),
+        revision: Revision::default(),
+    };
+    let records = vec![record(&small), record(&value), record(&small)];
+    let (after, through, read_at) = (None, None, Op(1));
+    let message =
+        PeerMessage::CopyChunk { set: SET, run: RunId(1), after, through, read_at, records };
+    assert!(is_large_peer(&message));
+    let pieces = peer_pieces(&LARGEST, &message).expect("within the limits");
+    assert!(pieces.iter().any(|piece| piece.as_ptr() == value.as_ptr()), "sent as a copy");
+
+    let mut stream = BytesMut::from(&pieces.concat()[..]);
+    let frame = Decoder::new(LARGEST).next(&mut stream).expect("good").expect("whole");
+    let decoded = decode_peer(&frame).expect("a message");
+    assert!(decoded == message, "another message");
+    let PeerMessage::CopyChunk { records, .. } = decoded else { unreachable!("it is the same") };
+    assert!(frame.body.as_ptr_range().contains(&records[1].value.as_ptr()), "read as a copy");
+}
+
+#[test]
+fn an_oversized_message_is_not_sent_in_pieces() {
+    let value = Bytes::from(vec![7; 3 << 20]);
+    let answer =
+        Answer::Found { position: Position::default(), revision: Revision::default(), value };
+    let refused = answer_pieces(&Limits::default(), 1, &answer);
+    assert!(matches!(refused, Err(WireError::TooLong { kind: Kind::Answer, .. })));
+}
+
+#[test]
+fn memory_is_reserved_only_for_large_frames_that_have_begun() {
+    let decoder = Decoder::new(LARGEST);
+    let front = |length: usize, there: usize| {
+        let mut bytes = BytesMut::new();
+        bytes.put_u32_le(u32::try_from(length - 4).expect("a length"));
+        bytes.put_u8(Kind::Request as u8);
+        bytes.resize(there, 0);
+        bytes
+    };
+    assert_eq!(decoder.missing(&front(64 << 20, 100)), None, "a claim");
+    assert_eq!(decoder.missing(&front(64 << 20, 2 << 20)), Some(62 << 20));
+    assert_eq!(decoder.missing(&front(3 << 20, 2 << 20)), None, "it grows by itself");
+}

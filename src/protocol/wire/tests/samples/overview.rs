@@ -1,0 +1,53 @@
+//! The overview: one sample per section, which pins the section's tag.
+
+use super::*;
+use crate::message::{
+    CausesReport, CredentialFacts, CredentialsReport, ElasticReport, Ending, LostWrites,
+    MetaserverState, MetaserverStatus, Next, Overview, OwnSpace, PlannedWork, SetLoss, Shortage,
+};
+use crate::records::Cause;
+use crate::space::{Level, Resource, Space};
+
+fn with(fill: impl FnOnce(&mut Overview)) -> Message {
+    let mut overview = Overview::default();
+    fill(&mut overview);
+    Message::ClusterAnswer(ClusterAnswer::Overview(Box::new(overview)))
+}
+
+pub(super) fn all() -> Vec<(&'static str, Message)> {
+    let server = ServerId(2);
+    let space = Space { level: Level::Soft, of: Resource::Disk, used: 86, capacity: 100 };
+    let loss = SetLoss { set: SET, lost: true, committed: Op(7), copies: Vec::new(), gone: None };
+    let lost = LostWrites { set: SET, epoch: EPOCH, count: 3 };
+    let shortage = Shortage { server, sets: vec![SET], next: Next::Copied };
+    let own = OwnSpace { space, directory: "meta".to_owned(), waits: false };
+    let metaserver = CredentialFacts { ends: 9, authority_ends: None, authorities: 1 };
+    let credentials = CredentialsReport { metaserver, servers: Vec::new() };
+    let [status, words, log] = ["exit status: 3", "why", "log"].map(str::to_owned);
+    let ending = Ending { server, process: 77, status, words, log };
+    let elastic = ElasticReport { spares: vec![server], ..ElasticReport::default() };
+    let (address, state) = (Some("meta-2:4700".to_owned()), MetaserverState::Standby);
+    let standby = MetaserverStatus { id: 2, address, state, process: Some(77) };
+    let causes = CausesReport {
+        failures: 1,
+        planned_totals: Cause::ALL.into_iter().zip(2..).collect(),
+        planned: vec![PlannedWork { cause: Cause::Drain, server, replicas: 6, is_done: false }],
+        stopped: vec![server],
+    };
+    vec![
+        ("meta_request.overview", Message::ClusterRequest(ClusterRequest::Overview)),
+        ("overview.status", with(|it| it.status.version = ViewVersion(5))),
+        ("overview.losses", with(|it| it.losses = vec![loss])),
+        ("overview.lost_writes", with(|it| it.lost_writes = vec![lost])),
+        ("overview.shortages", with(|it| it.shortages = vec![shortage])),
+        ("overview.spaces", with(|it| it.spaces = vec![(server, space)])),
+        ("overview.own", with(|it| it.own = Some(own))),
+        ("overview.certificates", with(|it| it.certificates = Some(credentials))),
+        ("overview.endings", with(|it| it.endings = vec![ending])),
+        ("overview.patience", with(|it| it.patience = vec![(server, Span::from_millis(250))])),
+        ("overview.settings", with(|it| it.settings = Some(Default::default()))),
+        ("overview.elastic", with(|it| it.elastic = elastic)),
+        ("overview.metaservers", with(|it| it.metaservers = vec![standby])),
+        ("overview.causes", with(|it| it.causes = Some(causes))),
+    ]
+}

@@ -1,0 +1,41 @@
+//! Cluster settings and revocations.
+
+use super::*;
+use crate::message::{
+    Access, CertificateId, Grant, OnPending, RevokedCertificate, SettingsReport, SettingsRequest,
+    SettingsStatus,
+};
+use crate::settings::{ClusterSettings, SettingsError, VersionedSettings};
+
+pub(super) fn all() -> Vec<(&'static str, Message)> {
+    let grant = Grant { write: vec!["app/".into()], requests: Some(5), ..Grant::default() };
+    let settings = ClusterSettings {
+        servers: [(ServerId(1), None), (ServerId(2), Some("a".to_owned()))].into(),
+        identities: ["client/app".to_owned()].into(),
+        access: Access { grants: Some([("app".to_owned(), grant)].into()) },
+        keys: [("cache/".into(), Some(OnPending::Wait))].into(),
+        elastic: Default::default(),
+    };
+    let id = CertificateId([7; 32]);
+    let details = RevokedCertificate { holder: Some("client/old".to_owned()), expires: Some(9) };
+    let mut current = VersionedSettings { version: 3, settings, ..Default::default() };
+    current.revocations.revoke(id, details.clone());
+    let status = SettingsStatus { version: 3, file_differences: 1, file_error: Some("why".into()) };
+    let report = Box::new(SettingsReport {
+        current: current.clone(),
+        status,
+        unsubscribed: vec![ServerId(2)],
+    });
+    let request = |it| Message::ClusterRequest(ClusterRequest::Settings(it));
+    let apply = SettingsRequest::Apply { expected: 2, settings: current.settings.clone().into() };
+    let conflict = ClusterRefusal::Settings(SettingsError::Conflict { version: 3 });
+    vec![
+        ("to_meta.settings", Message::ToMeta(ToMeta::Settings(Some(current.clone().into())))),
+        ("to_server.settings", Message::ToServer(ToServer::Settings(current.into()))),
+        ("meta_request.settings_show", request(SettingsRequest::Show)),
+        ("meta_request.settings_apply", request(apply)),
+        ("meta_request.settings_revoke", request(SettingsRequest::Revoke { id, details })),
+        ("meta_answer.settings", Message::ClusterAnswer(ClusterAnswer::Settings(report))),
+        ("meta_answer.settings_conflict", Message::ClusterAnswer(ClusterAnswer::Refused(conflict))),
+    ]
+}

@@ -1,0 +1,476 @@
+//! Duplicate records of one key set: the answers to each session's writes.
+//!
+//! Every replica builds the same table, because the table changes only when an op commits. A record
+//! is dropped when its session has reported that it has the answer, or when the table is full. In
+//! the second case the horizon rises to the op of that record, and a retry whose base is below the
+//! horizon is never executed.
+//!
+//! An active session usually has one record, which is stored inside the session's entry. So a write
+//! costs one lookup in the table and no allocation.
+
+use std::collections::VecDeque;
+use std::hash::{Hash, Hasher};
+
+use hashbrown::HashTable;
+use hashbrown::hash_table::Entry as Place;
+use tandem_protocol::message::{DedupRecord, DedupSnapshot};
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::types::{
+    Entry, LossEpoch, Op, Origin, Position, RequestNumber, SessionId, Written,
+};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The answer to one write.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
+struct Record {
+    number: RequestNumber,
+    position: Position,
+    written: Written,
+}
+
+/// One session's records in this key set: at least one.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+struct SessionRecords {
+    id: SessionId,
+    answered_below: RequestNumber,
+    /// The record with the lowest number.
+    first: Record,
+    /// The other records, by number.
+    rest: VecDeque<Record>,
+}
+
+/// The duplicate table of one key set.
+#[derive(Clone, Debug, Default)]
+pub struct Dedup {
+    horizon: Op,
+    sessions: HashTable<SessionRecords>,
+    records: usize,
+    /// The oldest records, oldest first: the next ones to drop when the table is full. Some of them
+    /// may be gone already. The list is built again when it is empty.
+    oldest: VecDeque<Oldest>,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
+struct Oldest {
+    op: Op,
+    session: SessionId,
+    number: RequestNumber,
+}
+
+/// What the table knows of a write.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Known {
+    /// Never executed, for sure.
+    New,
+    /// Executed, with this answer.
+    Done(Position, Written),
+    /// Its record may be gone: it may have been executed.
+    Forgotten,
+    /// The session named no base, and the table has forgotten something since its start.
+    NoBase,
+}
+
+impl SessionRecords {
+    fn records(&self) -> impl Iterator<Item = &Record> {
+        std::iter::once(&self.first).chain(&self.rest)
+    }
+
+    fn record(&self, number: RequestNumber) -> Option<&Record> {
+        if self.first.number == number {
+            return Some(&self.first);
+        }
+        let index = self.rest.binary_search_by_key(&number, |it| it.number).ok()?;
+        self.rest.get(index)
+    }
+
+    /// Adds a record, or replaces the record of the same number, and drops the records below
+    /// `kept_from`. Returns by how much the number of records grew.
+    fn record_above(&mut self, kept_from: RequestNumber, record: Record) -> isize {
+        let mut more = 0;
+        // The old records go first: usually the new record then takes the place of the only one.
+        while self.first.number < kept_from {
+            let Some(next) = self.rest.pop_front() else {
+                self.first = record;
+                return more;
+            };
+            self.first = next;
+            more -= 1;
+        }
+        more + isize::from(self.insert(record))
+    }
+
+    /// Frees the memory of a large batch once most of its records are gone.
+    fn release_room(&mut self) {
+        if self.rest.capacity() > 4 * (self.rest.len() + 1) {
+            self.rest.shrink_to(2 * self.rest.len());
+        }
+    }
+
+    /// Adds a record, or replaces the record of the same number. Returns whether it was added.
+    fn insert(&mut self, record: Record) -> bool {
+        if record.number == self.first.number {
+            self.first = record;
+            return false;
+        }
+        if record.number < self.first.number {
+            self.rest.push_front(std::mem::replace(&mut self.first, record));
+            return true;
+        }
+        match self.rest.binary_search_by_key(&record.number, |it| it.number) {
+            Ok(index) => {
+                self.rest[index] = record;
+                false
+            }
+            Err(index) => {
+                self.rest.insert(index, record);
+                true
+            }
+        }
+    }
+}
+
+fn hash(session: SessionId) -> u64 {
+    xxh3_64(&session.0.to_le_bytes())
+}
+
+impl Dedup {
+    fn session(&self, id: SessionId) -> Option<&SessionRecords> {
+        self.sessions.find(hash(id), |it| it.id == id)
+    }
+
+    /// Brings a session's records into the processor's cache. The value means nothing.
+    #[must_use]
+    pub fn touch(&self, id: SessionId) -> u64 {
+        // Without a comparison of ids no branch waits for memory.
+        let session = self.sessions.iter_hash(hash(id)).next();
+        session.map_or(0, |it| it.answered_below.0 ^ it.first.number.0 ^ it.rest.len() as u64)
+    }
+
+    /// Looks up a write that is not in the window.
+    #[must_use]
+    pub fn look_up(&self, origin: &Origin, loss_epoch: LossEpoch) -> Known {
+        if planted(Mutant::RetryTwice) {
+            return Known::New;
+        }
+        if let Some(session) = self.session(origin.session) {
+            if let Some(record) = session.record(origin.number) {
+                return Known::Done(record.position, record.written);
+            }
+            if origin.number < session.answered_below {
+                return Known::Forgotten;
+            }
+        }
+        if origin.base.loss_epoch == loss_epoch && origin.base.op >= self.horizon {
+            Known::New
+        } else if origin.base.op == Op(0) {
+            Known::NoBase
+        } else {
+            Known::Forgotten
+        }
+    }
+
+    /// Records a committed entry.
+    pub fn record(&mut self, entry: &Entry, loss_epoch: LossEpoch, records_max: usize) {
+        let Some(origin) = entry.origin else { return };
+        let position = Position { loss_epoch, epoch: entry.born, op: entry.op };
+        let record = Record { number: origin.number, position, written: entry.written };
+        self.insert(origin.session, (origin.answered_below, origin.number), record);
+        while self.records > records_max {
+            self.forget_oldest();
+        }
+    }
+
+    /// Adds a record of a session that has its answers to all writes below `answered_below`. Their
+    /// records are dropped, if they are below `kept_from` too.
+    fn insert(
+        &mut self,
+        id: SessionId,
+        (answered_below, kept_from): (RequestNumber, RequestNumber),
+        record: Record,
+    ) {
+        if self.oldest.back().is_some_and(|it| record.position.op <= it.op) {
+            // The new record belongs among the oldest: the list has to be built again.
+            self.oldest.clear();
+        }
+        match self.sessions.entry(hash(id), |it| it.id == id, |it| hash(it.id)) {
+            Place::Occupied(place) => {
+                let session = place.into_mut();
+                session.answered_below = session.answered_below.max(answered_below);
+                let kept_from = session.answered_below.min(kept_from);
+                let more = session.record_above(kept_from, record);
+                session.release_room();
+                self.records = self.records.saturating_add_signed(more);
+            }
+            Place::Vacant(place) => {
+                self.records += 1;
+                place.insert(SessionRecords {
+                    id,
+                    answered_below,
+                    first: record,
+                    rest: VecDeque::new(),
+                });
+            }
+        }
+    }
+
+    fn forget_oldest(&mut self) {
+        while self.records > 0 {
+            match self.oldest.pop_front() {
+                None => self.find_oldest(),
+                Some(oldest) => {
+                    if self.forget(oldest) {
+                        if !planted(Mutant::HorizonForgotten) {
+                            self.horizon = self.horizon.max(oldest.op);
+                        }
+                        return;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Lists the older quarter of all records, so that a scan of the whole table is rare.
+    fn find_oldest(&mut self) {
+        let all = self.sessions.iter().flat_map(|it| {
+            let session = it.id;
+            it.records().map(move |&Record { number, position, .. }| Oldest {
+                op: position.op,
+                session,
+                number,
+            })
+        });
+        let mut all: Vec<Oldest> = all.collect();
+        all.sort_unstable();
+        all.truncate(self.records.div_ceil(4));
+        all.shrink_to_fit();
+        self.oldest = all.into();
+        // Removed sessions leave tombstones, and those would make the table double its size.
+        let fresh = HashTable::with_capacity(self.sessions.len());
+        for session in std::mem::replace(&mut self.sessions, fresh) {
+            self.sessions.insert_unique(hash(session.id), session, |it| hash(it.id));
+        }
+    }
+
+    /// Drops one record, if it is still there.
+    fn forget(&mut self, Oldest { op, session, number }: Oldest) -> bool {
+        let found = self.sessions.find_entry(hash(session), |it| it.id == session);
+        let Ok(mut place) = found else { return false };
+        let session = place.get_mut();
+        if session.record(number).is_none_or(|it| it.position.op != op) {
+            return false;
+        }
+        self.records -= 1;
+        if session.first.number != number {
+            session.rest.retain(|it| it.number != number);
+        } else if let Some(next) = session.rest.pop_front() {
+            session.first = next;
+        } else {
+            place.remove();
+            return true;
+        }
+        session.release_room();
+        true
+    }
+
+    /// The sessions by their ids.
+    fn sorted(&self) -> Vec<&SessionRecords> {
+        let mut sessions: Vec<&SessionRecords> = self.sessions.iter().collect();
+        sessions.sort_unstable_by_key(|it| it.id);
+        sessions
+    }
+
+    /// The whole table, for a learner.
+    #[must_use]
+    pub fn snapshot(&self) -> DedupSnapshot {
+        let records = self
+            .sorted()
+            .into_iter()
+            .flat_map(|it| {
+                it.records().map(move |&Record { number, position, written }| DedupRecord {
+                    session: it.id,
+                    number,
+                    answered_below: it.answered_below,
+                    position,
+                    written,
+                })
+            })
+            .collect();
+        DedupSnapshot { horizon: self.horizon, records }
+    }
+
+    /// The table that a snapshot describes.
+    #[must_use]
+    pub fn from_snapshot(snapshot: DedupSnapshot) -> Dedup {
+        let mut dedup = Dedup { horizon: snapshot.horizon, ..Dedup::default() };
+        for DedupRecord { session, number, answered_below, position, written } in snapshot.records {
+            let record = Record { number, position, written };
+            dedup.insert(session, (answered_below, RequestNumber::default()), record);
+        }
+        dedup
+    }
+
+    /// Number of records.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.records
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.records == 0
+    }
+}
+
+/// Equality and hash cover the records, whatever their order in memory.
+impl PartialEq for Dedup {
+    fn eq(&self, other: &Dedup) -> bool {
+        self.horizon == other.horizon
+            && self.sessions.len() == other.sessions.len()
+            && self.sessions.iter().all(|it| other.session(it.id) == Some(it))
+    }
+}
+
+impl Eq for Dedup {}
+
+impl Hash for Dedup {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.horizon.hash(state);
+        self.sorted().hash(state);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: no write is executed twice, however late a duplicate arrives.
+    //! Method: records and look-ups by hand, around the answered mark and the horizon.
+
+    use bytes::Bytes;
+    use tandem_protocol::types::{Change, Epoch, Revision};
+
+    use super::*;
+
+    fn origin(session: u128, number: u64, answered_below: u64, base: u64) -> Origin {
+        Origin {
+            session: SessionId(session),
+            number: RequestNumber(number),
+            answered_below: RequestNumber(answered_below),
+            base: Revision { loss_epoch: LossEpoch(0), op: Op(base) },
+        }
+    }
+
+    fn entry(op: u64, origin: Origin) -> Entry {
+        Entry {
+            epoch: Epoch(1),
+            born: Epoch(1),
+            op: Op(op),
+            origin: Some(origin),
+            key: Bytes::from_static(b"k"),
+            change: Change::Delete,
+            written: Written::Stored,
+        }
+    }
+
+    #[test]
+    fn a_retry_is_answered_from_its_record() {
+        let mut dedup = Dedup::default();
+        assert_eq!(dedup.look_up(&origin(1, 1, 1, 0), LossEpoch(0)), Known::New);
+        dedup.record(&entry(1, origin(1, 1, 1, 0)), LossEpoch(0), 10);
+        assert!(matches!(dedup.look_up(&origin(1, 1, 1, 0), LossEpoch(0)), Known::Done(..)));
+        assert_eq!(dedup.look_up(&origin(2, 1, 1, 0), LossEpoch(0)), Known::New);
+    }
+
+    #[test]
+    fn a_duplicate_of_an_answered_write_is_forgotten_not_new() {
+        let mut dedup = Dedup::default();
+        dedup.record(&entry(1, origin(1, 1, 1, 0)), LossEpoch(0), 10);
+        dedup.record(&entry(2, origin(1, 2, 2, 0)), LossEpoch(0), 10);
+        assert_eq!(dedup.len(), 1);
+        assert_eq!(dedup.look_up(&origin(1, 1, 1, 0), LossEpoch(0)), Known::Forgotten);
+    }
+
+    #[test]
+    fn a_full_table_raises_the_horizon() {
+        let mut dedup = Dedup::default();
+        for op in 1..=5 {
+            dedup.record(&entry(op, origin(u128::from(op), 1, 1, 0)), LossEpoch(0), 3);
+        }
+        assert_eq!(dedup.len(), 3);
+        assert_eq!(dedup.look_up(&origin(1, 1, 1, 1), LossEpoch(0)), Known::Forgotten);
+        assert_eq!(dedup.look_up(&origin(9, 1, 1, 0), LossEpoch(0)), Known::NoBase);
+        assert_eq!(dedup.look_up(&origin(9, 1, 1, 2), LossEpoch(0)), Known::New);
+        assert_eq!(dedup.look_up(&origin(9, 1, 1, 4), LossEpoch(1)), Known::Forgotten);
+    }
+
+    #[test]
+    fn the_oldest_go_first_whatever_their_sessions_and_numbers() {
+        // `listed` is the model: the expected records, by op.
+        let (mut dedup, mut listed) = (Dedup::default(), Vec::new());
+        let mut random = 1_u64;
+        let mut below = |limit: u64| {
+            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (random >> 33) % limit
+        };
+        for op in 1..=2_000 {
+            // Numbers of a session arrive out of order, but never twice.
+            let (session, number) = (u128::from(below(40)), op ^ below(8));
+            if listed.iter().any(|&(_, of, nth)| (of, nth) == (session, number)) {
+                continue;
+            }
+            dedup.record(&entry(op, origin(session, number, 1, 0)), LossEpoch(0), 64);
+            listed.push((op, session, number));
+            if listed.len() > 64 {
+                listed.remove(0);
+            }
+            assert_eq!(dedup.len(), listed.len());
+            if below(10) == 0 {
+                dedup = Dedup::from_snapshot(dedup.snapshot());
+            }
+        }
+        let mut left: Vec<_> = dedup
+            .snapshot()
+            .records
+            .iter()
+            .map(|it| (it.position.op.0, it.session.0, it.number.0))
+            .collect();
+        left.sort_unstable();
+        assert_eq!(left, listed);
+    }
+
+    #[test]
+    fn late_writes_keep_their_records_in_a_snapshot() {
+        // Both records that stay are below the session's answered mark: number 5 came before 4.
+        let mut dedup = Dedup::default();
+        for (op, number, answered_below) in [(1, 3, 1), (2, 5, 9), (3, 4, 9)] {
+            dedup.record(&entry(op, origin(1, number, answered_below, 0)), LossEpoch(0), 10);
+        }
+        assert_eq!(dedup.len(), 2);
+        assert_eq!(Dedup::from_snapshot(dedup.snapshot()), dedup);
+    }
+
+    #[test]
+    fn a_snapshot_gives_the_same_table() {
+        let mut dedup = Dedup::default();
+        for op in 1..=5 {
+            dedup.record(&entry(op, origin(u128::from(op % 2), op, 2, 0)), LossEpoch(0), 3);
+        }
+        assert_eq!(Dedup::from_snapshot(dedup.snapshot()), dedup);
+    }
+
+    #[test]
+    fn memory_follows_the_number_of_records() {
+        let mut dedup = Dedup::default();
+        let mut op = 0;
+        for session in 0..60_000 {
+            // Some send a large batch before their last write.
+            let last = if session % 100 == 0 { 200 } else { 1 };
+            for number in 1..=last {
+                op += 1;
+                let origin = origin(session, number, if number == last { last } else { 1 }, 0);
+                dedup.record(&entry(op, origin), LossEpoch(0), 4_096);
+            }
+        }
+        let rest: usize = dedup.sessions.iter().map(|it| it.rest.capacity()).sum();
+        let bytes = dedup.sessions.allocation_size() + rest * size_of::<Record>();
+        assert!(bytes <= 1_100 << 10, "{bytes} bytes");
+    }
+}

@@ -1,0 +1,13 @@
+//! The state machines of a server: a [`worker`] owns one [`replica`] for each of its key sets.
+//!
+//! This crate does no I/O, and reads no clock or random source. See [`tandem_protocol::Machine`].
+
+pub mod dedup;
+pub mod effect;
+pub mod expiries;
+pub mod history;
+pub mod lease;
+pub mod members;
+pub mod recovered_replica;
+pub mod replica;
+pub mod worker;

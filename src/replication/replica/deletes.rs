@@ -1,0 +1,60 @@
+//! Recent deletes, which decide `Only::AbsentSince` (rule 33).
+//!
+//! A deleted key leaves no revision behind, so a key that was created and deleted again looks
+//! unchanged. Every replica therefore keeps the hashes of the last deleted keys, in memory.
+
+use std::collections::VecDeque;
+
+use tandem_protocol::message::Only;
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::types::{Entry, Key, Op};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Replica;
+
+/// Invariant: `recent` has every delete in the ops after `after` through `through`.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
+pub struct RecentDeletes {
+    recent: VecDeque<(Op, u64)>,
+    after: Op,
+    through: Op,
+}
+
+impl RecentDeletes {
+    /// Records a committed entry, and evicts the oldest deletes beyond `capacity`.
+    pub fn record(&mut self, entry: &Entry, capacity: usize) {
+        if entry.op != self.through.next() {
+            // The log began with a restart or a copy.
+            self.recent.clear();
+            self.after = Op(entry.op.0 - 1);
+        }
+        self.through = entry.op;
+        for change in entry.changes().filter(|it| it.value.is_none() && !entry.is_no_op()) {
+            self.recent.push_back((entry.op, xxh3_64(change.key)));
+            if self.recent.len() > capacity
+                && let Some((evicted, _)) = self.recent.pop_front()
+            {
+                self.after = evicted;
+            }
+        }
+    }
+
+    /// Whether it is certain that no op after `since` through `committed` deleted `key`.
+    fn excludes(&self, key: &Key, since: Op, committed: Op) -> bool {
+        let is_covered = self.after <= since && since <= committed && self.through == committed;
+        let hash = xxh3_64(key);
+        let mut later = self.recent.iter().rev().take_while(|&&(op, _)| op > since);
+        since == committed || is_covered && later.all(|&(_, it)| it != hash)
+    }
+}
+
+impl Replica {
+    /// Whether the key's history permits the condition. `Update::apply` checks its current state.
+    pub(super) fn history_permits(&self, key: &Key, only: &Only) -> bool {
+        let Only::AbsentSince(since) = only else { return true };
+        planted(Mutant::AbsentKeyUnchanged)
+            || since.loss_epoch == self.position().loss_epoch
+                && self.latest(key).is_none()
+                && self.deletes.excludes(key, since.op, self.log.committed())
+    }
+}

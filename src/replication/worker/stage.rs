@@ -1,0 +1,319 @@
+//! A stage for one worker: the test plays its peers, its metaserver and its store. Unit tests use
+//! it, and so do the cases that find planted bugs.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use tandem_protocol::Machine;
+use tandem_protocol::limits::Limits;
+use tandem_protocol::message::{
+    AckLevel, Answer, KeyRules, KeyUpdate, LeaseAsk, OnPending, Operation, PeerMessage, ReadLevel,
+    Request, TRANSACTION, ToServer, transaction_operation,
+};
+use tandem_protocol::time::Time;
+use tandem_protocol::timing::Timing;
+use tandem_protocol::types::Ticket;
+use tandem_protocol::types::{
+    Change, ClusterId, Configuration, Entry, Epoch, Incarnation, KeySet, LinkId, LossEpoch, Member,
+    Op, Origin, RequestNumber, Revision, ServerId, SessionId, WorkerId, Written,
+};
+use tandem_protocol::view::{SetEntry, SetState, Update, View};
+
+use super::{Start, Worker, WorkerSettings};
+use crate::effect::{StoreEffect, StoreRead, WorkerEffect, WorkerInput};
+
+/// The worker's only key set.
+pub const SET: KeySet = KeySet(0);
+/// The link of the client that `Stage::request` plays.
+pub const CLIENT: LinkId = LinkId(900);
+
+/// The first incarnation of a server.
+pub fn member(server: u16) -> Member {
+    Member { server: ServerId(server), incarnation: Incarnation(u64::from(server)) }
+}
+
+pub fn configuration(epoch: u64, primary: u16, secondaries: &[u16]) -> Configuration {
+    Configuration {
+        loss_epoch: LossEpoch(0),
+        epoch: Epoch(epoch),
+        primary: member(primary),
+        secondaries: secondaries.iter().map(|&it| member(it)).collect(),
+    }
+}
+
+pub fn entry(epoch: u64, op: u64) -> Rc<Entry> {
+    Rc::new(Entry {
+        epoch: Epoch(epoch),
+        born: Epoch(epoch),
+        op: Op(op),
+        origin: None,
+        key: Bytes::from_static(b"k"),
+        change: Change::Put(Bytes::from(format!("value {op}"))),
+        written: Written::Stored,
+    })
+}
+
+/// Server 1's only worker.
+pub struct Stage {
+    pub worker: Worker,
+    pub now: Time,
+    /// All effects of the worker so far.
+    pub effects: Vec<WorkerEffect>,
+    pub requests: u64,
+    /// The engine makes no persistent state durable: the worker gets no `Remembered`.
+    pub forgetful: bool,
+    /// The engine's disk hangs: the worker gets no `Appended`.
+    pub hangs: bool,
+    /// The worker gets no processor while time passes.
+    pub stalls: bool,
+}
+
+/// The settings of server 1's only worker, with `key_sets` key sets.
+pub fn settings(limits: Limits, key_sets: u16) -> WorkerSettings {
+    let cluster = ClusterId([1; 16]);
+    let view = View::unborn(cluster, key_sets);
+    WorkerSettings {
+        worker: WorkerId(0),
+        workers: 1,
+        timing: Timing::default(),
+        limits,
+        start: Start::Attached { member: member(1), cluster, view },
+        recovered_replica: Vec::new(),
+        disk: None,
+        stored: Vec::new(),
+        written: None,
+    }
+}
+
+impl Stage {
+    pub fn new(limits: Limits) -> Stage {
+        Stage::of(settings(limits, 1))
+    }
+
+    pub fn of(settings: WorkerSettings) -> Stage {
+        let now = Time(1_000_000_000);
+        let worker = Worker::new(settings, now);
+        Stage {
+            worker,
+            now,
+            effects: Vec::new(),
+            requests: 0,
+            forgetful: false,
+            hangs: false,
+            stalls: false,
+        }
+    }
+
+    /// Hands in one input, and the completions of an empty store that does everything at once.
+    pub fn input(&mut self, input: WorkerInput) {
+        if !self.stalls {
+            self.worker.ran_until(self.now);
+        }
+        let mut inputs = std::collections::VecDeque::from([input]);
+        while let Some(input) = inputs.pop_front() {
+            let mut effects = Vec::new();
+            self.worker.handle(self.now, input, &mut effects);
+            for effect in &effects {
+                match effect {
+                    WorkerEffect::Store(StoreEffect::Append { set, entries }) if !self.hangs => {
+                        let through = entries.last().map_or(Op(0), |entry| entry.op);
+                        inputs.push_back(WorkerInput::Appended { set: *set, through });
+                    }
+                    WorkerEffect::Store(StoreEffect::Remember { set, number, .. })
+                        if !self.forgetful =>
+                    {
+                        let (set, number) = (*set, *number);
+                        inputs.push_back(WorkerInput::Remembered { set, number });
+                    }
+                    WorkerEffect::Read(StoreRead::Get { set, token, key }) => {
+                        let (set, token, key) = (*set, *token, key.clone());
+                        inputs.push_back(WorkerInput::ReadDone { set, token, key, found: None });
+                    }
+                    _ => {}
+                }
+            }
+            self.effects.extend(effects);
+        }
+    }
+
+    pub fn settle(&mut self) {
+        for _ in 0..3 {
+            self.input(WorkerInput::Tick);
+        }
+    }
+
+    pub fn learn(&mut self, configuration: Configuration, dead: &[u16]) {
+        let update = Update {
+            sets: vec![SetEntry {
+                set: SET,
+                configuration: Some(configuration),
+                state: SetState::Available,
+            }],
+            dead: dead.iter().map(|&it| member(it)).collect(),
+            ..Update::default()
+        };
+        self.input(WorkerInput::FromMeta(ToServer::Update(update)));
+    }
+
+    pub fn peer(&mut self, link: u64, message: PeerMessage) {
+        self.input(WorkerInput::FromPeer { link: LinkId(link), message });
+    }
+
+    pub fn accept(&mut self, peer: u16, link: u64) {
+        self.input(WorkerInput::PeerAccepted { peer: member(peer), link: LinkId(link) });
+    }
+
+    /// A link to a peer of this version is up.
+    pub fn up(&mut self, peer: u16, link: u64) {
+        self.input(WorkerInput::PeerVersed { peer: member(peer) });
+        self.up_to_older(peer, link);
+    }
+
+    /// The same for a peer of the version 0.1.0.
+    pub fn up_to_older(&mut self, peer: u16, link: u64) {
+        self.input(WorkerInput::PeerUp { peer: member(peer), link: LinkId(link) });
+    }
+
+    pub fn ask(&self) -> LeaseAsk {
+        LeaseAsk { sent: self.now, lease: Timing::default().lease }
+    }
+
+    pub fn new_epoch(
+        &self,
+        configuration: Configuration,
+        committed: u64,
+        prepared: u64,
+    ) -> PeerMessage {
+        let (committed, prepared) = (Op(committed), Op(prepared));
+        PeerMessage::NewEpoch { set: SET, configuration, committed, prepared, ask: self.ask() }
+    }
+
+    pub fn prepare(&self, epoch: u64, entries: Vec<Rc<Entry>>, commit: u64) -> PeerMessage {
+        let (epoch, commit) = (Epoch(epoch), Op(commit));
+        PeerMessage::Prepare { set: SET, epoch, entries, commit, ask: self.ask() }
+    }
+
+    pub fn ack(&self, epoch: u64, accepted: u64) -> PeerMessage {
+        let (epoch, accepted) = (Epoch(epoch), Op(accepted));
+        PeerMessage::Ack { set: SET, epoch, accepted, sent: self.now }
+    }
+
+    pub fn is_open(&self) -> bool {
+        self.worker.replica(SET).is_some_and(|it| it.base().is_some())
+    }
+
+    pub fn acks(&self) -> Vec<(Epoch, Op)> {
+        self.sent()
+            .filter_map(|message| match message {
+                PeerMessage::Ack { epoch, accepted, .. } => Some((*epoch, *accepted)),
+                _ => None,
+            })
+            .collect()
+    }
+
+    pub fn sent(&self) -> impl Iterator<Item = &PeerMessage> {
+        self.effects.iter().filter_map(|effect| match effect {
+            WorkerEffect::SendPeer { message, .. } => Some(message),
+            _ => None,
+        })
+    }
+
+    pub fn request(&mut self, operation: Operation) -> u64 {
+        self.request_with(operation, AckLevel::Every, None)
+    }
+
+    /// A write of several keys at once.
+    pub fn transact(&mut self, updates: Vec<KeyUpdate>) -> u64 {
+        self.request_with(transaction_operation(updates), AckLevel::Every, Some(TRANSACTION))
+    }
+
+    /// An operation that means what `mark` says.
+    pub fn request_with(
+        &mut self,
+        operation: Operation,
+        ack_level: AckLevel,
+        mark: Option<u64>,
+    ) -> u64 {
+        let origin = Origin {
+            session: SessionId(7),
+            number: RequestNumber(self.requests + 1),
+            answered_below: RequestNumber(1),
+            base: Revision::default(),
+        };
+        let request = Request {
+            operation,
+            origin: Some(origin),
+            read_level: Default::default(),
+            ack_level,
+            expiry_ms: mark,
+        };
+        let number = self.send(request);
+        self.settle();
+        number
+    }
+
+    /// A request, without the ticks that would follow.
+    pub fn send(&mut self, request: Request) -> u64 {
+        self.requests += 1;
+        let ticket = Ticket { link: CLIENT, request: self.requests };
+        self.input(WorkerInput::Request { ticket, request });
+        self.requests
+    }
+
+    /// A read that any copy may answer, by a client that has seen op `seen`.
+    pub fn read_near(&mut self, age_ms: u64, seen: u64) -> u64 {
+        let base = Revision { loss_epoch: LossEpoch(0), op: Op(seen) };
+        let (number, answered_below) = (RequestNumber(0), RequestNumber(0));
+        let origin = Origin { session: SessionId(7), number, answered_below, base };
+        let number = self.send(Request {
+            origin: Some(origin),
+            read_level: ReadLevel::Any,
+            expiry_ms: Some(age_ms),
+            ..Request::read(Operation::Get { key: Bytes::from_static(b"k") })
+        });
+        self.settle();
+        number
+    }
+
+    /// A read that the followers have to confirm, without the ticks that would follow.
+    pub fn read_confirmed(&mut self) -> u64 {
+        let read = Request::read(Operation::Get { key: Bytes::from_static(b"k") });
+        self.send(Request { read_level: ReadLevel::Confirmed, ..read })
+    }
+
+    pub fn answer(&self, request: u64) -> Option<&Answer> {
+        self.effects.iter().find_map(|effect| match effect {
+            WorkerEffect::Reply { ticket, answer } if ticket.request == request => Some(answer),
+            _ => None,
+        })
+    }
+
+    /// `[[keys]]` has one entry, for early writes of all keys.
+    pub fn rule_all_keys(&mut self, on_pending: OnPending) {
+        let rules = KeyRules(vec![(Bytes::new(), Some(on_pending))]);
+        self.input(WorkerInput::FromMeta(ToServer::Keys(rules)));
+    }
+
+    /// A write that is done once the primary has it.
+    pub fn put_early(&mut self, value: &str) -> u64 {
+        let (key, value) = (Bytes::from_static(b"k"), Bytes::from(value.to_owned()));
+        self.request_with(Operation::Put { key, value }, AckLevel::Primary, None)
+    }
+
+    pub fn put(&mut self, value: &str) -> u64 {
+        let (key, value) = (Bytes::from_static(b"k"), Bytes::from(value.to_owned()));
+        self.request(Operation::Put { key, value })
+    }
+}
+
+/// Server 1 as primary of epoch 1, open and with a lease from its secondary, server 2.
+pub fn open_primary(limits: Limits) -> Stage {
+    let mut stage = Stage::new(limits);
+    stage.input(WorkerInput::MetaUp);
+    stage.learn(configuration(1, 1, &[2]), &[]);
+    stage.up(2, 10);
+    let ack = stage.ack(1, 0);
+    stage.peer(10, ack);
+    assert!(stage.is_open());
+    stage
+}

@@ -1,0 +1,54 @@
+//! Goal: a server that stops together with all others ends in time, whatever the others start
+//! meanwhile.
+//! Method: a server that is a member of one key set and a learner of another. The copy breaks off
+//! while the server waits for another one to take over.
+
+use tandem_protocol::message::Disk;
+use tandem_protocol::types::{Age, KeySet, Place};
+use tandem_protocol::view::{SetEntry, Update};
+
+use super::*;
+use crate::worker::stage::settings;
+
+const OTHER: KeySet = KeySet(1);
+
+fn learn(stage: &mut Stage, set: KeySet, configuration: Configuration) {
+    let (configuration, state) = (Some(configuration), SetState::Available);
+    let sets = vec![SetEntry { set, configuration, state }];
+    let update = Update { sets, ..Update::default() };
+    stage.input(WorkerInput::FromMeta(ToServer::Update(update)));
+}
+
+#[test]
+fn a_copy_that_breaks_off_does_not_hold_up_the_end() {
+    let disk = Some(Disk { place: Place([7; 16]), age: Age(1) });
+    let mut stage = Stage::of(WorkerSettings { disk, ..settings(Limits::default(), 2) });
+    stage.accept(9, 20);
+    let first = stage.new_epoch(configuration(1, 9, &[1]), 0, 0);
+    stage.peer(20, first);
+    learn(&mut stage, OTHER, configuration(1, 9, &[3]));
+    let start = PeerMessage::RunStart {
+        set: OTHER,
+        run: RunId(1),
+        configuration: configuration(1, 9, &[3]),
+        committed: Op(0),
+        dedup: Default::default(),
+        ask: stage.ask(),
+    };
+    stage.peer(20, start);
+    assert!(stage.worker.replica(OTHER).is_some_and(|it| it.is_learner()));
+    stage.input(WorkerInput::Stop);
+    let kept = |stage: &Stage| {
+        let is_kept =
+            |it: &&WorkerEffect| matches!(it, WorkerEffect::Note { note: Note::Kept { .. } });
+        stage.effects.iter().any(|it| is_kept(&it))
+    };
+    stage.now += Span::from_millis(4_900);
+    stage.settle();
+    assert!(!kept(&stage), "somebody may still take over");
+    learn(&mut stage, OTHER, configuration(2, 3, &[]));
+    stage.settle();
+    stage.now += Span::from_millis(200);
+    stage.settle();
+    assert!(kept(&stage), "others stop as well, and this waits for a host that is going down");
+}

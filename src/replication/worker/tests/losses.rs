@@ -1,0 +1,96 @@
+//! Goal: a server keeps the old copy of a lost set until the set is reopened, and longer if the
+//! metaserver asked for it. It confirms that only once it is durable.
+//! Method: a recovered server whose set is lost, and reopened with its copy or without it.
+
+use tandem_protocol::message::{LogEnd, OldCopy};
+use tandem_protocol::view::{SetEntry, Update};
+
+use super::recovered::{RECOVERED, come_back, points, recovered_replica};
+use super::*;
+
+const TAKE_BACK: ToServer =
+    ToServer::TakeBack { set: SET, epoch: Epoch(2), loss_epoch: LossEpoch(1) };
+
+/// The set was lost in epoch 2, whose only member was server 2.
+fn lost(whole_from: Option<Op>) -> Stage {
+    let newest = configuration(2, 2, &[]);
+    let mut stage = come_back(recovered_replica(whole_from), newest.clone());
+    let entry = SetEntry { set: SET, configuration: Some(newest), state: SetState::Lost };
+    let update = Update { sets: vec![entry], dead: vec![member(2)], ..Update::default() };
+    stage.input(WorkerInput::FromMeta(ToServer::Update(update)));
+    stage
+}
+
+fn reopen(stage: &mut Stage) {
+    let loss_epoch = LossEpoch(1);
+    let (epoch, primary, secondaries) = (Epoch(3), RECOVERED, Vec::new());
+    stage.learn(Configuration { loss_epoch, epoch, primary, secondaries }, &[]);
+    stage.now += Timing::default().grace;
+    stage.settle();
+    assert!(stage.is_open());
+}
+
+fn told(stage: &Stage) -> Vec<&ToMeta> {
+    let told = stage.effects.iter().filter_map(|effect| match effect {
+        WorkerEffect::SendMeta { message } => Some(message),
+        _ => None,
+    });
+    told.filter(|it| matches!(it, ToMeta::OldCopies { .. } | ToMeta::Kept { .. })).collect()
+}
+
+fn is_cleared(stage: &Stage) -> bool {
+    stage.effects.iter().any(|it| matches!(it, WorkerEffect::Store(StoreEffect::Clear { .. })))
+}
+
+#[test]
+fn a_copy_that_is_taken_back_stays_and_is_served() {
+    let mut stage = lost(Some(Op(0)));
+    let end = LogEnd { set: SET, epoch: Epoch(1), op: Op(3) };
+    let copies = vec![OldCopy { end, written: None }];
+    assert_eq!(told(&stage), [&ToMeta::OldCopies { copies }]);
+    stage.effects.clear();
+    stage.forgetful = true;
+    for _ in 0..2 {
+        stage.input(WorkerInput::FromMeta(TAKE_BACK));
+    }
+    assert!(told(&stage).is_empty(), "a restart would forget it");
+    let numbers = stage.effects.iter().filter_map(|effect| match effect {
+        WorkerEffect::Store(StoreEffect::Remember { number, .. }) => Some(*number),
+        _ => None,
+    });
+    let number = numbers.last().expect("it is to be remembered");
+    stage.input(WorkerInput::Remembered { set: SET, number });
+    stage.forgetful = false;
+    stage.input(WorkerInput::FromMeta(TAKE_BACK));
+    assert_eq!(told(&stage), [&ToMeta::Kept { set: SET, loss_epoch: LossEpoch(1) }]);
+    reopen(&mut stage);
+    assert!(!is_cleared(&stage));
+    assert_eq!(points(&stage), (Op(3), Op(3)));
+}
+
+#[test]
+fn a_copy_that_nobody_asked_for_goes_when_the_set_is_reopened() {
+    let mut stage = lost(Some(Op(0)));
+    assert!(!is_cleared(&stage), "until then it stays");
+    reopen(&mut stage);
+    assert!(is_cleared(&stage));
+    assert_eq!(points(&stage), (Op(0), Op(0)));
+}
+
+#[test]
+fn half_a_copy_is_not_offered() {
+    let mut stage = lost(None);
+    stage.input(WorkerInput::FromMeta(TAKE_BACK));
+    stage.input(WorkerInput::FromMeta(TAKE_BACK));
+    assert!(told(&stage).is_empty());
+}
+
+#[test]
+fn the_configuration_of_a_lost_key_set_gives_no_role() {
+    let mut stage = open_primary(Limits::default());
+    let (configuration, state) = (Some(configuration(2, 1, &[])), SetState::Lost);
+    let sets = vec![SetEntry { set: SET, configuration, state }];
+    stage.input(WorkerInput::FromMeta(ToServer::Update(Update { sets, ..Update::default() })));
+    let replica = stage.worker.replica(SET).expect("the only key set");
+    assert!(!replica.is_primary() && replica.old_copy().is_some());
+}

@@ -1,0 +1,83 @@
+//! Goal: a server keeps serving under a metaserver with an older state, and reports what it knows.
+//! Method: an open primary; the test plays its metaserver.
+
+use tandem_protocol::limits::Limits;
+use tandem_protocol::message::{
+    Activity, Registration, RegistrationRefusal, StateReport, ToMeta, ToServer,
+};
+use tandem_protocol::types::{Epoch, WorkerId};
+
+use crate::effect::WorkerEffect;
+use crate::worker::stage::{SET, Stage, configuration, member, open_primary};
+use crate::worker::{Start, Worker, WorkerInput, WorkerSettings};
+
+fn state_report(stage: &mut Stage, round: u64) -> Option<StateReport> {
+    stage.effects.clear();
+    stage.input(WorkerInput::FromMeta(ToServer::ReportState { round }));
+    stage.effects.iter().find_map(|effect| match effect {
+        WorkerEffect::SendMeta { message: ToMeta::StateReport(it) } => Some(StateReport::clone(it)),
+        _ => None,
+    })
+}
+
+#[test]
+fn a_server_survives_an_outdated_metaserver() {
+    let mut stage = open_primary(Limits::default());
+    let deposed =
+        |it: &Stage| it.effects.iter().any(|effect| matches!(effect, WorkerEffect::Deposed { .. }));
+    let refuse = |it| WorkerInput::FromMeta(ToServer::RegistrationRefused(it));
+    stage.input(refuse(RegistrationRefusal::MetaserverEmpty));
+    stage.input(refuse(RegistrationRefusal::MetaserverOutdated));
+    assert!(!deposed(&stage) && stage.is_open());
+    let request = stage.put("still");
+    let ack = stage.ack(1, 1);
+    stage.peer(10, ack);
+    assert!(stage.answer(request).is_some(), "it serves");
+    stage.input(refuse(RegistrationRefusal::Superseded));
+    assert!(deposed(&stage));
+}
+
+#[test]
+fn a_primary_says_what_it_knows_and_what_it_asked_for() {
+    let mut stage = open_primary(Limits::default());
+    let said = state_report(&mut stage, 3).expect("it is registered");
+    assert_eq!((said.round, said.cluster), (3, stage.worker.view().cluster));
+    assert_eq!(said.sets[0].configuration, Some(configuration(1, 1, &[2])));
+    let replica = said.replicas[0];
+    assert_eq!((replica.set, replica.activity), (SET, Some(Activity::Open)));
+    assert!(replica.whole && replica.proposed.is_none());
+    // The replica learns a new primary's configuration, which the view does not have.
+    stage.accept(2, 20);
+    let first = stage.new_epoch(configuration(4, 2, &[1]), 0, 0);
+    stage.peer(20, first);
+    let said = state_report(&mut stage, 4).expect("it is registered");
+    let known = said.sets[0].configuration.as_ref().map(|it| (it.epoch, it.primary));
+    assert_eq!(known, Some((Epoch(4), member(2))));
+    assert_eq!(said.replicas[0].activity, Some(Activity::Secondary));
+}
+
+#[test]
+fn a_process_without_an_identity_says_nothing() {
+    let mut stage = open_primary(Limits::default());
+    let registration = Registration {
+        server: member(1).server,
+        workers: Vec::new(),
+        cluster: None,
+        highest_epoch: Epoch(0),
+        inherits: None,
+        process: 7,
+    };
+    let settings = WorkerSettings {
+        worker: WorkerId(0),
+        workers: 1,
+        timing: Default::default(),
+        limits: Limits::default(),
+        start: Start::Register(registration),
+        recovered_replica: Vec::new(),
+        disk: None,
+        stored: Vec::new(),
+        written: None,
+    };
+    stage.worker = Worker::new(settings, stage.now);
+    assert_eq!(state_report(&mut stage, 1), None);
+}

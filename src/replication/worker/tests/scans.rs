@@ -1,0 +1,83 @@
+//! Goal: a scan over any number of deleted keys reads the store once a tick, and clients see none
+//! of these keys. A client can ask for keys without values.
+//! Method: the test plays the store.
+
+use tandem_protocol::message::{KEYS_ALONE, Request};
+use tandem_protocol::types::{Key, Record, Revision, Value};
+
+use super::*;
+use crate::effect::{ReadToken, StoreRead, WorkerEffect};
+
+fn scan(bytes_max: u32) -> Operation {
+    Operation::Scan { set: SET, prefix: Key::new(), after: None, items_max: 9, bytes_max }
+}
+
+/// Where the reads of the store began, and the token of the newest one.
+fn looks(stage: &Stage) -> (Vec<Option<Key>>, Option<ReadToken>) {
+    let mut looks = (Vec::new(), None);
+    for effect in &stage.effects {
+        if let WorkerEffect::Read(StoreRead::Range { after, token, .. }) = effect {
+            looks.0.push(after.clone());
+            looks.1 = Some(*token);
+        }
+    }
+    looks
+}
+
+#[test]
+fn a_scan_over_deleted_keys_goes_on_in_the_next_turn() {
+    let mut stage = open_primary(Limits::default());
+    let request = stage.request(scan(1_000));
+    let found = |stage: &mut Stage, records, through: Option<&'static str>| {
+        let token = looks(stage).1.expect("the scan began");
+        let through = through.map(Key::from);
+        stage.input(WorkerInput::RangeDone { set: SET, token, records, through });
+    };
+    found(&mut stage, Vec::new(), Some("f"));
+    assert_eq!(looks(&stage).0, [None], "others have their turn first");
+    assert_eq!(stage.answer(request), None, "a client takes an empty page for the last one");
+    stage.settle();
+    assert_eq!(looks(&stage).0, [None, Some(Key::from("f"))]);
+    stage.put("written meanwhile");
+    let ack = stage.ack(1, 1);
+    stage.peer(10, ack);
+    let (key, value, revision) = (Key::from("p"), Value::from("v"), Revision::default());
+    let record = Record { key, value, revision };
+    found(&mut stage, vec![record.clone()], Some("p"));
+    let answer = stage.answer(request).expect("there is something to tell");
+    let Answer::Page { position, records, more } = answer else { panic!("{answer:?}") };
+    assert_eq!((records, more), (&vec![record], &true));
+    assert_eq!(position.op, Op(0), "the first look saw nothing of what was written since");
+}
+
+#[test]
+fn keys_are_asked_for_alone() {
+    let mut stage = open_primary(Limits::default());
+    // Clients may ask for any number of bytes, also for more than a page has beside others.
+    let page_max = 48 << 10;
+    let asked = [1_000, 1 << 31, u32::MAX].map(|bytes_max| (bytes_max, false));
+    for (bytes_max, alone) in asked.into_iter().chain([(KEYS_ALONE, true)]) {
+        stage.effects.clear();
+        stage.request(scan(bytes_max));
+        stage.settle();
+        let size = stage.effects.iter().find_map(|effect| match effect {
+            WorkerEffect::Read(StoreRead::Range { size, .. }) => Some(*size),
+            _ => None,
+        });
+        let expected = (bytes_max.min(page_max), alone);
+        assert_eq!(size.map(|it| (it.bytes_max, it.keys_alone)), Some(expected));
+    }
+}
+
+#[test]
+fn pages_wait_for_their_turn() {
+    let mut stage = open_primary(Limits::default());
+    let scans: Vec<_> = (0..3).map(|_| stage.send(Request::read(scan(1_000)))).collect();
+    assert_eq!(looks(&stage).0.len(), 1, "a worker reads one page a turn");
+    stage.send(Request::read(Operation::Get { key: Key::from("k") }));
+    let is_get =
+        |effect: &WorkerEffect| matches!(effect, WorkerEffect::Read(StoreRead::Get { .. }));
+    assert!(stage.effects.iter().any(is_get), "a read does not wait for pages");
+    stage.settle();
+    assert_eq!(looks(&stage).0.len(), scans.len());
+}

@@ -1,0 +1,39 @@
+//! Goal: a member reports its size when it changes, in a new epoch and on a new link, and at no
+//! other time (rule 36).
+//! Method: one worker; the test plays its engine and its metaserver.
+
+use tandem_protocol::space::DataSize;
+
+use super::*;
+
+/// The key counts that the worker reports because of `input`.
+fn reported(stage: &mut Stage, input: WorkerInput) -> Vec<u64> {
+    stage.effects.clear();
+    stage.input(input);
+    let sizes = stage.effects.iter().filter_map(|effect| match effect {
+        WorkerEffect::SendMeta { message: ToMeta::SetSizes(sizes) } => Some(sizes),
+        _ => None,
+    });
+    sizes.flatten().map(|it| it.1.keys).collect()
+}
+
+fn measured(keys: u64) -> WorkerInput {
+    WorkerInput::Sizes { sizes: vec![(SET, DataSize { keys, bytes: 10 })] }
+}
+
+#[test]
+fn a_member_reports_only_what_the_metaserver_may_not_know() {
+    let mut stage = Stage::new(Limits::default());
+    stage.input(WorkerInput::MetaUp);
+    assert_eq!(reported(&mut stage, measured(1)), [0; 0], "it is not a member");
+    let mut stage = successor_with_a_write();
+    stage.input(WorkerInput::MetaUp);
+    assert_eq!(reported(&mut stage, measured(1)), [1]);
+    assert_eq!(reported(&mut stage, measured(1)), [0; 0]);
+    assert_eq!(reported(&mut stage, measured(2)), [2]);
+    stage.learn(configuration(3, 1, &[]), &[3]);
+    assert_eq!(reported(&mut stage, measured(2)), [2], "a new epoch");
+    stage.input(WorkerInput::MetaDown);
+    assert_eq!(reported(&mut stage, measured(3)), [0; 0]);
+    assert_eq!(reported(&mut stage, WorkerInput::MetaUp), [3]);
+}

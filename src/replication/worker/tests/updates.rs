@@ -1,0 +1,215 @@
+//! Goal: updates and transactions are judged on the newest state, and change all or nothing.
+//! Method: one worker as primary, whose secondary acknowledges when the test says so.
+
+use tandem_protocol::message::{
+    Action, KeyUpdate, Lifetime, Only, Refusal, UPDATE, Update, WITH_LIFETIME, WITHOUT_VALUE,
+    lifetime_of,
+};
+use tandem_protocol::types::{Change, Written};
+
+use super::*;
+
+fn bytes(text: &'static str) -> Bytes {
+    Bytes::from_static(text.as_bytes())
+}
+
+fn update(key: &'static str, only: Only, action: Action, operand: &'static str) -> KeyUpdate {
+    KeyUpdate { key: bytes(key), update: Update { only, action }, operand: bytes(operand) }
+}
+
+fn put() -> Action {
+    Action::Put(Lifetime::Endless)
+}
+
+/// Does one update, and returns its answer.
+fn done(stage: &mut Stage, it: KeyUpdate) -> Option<Answer> {
+    let operation = it.update.operation(it.key, it.operand);
+    let number = stage.request_with(operation, AckLevel::Every, Some(UPDATE));
+    acknowledge(stage);
+    stage.answer(number).cloned()
+}
+
+/// The secondary has everything that is prepared.
+fn acknowledge(stage: &mut Stage) {
+    let prepared = stage.worker.replica(SET).expect("it is here").log().prepared();
+    let ack = stage.ack(1, prepared.0);
+    stage.peer(10, ack);
+}
+
+/// What the worker has applied of each key, in order.
+fn applied(stage: &Stage) -> Vec<(Bytes, Option<Bytes>)> {
+    let entries = stage.effects.iter().filter_map(|effect| match effect {
+        WorkerEffect::Store(StoreEffect::Apply { entry, .. }) => Some(entry),
+        _ => None,
+    });
+    let changes = entries.flat_map(|it| it.changes());
+    changes.map(|it| (it.key.clone(), it.value.cloned())).collect()
+}
+
+#[test]
+fn an_update_builds_on_what_is_not_committed_yet() {
+    let mut stage = open_primary(Limits::default());
+    stage.put("a");
+    let append = Update { only: Only::Present, action: Action::Append };
+    let operation = append.operation(bytes("k"), bytes("bc"));
+    let second = stage.request_with(operation, AckLevel::Every, Some(UPDATE));
+    assert_eq!(stage.answer(second), None, "the secondary does not have it");
+    acknowledge(&mut stage);
+    let answer = stage.answer(second).cloned();
+    assert!(matches!(answer, Some(Answer::Written { written: Written::Counter(3), .. })));
+    assert_eq!(applied(&stage).last(), Some(&(bytes("k"), Some(bytes("abc")))));
+}
+
+#[test]
+fn an_update_without_its_condition_changes_nothing() {
+    let mut stage = open_primary(Limits::default());
+    let answer = done(&mut stage, update("k", Only::Present, put(), "v"));
+    assert!(matches!(answer, Some(Answer::Mismatch { found: None, .. })), "{answer:?}");
+    let too_long = Action::Overwrite(u32::MAX);
+    let answer = done(&mut stage, update("k", Only::Always, too_long, "v"));
+    assert!(matches!(answer, Some(Answer::Refused(Refusal::ValueTooLarge { .. }))), "{answer:?}");
+    assert_eq!(applied(&stage), []);
+}
+
+#[test]
+fn a_key_that_was_created_and_deleted_has_not_stayed_absent() {
+    let mut stage = open_primary(Limits { recent_deletes_max: 2, ..Limits::default() });
+    let churn = |stage: &mut Stage, key| {
+        done(stage, update(key, Only::Always, put(), "v"));
+        // The stage's store finds no key, so the delete must be unconditional.
+        let delete = Action::Put(Lifetime::Milliseconds(0));
+        let deleted = done(stage, update(key, Only::Always, delete, ""));
+        let Some(Answer::Written { position, .. }) = deleted else { panic!("{deleted:?}") };
+        position.revision()
+    };
+    let holds = |stage: &mut Stage, since| {
+        let answer = done(stage, update("k", Only::AbsentSince(since), Action::Check, ""));
+        matches!(answer.expect("it is answered"), Answer::Absent { .. })
+    };
+    let before = churn(&mut stage, "other");
+    assert!(holds(&mut stage, before));
+    let after = churn(&mut stage, "k");
+    assert!(!holds(&mut stage, before));
+    churn(&mut stage, "other");
+    assert!(holds(&mut stage, after), "other keys do not matter");
+    churn(&mut stage, "other");
+    assert!(!holds(&mut stage, before), "the delete is evicted, and still counts");
+}
+
+#[test]
+fn a_transaction_is_one_entry() {
+    let mut stage = open_primary(Limits::default());
+    let updates =
+        vec![update("a", Only::Absent, put(), "1"), update("b", Only::Always, put(), "2")];
+    let number = stage.transact(updates);
+    assert_eq!(stage.answer(number), None, "the secondary does not have it");
+    let prepared = stage.sent().find_map(|it| match it {
+        PeerMessage::Prepare { entries, .. } => entries.first().cloned(),
+        _ => None,
+    });
+    assert!(
+        prepared.is_some_and(|it| matches!(&it.change, Change::Several(all) if all.len() == 2))
+    );
+    acknowledge(&mut stage);
+    assert!(matches!(stage.answer(number), Some(Answer::Written { .. })));
+    assert_eq!(applied(&stage), [(bytes("a"), Some(bytes("1"))), (bytes("b"), Some(bytes("2")))]);
+}
+
+#[test]
+fn the_values_that_a_transaction_produces_are_limited_together() {
+    let mut stage = open_primary(Limits::default());
+    let grow = |key| update(key, Only::Always, Action::Overwrite(600_000), "x");
+    let number = stage.transact(vec![grow("a"), grow("b")]);
+    assert!(matches!(stage.answer(number), Some(Answer::Refused(Refusal::ValueTooLarge { .. }))));
+}
+
+#[test]
+fn a_transaction_changes_nothing_if_one_condition_does_not_hold() {
+    let mut stage = open_primary(Limits::default());
+    let updates =
+        vec![update("a", Only::Always, put(), "1"), update("b", Only::Present, Action::Check, "")];
+    let number = stage.transact(updates);
+    assert!(matches!(stage.answer(number), Some(Answer::Mismatch { .. })));
+    assert_eq!(stage.worker.replica(SET).map(|it| it.log().prepared()), Some(Op(0)));
+}
+
+#[test]
+fn a_transaction_sees_the_one_before_it() {
+    let mut stage = open_primary(Limits::default());
+    let first = stage.transact(vec![
+        update("a", Only::Absent, put(), "1"),
+        update("b", Only::Absent, put(), "1"),
+    ]);
+    let second = stage.transact(vec![
+        update("b", Only::Value(bytes("1")), Action::Delete, ""),
+        update("c", Only::Absent, put(), "1"),
+    ]);
+    acknowledge(&mut stage);
+    for number in [first, second] {
+        assert!(matches!(stage.answer(number), Some(Answer::Written { .. })));
+    }
+    assert_eq!(applied(&stage)[2..], [(bytes("b"), None), (bytes("c"), Some(bytes("1")))]);
+}
+
+#[test]
+fn a_transaction_returns_what_it_reads_once_that_is_committed() {
+    let mut stage = open_primary(Limits::default());
+    stage.put("v");
+    let get = |key| update(key, Only::Always, Action::Get, "");
+    let number = stage.transact(vec![get("absent"), get("k")]);
+    assert_eq!(stage.answer(number), None, "the secondary does not have the write");
+    acknowledge(&mut stage);
+    let Some(Answer::Page { records, .. }) = stage.answer(number) else { panic!("no page") };
+    assert!(matches!(&records[..], [it] if it.key == "k" && it.value == "v"), "{records:?}");
+}
+
+#[test]
+fn a_malformed_transaction_is_refused() {
+    let mut stage = open_primary(Limits::default());
+    let twice = vec![update("a", Only::Always, put(), "1"), update("a", Only::Always, put(), "2")];
+    let without_key =
+        vec![update("a", Only::Always, put(), "1"), update("", Only::Always, put(), "2")];
+    for updates in [twice, without_key] {
+        let number = stage.transact(updates);
+        assert_eq!(stage.answer(number), Some(&Answer::Refused(Refusal::Malformed)));
+    }
+}
+
+#[test]
+fn no_transaction_is_sent_to_a_server_that_does_not_know_them() {
+    let mut stage = Stage::new(Limits::default());
+    stage.input(WorkerInput::MetaUp);
+    stage.learn(configuration(1, 1, &[2]), &[]);
+    stage.up_to_older(2, 10);
+    acknowledge(&mut stage);
+    let both =
+        || vec![update("a", Only::Always, put(), "1"), update("b", Only::Always, put(), "1")];
+    let number = stage.transact(both());
+    assert_eq!(stage.answer(number), Some(&Answer::Refused(Refusal::Unsupported)));
+    // An update of one key is a usual entry.
+    let answer = done(&mut stage, update("a", Only::Always, put(), "1"));
+    assert!(matches!(answer, Some(Answer::Written { .. })));
+}
+
+#[test]
+fn a_read_tells_how_long_a_key_is_there() {
+    let mut stage = open_primary(Limits::default());
+    stage.input(WorkerInput::WallClock { ahead_ms: 5_000 });
+    let second = Action::Put(Lifetime::Milliseconds(1_000));
+    stage.put_early("before");
+    let near = stage.read_near(100, 0);
+    assert!(matches!(stage.answer(near), Some(Answer::Found { .. })), "an age is no mark");
+    let written = stage.request_with(
+        Update { only: Only::Always, action: second }.operation(bytes("k"), bytes("value")),
+        AckLevel::Primary,
+        Some(UPDATE),
+    );
+    assert!(matches!(stage.answer(written), Some(Answer::Written { .. })));
+    for (mark, value) in [(WITH_LIFETIME, &b"value"[..]), (WITHOUT_VALUE, &5u64.to_le_bytes())] {
+        let read = Operation::Get { key: bytes("k") };
+        let number = stage.request_with(read, AckLevel::Every, Some(mark));
+        let Some(Answer::Page { records, .. }) = stage.answer(number) else { panic!("{mark}") };
+        assert_eq!(&records[0].value[..], value);
+        assert_eq!(lifetime_of(&records[0].key), Some(Some(1_000)));
+    }
+}

@@ -1,0 +1,189 @@
+//! Goal: a primary answers a watch with every change or with a rejection, within one memory budget
+//! for all key sets, and a new follower can serve the same watches.
+//! Method: workers on stages, with a budget of a few changes.
+
+use tandem_protocol::message::{Rejection, Request, ToldChange, WATCH, watch};
+use tandem_protocol::types::{KeySet, Position, RecoveryId};
+use tandem_protocol::view::{SetEntry, SetState, Update};
+
+use super::*;
+use crate::worker::stage::settings;
+
+/// Ten of the changes that `put` writes fit.
+const BUDGET: usize = 11_000;
+
+fn limits() -> Limits {
+    Limits { watch_history_bytes_max: BUDGET, chunk_bytes_max: 1, ..Limits::default() }
+}
+
+fn watch_from(stage: &mut Stage, set: KeySet, prefix: &'static str, op: Option<u64>) -> u64 {
+    let from = op.map(|op| Position { epoch: Epoch(1), op: Op(op), ..Position::default() });
+    let operation = watch(set, prefix.into(), from, u32::MAX);
+    stage.send(Request { expiry_ms: Some(WATCH), ..Request::read(operation) })
+}
+
+/// The ops of a watch's answer and the op that it reaches; none if it was rejected.
+fn delivered(stage: &Stage, request: u64) -> Option<(Vec<u64>, u64)> {
+    match stage.answer(request) {
+        Some(Answer::Page { position, records, .. }) => {
+            Some((records.iter().map(|it| it.revision.op.0).collect(), position.op.0))
+        }
+        Some(Answer::Rejected { reason: Rejection::ChangesForgotten, .. }) => None,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn put(stage: &mut Stage, key: impl Into<Bytes>) {
+    stage.request(Operation::Put { key: key.into(), value: vec![0; 1_000].into() });
+}
+
+fn acknowledge(stage: &mut Stage, op: u64) {
+    let ack = stage.ack(1, op);
+    stage.peer(10, ack);
+    stage.settle();
+}
+
+#[test]
+fn a_burst_larger_than_the_budget_does_not_hide_a_change() {
+    let mut stage = open_primary(limits());
+    let waiting = watch_from(&mut stage, SET, "state", Some(0));
+    put(&mut stage, "state");
+    (0..30).for_each(|_| put(&mut stage, "other"));
+    acknowledge(&mut stage, 31);
+    assert_eq!(delivered(&stage, waiting), Some((vec![1], 31)));
+    let late = watch_from(&mut stage, SET, "state", Some(0));
+    assert_eq!(delivered(&stage, late), None);
+    assert!(stage.worker.held.watch_history <= BUDGET);
+}
+
+#[test]
+fn key_sets_share_the_budget_and_the_oldest_changes_go_first() {
+    let mut stage = Stage::of(settings(limits(), 64));
+    let entry = |set| SetEntry {
+        set: KeySet(set),
+        configuration: Some(configuration(1, 1, &[])),
+        state: SetState::Available,
+    };
+    let update = Update { sets: (0..64).map(entry).collect(), ..Update::default() };
+    stage.input(WorkerInput::FromMeta(ToServer::Update(update)));
+    let sets = ["a", "b"].map(|key| stage.worker.view().spread().key_set(key.as_bytes()));
+    assert_ne!(sets[0], sets[1]);
+    for (key, set) in ["a", "b"].into_iter().zip(sets) {
+        watch_from(&mut stage, set, "", None);
+        (0..9).for_each(|_| put(&mut stage, key));
+        let request = watch_from(&mut stage, set, "", Some(0));
+        assert_eq!(delivered(&stage, request), Some(((1..=9).collect(), 9)));
+        stage.now += Span::from_millis(1);
+    }
+    let request = watch_from(&mut stage, sets[0], "", Some(0));
+    assert_eq!(delivered(&stage, request), None);
+}
+
+#[test]
+fn an_idle_watch_gets_a_new_position_before_its_old_one_is_evicted() {
+    let mut stage = open_primary(limits());
+    let waiting = watch_from(&mut stage, SET, "state", Some(0));
+    (0..4).for_each(|_| put(&mut stage, "other"));
+    stage.now += Timing::default().heartbeat;
+    acknowledge(&mut stage, 4);
+    assert_eq!(delivered(&stage, waiting), Some((vec![], 4)));
+}
+
+#[test]
+fn a_primary_without_its_leases_reports_no_position() {
+    let mut stage = open_primary(limits());
+    stage.now += Timing::default().lease;
+    let request = watch_from(&mut stage, SET, "", None);
+    stage.settle();
+    assert_eq!(stage.answer(request), None, "another primary may have committed more");
+    stage.now += Timing::default().heartbeat;
+    acknowledge(&mut stage, 0);
+    assert_eq!(delivered(&stage, request), Some((vec![], 0)));
+}
+
+#[test]
+fn a_watch_sees_no_no_op_entries_but_gets_past_them() {
+    let mut stage = successor_with_a_write();
+    let ack = stage.ack(2, 1);
+    stage.peer(30, ack);
+    let waiting = watch_from(&mut stage, SET, "", Some(1));
+    stage.put("first");
+    let ack = stage.ack(2, 5);
+    stage.peer(30, ack);
+    stage.settle();
+    assert_eq!(delivered(&stage, waiting), Some((vec![], 5)));
+}
+
+#[test]
+fn a_change_keeps_its_time_across_a_failover() {
+    let mut stage = Stage::new(limits());
+    stage.learn(configuration(1, 9, &[1]), &[]);
+    stage.accept(9, 20);
+    let keep = Span::from_millis(60_000);
+    let first = stage.new_epoch(configuration(1, 9, &[1]), 0, 0);
+    let write = stage.prepare(1, vec![entry(1, 1)], 0);
+    for message in [first, PeerMessage::Watched { set: SET, keep }, write] {
+        stage.peer(20, message);
+    }
+    stage.now += Span::from_millis(3_000);
+    stage.learn(configuration(2, 1, &[]), &[9]);
+    stage.settle();
+    let request = watch_from(&mut stage, SET, "", Some(0));
+    let Some(Answer::Page { records, .. }) = stage.answer(request) else { panic!("a page") };
+    let ages: Vec<_> =
+        records.iter().cloned().filter_map(ToldChange::of).map(|it| it.age_ms).collect();
+    assert_eq!(ages, [3_000]);
+}
+
+#[test]
+fn a_primary_that_returns_in_its_own_failover_is_sent_the_history() {
+    let mut stage = Stage::new(limits());
+    stage.learn(configuration(1, 9, &[1]), &[]);
+    stage.accept(9, 20);
+    let keep = Span::from_millis(60_000);
+    let first = stage.new_epoch(configuration(1, 9, &[1]), 0, 0);
+    let write = stage.prepare(1, vec![entry(1, 1)], 1);
+    for message in [first, PeerMessage::Watched { set: SET, keep }, write] {
+        stage.peer(20, message);
+    }
+    // Member 2 stands for the next process of member 9.
+    stage.learn(configuration(2, 1, &[2]), &[9]);
+    stage.up(2, 10);
+    let ack = stage.ack(2, 1);
+    stage.peer(10, ack);
+    assert!(stage.sent().any(|it| matches!(it, PeerMessage::Told { through: Op(1), .. })));
+}
+
+#[test]
+fn a_learner_is_sent_the_whole_history_one_page_at_a_time() {
+    let mut primary = Stage::new(limits());
+    primary.learn(configuration(1, 1, &[]), &[]);
+    watch_from(&mut primary, SET, "", None);
+    (0..8).for_each(|_| put(&mut primary, "k"));
+    primary.up(2, 10);
+    let (learner, recovery) = (member(2), RecoveryId(1));
+    primary.worker.with(SET, primary.now, &mut primary.effects, |replica, ctx| {
+        replica.on_copy_order(ctx, Epoch(1), learner, recovery);
+    });
+    let is_page = |it: &&PeerMessage| matches!(it, PeerMessage::Told { .. });
+    for pages in 0..=8 {
+        assert_eq!(primary.sent().filter(is_page).count(), pages);
+        primary.now += Span::from_micros(1);
+        acknowledge(&mut primary, 8);
+    }
+
+    // A learner that gets these pages, and becomes primary.
+    let mut stage = Stage::new(limits());
+    stage.learn(configuration(1, 9, &[]), &[]);
+    stage.accept(9, 20);
+    let (set, run, ask) = (SET, RunId(1), stage.ask());
+    let (old, committed, dedup) = (configuration(1, 9, &[]), Op(8), Default::default());
+    stage.peer(20, PeerMessage::RunStart { set, run, configuration: old, committed, dedup, ask });
+    stage.peer(20, PeerMessage::Watched { set, keep: Span::from_millis(60_000) });
+    primary.sent().filter(is_page).for_each(|page| stage.peer(20, page.clone()));
+    stage.input(WorkerInput::ChunkStored { set, run, through: None });
+    stage.learn(configuration(2, 9, &[1]), &[]);
+    stage.learn(configuration(3, 1, &[]), &[9]);
+    let request = watch_from(&mut stage, SET, "", Some(0));
+    assert_eq!(delivered(&stage, request), Some(((1..=8).collect(), 8)));
+}

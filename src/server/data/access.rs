@@ -1,0 +1,248 @@
+//! Keeps clients to what `[access]` allows them (rule 25).
+//!
+//! The metaserver tells the rules to worker 0, and all workers share them. A connection looks at
+//! its client's entry again once the rules have changed. Connections of clients that may do less
+//! than before are closed, so that nothing goes on that began under the old rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tandem_net::{CloseReason, Connection};
+use tandem_os::clock;
+use tandem_protocol::identity::{Identity, PartyRole};
+use tandem_protocol::message::{Access, Grant, KeyRules, Refusal, Request};
+use tandem_protocol::time::{Span, Time};
+use tokio::sync::watch;
+
+use super::worker::Driver;
+
+/// A client may use at once what it may use in this time.
+const AHEAD: Span = Span::from_millis(1_000);
+
+/// The rules that count now, for all workers of a server.
+#[derive(Default)]
+pub struct Gate(watch::Sender<Arc<Rules>>);
+
+/// The rules, and what each client with a limit has used.
+#[derive(Default)]
+pub struct Rules {
+    pub access: Access,
+    /// `[[keys]]`; none while an older metaserver sends them to each worker itself.
+    pub keys: Option<KeyRules>,
+    /// The entries that have stored all that they may.
+    over_quota: BTreeSet<String>,
+    used: Arc<Mutex<BTreeMap<String, Arc<Used>>>>,
+}
+
+/// What a client has used at this server.
+#[derive(Default)]
+struct Used {
+    requests: Meter,
+    bytes: Meter,
+}
+
+/// The time at which everything is paid for that was used.
+#[derive(Default)]
+struct Meter(AtomicU64);
+
+impl Meter {
+    fn is_over(&self, now: Time) -> bool {
+        self.0.load(Relaxed) > (now + AHEAD).0
+    }
+
+    /// Adds `amount` at `a_second`.
+    fn add(&self, now: Time, amount: u64, a_second: u32) {
+        let takes = amount.saturating_mul(1_000_000_000) / u64::from(a_second.max(1));
+        let next = |paid: u64| Some(paid.max(now.0).saturating_add(takes));
+        // The closure always returns a value.
+        let _ = self.0.fetch_update(Relaxed, Relaxed, next);
+    }
+}
+
+impl Gate {
+    /// Replaces the rules. Rate limits start over only if `access` has changed.
+    pub fn set(&self, access: Access, keys: Option<KeyRules>) {
+        self.0.send_if_modified(|rules| {
+            if rules.access == access && rules.keys == keys {
+                return false;
+            }
+            let used = if rules.access == access { rules.used.clone() } else { Arc::default() };
+            let over_quota = rules.over_quota.clone();
+            *rules = Arc::new(Rules { access, keys, over_quota, used });
+            true
+        });
+    }
+
+    /// Takes the entries that may store nothing more.
+    pub fn set_over_quota(&self, over_quota: BTreeSet<String>) {
+        self.0.send_if_modified(|rules| {
+            if rules.over_quota == over_quota {
+                return false;
+            }
+            let (access, used) = (rules.access.clone(), rules.used.clone());
+            *rules = Arc::new(Rules { access, keys: rules.keys.clone(), over_quota, used });
+            true
+        });
+    }
+
+    /// The rules, as they change.
+    pub fn subscribe(&self) -> watch::Receiver<Arc<Rules>> {
+        self.0.subscribe()
+    }
+
+    /// What lets a client's requests in.
+    pub fn pass(&self, party: &Identity) -> Pass {
+        let mut rules = self.0.subscribe();
+        rules.mark_changed();
+        let name = (party.role == PartyRole::Client).then(|| party.id.clone());
+        Pass {
+            rules,
+            name,
+            grant: None,
+            is_over_quota: false,
+            used: Arc::default(),
+            sent: 0,
+            is_told: false,
+        }
+    }
+}
+
+/// Judges the requests of one connection.
+pub struct Pass {
+    rules: watch::Receiver<Arc<Rules>>,
+    /// None for an administrator, who may do everything.
+    name: Option<String>,
+    grant: Option<Grant>,
+    is_over_quota: bool,
+    used: Arc<Used>,
+    /// What the connection had sent at the last request.
+    sent: u64,
+    /// A refusal was logged.
+    is_told: bool,
+}
+
+impl Pass {
+    /// # Errors
+    /// The client may not do that, or does too much.
+    pub fn judge(&mut self, connection: &Connection, request: &Request) -> Result<(), Refusal> {
+        self.refresh();
+        let Some(grant) = &self.grant else { return Ok(()) };
+        if !grant.allows(request) {
+            if !std::mem::replace(&mut self.is_told, true) {
+                let client = self.name.as_deref().unwrap_or_default();
+                let operation = request.operation.name();
+                // Never log the key: it may be a secret, and logs go into debug bundles.
+                tracing::warn!(client, operation, "permission denied by [access]");
+            }
+            return Err(Refusal::FORBIDDEN);
+        }
+        if self.is_over_quota && request.stores() {
+            return Err(Refusal::OVER_QUOTA);
+        }
+        if grant.requests.is_none() && grant.bytes.is_none() {
+            return Ok(());
+        }
+        let now = clock::now();
+        if self.used.requests.is_over(now) || self.used.bytes.is_over(now) {
+            return Err(Refusal::Busy);
+        }
+        if let Some(a_second) = grant.requests {
+            self.used.requests.add(now, 1, a_second);
+        }
+        if let Some(a_second) = grant.bytes {
+            let sent = connection.sent_bytes();
+            let answers = sent - std::mem::replace(&mut self.sent, sent);
+            self.used.bytes.add(now, request.operation.bytes() as u64 + answers, a_second);
+        }
+        Ok(())
+    }
+
+    /// Whether the client may read every key.
+    pub fn reads_everything(&mut self) -> bool {
+        self.refresh();
+        self.grant.as_ref().is_none_or(|it| it.reads(b""))
+    }
+
+    fn refresh(&mut self) {
+        // The sender lives as long as the process.
+        if !self.rules.has_changed().unwrap_or(false) {
+            return;
+        }
+        let Some(name) = &self.name else {
+            self.rules.mark_unchanged();
+            return;
+        };
+        let rules = self.rules.borrow_and_update();
+        self.grant = rules.access.of(name);
+        self.is_over_quota = rules.over_quota.contains(rules.access.entry_of(name));
+        let mut used = rules.used.lock().unwrap_or_else(PoisonError::into_inner);
+        self.used = match &self.grant {
+            Some(Grant { requests: None, bytes: None, .. }) | None => Arc::default(),
+            Some(_) => used.entry(name.clone()).or_default().clone(),
+        };
+        self.is_told = false;
+    }
+}
+
+/// Closes connections of clients that may do less than before, whenever the rules change.
+pub async fn watch(driver: Driver, gate: Arc<Gate>) {
+    let mut rules = gate.subscribe();
+    let mut before = rules.borrow_and_update().clone();
+    while rules.changed().await.is_ok() {
+        let now = rules.borrow_and_update().clone();
+        let grant = |rules: &Rules, party: &Identity| {
+            rules.access.of(&party.id).unwrap_or_else(Grant::everything)
+        };
+        let closed = driver.with(|_, shell| {
+            let is_over = |it: &&Connection| {
+                it.party().role == PartyRole::Client
+                    && grant(&now, it.party()).takes_from(&grant(&before, it.party()))
+            };
+            let over: Vec<Connection> = shell.clients.values().filter(is_over).cloned().collect();
+            over.iter().for_each(|it| it.close(CloseReason::Done));
+            over.len()
+        });
+        tracing::info!(closed, "access rules changed");
+        before = now;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a client uses what it is allowed on average, whatever the size of a request. Method: a
+    //! meter on a clock by hand.
+
+    use super::*;
+
+    #[test]
+    fn a_meter_allows_its_rate() {
+        let meter = Meter::default();
+        let mut used = 0;
+        for now in (0..10_000).map(|it| Time(it * 1_000_000 + 1)) {
+            if !meter.is_over(now) {
+                meter.add(now, 7, 1_000);
+                used += 7;
+            }
+        }
+        // Ten seconds, and the second that it may be ahead.
+        assert!((10_990..=11_010).contains(&used), "{used}");
+    }
+
+    /// The requests that pass at `ms`, at a rate of 100 a second.
+    fn burst(meter: &Meter, ms: u64) -> usize {
+        let now = Time(0) + Span::from_millis(ms);
+        (0..1_000).take_while(|_| !meter.is_over(now)).inspect(|_| meter.add(now, 1, 100)).count()
+    }
+
+    #[test]
+    fn a_burst_is_limited_to_one_second_of_the_rate() {
+        let meter = Meter::default();
+        // The request that crosses the limit still passes.
+        assert_eq!(burst(&meter, 0), 101);
+        assert_eq!(burst(&meter, 9), 0);
+        assert_eq!(burst(&meter, 10), 1);
+        assert_eq!(burst(&meter, 510), 50);
+        assert_eq!(burst(&meter, 3_600_000), 101, "idle time earns no further credit");
+    }
+}

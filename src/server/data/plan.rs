@@ -1,0 +1,199 @@
+//! What a server's process needs to know before its workers start.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use anyhow::{Result, bail};
+use tandem_config::{AddressBook, ClusterConfig, Engine, ServerConfig};
+use tandem_disk::durable::CHECKPOINT_FILES;
+use tandem_disk::durable::log::is_full;
+use tandem_net::LiveCredentials;
+use tandem_protocol::identity::Identity;
+use tandem_protocol::limits::Limits;
+use tandem_protocol::message::{Disk, Registration, SizeLimits};
+use tandem_protocol::settings::SettingsCache;
+use tandem_protocol::time::Span;
+use tandem_protocol::timing::Timing;
+use tandem_protocol::types::Epoch;
+
+use super::access::Gate;
+use super::figures::Figures;
+use super::storage::opening;
+use super::{files, settings, space};
+use crate::process::notify::Watchdog;
+use crate::process::{OwnIdentity, StateDir, StateError, open_files};
+
+/// The allowed lag of checkpoints is computed as if the log's files had at least this size, so that
+/// small checkpoints do not slow writes down.
+const LAG_FILE_BYTES: u64 = 32 << 20;
+
+/// What all workers of a process share, read-only.
+pub struct Plan {
+    pub server: ServerConfig,
+    pub cluster_name: String,
+    pub key_sets: u16,
+    /// Replicas of each key set, according to `cluster.toml` at startup.
+    pub replicas: usize,
+    pub engine: Engine,
+    /// Size of a file of a durable engine's log.
+    pub log_file_bytes: u64,
+    /// Bytes by which the log may exceed the size at which a checkpoint is due, while one is under
+    /// way.
+    pub log_lag_bytes: u64,
+    /// Tables that the store of a worker may keep open.
+    pub store_files: usize,
+    pub gauge: space::Gauge,
+    pub timing: Timing,
+    pub idle_after: Span,
+    pub limits: Limits,
+    /// Where the metaserver is.
+    pub book: AddressBook,
+    pub meta_identity: Identity,
+    pub credentials: LiveCredentials,
+    pub registration: Registration,
+    /// The place and the age of a durable engine's disk.
+    pub disk: Option<Disk>,
+    /// When the disk got its age, in seconds since 1970.
+    pub written: Option<i64>,
+    /// See `EndpointOptions`.
+    pub reset_seed: [u8; 32],
+    /// The sizes of keys and values that all workers accept from clients.
+    pub accepts: Mutex<SizeLimits>,
+    /// What clients may do.
+    pub access: Arc<Gate>,
+    pub settings: Mutex<SettingsCache>,
+    /// Watches the workers' loops.
+    pub watchdog: Watchdog,
+    /// Where metrics are served, if they are, and what each worker counts for them.
+    pub metrics: Option<SocketAddr>,
+    pub figures: Vec<Arc<Figures>>,
+}
+
+impl Plan {
+    /// The plan of a server whose state directory is locked.
+    ///
+    /// # Errors
+    /// The server's files cannot be read, or its configuration does not match its stored data.
+    pub fn new(
+        config: &ClusterConfig,
+        server: &ServerConfig,
+        state: &StateDir,
+        process: u32,
+    ) -> Result<Plan> {
+        let known = state.cluster()?;
+        check_kept(config, server, state)?;
+        let identity = config.server_identity(server.id);
+        let files = config.credential_files(&identity);
+        let credentials = LiveCredentials::load(&config.ca_file(), &files.certificate, &files.key)?;
+        let registration = Registration {
+            server: server.id,
+            workers: server.advertise.clone(),
+            cluster: known.map(|it| it.cluster),
+            highest_epoch: known.map_or(Epoch(0), |it| it.highest_epoch),
+            inherits: None,
+            process,
+        };
+        let disk = match config.engine() {
+            Engine::Durable => Some(Disk { place: state.place()?, age: state.age()? }),
+            Engine::Memory => None,
+        };
+        let gauge = space::Gauge::new(config, server);
+        let file_bytes = u64::from(config.checkpoint_log()) / CHECKPOINT_FILES;
+        let store_files = files::tables(server.id, server.workers.len(), open_files::allowed())?;
+        let plan = Plan {
+            server: server.clone(),
+            cluster_name: config.name().to_owned(),
+            key_sets: config.key_sets(),
+            engine: config.engine(),
+            log_file_bytes: gauge.log_file_bytes(file_bytes),
+            log_lag_bytes: CHECKPOINT_FILES * gauge.log_file_bytes(LAG_FILE_BYTES.max(file_bytes)),
+            store_files,
+            gauge,
+            timing: config.timing(),
+            idle_after: config.idle_after(),
+            limits: config.machine_limits(),
+            book: AddressBook::new(config),
+            meta_identity: config.meta_identity(),
+            credentials,
+            registration,
+            disk,
+            written: state.written()?,
+            reset_seed: state.reset_seed()?,
+            accepts: Mutex::new(config.machine_limits().sizes()),
+            access: Arc::default(),
+            settings: Mutex::default(),
+            watchdog: Watchdog::new(server.workers.len()),
+            replicas: config.replicas(),
+            metrics: config.metrics(),
+            figures: {
+                let waits = Arc::default();
+                server.workers.iter().map(|_| Arc::new(Figures::new(&waits))).collect()
+            },
+        };
+        settings::load(&plan, state);
+        Ok(plan)
+    }
+}
+
+impl Plan {
+    pub fn accepts(&self) -> SizeLimits {
+        *self.accepts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn accept(&self, limits: SizeLimits) {
+        *self.accepts.lock().unwrap_or_else(PoisonError::into_inner) = limits;
+    }
+}
+
+/// Locks the state directory. On a full disk this frees the space that is reserved for a start, or
+/// waits for space if there is none.
+///
+/// # Errors
+/// Another process has it, or the disk refused.
+pub fn lock(server: &ServerConfig) -> Result<StateDir> {
+    let mut room = opening::Awaited::default();
+    loop {
+        match StateDir::lock(&server.state) {
+            Err(StateError::Io { path, error }) if is_full(&error) => {
+                if !opening::release_reserves(&server.state, server.workers.len())? {
+                    room.wait(&path, &error);
+                }
+            }
+            locked => return Ok(locked?),
+        }
+    }
+}
+
+/// Checks that the stored data fits the configuration. The data is divided among the workers: with
+/// another number of workers, none would find its own, and an in-memory engine would ignore it.
+///
+/// # Errors
+/// `cluster.toml` does not match what the state directory holds.
+fn check_kept(config: &ClusterConfig, server: &ServerConfig, state: &StateDir) -> Result<()> {
+    let count = server.workers.len();
+    let (file, folder) = (config.path().display(), state.path().display());
+    let id = server.id.0;
+    match state.identity() {
+        Ok(Some(OwnIdentity { member, .. })) if member.server != server.id => bail!(
+            "{folder} is the state directory of server {}, not of server {id}: check whether two \
+             disks, or two `state` settings in {file}, were swapped. Nothing was changed",
+            member.server.0
+        ),
+        // A damaged file is reported and replaced where it is used.
+        Ok(_) | Err(_) => {}
+    }
+    let or = "or, if all of its key sets have replicas on other servers, move the directory \
+        elsewhere and the server will resync";
+    match (config.engine(), state.workers()?) {
+        (Engine::Durable, Some(kept)) if kept != count => bail!(
+            "{file} lists {count} `workers` for server {id}, but the data in {folder} is \
+             partitioned for {kept}: list {kept} workers again; {or}"
+        ),
+        (Engine::Memory, Some(_)) => bail!(
+            "{file} has engine = \"memory\", but {folder} contains durable data of server {id}: \
+             set engine = \"durable\" again; {or}"
+        ),
+        (Engine::Durable, None) => Ok(state.store_workers(count)?),
+        (Engine::Durable, Some(_)) | (Engine::Memory, None) => Ok(()),
+    }
+}

@@ -1,0 +1,88 @@
+//! A server's side of the cluster settings (rule 34): it stores them, reports them to each
+//! metaserver, and enforces them in all workers.
+
+use std::sync::{Arc, MutexGuard, PoisonError};
+
+use tandem_protocol::message::ToServer;
+use tandem_protocol::settings::{SettingsCache, VersionedSettings};
+use tandem_protocol::types::{ClusterId, WorkerId};
+use tandem_replication::effect::WorkerInput;
+
+use super::Report;
+use super::access::Gate;
+use super::plan::Plan;
+use super::worker::Driver;
+use crate::process::StateDir;
+
+/// Enforces the stored settings from the start. The metaserver replaces a damaged copy.
+pub fn load(plan: &Plan, state: &StateDir) {
+    let stored = state.settings().unwrap_or_else(|_| {
+        tracing::warn!("cannot read the cached cluster settings; using the metaserver's settings");
+        None
+    });
+    let stored: Option<VersionedSettings> = stored.and_then(|it| postcard::from_bytes(&it).ok());
+    let stored = stored.filter(|it| Some(it.cluster) == plan.registration.cluster);
+    stored.iter().for_each(|it| enforce(plan, it));
+    *cache(plan) = SettingsCache::new(stored);
+}
+
+/// Stores settings durably. After a failure the next control link tries again.
+pub fn store(state: &StateDir, current: &VersionedSettings) {
+    let encoded = postcard::to_stdvec(current).expect("settings always encode, into memory");
+    if state.settings().is_ok_and(|it| it.as_ref() == Some(&encoded)) {
+        return;
+    }
+    match state.store_settings(&encoded) {
+        Ok(()) => tracing::info!(version = current.version, "cluster settings stored"),
+        Err(error) => tracing::warn!(
+            "the cluster settings are in effect, but this server cannot save its copy: {error}; \
+             retrying when it next connects to the metaserver"
+        ),
+    }
+}
+
+/// Reports the stored settings on a new control link of worker 0.
+pub fn report(driver: &Driver) {
+    driver.with(|_, shell| {
+        if shell.worker() == WorkerId(0) {
+            let message = cache(shell.plan()).report();
+            shell.send_meta(&message, false);
+        }
+    });
+}
+
+/// Enforces and stores the metaserver's settings, unless they are older than this server's.
+pub fn receive(driver: &Driver, offered: Box<VersionedSettings>) {
+    driver.with(|_, shell| {
+        let plan = shell.plan();
+        let registered = Some(shell.view.cluster).filter(|it| *it != ClusterId::default());
+        if !cache(plan).accept(registered.or(plan.registration.cluster), &offered) {
+            return;
+        }
+        enforce(plan, &offered);
+        if offered.version > 0 {
+            shell.report(Report::Settings(offered));
+        }
+    });
+}
+
+/// Hands `[[keys]]` to a worker's state machine, now and after every change.
+pub async fn follow_key_rules(driver: Driver, gate: Arc<Gate>) {
+    let mut rules = gate.subscribe();
+    rules.mark_changed();
+    while rules.changed().await.is_ok() {
+        let keys = rules.borrow_and_update().keys.clone();
+        if let Some(keys) = keys.filter(|it| driver.with(|machine, _| machine.key_rules() != it)) {
+            driver.submit(WorkerInput::FromMeta(ToServer::Keys(keys)));
+        }
+    }
+}
+
+fn enforce(plan: &Plan, current: &VersionedSettings) {
+    plan.credentials.set_revocations(&current.revocations);
+    plan.access.set(current.settings.access.clone(), Some(current.settings.key_rules()));
+}
+
+fn cache(plan: &Plan) -> MutexGuard<'_, SettingsCache> {
+    plan.settings.lock().unwrap_or_else(PoisonError::into_inner)
+}

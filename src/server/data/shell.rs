@@ -1,0 +1,513 @@
+//! Performs a worker's effects: sends, replies, store, links.
+//!
+//! This module makes no decisions. Effects that the engine completes at once become inputs of the
+//! same batch.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use tandem_disk::durable::base::BaseError;
+use tandem_net::{self as net, CloseReason, Connection, Endpoint};
+use tandem_protocol::message::{Answer, ClusterAnswer, Delay, PeerMessage, Refusal, ToMeta};
+use tandem_protocol::types::Ticket;
+use tandem_protocol::types::{Epoch, KeySet, LinkId, Member, WorkerId};
+use tandem_protocol::view::View;
+use tandem_protocol::wire;
+use tandem_replication::effect::{Copied, Lane, Note, StoreRead, WorkerEffect, WorkerInput};
+use tandem_replication::worker::Worker;
+use tokio::sync::mpsc as queue;
+use tokio::task::spawn_local;
+use tracing::Level;
+
+use super::failovers::FailoverWaiters;
+use super::figures::Figures;
+use super::links::accept::send_cluster_answer;
+use super::links::bulk::{Bulk, keep_bulk_link};
+use super::links::dial;
+use super::load::Counts;
+use super::plan::Plan;
+use super::storage::engine::WorkerStorage;
+use super::storage::usage::Usage;
+use super::storage::writer::Told;
+use super::storage::{found, opening};
+use super::worker::Driver;
+use super::{Report, Reports};
+use crate::driver::Shell;
+use crate::process;
+use crate::summary;
+
+/// How many streams servers of earlier versions share among all key sets of a replication link, in
+/// both directions.
+const SHARED_LANES: u16 = 2;
+
+/// Bytes of answers that may be queued for a client. Beyond them its reads are refused as busy, and
+/// its connection stays open.
+pub const ANSWERS_BYTES_MAX: usize = 32 << 20;
+
+/// After any other answer, pages of scans leave a little at a time until so many were sent.
+const SLOW_PAGES: u8 = 16;
+
+/// What a worker's effects need.
+pub struct ServerShell {
+    plan: Arc<Plan>,
+    pub figures: Arc<Figures>,
+    worker: WorkerId,
+    pub endpoint: Rc<Endpoint>,
+    reports: Reports,
+    done: queue::UnboundedSender<()>,
+    /// The driver of this shell, for the tasks that it starts; set by `begin`.
+    driver: Option<Driver>,
+    pub engine: WorkerStorage,
+    pub load: Counts,
+    pub usage: Usage,
+    pub member: Option<Member>,
+    pub view: Rc<View>,
+    pub failover_waiters: FailoverWaiters,
+    links_last: u64,
+    /// Replication links, dialled and accepted.
+    pub peers: BTreeMap<LinkId, Connection>,
+    /// Bulk connections beside the dialled links.
+    pub bulk: BTreeMap<LinkId, Bulk>,
+    pub clients: BTreeMap<LinkId, Connection>,
+    pub meta: Option<Connection>,
+    /// Followers that links are kept to.
+    pub wanted: BTreeMap<Member, Rc<dial::Wanted>>,
+    /// Key sets that paused in this turn.
+    paused: usize,
+    /// The last read was of a range, so a page that follows is a scan's and not a watch's.
+    read_range: bool,
+    /// What is left of `SLOW_PAGES`.
+    slow_pages: u8,
+    knows_epoch: bool,
+    /// The process is about to end: no more effects are performed.
+    failed: bool,
+}
+
+impl ServerShell {
+    pub fn new(
+        plan: Arc<Plan>,
+        worker: WorkerId,
+        endpoint: Rc<Endpoint>,
+        reports: Reports,
+        done: queue::UnboundedSender<()>,
+        engine: WorkerStorage,
+    ) -> ServerShell {
+        ServerShell {
+            figures: plan.figures[usize::from(worker.0)].clone(),
+            load: Counts::new(plan.key_sets),
+            plan,
+            worker,
+            endpoint,
+            reports,
+            done,
+            driver: None,
+            engine,
+            usage: Usage::default(),
+            member: None,
+            view: Rc::new(View::default()),
+            failover_waiters: FailoverWaiters::default(),
+            links_last: 0,
+            peers: BTreeMap::new(),
+            bulk: BTreeMap::new(),
+            clients: BTreeMap::new(),
+            meta: None,
+            wanted: BTreeMap::new(),
+            paused: 0,
+            read_range: false,
+            slow_pages: 0,
+            knows_epoch: false,
+            failed: false,
+        }
+    }
+
+    /// Gives the shell its driver, and the machine's identity and view.
+    pub fn begin(&mut self, driver: &Driver, machine: &Worker) {
+        self.driver = Some(driver.clone());
+        if let Some(member) = machine.member() {
+            self.engine.become_incarnation(member.incarnation);
+            self.member = Some(member);
+        }
+        self.view = Rc::new(machine.view().clone());
+        self.failover_waiters = FailoverWaiters::new(&self.view);
+    }
+
+    pub fn plan(&self) -> &Arc<Plan> {
+        &self.plan
+    }
+
+    pub fn worker(&self) -> WorkerId {
+        self.worker
+    }
+
+    /// A new link id. A worker never uses one twice.
+    pub fn next_link(&mut self) -> LinkId {
+        self.links_last += 1;
+        LinkId(self.links_last)
+    }
+
+    /// The newest replication link that `peer` dialled. The peer's copy chunks belong to it.
+    pub fn accepted_link(&self, peer: Member) -> Option<LinkId> {
+        let mut links = self.peers.iter().rev();
+        links.find(|(_, it)| !it.dialled() && it.hello().from == Some(peer)).map(|(&link, _)| link)
+    }
+
+    /// Prefetches into the processor's caches what reads and writes of these keys need.
+    pub fn look_over(&self, keys: &[(KeySet, &[u8])]) {
+        self.engine.look_over(keys);
+    }
+
+    /// Counts another page of `set` for the quotas; false if none is left.
+    pub fn count_page(&mut self, set: KeySet) -> bool {
+        self.usage.scan(&self.engine, set).unwrap_or_else(|error| {
+            self.fail(error);
+            false
+        })
+    }
+
+    /// Bytes that an in-memory engine takes; 0 for a durable one.
+    pub fn memory_bytes(&self) -> u64 {
+        self.engine.memory_bytes()
+    }
+
+    /// Tells the engine whether the server is nearly full. If it is, the engine checkpoints
+    /// earlier, to free the space of removed data.
+    pub fn set_tight(&mut self, machine: &Worker, is_tight: bool) {
+        self.engine.set_tight(is_tight);
+        self.engine.tend_checkpoint(machine);
+    }
+
+    /// Checks the program and the configuration on a new thread, and reports to the main thread.
+    pub fn prepare_to_start_over(&self) {
+        let reports = self.reports.clone();
+        std::thread::spawn(move || {
+            // The main thread is gone only when the process ends.
+            let _ = reports.send(Report::StartOverAsked { version: process::check_restart() });
+        });
+    }
+
+    pub fn report(&self, report: Report) {
+        // The main thread is gone only when the process ends.
+        let _ = self.reports.send(report);
+    }
+
+    fn reply(&mut self, ticket: Ticket, answer: &Answer) {
+        self.figures.on_answer(ticket, answer);
+        let Some(connection) = self.clients.get(&ticket.link) else { return };
+        let is_read =
+            matches!(answer, Answer::Found { .. } | Answer::Page { .. } | Answer::Changes { .. });
+        let is_behind = is_read && connection.queued_bytes() > ANSWERS_BYTES_MAX;
+        let answer = if is_behind { &Answer::Refused(Refusal::Busy) } else { answer };
+        let (lane, request) = (net::Lane::Control, ticket.request);
+        tracing::debug!(
+            request = connection.request_name(request),
+            outcome = answer.name(),
+            "answers"
+        );
+        let send = || {
+            if wire::is_large_answer(answer) {
+                connection.send_pieces(lane, |limits| wire::answer_pieces(limits, request, answer))
+            } else {
+                connection
+                    .send(lane, |out, limits| wire::encode_answer(out, limits, request, answer))
+            }
+        };
+        let is_scan = std::mem::take(&mut self.read_range) && matches!(answer, Answer::Page { .. });
+        self.slow_pages = if is_scan { self.slow_pages.saturating_sub(1) } else { SLOW_PAGES };
+        let sent = if is_scan && self.slow_pages > 0 { connection.take_time(send) } else { send() };
+        if let Err(error) = sent {
+            tracing::debug!("cannot send a response: {error}");
+        }
+    }
+
+    pub fn send_meta(&mut self, message: &ToMeta, datagram: bool) {
+        let Some(connection) = &self.meta else { return };
+        let Some(message) = wire::for_metaserver(connection.ack().features, message) else {
+            return;
+        };
+        let message = &*message;
+        let sent = if datagram {
+            connection.send_datagram(|buffer, limits| wire::encode_to_meta(buffer, limits, message))
+        } else {
+            connection.send(net::Lane::Control, |buffer, limits| {
+                wire::encode_to_meta(buffer, limits, message)
+            })
+        };
+        if let Err(error) = sent {
+            tracing::debug!("cannot send a message to the metaserver: {error}");
+        }
+    }
+
+    fn send_peer(&mut self, link: LinkId, lane: Lane, message: &PeerMessage) {
+        let sent = match lane {
+            Lane::Bulk(set) => return self.send_bulk(link, set, message),
+            Lane::Datagram => {
+                let Some(connection) = self.peers.get(&link) else { return };
+                if !wire::is_for_peer(connection.ack().features, message) {
+                    return;
+                }
+                connection
+                    .send_datagram(|buffer, limits| wire::encode_peer(buffer, limits, message))
+            }
+            Lane::Set(set) => {
+                let Some(connection) = self.peers.get(&link) else { return };
+                if !wire::is_for_peer(connection.ack().features, message) {
+                    return;
+                }
+                queue(connection, lane_of(connection, set), message)
+            }
+        };
+        let Err(error) = sent else { return };
+        match (lane, self.peers.get(&link)) {
+            // Later messages on its lane would follow a gap, so the link is closed and has to start
+            // from scratch.
+            (Lane::Set(_), Some(connection)) if matches!(error, net::SendError::Frame(_)) => {
+                tracing::error!(%link, "cannot send a message to a peer; closing the connection: \
+                    {error}");
+                connection.close(CloseReason::Misbehaved("failed to send a message"));
+            }
+            _ => tracing::debug!(%link, "cannot send a message to a peer: {error}"),
+        }
+    }
+
+    /// Opens the streams on which a server of an earlier version answers. Such a server cannot open
+    /// any.
+    pub fn open_shared_lanes(connection: &Connection) {
+        for number in 0..SHARED_LANES {
+            // If the link is closed already, its reader reports that.
+            let _ = connection.send(net::Lane::Set(KeySet(number)), |_, _| Ok(()));
+        }
+    }
+
+    fn send_bulk(&mut self, link: LinkId, set: KeySet, message: &PeerMessage) {
+        let (Some(connection), Some(driver)) = (self.peers.get(&link), &self.driver) else {
+            return;
+        };
+        let bulk = self.bulk.entry(link).or_insert_with(|| {
+            let (driver, beside) = (driver.clone(), connection.clone());
+            spawn_local(keep_bulk_link(driver, beside, link));
+            Bulk::default()
+        });
+        bulk.send(set, message.clone());
+    }
+
+    /// Handles an outcome of the disk's work, and returns the completions.
+    pub fn on_told(&mut self, told: Told, machine: &Worker) -> Vec<WorkerInput> {
+        if self.failed {
+            return Vec::new();
+        }
+        self.engine.on_told(told, machine).unwrap_or_else(|error| {
+            self.fail(error);
+            Vec::new()
+        })
+    }
+
+    /// Ends the process: from here on nothing may be acknowledged or answered.
+    fn fail(&mut self, error: anyhow::Error) {
+        if std::mem::replace(&mut self.failed, true) {
+            return;
+        }
+        let damage = matches!(error.downcast_ref(), Some(BaseError::Damaged(_)));
+        let condemned =
+            if damage { opening::condemn(&found::folder(&self.plan, self.worker)) } else { Ok(()) };
+        let error = condemned.err().unwrap_or(error);
+        self.report(Report::Failed { worker: self.worker, error });
+    }
+
+    fn connect(&mut self, peer: Member) {
+        let Some(driver) = self.driver.clone() else { return };
+        let wanted = Rc::new(dial::Wanted::default());
+        if self.wanted.insert(peer, wanted.clone()).is_none() {
+            spawn_local(dial::keep_peer_link(driver, peer, wanted));
+        }
+    }
+
+    fn disconnect(&mut self, peer: Member) {
+        if let Some(wanted) = self.wanted.remove(&peer) {
+            wanted.end();
+        }
+    }
+
+    /// Fails if the view has another number of key sets than `cluster.toml`.
+    fn look_at(&mut self, view: &View) {
+        let (ours, theirs) = (usize::from(self.plan.key_sets), view.sets.len());
+        if theirs != 0 && theirs != ours {
+            self.fail(anyhow::anyhow!(
+                "cluster.toml has key_sets = {ours}, but the cluster was created with {theirs}: \
+                 set key_sets = {theirs}"
+            ));
+        }
+    }
+
+    fn on_view(&mut self, view: View) {
+        self.look_at(&view);
+        let epoch = view.sets.iter().filter_map(|it| Some(it.configuration.as_ref()?.epoch)).max();
+        if let Some(epoch) = epoch.filter(|&epoch| !self.knows_epoch && epoch > Epoch(0)) {
+            self.knows_epoch = true;
+            self.report(Report::KnowsEpoch { cluster: view.cluster, epoch });
+        }
+        let polls = self.failover_waiters.on_view(&self.view, &view);
+        if !polls.is_empty() {
+            let answer = ClusterAnswer::View(view.clone());
+            for (link, request) in polls {
+                if let Some(connection) = self.clients.get(&link) {
+                    send_cluster_answer(connection, request, &answer);
+                }
+            }
+        }
+        self.view = Rc::new(view);
+    }
+}
+
+impl Shell<Worker> for ServerShell {
+    fn perform(&mut self, effect: WorkerEffect, inputs: &mut VecDeque<WorkerInput>) {
+        if self.failed {
+            return;
+        }
+        match effect {
+            WorkerEffect::Read(read) => {
+                self.read_range = matches!(read, StoreRead::Range { .. });
+                if let Err(error) = self.engine.read(read, inputs) {
+                    self.fail(error);
+                }
+                if let Some(WorkerInput::ReadDone { set, found: Some(found), .. }) = inputs.back() {
+                    self.load.add(*set, 0, found.0.len());
+                }
+            }
+            WorkerEffect::Store(effect) => {
+                if let Err(error) = self.usage.perform(&mut self.engine, effect, inputs) {
+                    self.fail(error);
+                }
+            }
+            WorkerEffect::Connect { peer, .. } => self.connect(peer),
+            WorkerEffect::Disconnect { peer } => self.disconnect(peer),
+            WorkerEffect::CloseLink { link, reason } => {
+                if let Some(connection) = self.peers.get(&link) {
+                    connection.close(CloseReason::Misbehaved(reason));
+                }
+            }
+            WorkerEffect::SendPeer { link, lane, message } => self.send_peer(link, lane, &message),
+            WorkerEffect::SendMeta { message } => self.send_meta(&message, false),
+            WorkerEffect::SendMetaDatagram { message } => self.send_meta(&message, true),
+            WorkerEffect::Reply { ticket, answer } => self.reply(ticket, &answer),
+            WorkerEffect::Registered { member, cluster, view, clock } => {
+                self.look_at(&view);
+                if self.failed {
+                    return;
+                }
+                self.member = Some(member);
+                self.engine.become_incarnation(member.incarnation);
+                self.report(Report::Registered { member, cluster, view, clock });
+            }
+            WorkerEffect::GrowOlder { last } => {
+                self.report(Report::GrowsOlder { worker: self.worker, last });
+            }
+            WorkerEffect::Deposed { reason } => self.report(Report::Deposed { reason }),
+            WorkerEffect::ViewChanged { view } => self.on_view(view),
+            // The receiver is gone only when the worker ends.
+            WorkerEffect::MayExit => drop(self.done.send(())),
+            WorkerEffect::HeldUp { sets } => self.report(Report::HeldUp { sets }),
+            WorkerEffect::Note { note } => log_note(note, &mut self.paused),
+        }
+    }
+
+    fn is_due(&self) -> bool {
+        self.engine.is_due() || self.paused > 0
+    }
+
+    fn settle(&mut self) {
+        self.engine.settle();
+        if self.paused > 0 {
+            self.figures.on_paused(std::mem::take(&mut self.paused));
+        }
+    }
+}
+
+/// The stream for messages of `set`. On a link that a server of an earlier version dialled, the key
+/// set may have no stream of its own, and uses a shared one.
+fn lane_of(connection: &Connection, set: KeySet) -> net::Lane {
+    if connection.dialled() || connection.has_lane(set) {
+        net::Lane::Set(set)
+    } else {
+        net::Lane::Set(KeySet(set.0 % SHARED_LANES))
+    }
+}
+
+/// Queues a message to a peer.
+pub fn queue(
+    connection: &Connection,
+    lane: net::Lane,
+    message: &PeerMessage,
+) -> Result<(), net::SendError> {
+    if wire::is_large_peer(message) {
+        connection.send_pieces(lane, |limits| wire::peer_pieces(limits, message))
+    } else {
+        connection.send(lane, |buffer, limits| wire::encode_peer(buffer, limits, message))
+    }
+}
+
+fn log_note(note: Note, paused: &mut usize) {
+    let changed = |level, set, epoch: Epoch, message: &str| {
+        summary::record(level, set, message.to_owned(), format_args!(" epoch={epoch}"));
+    };
+    match note {
+        Note::Opened { set, epoch } => {
+            changed(Level::INFO, set, epoch, "serving key sets as primary")
+        }
+        Note::Paused { set, epoch } => {
+            *paused += 1;
+            changed(Level::WARN, set, epoch, "key sets paused: leases expired");
+        }
+        Note::Resigned { set, epoch } => {
+            changed(Level::INFO, set, epoch, "stepped down as primary")
+        }
+        Note::Adopted { set, epoch, role } => {
+            changed(
+                Level::INFO,
+                set,
+                epoch,
+                &format!("applied a new configuration (role: {role})"),
+            );
+        }
+        Note::RunStarted { set, learner } => {
+            let message = format!("started copying key sets to {learner}");
+            summary::record(Level::INFO, set, message, format_args!(""));
+        }
+        Note::RunEnded { set, learner, complete, copied: Copied { keys, bytes, base } } => {
+            let outcome = if complete { "finished" } else { "aborted" };
+            let since = base.map(|op| format!(" since={}", op.0)).unwrap_or_default();
+            summary::record(
+                Level::INFO,
+                set,
+                format!("{outcome} copying key sets to {learner}"),
+                format_args!(" keys={keys} bytes={bytes}{since}"),
+            );
+        }
+        Note::Unheeded { reason } => {
+            tracing::error!("continuing without this metaserver: {}", super::deposed(reason));
+        }
+        Note::Disowned { set } => {
+            let message = "this disk is missing acknowledged writes; resyncing from other replicas";
+            summary::record(Level::ERROR, set, message.to_owned(), format_args!(""));
+        }
+        Note::Kept { sets } => tracing::warn!(
+            sets,
+            "no other server can take over these key sets: they are unavailable until this server \
+             is restarted"
+        ),
+        Note::Delayed { delay: Delay::Alive { member } } => tracing::warn!(
+            "registration delayed: the previous incarnation of this server, {member}, appears to \
+             be running elsewhere. Check whether the server was started twice or its disk was \
+             cloned"
+        ),
+        Note::Delayed { delay: Delay::Needed { member } } => tracing::warn!(
+            "registration delayed: this state directory is stale, and no reachable server has all \
+             the data of {member}; waiting for a server with another replica. If there is none, \
+             start this server with its most recent state directory or, if that directory is \
+             permanently lost, run `tandem admin fence {member}`"
+        ),
+        Note::Misbehaved { peer, reason } => {
+            tracing::error!(%peer, reason, "protocol violation by a peer; closing the connection");
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Gives a worker the sizes of its replicas, and drives the durable engine's recounts (rule 36).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tandem_disk::durable::PageToCount;
+use tandem_disk::durable::base::BaseError;
+use tandem_os::clock;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::KeySet;
+use tandem_replication::effect::WorkerInput;
+
+use super::worker::Driver;
+
+/// The interval between two measurements.
+const EVERY: Span = Span::from_millis(1_000);
+
+/// After each page a recount pauses this many times as long as the page took to read, so that it
+/// leaves most of the disk's time to requests.
+const PAUSE_FACTOR: u32 = 3;
+
+/// Runs as long as the worker. It does not wake up while the worker is idle and nothing is left to
+/// count.
+pub async fn watch(driver: Driver) {
+    let mut unreadable = BTreeSet::new();
+    loop {
+        let next = clock::now() + EVERY;
+        recount(&driver, next, &mut unreadable).await;
+        tokio::time::sleep(next.since(clock::now()).into()).await;
+        let (sizes, is_pending) = driver.with(|machine, shell| {
+            let sets = || machine.replicas().iter().map(|it| it.set());
+            let sizes = sets().filter_map(|set| Some((set, shell.engine.size(set)?))).collect();
+            let mut readable = sets().filter(|set| !unreadable.contains(set));
+            let engine = shell.engine.durable();
+            (sizes, engine.is_some_and(|it| readable.any(|set| it.page_to_count(set).is_some())))
+        });
+        driver.submit(WorkerInput::Sizes { sizes });
+        if !is_pending {
+            driver.until(|machine| !machine.is_idle()).await;
+        }
+    }
+}
+
+/// Reads pages for recounts until none is left, or until `end`.
+async fn recount(driver: &Driver, end: Time, unreadable: &mut BTreeSet<KeySet>) {
+    let sets: Vec<_> = driver.with(|it, _| it.replicas().iter().map(|it| it.set()).collect());
+    for set in sets {
+        while clock::now() < end && !unreadable.contains(&set) {
+            let page = driver.with(|_, shell| shell.engine.durable()?.page_to_count(set));
+            let Some(page) = page else { break };
+            let Err(error) = count(driver, page).await else { continue };
+            if matches!(error.downcast_ref(), Some(BaseError::Full(_))) {
+                // The store is closed until the disk has room. The next round retries.
+                return;
+            }
+            // A statistic must not stop a server. A request that needs these rows does.
+            tracing::error!(%set, "cannot compute the size of the key set: {error:#}");
+            unreadable.insert(set);
+        }
+    }
+}
+
+async fn count(driver: &Driver, page: PageToCount) -> anyhow::Result<()> {
+    let read = move || {
+        let begun = clock::now();
+        page.read().map(|page| (page, Duration::from(clock::now().since(begun))))
+    };
+    let (page, took) = tokio::task::spawn_blocking(read).await??;
+    driver.with(|_, shell| shell.engine.durable().map(|it| it.count_page(page)));
+    tokio::time::sleep(took * PAUSE_FACTOR).await;
+    Ok(())
+}

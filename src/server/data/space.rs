@@ -1,0 +1,215 @@
+//! Measures how full this server is, and tells its workers when that changes.
+//!
+//! A durable engine is limited by the file system of its state directory and by its capacity in
+//! `cluster.toml`, if it has one. An in-memory engine is limited by its capacity alone. The fullest
+//! of them counts. Writes are not measured one by one: the reserve above the last threshold covers
+//! what is written between two measurements.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use tandem_config::Engine;
+use tandem_disk::durable::files::{self, Usage};
+use tandem_protocol::space::{Level, Resource, Space, Thresholds};
+use tandem_protocol::types::WorkerId;
+use tandem_replication::effect::WorkerInput;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+
+use super::plan::Plan;
+use super::worker::Driver;
+
+/// Interval between two measurements, and that of an idle worker: other programs fill disks, too.
+const EVERY: Duration = Duration::from_millis(200);
+const EVERY_IDLE: Duration = Duration::from_secs(3);
+
+/// The share of the capacity (1 / 32) that one log file of each worker may take, all workers
+/// together.
+const LOG_SHARE: u64 = 32;
+
+/// The smallest size of a log file.
+const LOG_FILE_BYTES_MIN: u64 = 1 << 20;
+
+/// What is measured, and what all workers of this process hold in memory together.
+pub struct Gauge {
+    engine: Engine,
+    thresholds: Thresholds,
+    disk_capacity: Option<u64>,
+    memory_capacity: Option<u64>,
+    state: Box<Path>,
+    /// Bytes in memory, by worker.
+    memory: Vec<AtomicU64>,
+}
+
+impl Gauge {
+    pub fn new(plan: &tandem_config::ClusterConfig, server: &tandem_config::ServerConfig) -> Gauge {
+        Gauge {
+            engine: plan.engine(),
+            thresholds: plan.thresholds(),
+            disk_capacity: server.disk_capacity,
+            memory_capacity: server.memory_capacity,
+            state: server.state.as_path().into(),
+            memory: server.workers.iter().map(|_| AtomicU64::new(0)).collect(),
+        }
+    }
+
+    /// Size of a file of a worker's log. On a small disk it is smaller than `usual`, because six or
+    /// more files exist at a time.
+    pub fn log_file_bytes(&self, usual: u64) -> u64 {
+        let all = files::usage(&self.state).map_or(u64::MAX, |it| it.capacity);
+        let capacity = all.min(self.disk_capacity.unwrap_or(u64::MAX));
+        let share = capacity / LOG_SHARE / self.memory.len().max(1) as u64;
+        share.clamp(LOG_FILE_BYTES_MIN.min(usual), usual)
+    }
+
+    /// Whether there is anything to measure.
+    fn measures(&self) -> bool {
+        match self.engine {
+            Engine::Durable => true,
+            Engine::Memory => self.memory_capacity.is_some(),
+        }
+    }
+
+    /// Records how much a worker's engine holds in memory.
+    fn hold(&self, worker: WorkerId, bytes: u64) {
+        self.memory[usize::from(worker.0)].store(bytes, Ordering::Relaxed);
+    }
+
+    /// How full the server is; `before` is its last level.
+    fn measure(&self, before: Level) -> Result<Space> {
+        let space = |of, Usage { used, capacity }: Usage| {
+            let level = self.thresholds.level(used, capacity, before);
+            Space { level, of, used, capacity }
+        };
+        let spaces = match self.engine {
+            Engine::Memory => {
+                let used = self.memory.iter().map(|it| it.load(Ordering::Relaxed)).sum();
+                let capacity = self.memory_capacity.unwrap_or(u64::MAX);
+                [Some(space(Resource::Memory, Usage { used, capacity })), None]
+            }
+            Engine::Durable => {
+                let shown = || format!("cannot measure the disk usage of {}", self.state.display());
+                let all = files::usage(&self.state).with_context(shown)?;
+                let own = match self.disk_capacity {
+                    Some(capacity) => {
+                        let used = files::held(&self.state).with_context(shown)?;
+                        Some(Usage { used, capacity })
+                    }
+                    None => None,
+                };
+                [Some(space(Resource::Disk, all)), own.map(|own| space(Resource::Disk, own))]
+            }
+        };
+        let fullest = spaces.into_iter().flatten().max_by_key(|it| (it.level, it.per_mille()));
+        Ok(fullest.unwrap_or_default())
+    }
+}
+
+/// Measures for one worker as long as it runs.
+pub async fn watch(driver: Driver, plan: Arc<Plan>, worker: WorkerId) {
+    if !plan.gauge.measures() {
+        return;
+    }
+    let mut looks = interval(EVERY);
+    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut known: Option<Space> = None;
+    loop {
+        let _ = timeout(EVERY_IDLE, driver.until(|machine| !machine.is_idle())).await;
+        looks.tick().await;
+        plan.gauge.hold(worker, driver.with(|_, shell| shell.memory_bytes()));
+        let before = known.map_or(Level::Ok, |it| it.level);
+        // A disk that does not answer must not hold up what is served from memory.
+        let measuring = plan.clone();
+        let measured = tokio::task::spawn_blocking(move || measuring.gauge.measure(before)).await;
+        let space = match measured {
+            Ok(Ok(space)) => space,
+            Ok(Err(error)) => {
+                tracing::warn!("{error:#}");
+                continue;
+            }
+            Err(_) => continue,
+        };
+        let is_tight = space.level >= Level::High;
+        if is_tight || before >= Level::High {
+            driver.with(|machine, shell| shell.set_tight(machine, is_tight));
+        }
+        // Whole percents are shown, so smaller changes are not reported.
+        let shown = |it: &Space| (it.level, it.of, it.capacity, it.per_mille() / 10);
+        if known.as_ref().map(shown) == Some(shown(&space)) {
+            continue;
+        }
+        if worker == WorkerId(0) {
+            tell(before, &space);
+        }
+        known = Some(space);
+        plan.figures[usize::from(worker.0)].on_space(&space);
+        driver.submit(WorkerInput::Space { space });
+    }
+}
+
+/// Logs a change of the level.
+fn tell(before: Level, space: &Space) {
+    let (percent, of, capacity) = (space.per_mille() / 10, space.of, space.capacity);
+    match space.level {
+        level if level == before => {}
+        Level::Ok => tracing::info!(percent, ?of, capacity, "space usage is back to normal"),
+        Level::Soft => tracing::warn!(percent, ?of, capacity, "space usage is high"),
+        Level::High => tracing::warn!(
+            percent,
+            ?of,
+            capacity,
+            "server is nearly full: not accepting new replicas"
+        ),
+        Level::Hard => tracing::error!(
+            percent,
+            ?of,
+            capacity,
+            "server is full: writes that need more space are rejected until keys are deleted or \
+             capacity is added"
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: the fullest resource counts, and an in-memory engine is measured by what all workers
+    //! hold.
+    //! Method: gauges with small capacities, over the folder of this module.
+
+    use super::*;
+
+    fn gauge(engine: Engine, capacity: Option<u64>) -> Gauge {
+        Gauge {
+            engine,
+            thresholds: Thresholds { soft: 99, high: 100, hard: 100 },
+            disk_capacity: capacity.filter(|_| engine == Engine::Durable),
+            memory_capacity: capacity.filter(|_| engine == Engine::Memory),
+            state: Path::new(env!("CARGO_MANIFEST_DIR")).join("data").into(),
+            memory: (0..2).map(|_| AtomicU64::new(0)).collect(),
+        }
+    }
+
+    #[test]
+    fn used_memory_is_the_sum_over_all_workers() {
+        assert!(!gauge(Engine::Memory, None).measures());
+        let gauge = gauge(Engine::Memory, Some(1_000));
+        gauge.hold(WorkerId(0), 500);
+        let space = gauge.measure(Level::Ok).expect("memory can be measured");
+        assert_eq!((space.level, space.used), (Level::Ok, 500));
+        gauge.hold(WorkerId(1), 500);
+        let space = gauge.measure(Level::Ok).expect("memory can be measured");
+        assert_eq!((space.level, space.of, space.used), (Level::Hard, Resource::Memory, 1_000));
+    }
+
+    #[test]
+    fn the_fuller_of_capacity_and_file_system_counts() {
+        let all = gauge(Engine::Durable, None).measure(Level::Ok).expect("a folder");
+        assert_eq!(all.of, Resource::Disk);
+        assert!(all.used > 0 && all.used <= all.capacity, "{all:?}");
+        let own = gauge(Engine::Durable, Some(1)).measure(Level::Ok).expect("a folder");
+        assert_eq!((own.level, own.capacity), (Level::Hard, 1), "its files are more than a byte");
+        assert!(own.used < all.used, "{own:?} beside {all:?}");
+    }
+}

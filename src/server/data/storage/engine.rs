@@ -1,0 +1,284 @@
+//! A worker's engine: in memory, where every effect completes at once, or durable, with its disk.
+
+use std::collections::VecDeque;
+
+use anyhow::Result;
+use tandem_disk::durable::DurableEngine;
+use tandem_protocol::space::DataSize;
+use tandem_protocol::types::{Incarnation, KeySet};
+use tandem_replication::effect::{PageSize, StoreEffect, StoreRead, WorkerInput};
+use tandem_replication::worker::Worker;
+use tandem_store::{MemoryEngine, Page};
+
+use super::writer::{Disk, Told};
+
+/// Where a worker's records are.
+pub enum WorkerStorage {
+    Memory(MemoryEngine),
+    Durable(Box<DurableEngine>, Disk),
+}
+
+impl WorkerStorage {
+    /// Performs an effect on the engine. What completes at once is appended to `inputs`.
+    ///
+    /// # Errors
+    /// The disk cannot be read: from then on the worker must not answer anything.
+    pub fn perform(
+        &mut self,
+        effect: StoreEffect,
+        inputs: &mut VecDeque<WorkerInput>,
+    ) -> Result<()> {
+        match self {
+            WorkerStorage::Memory(engine) => inputs.extend(engine.perform(effect)),
+            WorkerStorage::Durable(engine, _) => engine.perform(effect)?,
+        }
+        Ok(())
+    }
+
+    /// Reads from the engine. An answer that is there at once is appended to `inputs`.
+    ///
+    /// # Errors
+    /// As `perform`.
+    pub fn read(&mut self, read: StoreRead, inputs: &mut VecDeque<WorkerInput>) -> Result<()> {
+        match self {
+            WorkerStorage::Memory(engine) => inputs.push_back(engine.read(read)),
+            WorkerStorage::Durable(engine, disk) => {
+                inputs.extend(engine.read(read)?);
+                disk.look_up(engine.next_lookup())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The bytes of a key and its value; 0 if it is absent. This waits for the disk.
+    ///
+    /// # Errors
+    /// As `perform`.
+    pub fn bytes_of(&self, set: KeySet, key: &[u8]) -> Result<u64> {
+        let found = match self {
+            WorkerStorage::Memory(engine) => engine.get(set, key),
+            WorkerStorage::Durable(engine, _) => engine.layers().get(set, key)?,
+        };
+        Ok(found.map_or(0, |(value, _)| (key.len() + value.len()) as u64))
+    }
+
+    /// A page of the records with a prefix. This waits for the disk.
+    ///
+    /// # Errors
+    /// As `perform`.
+    pub fn page(
+        &self,
+        set: KeySet,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        size: PageSize,
+    ) -> Result<Page> {
+        Ok(match self {
+            WorkerStorage::Memory(engine) => engine.range(set, prefix, after, size),
+            WorkerStorage::Durable(engine, _) => engine.layers().range(set, prefix, after, size)?,
+        })
+    }
+
+    /// Prefetches into the processor's caches what reads and writes of these keys need.
+    pub fn look_over(&self, keys: &[(KeySet, &[u8])]) {
+        match self {
+            WorkerStorage::Memory(engine) => engine.look_over(keys),
+            WorkerStorage::Durable(..) => {}
+        }
+    }
+
+    /// Bytes that an in-memory engine takes; 0 for a durable one.
+    pub fn memory_bytes(&self) -> u64 {
+        match self {
+            WorkerStorage::Memory(engine) => engine.stats().footprint(),
+            WorkerStorage::Durable(..) => 0,
+        }
+    }
+
+    /// The size of `set`; none while a durable engine counts it after a restart.
+    pub fn size(&self, set: KeySet) -> Option<DataSize> {
+        match self {
+            WorkerStorage::Memory(engine) => Some(engine.set_stats(set)),
+            WorkerStorage::Durable(engine, _) => engine.layers().size(set),
+        }
+    }
+
+    pub fn durable(&mut self) -> Option<&mut DurableEngine> {
+        match self {
+            WorkerStorage::Memory(_) => None,
+            WorkerStorage::Durable(engine, _) => Some(engine),
+        }
+    }
+
+    /// Everything written after this call belongs to the memory of `incarnation`.
+    pub fn become_incarnation(&mut self, incarnation: Incarnation) {
+        match self {
+            WorkerStorage::Memory(_) => {}
+            WorkerStorage::Durable(engine, _) => engine.become_incarnation(incarnation),
+        }
+    }
+
+    /// Tells the engine whether the disk is nearly full.
+    pub fn set_tight(&mut self, is_tight: bool) {
+        match self {
+            WorkerStorage::Memory(_) => {}
+            WorkerStorage::Durable(engine, _) => engine.set_tight(is_tight),
+        }
+    }
+
+    /// Begins a checkpoint if one is due and the replicas of `machine` have adopted what a restart
+    /// found.
+    pub fn tend_checkpoint(&mut self, machine: &Worker) {
+        if let WorkerStorage::Durable(engine, disk) = self
+            && engine.wants_checkpoint()
+            && let Some(holdings) = machine.holdings()
+        {
+            let (batch, checkpoint) = engine.begin_checkpoint(holdings);
+            disk.checkpoint(batch, checkpoint);
+        }
+    }
+
+    /// Something waits to be written.
+    pub fn is_due(&self) -> bool {
+        match self {
+            WorkerStorage::Memory(_) => false,
+            WorkerStorage::Durable(engine, _) => engine.is_due(),
+        }
+    }
+
+    /// Hands what waits to the disk.
+    pub fn settle(&mut self) {
+        if let WorkerStorage::Durable(engine, disk) = self
+            && let Some(batch) = engine.next_batch()
+        {
+            disk.write(batch, engine.strain());
+        }
+    }
+
+    /// Handles an outcome of the disk's work, and returns the completions.
+    ///
+    /// # Errors
+    /// The disk failed.
+    pub fn on_told(&mut self, told: Told, machine: &Worker) -> Result<Vec<WorkerInput>> {
+        let WorkerStorage::Durable(engine, disk) = self else { return Ok(Vec::new()) };
+        match told {
+            Told::Synced(number) => {
+                let done = engine.synced(number).collect();
+                self.tend_checkpoint(machine);
+                Ok(done)
+            }
+            Told::Checkpointed(log_from) => {
+                let written = engine.frozen();
+                disk.forget_below(engine.end_checkpoint(log_from), written);
+                Ok(Vec::new())
+            }
+            Told::Found(rows) => {
+                let done = engine.found(rows)?;
+                disk.look_up(engine.next_lookup())?;
+                Ok(done)
+            }
+            Told::Failed(error) => Err(error),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: no checkpoint begins before the replicas have adopted what a restart found.
+    //! Method: an unregistered worker finds a log that makes a checkpoint due, on a disk that is
+    //! nearly full.
+
+    use std::rc::Rc;
+    use std::time::Duration;
+
+    use tandem_disk::durable::Found;
+    use tandem_protocol::limits::Limits;
+    use tandem_protocol::message::Registration;
+    use tandem_protocol::time::Time;
+    use tandem_protocol::timing::Timing;
+    use tandem_protocol::types::Member;
+    use tandem_protocol::types::{
+        Change, ClusterId, Entry, Epoch, Key, Op, ServerId, Value, WorkerId, Written,
+    };
+    use tandem_protocol::view::View;
+    use tandem_replication::worker::{Start, WorkerSettings};
+    use tempfile::tempdir;
+    use tokio::sync::mpsc as queue;
+
+    use super::*;
+    use crate::data::storage::opening;
+
+    const KEY_SETS: u16 = 2;
+    const FILE_BYTES: u64 = 4 << 10;
+
+    fn open(folder: &std::path::Path) -> Found {
+        let opened = opening::open(folder, KEY_SETS, &Limits::default(), FILE_BYTES, 32);
+        opened.expect("a folder of its own")
+    }
+
+    fn entry(op: u64) -> Rc<Entry> {
+        let change = Change::Put(Value::from(vec![1; 1_000]));
+        let (epoch, born, key) = (Epoch(1), Epoch(1), Key::from_static(b"key"));
+        let written = Written::Stored;
+        Rc::new(Entry { epoch, born, op: Op(op), origin: None, key, change, written })
+    }
+
+    #[test]
+    fn a_checkpoint_waits_for_the_replicas() {
+        let folder = tempdir().expect("a folder");
+        let Found { mut engine, mut log, .. } = open(folder.path());
+        engine.become_incarnation(Incarnation(1));
+        for op in 1..=12 {
+            let effect = StoreEffect::Append { set: KeySet(1), entries: vec![entry(op)] };
+            engine.perform(effect).expect("it can be read");
+            let batch = engine.next_batch().expect("something waits for it");
+            log.append(&batch.payload.joined()).expect("there is room");
+        }
+        log.sync().expect("this disk refuses nothing");
+        drop((engine, log));
+
+        let Found { engine, log, recovered_replica, .. } = open(folder.path());
+        let (told, mut heard) = queue::unbounded_channel();
+        let disk = Disk::start(log, engine.base(), told, Duration::ZERO, Default::default())
+            .expect("a thread");
+        let mut engine = WorkerStorage::Durable(Box::new(engine), disk);
+        let (server, incarnation) = (ServerId(1), Incarnation(2));
+        let registration = Registration {
+            server,
+            workers: Vec::new(),
+            cluster: None,
+            highest_epoch: Epoch(1),
+            inherits: Some(Incarnation(1)),
+            process: 1,
+        };
+        let worker = |start| {
+            let settings = WorkerSettings {
+                worker: WorkerId(0),
+                workers: 1,
+                timing: Timing::default(),
+                limits: Limits::default(),
+                start,
+                recovered_replica: recovered_replica.clone(),
+                disk: None,
+                stored: Vec::new(),
+                written: None,
+            };
+            Worker::new(settings, Time(0))
+        };
+        let wants = |engine: &WorkerStorage| match engine {
+            WorkerStorage::Durable(engine, _) => engine.wants_checkpoint(),
+            WorkerStorage::Memory(_) => false,
+        };
+        engine.set_tight(true);
+        assert!(wants(&engine), "the log is long enough");
+        engine.tend_checkpoint(&worker(Start::Register(registration)));
+        assert!(wants(&engine), "no replica has adopted what was found");
+        let (cluster, member) = (ClusterId([1; 16]), Member { server, incarnation });
+        let view = View::unborn(cluster, KEY_SETS);
+        engine.tend_checkpoint(&worker(Start::Attached { member, cluster, view }));
+        assert!(!wants(&engine), "it has begun");
+        // The disk's threads write until they have no work left.
+        drop(engine);
+        while heard.blocking_recv().is_some() {}
+    }
+}

@@ -1,0 +1,173 @@
+//! Usage: how many bytes each key set has under the prefixes that have a quota (rule 25).
+//!
+//! A scan counts what is there, a page at a time. Writes to keys that the scan has passed correct
+//! the count, at the cost of a read of the old value. Other writes cost nothing. Counts are not
+//! stored: a restart or a copy begins the scan again.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use anyhow::Result;
+use tandem_protocol::types::{Key, KeySet};
+use tandem_replication::effect::{PageSize, StoreEffect, WorkerInput};
+
+use super::engine::WorkerStorage;
+
+const PAGE: PageSize = PageSize::new(256, 64 << 10);
+
+/// The counts of one worker.
+#[derive(Default)]
+pub struct Usage {
+    /// In order.
+    prefixes: Vec<Key>,
+    /// Their lengths: a key is looked up once for each.
+    lengths: BTreeSet<usize>,
+    sets: BTreeMap<KeySet, Count>,
+}
+
+/// The count of one key set.
+#[derive(Default)]
+struct Count {
+    /// The index of the prefix that is being scanned, and the last key of it that was counted.
+    scanning: usize,
+    through: Option<Key>,
+    /// By the index of the prefix.
+    bytes: BTreeMap<usize, u64>,
+}
+
+impl Count {
+    fn has_passed(&self, prefix: usize, key: &Key) -> bool {
+        (prefix, Some(key)) <= (self.scanning, self.through.as_ref())
+    }
+}
+
+impl Usage {
+    /// Counts these prefixes from now on.
+    pub fn count(&mut self, prefixes: BTreeSet<Key>) {
+        if !prefixes.iter().eq(&self.prefixes) {
+            let lengths = prefixes.iter().map(Key::len).collect();
+            *self = Usage { prefixes: Vec::from_iter(prefixes), lengths, sets: BTreeMap::new() };
+        }
+    }
+
+    /// Counts the next page of `set`; false if all of it is counted.
+    ///
+    /// # Errors
+    /// The disk cannot be read.
+    pub fn scan(&mut self, engine: &WorkerStorage, set: KeySet) -> Result<bool> {
+        let count = self.sets.entry(set).or_default();
+        let Some(prefix) = self.prefixes.get(count.scanning) else { return Ok(false) };
+        let page = engine.page(set, prefix, count.through.as_deref(), PAGE)?;
+        for record in &page.records {
+            let bytes = record.key.len() + record.value.len();
+            *count.bytes.entry(count.scanning).or_default() += bytes as u64;
+        }
+        count.scanning += usize::from(page.through.is_none());
+        count.through = page.through;
+        Ok(true)
+    }
+
+    /// Has `engine` perform an effect, and corrects the counts.
+    ///
+    /// # Errors
+    /// The disk cannot be read.
+    pub fn perform(
+        &mut self,
+        engine: &mut WorkerStorage,
+        effect: StoreEffect,
+        inputs: &mut VecDeque<WorkerInput>,
+    ) -> Result<()> {
+        if self.prefixes.is_empty() {
+            return engine.perform(effect, inputs);
+        }
+        let mut before = BTreeMap::new();
+        match &effect {
+            StoreEffect::Apply { set, entry, .. } => {
+                for key in entry.changes().map(|it| it.key) {
+                    for prefix in self.counted(*set, key) {
+                        before.insert((*set, prefix, key.clone()), engine.bytes_of(*set, key)?);
+                    }
+                }
+            }
+            StoreEffect::StoreChunk { set, .. }
+            | StoreEffect::StoreChanges { set, .. }
+            | StoreEffect::Clear { set, .. } => drop(self.sets.remove(set)),
+            StoreEffect::Append { .. }
+            | StoreEffect::Cut { .. }
+            | StoreEffect::DropTombstones { .. }
+            | StoreEffect::Rebase { .. }
+            | StoreEffect::Expire { .. }
+            | StoreEffect::Remember { .. }
+            | StoreEffect::Settle => {}
+        }
+        engine.perform(effect, inputs)?;
+        for ((set, prefix, key), before) in before {
+            let bytes = self.sets.entry(set).or_default().bytes.entry(prefix).or_default();
+            *bytes = (*bytes + engine.bytes_of(set, &key)?).saturating_sub(before);
+        }
+        Ok(())
+    }
+
+    /// The prefixes whose counts include `key`.
+    fn counted(&self, set: KeySet, key: &Key) -> impl Iterator<Item = usize> {
+        let count = self.sets.get(&set);
+        let starts = self.lengths.iter().map_while(|&length| key.get(..length));
+        let found =
+            starts.filter_map(|it| self.prefixes.binary_search_by(|known| known[..].cmp(it)).ok());
+        found.filter(move |&prefix| count.is_some_and(|it| it.has_passed(prefix, key)))
+    }
+
+    /// The bytes under each prefix in these key sets, as far as they are counted.
+    pub fn sums(&self, sets: impl Iterator<Item = KeySet>) -> BTreeMap<&Key, u64> {
+        let mut sums = BTreeMap::new();
+        for (&prefix, bytes) in sets.filter_map(|set| self.sets.get(&set)).flat_map(|it| &it.bytes)
+        {
+            *sums.entry(&self.prefixes[prefix]).or_default() += bytes;
+        }
+        sums
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: counts are exact, whether a key is written before, during or after the scan.
+    //! Method: seeded puts and deletes between the pages, compared with a table of all keys.
+
+    use std::rc::Rc;
+
+    use tandem_protocol::types::{Change, Entry, Epoch, Op, Revision, Written};
+    use tandem_store::MemoryEngine;
+    use xxhash_rust::xxh3::xxh3_64;
+
+    use super::*;
+
+    #[test]
+    fn writes_during_the_scan_are_counted_once() {
+        let (mut engine, set) = (WorkerStorage::Memory(MemoryEngine::new(1)), KeySet(0));
+        let (mut usage, mut stored) = (Usage::default(), BTreeMap::new());
+        let prefixes = ["1", "12", "3"].map(Key::from);
+        usage.count(prefixes.clone().into());
+        for op in (1..20_000).map(Op) {
+            let drawn = xxh3_64(&op.0.to_le_bytes());
+            let (key, length) = (Key::from((drawn % 4_000).to_string()), (drawn >> 58) as usize);
+            let change = match length {
+                0..16 => Change::Delete,
+                _ => Change::Put(vec![0; length].into()),
+            };
+            stored.insert(key.clone(), if length < 16 { 0 } else { (key.len() + length) as u64 });
+            let (epoch, born, written) = (Epoch(1), Epoch(1), Written::Stored);
+            let entry = Rc::new(Entry { epoch, born, op, origin: None, key, change, written });
+            let revision = Revision { op, ..Revision::default() };
+            let effect = StoreEffect::Apply { set, revision, entry, keep_tombstone: false };
+            usage.perform(&mut engine, effect, &mut VecDeque::new()).expect("it is in memory");
+            if op.0 > 5_000 && op.0 % 1_000 == 0 {
+                usage.scan(&engine, set).expect("it is in memory");
+            }
+        }
+        assert!(!usage.scan(&engine, set).expect("it is in memory"), "the scan has ended");
+        let sums = usage.sums([set].into_iter());
+        for prefix in &prefixes {
+            let under = stored.iter().filter(|(key, _)| key.starts_with(prefix));
+            assert_eq!(sums[prefix], under.map(|it| it.1).sum::<u64>(), "{prefix:?}");
+        }
+    }
+}

@@ -1,0 +1,293 @@
+//! The threads of a durable engine: the log's writer, the merger of tables, and checkpoints.
+//!
+//! ```text
+//!   worker --batches--> writer: append all waiting batches, one sync --Synced--> worker
+//!                          +--> checkpoint: a thread while it lasts --Checkpointed--> worker
+//!                                  +--> merge: the tables that checkpoints left
+//! ```
+//!
+//! On a full disk, work that needs more space waits and is retried. Until then nothing of it is
+//! written or acknowledged.
+//!
+//! If checkpoints do not keep up with the log, the writer delays each sync. The delay is too short
+//! for a follower to look stuck (`Timing::hold`), and primaries answer it by sending less at a time
+//! (`protocol/worker/pace`).
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+use anyhow::{Context, Error, Result};
+use tandem_disk::durable::base::{Base, BaseError};
+use tandem_disk::durable::log::{Log, LogError};
+use tandem_disk::durable::{Batch, Checkpoint, Lookup, Overlay, Rows};
+use tandem_os::clock;
+use tokio::sync::mpsc as queue;
+
+use crate::metrics::Waits;
+
+/// Pause before work that a full disk refused is retried.
+pub(super) const FULL_RETRY: Duration = Duration::from_millis(250);
+
+/// Work for the writer of a worker's log.
+enum Work {
+    /// Append this batch, and sync it after this delay or a longer one.
+    Write(Batch, Duration),
+    /// Append this batch, then cut the log and write this checkpoint.
+    Checkpoint(Batch, Checkpoint),
+    /// Begin a new log file, and write this checkpoint, which covers everything before that file.
+    Cut(Checkpoint),
+    /// Remove the log's files below this number, and free the overlay that a checkpoint has
+    /// written.
+    Forget(u64, Option<Arc<Overlay>>),
+}
+
+/// Outcomes of the work, and of reads.
+pub enum Told {
+    /// All batches up to this number are durable.
+    Synced(u64),
+    /// The checkpoint is durable, and covers the log before this file.
+    Checkpointed(u64),
+    /// The rows that a read waits for.
+    Found(Rows),
+    /// The state of the disk is unknown: the process must end.
+    Failed(Error),
+}
+
+/// A worker's disk. Its threads end with it.
+pub struct Disk {
+    work: mpsc::Sender<Work>,
+    told: queue::UnboundedSender<Told>,
+    /// The longest delay of a sync.
+    hold_max: Duration,
+}
+
+impl Disk {
+    /// Starts the writer of `log` and the thread that merges the tables of `base`. Both report
+    /// their outcomes on `told`. The writer notes in `syncs` how long batches take.
+    pub fn start(
+        log: Log,
+        base: Arc<dyn Base>,
+        told: queue::UnboundedSender<Told>,
+        hold_max: Duration,
+        syncs: Waits,
+    ) -> Result<Disk> {
+        let (work, inbox) = mpsc::channel();
+        let (merges, awaited) = mpsc::channel();
+        let merger = told.clone();
+        let thread = std::thread::Builder::new().name("fjall:merge".to_owned());
+        thread
+            .spawn(move || merge(&*base, &awaited, &merger))
+            .context("cannot start the compaction thread")?;
+        let thread = std::thread::Builder::new().name("log".to_owned());
+        let teller = told.clone();
+        let writer = Writer { log, told, merges, waiting: VecDeque::new(), full: false, syncs };
+        thread
+            .spawn(move || writer.run(&inbox))
+            .context("cannot start the storage writer thread")?;
+        Ok(Disk { work, told: teller, hold_max })
+    }
+
+    /// `strain`: how long the sync is delayed, from 0 (not at all) to 1 (`hold_max`).
+    pub fn write(&self, batch: Batch, strain: f64) {
+        self.ask(Work::Write(batch, self.hold_max.mul_f64(strain)));
+    }
+
+    pub fn checkpoint(&self, batch: Batch, checkpoint: Checkpoint) {
+        self.ask(Work::Checkpoint(batch, checkpoint));
+    }
+
+    /// Removes the log's files below `file`, and frees the memory of what a checkpoint has written.
+    pub fn forget_below(&self, file: u64, written: Option<Arc<Overlay>>) {
+        self.ask(Work::Forget(file, written));
+    }
+
+    /// Runs a read on its own thread, so that the worker does not wait for it.
+    pub fn look_up(&self, lookup: Option<Lookup>) -> Result<()> {
+        let Some(lookup) = lookup else { return Ok(()) };
+        let told = self.told.clone();
+        let read = move || {
+            let found = lookup.read().map_or_else(|error| Told::Failed(error.into()), Told::Found);
+            // The worker is gone only when the process ends.
+            let _ = told.send(found);
+        };
+        std::thread::Builder::new()
+            .name("read".to_owned())
+            .spawn(read)
+            .context("cannot start a storage reader thread")?;
+        Ok(())
+    }
+
+    fn ask(&self, work: Work) {
+        // The writer ends only after it has reported why.
+        let _ = self.work.send(work);
+    }
+}
+
+impl Work {
+    fn hold(&self) -> Duration {
+        match self {
+            Work::Write(_, hold) => *hold,
+            Work::Checkpoint(..) | Work::Cut(_) | Work::Forget(..) => Duration::ZERO,
+        }
+    }
+}
+
+/// Merges tables at the start and after every checkpoint. For each checkpoint `awaited` receives
+/// whether it was made to free space.
+fn merge(base: &dyn Base, awaited: &mpsc::Receiver<bool>, told: &queue::UnboundedSender<Told>) {
+    let mut reclaims = false;
+    loop {
+        let reclaimed = if reclaims { base.reclaim() } else { Ok(()) };
+        if let Err(error) = reclaimed.and_then(|()| base.merge()) {
+            // The worker is gone only when the process ends.
+            let _ = told.send(Told::Failed(Error::from(error).context("compaction failed")));
+            return;
+        }
+        let Ok(first) = awaited.recv() else { return };
+        reclaims = awaited.try_iter().fold(first, |all, it| all || it);
+    }
+}
+
+struct Writer {
+    log: Log,
+    told: queue::UnboundedSender<Told>,
+    /// Wakes the thread that merges.
+    merges: mpsc::Sender<bool>,
+    /// Work that is not done yet.
+    waiting: VecDeque<Work>,
+    /// The disk had no room for the first item of `waiting`.
+    full: bool,
+    /// How long batches took.
+    syncs: Waits,
+}
+
+impl Writer {
+    fn run(mut self, inbox: &mpsc::Receiver<Work>) {
+        loop {
+            let next = if self.full {
+                inbox.recv_timeout(FULL_RETRY)
+            } else {
+                inbox.recv().map_err(RecvTimeoutError::from)
+            };
+            match next {
+                Ok(work) => self.waiting.push_back(work),
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+            self.waiting.extend(inbox.try_iter());
+            let held = self.waiting.iter().map(Work::hold).max().unwrap_or_default();
+            if !held.is_zero() && !self.full {
+                std::thread::sleep(held);
+                self.waiting.extend(inbox.try_iter());
+            }
+            let begun = clock::now();
+            let told = match self.work() {
+                Ok(None) => continue,
+                Ok(Some(number)) => {
+                    self.syncs.note(clock::now().since(begun).0 as f64 / 1e9);
+                    Told::Synced(number)
+                }
+                Err(error) => Told::Failed(error),
+            };
+            let over = matches!(told, Told::Failed(_));
+            if self.told.send(told).is_err() || over {
+                return;
+            }
+        }
+    }
+
+    /// Does the waiting work as far as there is room. Returns the number of the last batch that it
+    /// made durable, if any.
+    fn work(&mut self) -> Result<Option<u64>> {
+        if self.full {
+            self.forget_first()?;
+        }
+        let mut last = None;
+        while let Some(work) = self.waiting.pop_front() {
+            match self.perform(&work) {
+                Ok(number) => last = number.or(last),
+                Err(error @ LogError::Full { .. }) => {
+                    if !std::mem::replace(&mut self.full, true) {
+                        tracing::error!(
+                            "the disk is full: writes are blocked until space is available: {error}"
+                        );
+                    }
+                    self.waiting.push_front(work);
+                    break;
+                }
+                Err(error) => return Err(error.into()),
+            }
+            match work {
+                Work::Checkpoint(_, checkpoint) => self.waiting.push_front(Work::Cut(checkpoint)),
+                Work::Cut(checkpoint) => self.start_checkpoint(checkpoint)?,
+                Work::Forget(_, written) => drop(written),
+                Work::Write(..) => {}
+            }
+            if std::mem::take(&mut self.full) {
+                tracing::info!("disk space is available again");
+            }
+        }
+        if last.is_some() {
+            self.log.sync()?;
+        }
+        Ok(last)
+    }
+
+    /// Does the log's part of one piece of work. Returns the number of the batch that it appended,
+    /// if any.
+    fn perform(&mut self, work: &Work) -> Result<Option<u64>, LogError> {
+        match work {
+            Work::Write(batch, _) | Work::Checkpoint(batch, _) => {
+                self.log.append(&batch.payload.joined())?;
+                Ok(Some(batch.number))
+            }
+            Work::Cut(_) => self.log.cut().map(|_| None),
+            Work::Forget(file, _) => self.log.forget_below(*file).map(|()| None),
+        }
+    }
+
+    /// Removes old log files first: that frees space, so it must not wait behind work that needs
+    /// space.
+    fn forget_first(&mut self) -> Result<(), LogError> {
+        for work in std::mem::take(&mut self.waiting) {
+            match work {
+                Work::Forget(file, _) => self.log.forget_below(file)?,
+                work => self.waiting.push_back(work),
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes a checkpoint of everything before the log's newest file.
+    fn start_checkpoint(&self, mut checkpoint: Checkpoint) -> Result<()> {
+        let (told, log_from) = (self.told.clone(), self.log.number());
+        let merges = self.merges.clone();
+        let thread = std::thread::Builder::new().name("checkpoint".to_owned());
+        let write = move || {
+            let mut put_off = false;
+            let outcome = loop {
+                match checkpoint.write(log_from) {
+                    Ok(()) => break Told::Checkpointed(log_from),
+                    // The log keeps everything until the checkpoint is written.
+                    Err(BaseError::Full(detail)) if !told.is_closed() => {
+                        if !std::mem::replace(&mut put_off, true) {
+                            tracing::error!(detail, "checkpoint postponed: the disk is full");
+                        }
+                        std::thread::sleep(FULL_RETRY);
+                    }
+                    Err(error) => {
+                        break Told::Failed(Error::from(error).context("checkpoint failed"));
+                    }
+                }
+            };
+            // The worker is gone only when the process ends, and the merging thread only after it
+            // has reported why.
+            let _ = told.send(outcome);
+            let _ = merges.send(checkpoint.reclaims());
+        };
+        thread.spawn(write).context("cannot start the checkpoint thread")?;
+        Ok(())
+    }
+}

@@ -1,0 +1,196 @@
+//! The driver's loop: it takes an input, lets the state machine handle it, and performs the
+//! effects.
+//!
+//! ```text
+//!   readers, timers, completions --input--> Driver --handle--> machine
+//!                                             |  ^
+//!                                      perform |  | completions that are available at once
+//!                                             v  |
+//!                                            Shell
+//! ```
+//!
+//! A driver runs on one thread. Readers call it directly, and it reads the clock for every input.
+//! The timer's task sends what a batch of inputs has left to send. It runs after all readers that
+//! have input at the moment, so that one message serves all of them.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tandem_os::clock;
+use tandem_protocol::Machine;
+use tandem_protocol::time::Time;
+use tokio::sync::Notify;
+
+/// Performs a state machine's effects.
+pub trait Shell<M: Machine> {
+    /// Performs one effect. Completions that are available at once are appended to `inputs`. Others
+    /// arrive later through the driver's handle.
+    fn perform(&mut self, effect: M::Effect, inputs: &mut VecDeque<M::Input>);
+
+    /// Whether effects of this turn left work for `settle`.
+    fn is_due(&self) -> bool {
+        false
+    }
+
+    /// Ends a turn: passes on what its effects gathered.
+    fn settle(&mut self) {}
+}
+
+/// A state machine that its driver has to wake at deadlines.
+pub trait Ticks: Machine {
+    /// The input that reports that the deadline has passed.
+    fn tick() -> Self::Input;
+}
+
+/// A state machine with its shell.
+pub struct Driver<M: Machine, S> {
+    pub machine: M,
+    pub shell: S,
+    inputs: VecDeque<M::Input>,
+    effects: Vec<M::Effect>,
+    /// The time of the last input.
+    now: Time,
+}
+
+/// A shared handle on a driver; it belongs to one thread.
+pub struct Handle<M: Machine, S> {
+    driver: Rc<RefCell<Driver<M, S>>>,
+    timer: Rc<Timer>,
+}
+
+impl<M: Machine, S> Clone for Handle<M, S> {
+    fn clone(&self) -> Handle<M, S> {
+        Handle { driver: self.driver.clone(), timer: self.timer.clone() }
+    }
+}
+
+/// The time at which the timer task wakes up next.
+struct Timer {
+    armed: Cell<Option<Time>>,
+    changed: Notify,
+    /// The machine has done what was due.
+    settled: Notify,
+}
+
+impl<M: Ticks, S: Shell<M>> Driver<M, S> {
+    /// Handles `input`, and all inputs that its effects cause at once.
+    fn take(&mut self, input: M::Input) {
+        self.handle(input);
+        while let Some(input) = self.inputs.pop_front() {
+            self.handle(input);
+        }
+    }
+
+    fn handle(&mut self, input: M::Input) {
+        self.now = clock::now();
+        self.machine.handle(self.now, input, &mut self.effects);
+        for effect in self.effects.drain(..) {
+            self.shell.perform(effect, &mut self.inputs);
+        }
+    }
+
+    /// Lets the state machine do what is due; returns its next deadline.
+    fn settle(&mut self) -> Option<Time> {
+        // This is limited, because a machine that is always due would otherwise occupy the thread.
+        for _ in 0..4 {
+            if self.machine.deadline().is_none_or(|deadline| deadline > clock::now()) {
+                break;
+            }
+            self.take(M::tick());
+        }
+        self.shell.settle();
+        self.machine.deadline()
+    }
+}
+
+impl<M: Ticks + 'static, S: Shell<M> + 'static> Handle<M, S> {
+    /// Creates a driver for `machine`; `run_timer` must run beside it.
+    pub fn new(machine: M, shell: S) -> Handle<M, S> {
+        let (inputs, effects, now) = (VecDeque::new(), Vec::new(), clock::now());
+        let driver = Driver { machine, shell, inputs, effects, now };
+        Handle {
+            driver: Rc::new(RefCell::new(driver)),
+            timer: Rc::new(Timer {
+                armed: Cell::new(None),
+                changed: Notify::new(),
+                settled: Notify::new(),
+            }),
+        }
+    }
+
+    /// Passes one input of a batch to the machine.
+    ///
+    /// # Panics
+    /// If it is called while the driver handles an input. Shells have to defer such calls.
+    pub fn input(&self, input: M::Input) {
+        self.driver.borrow_mut().take(input);
+    }
+
+    /// The time of the machine's last input, completions included.
+    #[must_use]
+    pub fn now(&self) -> Time {
+        self.driver.borrow().now
+    }
+
+    /// Ends a batch. The work that it left is done in the same turn of the thread, once for all
+    /// batches of the turn.
+    pub fn settle(&self) {
+        let driver = self.driver.borrow();
+        let armed = self.timer.armed.get();
+        let sooner = |deadline| armed.is_none_or(|armed| deadline < armed);
+        if driver.shell.is_due() || driver.machine.deadline().is_some_and(sooner) {
+            self.timer.changed.notify_one();
+        }
+    }
+
+    /// Passes a batch of one input to the machine.
+    pub fn submit(&self, input: M::Input) {
+        self.input(input);
+        self.settle();
+    }
+
+    /// Gives access to the machine and the shell between inputs.
+    pub fn with<R>(&self, act: impl FnOnce(&mut M, &mut S) -> R) -> R {
+        let driver = &mut *self.driver.borrow_mut();
+        act(&mut driver.machine, &mut driver.shell)
+    }
+
+    /// Waits until `holds` is true. It is checked whenever the machine has done what was due.
+    pub async fn until(&self, holds: impl Fn(&M) -> bool) {
+        while !self.with(|machine, _| holds(machine)) {
+            self.timer.settled.notified().await;
+        }
+    }
+
+    /// Lets the machine do what is due after each turn's batches, and at its deadlines, for ever.
+    pub async fn run_timer(self) {
+        let mut sleep = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
+        let mut slept_until = None;
+        loop {
+            let deadline = self.driver.borrow_mut().settle();
+            self.timer.armed.set(deadline);
+            self.timer.settled.notify_waiters();
+            let Some(deadline) = deadline else {
+                self.timer.changed.notified().await;
+                continue;
+            };
+            if deadline <= clock::now() {
+                // The machine has more to do, but other tasks have their turn first.
+                tokio::task::yield_now().await;
+                continue;
+            }
+            if slept_until != Some(deadline) {
+                let wait = Duration::from(deadline.since(clock::now()));
+                sleep.set(tokio::time::sleep(wait));
+                slept_until = Some(deadline);
+            }
+            tokio::select! {
+                biased;
+                () = self.timer.changed.notified() => {}
+                () = sleep.as_mut() => slept_until = None,
+            }
+        }
+    }
+}

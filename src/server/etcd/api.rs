@@ -1,0 +1,187 @@
+//! The few calls of etcd that the metaserver needs, over its HTTP interface.
+//!
+//! Numbers are texts in that interface, bytes are in base64, and fields with the value zero are
+//! left out.
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+use tandem_config::{ClusterConfig, Etcd};
+
+use super::client::{Client, TIMEOUT_MAX};
+use super::error::CallError;
+
+/// The longest timeout for renewing or revoking a lease, which expires after this time anyway.
+const LEASE_TIMEOUT_MAX: Duration = Duration::from_secs(2);
+
+/// A connection to etcd.
+#[derive(Debug)]
+pub struct Api {
+    client: Client,
+}
+
+/// A stored key.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Stored {
+    pub key: Vec<u8>,
+    pub value: Vec<u8>,
+    pub created: i64,
+    pub modified: i64,
+}
+
+/// What a transaction did.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Transacted {
+    /// All of it, at this revision.
+    Done { revision: i64 },
+    /// Nothing. These keys stand against it.
+    Refused { found: Vec<Stored> },
+}
+
+impl Api {
+    /// # Errors
+    /// A file with credentials cannot be used.
+    pub fn new(config: &ClusterConfig, etcd: &Etcd) -> Result<Api, String> {
+        Ok(Api { client: Client::new(config, etcd)? })
+    }
+
+    fn call(&self, method: &'static str, body: &Value) -> Result<Value, CallError> {
+        self.client.call(method, body, TIMEOUT_MAX)
+    }
+
+    /// All keys that start with `prefix`, as they are now.
+    pub fn read(&self, prefix: &str) -> Result<Vec<Stored>, CallError> {
+        let mut end = prefix.as_bytes().to_vec();
+        // The first name behind all that start with it. It ends in no byte 255, being UTF-8.
+        *end.last_mut().expect("a prefix has a name") += 1;
+        let body = json!({ "key": coded(prefix), "range_end": coded(end) });
+        Ok(stored(&self.call("kv/range", &body)?["kvs"]))
+    }
+
+    /// Writes `puts` if `conditions` hold, and otherwise reads the keys of the conditions.
+    pub fn transact(
+        &self,
+        conditions: &[Condition<'_>],
+        puts: &[Put<'_>],
+    ) -> Result<Transacted, CallError> {
+        let read = |it: &Condition<'_>| json!({ "request_range": { "key": coded(it.key()) } });
+        let body = json!({
+            "compare": conditions.iter().map(Condition::compare).collect::<Vec<_>>(),
+            "success": puts.iter().map(Put::request).collect::<Vec<_>>(),
+            "failure": conditions.iter().map(read).collect::<Vec<_>>(),
+        });
+        let told = self.call("kv/txn", &body)?;
+        if told["succeeded"].as_bool() == Some(true) {
+            return Ok(Transacted::Done { revision: number(&told["header"]["revision"]) });
+        }
+        let responses = told["responses"].as_array().into_iter().flatten();
+        let found = responses.flat_map(|it| stored(&it["response_range"]["kvs"])).collect();
+        Ok(Transacted::Refused { found })
+    }
+
+    /// Whether the NOSPACE alarm is raised. Unlike listing the alarms, this writes no Raft entry.
+    pub fn is_full(&self) -> Result<bool, CallError> {
+        let status = self.call("maintenance/status", &json!({}))?;
+        let mut errors = status["errors"].as_array().into_iter().flatten();
+        Ok(errors.any(|it| it.as_str().is_some_and(|it| it.contains("NOSPACE"))))
+    }
+
+    /// A lease of `seconds`, or the shortest that etcd grants. Returns its number and its length.
+    pub fn grant(&self, seconds: u64) -> Result<(String, Duration), CallError> {
+        let told = self.call("lease/grant", &json!({ "TTL": seconds }))?;
+        let lease = told["ID"].as_str().unwrap_or_default().to_owned();
+        Ok((lease, Duration::from_secs(number(&told["TTL"]).max(1).unsigned_abs())))
+    }
+
+    /// Renews a lease; false if it has ended.
+    pub fn keep_alive(&self, lease: &str) -> Result<bool, CallError> {
+        let told =
+            self.client.call("lease/keepalive", &json!({ "ID": lease }), LEASE_TIMEOUT_MAX)?;
+        if !told["result"].is_object() {
+            return Err(CallError::Unavailable(
+                "the lease keep-alive response has no result".to_owned(),
+            ));
+        }
+        Ok(number(&told["result"]["TTL"]) > 0)
+    }
+
+    /// Ends a lease, and deletes the keys that need it.
+    pub fn revoke(&self, lease: &str) -> Result<(), CallError> {
+        self.client.call("lease/revoke", &json!({ "ID": lease }), LEASE_TIMEOUT_MAX).map(drop)
+    }
+}
+
+/// What must hold for a transaction.
+#[derive(Clone, Copy, Debug)]
+pub enum Condition<'a> {
+    /// The key was created at this revision; 0 = it is not there.
+    Created { key: &'a str, at: i64 },
+    /// The key was last written at this revision; 0 = it is not there.
+    Modified { key: &'a str, at: i64 },
+    /// The key exists and has this value.
+    Value { key: &'a str, value: &'a str },
+}
+
+impl Condition<'_> {
+    fn key(&self) -> &str {
+        match self {
+            Condition::Created { key, .. }
+            | Condition::Modified { key, .. }
+            | Condition::Value { key, .. } => key,
+        }
+    }
+
+    fn compare(&self) -> Value {
+        let key = coded(self.key());
+        match self {
+            Condition::Created { at, .. } => json!({
+                "key": key, "target": "CREATE", "result": "EQUAL",
+                "create_revision": at.to_string(),
+            }),
+            Condition::Modified { at, .. } => json!({
+                "key": key, "target": "MOD", "result": "EQUAL", "mod_revision": at.to_string(),
+            }),
+            Condition::Value { value, .. } => json!({
+                "key": key, "target": "VALUE", "result": "EQUAL", "value": coded(value),
+            }),
+        }
+    }
+}
+
+/// A key to be written.
+#[derive(Clone, Copy, Debug)]
+pub struct Put<'a> {
+    pub key: &'a str,
+    pub value: &'a [u8],
+    /// The key goes with this lease.
+    pub lease: Option<&'a str>,
+}
+
+impl Put<'_> {
+    fn request(&self) -> Value {
+        let lease = self.lease.unwrap_or("0");
+        let (key, value) = (coded(self.key), coded(self.value));
+        json!({ "request_put": { "key": key, "value": value, "lease": lease } })
+    }
+}
+
+fn coded(bytes: impl AsRef<[u8]>) -> String {
+    STANDARD.encode(bytes)
+}
+
+fn number(value: &Value) -> i64 {
+    value.as_str().and_then(|it| it.parse().ok()).or(value.as_i64()).unwrap_or(0)
+}
+
+fn stored(list: &Value) -> Vec<Stored> {
+    let bytes = |value: &Value| STANDARD.decode(value.as_str().unwrap_or("")).unwrap_or_default();
+    let one = |it: &Value| Stored {
+        key: bytes(&it["key"]),
+        value: bytes(&it["value"]),
+        created: number(&it["create_revision"]),
+        modified: number(&it["mod_revision"]),
+    };
+    list.as_array().into_iter().flatten().map(one).collect()
+}

@@ -1,0 +1,321 @@
+//! The metaserver's rows in etcd, so that several metaservers can stand in for one another.
+//!
+//! ```text
+//!   PREFIX/CLUSTER/active         who is active: see `term`
+//!   PREFIX/CLUSTER/batch          the newest batch: "TERM.NUMBER"
+//!   PREFIX/CLUSTER/rows/KIND.PAGE rows of a kind whose number is PAGE modulo `PAGES`
+//!   PREFIX/CLUSTER/rows/KIND.0    all rows of an extension kind (`store::rows::is_extension`)
+//!   PREFIX/CLUSTER/rows/KIND.N    parts of such a page, if it is large: see `parts`
+//!   PREFIX/CLUSTER/rows/255.ID    a running standby: see `registry`
+//! ```
+//!
+//! The last three are in an `envelope`.
+//!
+//! A batch of records is one transaction of etcd, which takes 128 keys unless it is told otherwise.
+//! So rows lie together in pages. A transaction holds only in the term of its metaserver, and only
+//! directly after the batch before it: one that was sent again, or arrives late, changes nothing.
+
+mod api;
+mod backoff;
+mod client;
+mod envelope;
+mod error;
+mod http;
+mod parts;
+mod registry;
+mod resolver;
+mod term;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use tandem_config::ClusterConfig;
+use tandem_disk::journal::JournalError;
+use tandem_disk::rows::{MetaStore, RowError, decode, encode, is_extension, row};
+use tandem_os::clock;
+use tandem_protocol::records::MetaRecord;
+
+use api::{Api, Condition, Put, Stored, Transacted};
+use backoff::Backoff;
+use error::CallError;
+use parts::{PART_BYTES, Reference};
+pub use registry::{Registration, Registry};
+use term::PATIENCE;
+pub use term::{News, Term};
+
+/// Pages of each kind of row: those of all seven kinds, and the batch, fit into one transaction.
+const PAGES: u64 = 16;
+
+/// Version of the pages' encoding.
+const FORMAT: u8 = 1;
+
+/// The kind of its rows, and its number.
+type PageId = (u8, u8);
+
+/// Encoded rows by their number.
+type Page = BTreeMap<u64, Vec<u8>>;
+
+type References = BTreeMap<PageId, Reference>;
+
+/// The rows, in the term of this process.
+#[derive(Debug)]
+pub struct EtcdRows {
+    api: Arc<Api>,
+    term: Arc<Term>,
+    /// What the names of all keys begin with.
+    base: String,
+    /// The revision at which the newest batch was written; 0 = there is none.
+    newest: i64,
+    /// Batches of this term.
+    batches: u64,
+    pages: BTreeMap<PageId, Page>,
+    /// The committed pages that are stored in parts.
+    references: References,
+}
+
+impl EtcdRows {
+    /// Waits until no other metaserver is active, begins a term, and reads the rows. `name` and
+    /// `report` are as for `Term::begin`.
+    ///
+    /// # Errors
+    /// etcd cannot be used, or the rows are damaged.
+    pub fn open(
+        config: &ClusterConfig,
+        name: &str,
+        mut report: impl FnMut(News) -> bool,
+    ) -> Result<EtcdRows, JournalError> {
+        let path = place(config);
+        let refused = |detail: String| JournalError::Etcd { path: path.clone(), detail };
+        let etcd = config
+            .etcd()
+            .ok_or_else(|| refused("the configuration has no [etcd] section".to_owned()))?;
+        let api = Arc::new(Api::new(config, etcd).map_err(refused)?);
+        let base = format!("{}{}/", etcd.prefix, config.name());
+        let (term, found) = loop {
+            let term = Term::begin(&api, &format!("{base}active"), name, &mut report);
+            let term = term.map_err(|error| refused(error.to_string()))?;
+            let error = match retry(&term, || api.read(&base)) {
+                Ok(found) => break (term, found),
+                Err(error) => error,
+            };
+            term.resign();
+            if !error.is_transient() || !report(News::Trouble(error.clone())) {
+                return Err(refused(error.to_string()));
+            }
+        };
+        let (newest, pages, references) =
+            sorted(&base, found).map_err(|error| row_error(&path, error))?;
+        let rows = EtcdRows { api, term, base, newest, batches: 0, pages, references };
+        rows.decoded().map_err(|error| row_error(&path, error))?;
+        Ok(rows)
+    }
+
+    /// The term in which the rows may be written.
+    #[must_use]
+    pub fn term(&self) -> Arc<Term> {
+        self.term.clone()
+    }
+
+    /// Forgets all rows, once they are somewhere else.
+    ///
+    /// # Errors
+    /// As for `commit`.
+    pub fn clear(&mut self) -> Result<(), JournalError> {
+        let mut empty: BTreeMap<PageId, Page> = BTreeMap::new();
+        empty.extend(self.pages.keys().map(|&id| (id, Page::new())));
+        self.take(empty)
+    }
+
+    /// Makes pages durable.
+    fn take(&mut self, mut pages: BTreeMap<PageId, Page>) -> Result<(), JournalError> {
+        let (mut values, mut references) = (Vec::new(), self.references.clone());
+        for (&id, page) in &pages {
+            let (key, mut value) = (page_key(&self.base, id), encoded(page));
+            let committed = references.remove(&id);
+            if is_extension(id.0) && value.len() > PART_BYTES {
+                let reference = Reference::next(committed, value.len());
+                for (number, part) in reference.numbers().zip(value.chunks(PART_BYTES)) {
+                    let key = page_key(&self.base, (id.0, number));
+                    self.write(&[(key, envelope::wrap(part))], false)?;
+                }
+                references.insert(id, reference);
+                value = reference.encode();
+            }
+            values.push((key, if is_extension(id.0) { envelope::wrap(&value) } else { value }));
+        }
+        self.newest = self.write(&values, true)?;
+        self.references = references;
+        self.batches += 1;
+        self.pages.append(&mut pages);
+        Ok(())
+    }
+
+    fn decoded(&self) -> Result<Vec<MetaRecord>, RowError> {
+        let mut rows = BTreeMap::new();
+        for (&(kind, _), page) in &self.pages {
+            for (&number, value) in page {
+                rows.insert((kind, number), decode((kind, number), value)?);
+            }
+        }
+        Ok(rows.into_values().collect())
+    }
+
+    /// Writes keys as the next batch, or in preparation for it; returns the revision.
+    fn write(&self, keys: &[(String, Vec<u8>)], is_batch: bool) -> Result<i64, JournalError> {
+        let batch_key = format!("{}batch", self.base);
+        let mark = format!("{}.{}", self.term.number, self.batches + 1);
+        let conditions = [
+            Condition::Value { key: &self.term.key, value: &self.term.value },
+            Condition::Modified { key: &batch_key, at: self.newest },
+        ];
+        let puts = keys.iter().map(|(key, value)| Put { key, value, lease: None });
+        let mark_put = Put { key: &batch_key, value: mark.as_bytes(), lease: None };
+        let puts: Vec<Put<'_>> = puts.chain(is_batch.then_some(mark_put)).collect();
+        // The outcome may be unknown when the term is given up. That is safe: the batch can only be
+        // applied within this term, and the next term starts by reading the rows.
+        let deposed = |reason: String| {
+            self.term.abandon(&reason);
+            JournalError::Deposed { reason }
+        };
+        let found = match retry(&self.term, || self.api.transact(&conditions, &puts)) {
+            Ok(Transacted::Done { revision }) => return Ok(revision),
+            Ok(Transacted::Refused { found }) => found,
+            // The term is kept, because no other metaserver could begin one.
+            Err(CallError::Full) => return Err(JournalError::EtcdFull),
+            Err(error) => return Err(deposed(format!("cannot write its state to etcd: {error}"))),
+        };
+        let holds = |key: &str, value: &str| {
+            found.iter().find(|it| it.key == key.as_bytes() && it.value == value.as_bytes())
+        };
+        if holds(&self.term.key, &self.term.value).is_none() {
+            return Err(deposed("another metaserver has taken over".to_owned()));
+        }
+        // An earlier attempt may have been applied, and its response lost.
+        holds(&batch_key, &mark).map(|batch| batch.modified).ok_or_else(|| {
+            deposed("its state in etcd was replaced, for example by a snapshot restore".to_owned())
+        })
+    }
+}
+
+/// Retries `call` with backoff until it succeeds, etcd is full, the term ends or `PATIENCE` passes.
+fn retry<T>(term: &Term, call: impl Fn() -> Result<T, CallError>) -> Result<T, CallError> {
+    let (started, mut backoff, mut is_logged) = (clock::now(), Backoff::new(), false);
+    loop {
+        let error = match call() {
+            Err(error) if error != CallError::Full => error,
+            outcome => return outcome,
+        };
+        if term.has_ended() || clock::now().since(started) > PATIENCE {
+            return Err(error);
+        }
+        if !std::mem::replace(&mut is_logged, true) {
+            tracing::warn!("{error}; retrying");
+        }
+        backoff.wait();
+    }
+}
+
+impl MetaStore for EtcdRows {
+    fn commit(&mut self, records: &[MetaRecord]) -> Result<(), JournalError> {
+        let mut changed: BTreeMap<PageId, Page> = BTreeMap::new();
+        for record in records {
+            let (kind, number) = row(record);
+            let pages = if is_extension(kind) { 1 } else { PAGES };
+            let id = (kind, u8::try_from(number % pages).expect("there are few pages"));
+            let known = || self.pages.get(&id).cloned().unwrap_or_default();
+            let page = changed.entry(id).or_insert_with(known);
+            if let MetaRecord::RecoveryForgotten(_) = record {
+                page.remove(&number);
+            } else {
+                page.insert(number, encode(record));
+            }
+        }
+        self.take(changed)
+    }
+
+    fn records(&self) -> Vec<MetaRecord> {
+        self.decoded().expect("what was read or written here decodes")
+    }
+
+    fn on_deposed(&mut self, tell: Box<dyn FnOnce(JournalError) + Send>) {
+        self.term.on_end(Box::new(|reason| tell(JournalError::Deposed { reason })));
+    }
+}
+
+/// Where the rows are, for messages.
+#[must_use]
+pub fn place(config: &ClusterConfig) -> PathBuf {
+    let etcd = config.etcd();
+    let endpoints = etcd.map(|it| it.endpoints.join(", ")).unwrap_or_default();
+    PathBuf::from(format!("etcd ({endpoints})"))
+}
+
+fn page_key(base: &str, (kind, page): PageId) -> String {
+    format!("{base}rows/{kind}.{page}")
+}
+
+/// Sorts what etcd has into the revision of the newest batch, and pages.
+fn sorted(
+    base: &str,
+    found: Vec<Stored>,
+) -> Result<(i64, BTreeMap<PageId, Page>, References), RowError> {
+    let (mut newest, mut pages, mut extensions) = (0, BTreeMap::new(), BTreeMap::new());
+    for Stored { key, value, modified, .. } in found {
+        let name = std::str::from_utf8(&key).ok().and_then(|it| it.strip_prefix(base));
+        match name {
+            Some("active") => {}
+            Some("batch") => newest = modified,
+            name => {
+                let name = name.unwrap_or("?");
+                let numbers = name.strip_prefix("rows/").and_then(|it| it.split_once('.'));
+                let id = numbers.and_then(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
+                let id: PageId =
+                    id.ok_or_else(|| RowError::Unknown(format!("unknown key {name}")))?;
+                let own = page(name, &value)?;
+                if !is_extension(id.0) {
+                    pages.insert(id, own);
+                } else if let Some(value) = envelope::unwrap(&value) {
+                    extensions.insert(id, value.to_vec());
+                }
+            }
+        }
+    }
+    let mut references = References::new();
+    for (&id, value) in extensions.iter().filter(|(id, _)| id.1 == 0 && id.0 != registry::KIND) {
+        let name = page_key("", id);
+        let Some(reference) = Reference::decode(value) else {
+            pages.insert(id, page(&name, value)?);
+            continue;
+        };
+        let parts = reference.numbers().map(|it| extensions.get(&(id.0, it)).map(Vec::as_slice));
+        let parts: Option<Vec<&[u8]>> = parts.collect();
+        let parts =
+            parts.ok_or_else(|| RowError::Damaged(format!("a part of {name} is missing")))?;
+        pages.insert(id, page(&name, &parts.concat())?);
+        references.insert(id, reference);
+    }
+    Ok((newest, pages, references))
+}
+
+fn encoded(page: &Page) -> Vec<u8> {
+    postcard::to_extend(page, vec![FORMAT]).expect("a page always encodes, into memory")
+}
+
+fn page(name: &str, value: &[u8]) -> Result<Page, RowError> {
+    match value.split_first() {
+        Some((&FORMAT, rows)) => postcard::from_bytes(rows)
+            .map_err(|error| RowError::Damaged(format!("cannot decode {name}: {error}"))),
+        Some((&other, _)) => Err(RowError::Foreign(other)),
+        None => Err(RowError::Damaged(format!("{name} is empty"))),
+    }
+}
+
+fn row_error(path: &std::path::Path, error: RowError) -> JournalError {
+    let path = path.to_owned();
+    match error {
+        RowError::Damaged(detail) => JournalError::Damaged { path, detail },
+        RowError::Unknown(detail) => JournalError::Unknown { path, detail },
+        RowError::Foreign(found) => JournalError::Foreign { path, found },
+    }
+}

@@ -1,0 +1,95 @@
+//! The registry of running standbys, which is for monitoring only: no decision depends on it.
+//!
+//! A standby keeps the key `PREFIX/CLUSTER/rows/255.ID` under a lease, with its value in an
+//! `envelope`. So a registered standby is a process that runs and reaches etcd.
+
+use serde_json::{Value, json};
+use tandem_config::{ClusterConfig, Etcd};
+
+use super::api::{Api, Put};
+use super::envelope;
+use super::error::CallError;
+
+/// The kind of page that holds registrations. No row has it.
+pub const KIND: u8 = 255;
+
+/// The TTL of a registration, which survives an etcd leader election.
+const TTL_SECONDS: u64 = 5;
+
+/// What a standby publishes about itself.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Registration {
+    pub id: u16,
+    /// The process ID on the standby's machine.
+    pub process: u32,
+}
+
+/// A connection to the registry.
+#[derive(Debug)]
+pub struct Registry {
+    api: Api,
+    prefix: String,
+    /// The lease of this process's registration.
+    lease: Option<String>,
+}
+
+impl Registry {
+    /// # Errors
+    /// A certificate or key file cannot be used.
+    pub fn new(config: &ClusterConfig, etcd: &Etcd) -> Result<Registry, String> {
+        let prefix = format!("{}{}/rows/{KIND}.", etcd.prefix, config.name());
+        Ok(Registry { api: Api::new(config, etcd)?, prefix, lease: None })
+    }
+
+    /// Renews the registration, or creates it if it is missing. Call this every second.
+    ///
+    /// # Errors
+    /// A call to etcd failed.
+    pub fn renew(&mut self, own: &Registration) -> Result<(), CallError> {
+        let key = format!("{}{}", self.prefix, own.id);
+        let lease = match &self.lease {
+            Some(lease) if self.api.keep_alive(lease)? => {
+                // A lease can outlive its key, for example in a snapshot restore.
+                if self.api.read(&key)?.iter().any(|it| it.key == key.as_bytes()) {
+                    return Ok(());
+                }
+                lease
+            }
+            _ => self.lease.insert(self.api.grant(TTL_SECONDS)?.0),
+        };
+        let value = envelope::wrap(json!({ "process": own.process }).to_string().as_bytes());
+        let put = Put { key: &key, value: &value, lease: Some(lease) };
+        self.api.transact(&[], &[put]).map(drop)
+    }
+
+    /// Removes this process's registration. If that fails, the registration expires.
+    pub fn withdraw(&mut self) {
+        if let Some(Err(error)) = self.lease.take().map(|lease| self.api.revoke(&lease)) {
+            tracing::debug!(
+                "cannot remove the standby registration, which will expire with its lease: {error}"
+            );
+        }
+    }
+
+    /// Whether etcd has raised its NOSPACE alarm.
+    ///
+    /// # Errors
+    /// The call failed, for example because etcd shows its status only to administrators.
+    pub fn is_etcd_full(&self) -> Result<bool, CallError> {
+        self.api.is_full()
+    }
+
+    /// All registered standbys. Keys that are not registrations are ignored.
+    ///
+    /// # Errors
+    /// The call to etcd failed.
+    pub fn list(&self) -> Result<Vec<Registration>, CallError> {
+        let found = self.api.read(&self.prefix)?;
+        let parsed = found.iter().filter_map(|it| {
+            let id = std::str::from_utf8(&it.key).ok()?.strip_prefix(&self.prefix)?.parse().ok()?;
+            let value: Value = serde_json::from_slice(envelope::unwrap(&it.value)?).ok()?;
+            Some(Registration { id, process: value["process"].as_u64()?.try_into().ok()? })
+        });
+        Ok(parsed.collect())
+    }
+}

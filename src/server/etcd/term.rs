@@ -1,0 +1,240 @@
+//! A metaserver's term: the time in which it is the active one.
+//!
+//! The active metaserver has created the key `active` with a lease of etcd, and renews the lease.
+//! When the lease ends, etcd deletes the key, and another metaserver creates it. The revision at
+//! which the key was created is the number of the term. Every write of rows is conditioned on the
+//! key's value, which names the lease, so a metaserver that was paused can write nothing once
+//! another one is active. The number alone would not do: a restored etcd reuses revisions.
+//!
+//! A lease can outlive its key, which an operator or a snapshot restore may remove. So the active
+//! metaserver also reads the key regularly, and ends its term if the key is no longer its own.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::thread;
+use std::time::Duration;
+
+use tandem_os::clock;
+use tandem_protocol::time::Span;
+
+use super::api::{Api, Condition, Put, Stored, Transacted};
+use super::backoff::Backoff;
+use super::error::CallError;
+
+/// The lease in seconds. etcd grants at least 1.5 times its election timeout.
+const LEASE_SECONDS: u64 = 2;
+
+/// Pause between two looks at the active metaserver.
+const LOOK: Duration = Duration::from_millis(100);
+
+/// Pause between two checks of the active metaserver's own key.
+const KEY_CHECK: Duration = Duration::from_millis(500);
+
+/// A metaserver that cannot renew its lease, or read or write its rows, for this long gives up its
+/// term, so that servers look for another one. An etcd leader election takes less time.
+pub const PATIENCE: Span = Span::from_millis(10_000);
+
+/// The term of this process.
+#[derive(Debug)]
+pub struct Term {
+    lease: Arc<Lease>,
+    /// The name of the key `active`.
+    pub key: String,
+    /// Its value, which no other term has.
+    pub value: String,
+    /// The revision at which it was created.
+    pub number: i64,
+}
+
+/// An etcd lease, which a thread renews until the lease ends or is dropped.
+#[derive(Debug)]
+struct Lease {
+    api: Arc<Api>,
+    id: String,
+    end: Mutex<End>,
+}
+
+/// Whether a term has ended, and who wants to know.
+enum End {
+    Open(Option<Box<dyn FnOnce(String) + Send>>),
+    /// It has, for this reason.
+    Ended(String),
+}
+
+impl std::fmt::Debug for End {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            End::Open(_) => f.write_str("Open"),
+            End::Ended(reason) => f.debug_tuple("Ended").field(reason).finish(),
+        }
+    }
+}
+
+/// What a metaserver that stands by has to report.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum News {
+    /// This one is active.
+    Active(String),
+    Trouble(CallError),
+    Waiting,
+}
+
+impl Term {
+    /// Waits until no other metaserver is active, begins a term, and keeps it. `name` identifies
+    /// this process. Calls `report` after each attempt; false ends the wait.
+    ///
+    /// # Errors
+    /// etcd refuses the first request, which indicates wrong settings, or `report` ended the wait.
+    pub fn begin(
+        api: &Arc<Api>,
+        key: &str,
+        name: &str,
+        mut report: impl FnMut(News) -> bool,
+    ) -> Result<Arc<Term>, CallError> {
+        let (mut backoff, mut has_stood_by) = (Backoff::new(), false);
+        loop {
+            let news = match try_begin(api, key, name) {
+                Ok(Ok(term)) => return Ok(Arc::new(term)),
+                Ok(Err(active)) => News::Active(active),
+                Err(error) if has_stood_by || error.is_transient() => News::Trouble(error),
+                Err(error) => return Err(error),
+            };
+            let failed = matches!(news, News::Trouble(_));
+            if !report(news) {
+                return Err(CallError::Refused("another metaserver is active".to_owned()));
+            }
+            if failed {
+                backoff.wait();
+            } else {
+                (backoff, has_stood_by) = (Backoff::new(), true);
+                thread::sleep(LOOK);
+            }
+        }
+    }
+
+    /// Ends the term once its key is deleted or replaced. The check has its own thread, because a
+    /// slow read must not delay a lease renewal.
+    fn watch_key(&self) -> Result<(), CallError> {
+        let (lease, api) = (Arc::downgrade(&self.lease), self.lease.api.clone());
+        let (key, value) = (self.key.clone(), self.value.clone());
+        spawn("term", move || {
+            let is_own = |it: &Stored| it.key == key.as_bytes() && it.value == value.as_bytes();
+            while lease.upgrade().is_some_and(|it| !it.has_ended()) {
+                match api.read(&key) {
+                    Ok(found) if found.iter().any(is_own) => thread::sleep(KEY_CHECK),
+                    Ok(_) => {
+                        let Some(lease) = lease.upgrade() else { return };
+                        lease.end("its key in etcd has expired, or was deleted or replaced".into());
+                    }
+                    // Lease renewals report an outage, and end the term if it lasts.
+                    Err(error) => {
+                        tracing::debug!("cannot check the key {key}: {error}");
+                        thread::sleep(KEY_CHECK);
+                    }
+                }
+            }
+        })
+    }
+
+    /// Whether this process knows that its term is over.
+    pub fn has_ended(&self) -> bool {
+        self.lease.has_ended()
+    }
+
+    /// Calls `tell` with the reason once the term has ended.
+    pub fn on_end(&self, tell: Box<dyn FnOnce(String) + Send>) {
+        match &mut *self.lease.lock() {
+            End::Open(wish) => *wish = Some(tell),
+            End::Ended(reason) => tell(reason.clone()),
+        }
+    }
+
+    /// Stops renewing the lease, so that another metaserver takes over when it expires.
+    pub fn abandon(&self, reason: &str) {
+        self.lease.end(reason.to_owned());
+    }
+
+    /// Ends the term, so that another metaserver takes over at once.
+    pub fn resign(&self) {
+        self.abandon("it has resigned");
+        if let Err(error) = self.lease.api.revoke(&self.lease.id) {
+            tracing::info!(
+                "cannot revoke the etcd lease; a standby will take over when the lease expires: \
+                 {error}"
+            );
+        }
+    }
+}
+
+impl Lease {
+    /// Renewal starts at once, because the transaction that uses the lease may outlast its TTL.
+    fn grant(api: &Arc<Api>) -> Result<Arc<Lease>, CallError> {
+        let (id, ttl) = api.grant(LEASE_SECONDS)?;
+        let lease = Arc::new(Lease { api: api.clone(), id, end: Mutex::new(End::Open(None)) });
+        let weak = Arc::downgrade(&lease);
+        spawn("lease", move || Lease::renew(&weak, ttl / 4))?;
+        Ok(lease)
+    }
+
+    fn renew(lease: &Weak<Lease>, interval: Duration) {
+        let mut renewed = clock::now();
+        while let Some(lease) = lease.upgrade().filter(|it| !it.has_ended()) {
+            let sent = clock::now();
+            match lease.api.keep_alive(&lease.id) {
+                Ok(true) => renewed = sent,
+                Ok(false) => lease.end("its etcd lease has expired".to_owned()),
+                Err(error) if clock::now().since(renewed) > PATIENCE => {
+                    lease.end(error.to_string())
+                }
+                Err(error) => tracing::warn!("cannot renew the etcd lease: {error}"),
+            }
+            drop(lease);
+            thread::sleep(interval.saturating_sub(clock::now().since(sent).into()));
+        }
+    }
+
+    fn has_ended(&self) -> bool {
+        matches!(*self.lock(), End::Ended(_))
+    }
+
+    fn end(&self, reason: String) {
+        let before = std::mem::replace(&mut *self.lock(), End::Ended(reason.clone()));
+        if let End::Open(Some(tell)) = before {
+            tell(reason);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, End> {
+        self.end.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Begins a term, or returns the name of the active metaserver. After an unknown outcome the lease
+/// is dropped, so the key expires if it was created.
+fn try_begin(api: &Arc<Api>, key: &str, name: &str) -> Result<Result<Term, String>, CallError> {
+    let active = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
+    if let Some(found) = api.read(key)?.first() {
+        return Ok(Err(active(&found.value)));
+    }
+    let lease = Lease::grant(api)?;
+    // The lease makes the value unlike that of any other attempt.
+    let value = format!("{name}, lease {}", lease.id);
+    let put = Put { key, value: value.as_bytes(), lease: Some(&lease.id) };
+    let number = match api.transact(&[Condition::Created { key, at: 0 }], &[put])? {
+        Transacted::Done { revision } => revision,
+        Transacted::Refused { found } => match found.first() {
+            // An earlier attempt created the key, and its response was lost.
+            Some(found) if found.value == value.as_bytes() => found.created,
+            found => return Ok(Err(found.map(|it| active(&it.value)).unwrap_or_default())),
+        },
+    };
+    let term = Term { lease, key: key.to_owned(), value, number };
+    term.watch_key()?;
+    Ok(Ok(term))
+}
+
+fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<(), CallError> {
+    match thread::Builder::new().name(name.to_owned()).spawn(body) {
+        Ok(_) => Ok(()),
+        Err(error) => Err(CallError::Unavailable(format!("cannot start a thread: {error}"))),
+    }
+}

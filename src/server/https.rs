@@ -1,0 +1,206 @@
+//! HTTP over TLS, by the same library as everywhere else: calls of other services, and the
+//! certificate that this process shows to those that call it.
+
+use std::cell::RefCell;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::ServerConfig;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
+use tandem_net::crypto_provider;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+use ureq::Agent;
+use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};
+
+/// Makes a caller that trusts the authorities in the file `ca`, and shows the certificate and key
+/// of `own`. Each call ends after `timeout`. Answers that report errors are answers.
+///
+/// # Errors
+/// A file cannot be read or has other content. The error says which.
+pub fn caller(ca: &Path, own: Option<(&Path, &Path)>, timeout: Duration) -> Result<Agent, String> {
+    let own = match own {
+        None => None,
+        Some((certificate, key)) => Some(client_certificate(certificate, key)?),
+    };
+    let tls = TlsConfig::builder()
+        .root_certs(RootCerts::new_with_certs(&certificates(ca)?))
+        .client_cert(own)
+        .unversioned_rustls_crypto_provider(Arc::new(crypto_provider()))
+        .build();
+    let config = Agent::config_builder()
+        .tls_config(tls)
+        .timeout_global(Some(timeout))
+        .http_status_as_error(false)
+        .max_redirects(0)
+        // The service is in the same network.
+        .proxy(None);
+    Ok(config.build().new_agent())
+}
+
+/// Checks that the key matches, which `ureq` would only do when it connects.
+fn client_certificate(certificate: &Path, key: &Path) -> Result<ClientCert, String> {
+    let (chain, private) = (certificates(certificate)?, private_key(key)?);
+    let chain_der = chain.iter().map(|it| CertificateDer::from(it.der().to_vec())).collect();
+    let unusable = |error: &dyn std::fmt::Display| {
+        format!("cannot use {} with {}: {error}", certificate.display(), key.display())
+    };
+    let key_der = PrivateKeyDer::try_from(private.der().to_vec()).map_err(|it| unusable(&it))?;
+    CertifiedKey::from_der(chain_der, key_der, &crypto_provider()).map_err(|it| unusable(&it))?;
+    Ok(ClientCert::new_with_certs(&chain, private))
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, String> {
+    fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+}
+
+fn certificates(path: &Path) -> Result<Vec<Certificate<'static>>, String> {
+    let text = read(path)?;
+    let found = parse_pem(&text).filter_map(|item| match item {
+        Ok(PemItem::Certificate(certificate)) => Some(certificate),
+        _ => None,
+    });
+    let found: Vec<_> = found.collect();
+    if found.is_empty() {
+        return Err(format!("{} contains no certificate in PEM format", path.display()));
+    }
+    Ok(found)
+}
+
+fn private_key(path: &Path) -> Result<PrivateKey<'static>, String> {
+    let text = read(path)?;
+    PrivateKey::from_pem(&text).map_err(|error| {
+        format!("{} contains no private key in PEM format: {error}", path.display())
+    })
+}
+
+/// The certificate that is shown to callers. It is reloaded when its file or its key changes.
+#[derive(Clone, Debug)]
+pub struct Shown {
+    pub certificate: PathBuf,
+    pub key: PathBuf,
+}
+
+impl Shown {
+    fn contents(&self) -> Contents {
+        [&self.certificate, &self.key].map(|path| fs::read(path).ok())
+    }
+
+    fn load(&self) -> Result<TlsAcceptor, String> {
+        let Shown { certificate, key } = self;
+        let wrong = |path: &Path, error: &dyn std::fmt::Display| {
+            format!("cannot use {}: {error}", path.display())
+        };
+        let chain = CertificateDer::pem_slice_iter(&read(certificate)?).collect::<Result<_, _>>();
+        let chain = chain.map_err(|error| wrong(certificate, &error))?;
+        let private = PrivateKeyDer::from_pem_slice(&read(key)?);
+        let private = private.map_err(|error| wrong(key, &error))?;
+        let config = ServerConfig::builder_with_provider(Arc::new(crypto_provider()))
+            .with_safe_default_protocol_versions()
+            .and_then(|it| it.with_no_client_auth().with_single_cert(chain, private))
+            .map_err(|error| wrong(certificate, &error))?;
+        Ok(TlsAcceptor::from(Arc::new(config)))
+    }
+}
+
+/// The bytes of the certificate file and the key file. Modification times would miss `cp -p`.
+type Contents = [Option<Vec<u8>>; 2];
+
+/// Accepts connections with the last usable certificate and key of `Shown`.
+pub struct Door {
+    shown: Shown,
+    loaded: RefCell<Loaded>,
+}
+
+struct Loaded {
+    contents: Contents,
+    acceptor: TlsAcceptor,
+    /// The last logged reason why newer files are not used.
+    warned: Option<String>,
+}
+
+impl Door {
+    /// # Errors
+    /// A file cannot be read, or the key does not fit the certificate.
+    pub fn new(shown: Shown) -> Result<Door, String> {
+        let loaded = Loaded { contents: shown.contents(), acceptor: shown.load()?, warned: None };
+        Ok(Door { shown, loaded: RefCell::new(loaded) })
+    }
+
+    /// Does the handshake with a caller.
+    ///
+    /// # Errors
+    /// The caller is none, or does not trust the certificate.
+    pub async fn open(&self, caller: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+        self.acceptor().accept(caller).await
+    }
+
+    fn acceptor(&self) -> TlsAcceptor {
+        let mut loaded = self.loaded.borrow_mut();
+        let contents = self.shown.contents();
+        if contents != loaded.contents {
+            match self.shown.load() {
+                Ok(acceptor) => {
+                    tracing::info!("reloaded the [metrics] certificate");
+                    *loaded = Loaded { contents, acceptor, warned: None };
+                }
+                // A renewal may have replaced only one file so far. The next connection retries.
+                Err(error) if loaded.warned.as_ref() != Some(&error) => {
+                    tracing::warn!(
+                        "cannot reload the [metrics] certificate; keeping the previous \
+                         certificate: {error}"
+                    );
+                    loaded.warned = Some(error);
+                }
+                Err(_) => {}
+            }
+        }
+        loaded.acceptor.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a half-finished renewal changes nothing, and a finished one is always loaded.
+    //! Method: replace the files one by one, preserving their modification time.
+
+    use std::time::SystemTime;
+
+    use super::*;
+
+    #[test]
+    fn a_renewal_is_loaded_once_its_key_matches() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let [certificate, key] = ["certificate", "key"].map(|it| folder.path().join(it));
+        let issue = |name: &str| rcgen::generate_simple_self_signed([name.to_owned()]);
+        let [old, new] = ["old", "a-renewed-name"].map(|it| issue(it).expect("a certificate"));
+        let write = |path: &Path, pem: String| {
+            fs::write(path, pem).expect("a file");
+            fs::File::open(path)
+                .and_then(|it| it.set_modified(SystemTime::UNIX_EPOCH))
+                .expect("set");
+        };
+        write(&certificate, old.cert.pem());
+        write(&key, old.signing_key.serialize_pem());
+        let shown = Shown { certificate: certificate.clone(), key: key.clone() };
+        let door = Door::new(shown).expect("a matching pair");
+        let first = door.acceptor();
+        let is_first = || Arc::ptr_eq(door.acceptor().config(), first.config());
+
+        assert!(is_first());
+        write(&certificate, new.cert.pem());
+        assert!(is_first(), "the key does not match yet");
+        assert!(door.loaded.borrow().warned.is_some());
+        fs::remove_file(&key).expect("a file");
+        assert!(is_first(), "the key is missing");
+        write(&key, new.signing_key.serialize_pem());
+        assert!(!is_first());
+        assert_eq!(door.loaded.borrow().warned, None);
+    }
+}

@@ -1,0 +1,335 @@
+//! The control thread: runs the state machine, and handles the servers' links and what the other
+//! threads report.
+
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use tandem_config::ClusterConfig;
+use tandem_metaserver::effect::MetaInput;
+use tandem_metaserver::{MetaServer, MetaSettings};
+use tandem_net::{
+    self as net, Acceptor, CloseReason, Connection, Endpoint, EndpointOptions, FrameHandler, Lane,
+    LiveCredentials,
+};
+use tandem_os::clock;
+use tandem_protocol::identity::Identity;
+use tandem_protocol::message::{
+    ClusterAnswer, ClusterRefusal, ClusterRequest, FEATURE_RAISE, Hello, HelloAck, SizeLimits,
+    ToMeta, ToServer,
+};
+use tandem_protocol::records::MetaRecord;
+use tandem_protocol::types::Ticket;
+use tandem_protocol::types::{LinkId, ServerId, WorkerId};
+use tandem_protocol::wire::{self, Frame, HelloRefusal, Local};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::mpsc;
+use tokio::task::spawn_local;
+
+use super::certified::Certified;
+use super::clients::Asked;
+use super::endings::Endings;
+use super::journal::{Disk, Told};
+use super::restart::Restarts;
+use super::settings_file::FileWatcher;
+use super::shell::MetaShell;
+use super::{SharedView, knock, spawn};
+use crate::driver::{Handle, Ticks};
+use crate::process::notify::Watchdog;
+use crate::process::{inherited, notify};
+
+/// The metaserver's driver.
+pub type Driver = Handle<MetaServer, MetaShell>;
+
+impl Ticks for MetaServer {
+    fn tick() -> MetaInput {
+        MetaInput::Tick
+    }
+}
+
+/// What the control thread needs.
+pub struct Control {
+    pub config: ClusterConfig,
+    pub credentials: LiveCredentials,
+    pub certified: Certified,
+    pub endings: Endings,
+    pub reset_seed: [u8; 32],
+    pub settings: MetaSettings,
+    pub records: Vec<MetaRecord>,
+    pub disk: Disk,
+    pub view: SharedView,
+    pub requests: mpsc::Receiver<Asked>,
+    /// Tells the clients' thread whether decisions wait for room on the disk.
+    pub waits: Arc<AtomicBool>,
+    pub watchdog: Watchdog,
+    /// Signals that a child process has ended. None on a network in memory, where this process has
+    /// other children than servers; then servers are not probed either (`knock`).
+    pub child_ended: Option<Signal>,
+    /// Counts how often a server fell silent, for the metrics.
+    pub silences: Arc<AtomicU64>,
+}
+
+/// Why a metaserver has ended.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum End {
+    Stopped,
+    /// An administrator wants a new process in its place.
+    StartsOver,
+}
+
+/// Runs until a signal, or until the journal fails.
+pub fn run(mut control: Control) -> Result<End> {
+    net::run_on_thread(async move {
+        control.child_ended = Some(signal(SignalKind::child())?);
+        let (mut term, mut int) =
+            (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let mut hangup = signal(SignalKind::hangup())?;
+        spawn_local(async move {
+            while hangup.recv().await.is_some() {
+                net::read_credentials_again();
+            }
+        });
+        inherited::leave_signals_to_role();
+        let stop = async {
+            tokio::select! {
+                biased;
+                _ = term.recv() => {}
+                _ = int.recv() => {}
+            }
+            notify::stopping();
+        };
+        serve(control, stop).await
+    })?
+}
+
+/// Runs within the current `LocalSet` until `stop`, or until the journal fails.
+pub async fn serve(control: Control, stop: impl Future<Output = ()>) -> Result<End> {
+    let Control { config, credentials, reset_seed, settings, records, disk, .. } = control;
+    let (view, mut requests, waits) = (control.view, control.requests, control.waits);
+    let (watchdog, child_ended) = (control.watchdog, control.child_ended);
+    let Disk { batches, mut told } = disk;
+    let options = EndpointOptions { reset_seed: Some(reset_seed), ..EndpointOptions::default() };
+    let endpoint = Rc::new(Endpoint::bind(config.meta().listen, credentials.clone(), options)?);
+    let (spawns, asked) = mpsc::unbounded_channel();
+    let (ends, mut ended) = mpsc::unbounded_channel();
+    let (lists, listed) = mpsc::unbounded_channel();
+    let known = !records.is_empty();
+    let heartbeat = settings.timing.heartbeat;
+    let machine = MetaServer::new(settings, records, clock::now());
+    if known {
+        // The whole state is durable, so clients need not wait for the first change.
+        view.store(Arc::new(machine.view()));
+    }
+    let shell = MetaShell::new(view, batches, spawns, ends, control.silences, credentials);
+    let driver: Driver = Handle::new(machine, shell);
+    let file = FileWatcher::start(driver.clone(), &config, &reset_seed, lists);
+    driver.with(|machine, shell| machine.cluster_settings().map(|it| shell.enforce(it)));
+    let mut servers = spawn::Servers::new(driver.clone(), &config, control.endings.clone())?;
+    servers.find();
+    if child_ended.is_some() {
+        let interval = Duration::from(heartbeat.scaled(1, 2));
+        spawn_local(knock::watch(driver.clone(), interval));
+    }
+    spawn_local(servers.run(asked, listed, child_ended));
+    spawn_local(file.clone().watch());
+    spawn_local(watchdog.clone().follow(0));
+    spawn_local(watchdog.feed());
+    spawn_local(driver.clone().run_timer());
+    let (certified, endings) = (control.certified, control.endings);
+    let acceptor = Rc::new(Servers { driver: driver.clone(), file, certified, endings });
+    let listener = endpoint.clone();
+    spawn_local(async move { listener.serve(acceptor).await });
+    notify::ready();
+    let restarts = Restarts::new();
+    let mut stop = pin!(stop);
+    let end = loop {
+        tokio::select! {
+            biased;
+            () = &mut stop => break End::Stopped,
+            Some(left) = ended.recv() => return end_with_all(&endpoint, &left).await,
+            outcome = told.recv() => match outcome {
+                Some(Ok(told)) => take_told(&driver, &waits, told),
+                Some(Err(error)) => {
+                    // Servers look for the active metaserver at once.
+                    endpoint.shutdown().await;
+                    if super::is_deposed(&error) {
+                        return Err(error);
+                    }
+                    return Err(error).context(
+                        "the metaserver cannot persist its state and is exiting. Repair the disk \
+                         and restart the metaserver",
+                    );
+                }
+                None => bail!("the journal thread exited unexpectedly"),
+            },
+            () = restarts.until_due() => break End::StartsOver,
+            Some(asked) = requests.recv() => {
+                if let Some(other) = restarts.take(&driver, asked) {
+                    take_request(&driver, other);
+                }
+            }
+        }
+    };
+    tracing::info!("metaserver is shutting down; the servers that it spawned keep running");
+    endpoint.shutdown().await;
+    Ok(end)
+}
+
+/// Stops the metaserver after the whole cluster was stopped.
+async fn end_with_all(endpoint: &Endpoint, left: &[ServerId]) -> Result<End> {
+    tracing::info!("metaserver is shutting down with the cluster");
+    endpoint.shutdown().await;
+    if left.is_empty() {
+        return Ok(End::Stopped);
+    }
+    let left: Vec<String> = left.iter().map(|server| server.0.to_string()).collect();
+    bail!(
+        "the cluster was stopped, but these servers may still be running: {}; stop them on \
+         their machines",
+        left.join(", ")
+    )
+}
+
+fn take_told(driver: &Driver, waits: &AtomicBool, told: Told) {
+    match told {
+        Told::Persisted(number) => driver.submit(MetaInput::Persisted { number }),
+        Told::Full(durable) => {
+            waits.store(true, Ordering::Relaxed);
+            driver.submit(MetaInput::DiskFull { durable });
+        }
+        Told::Roomy => {
+            waits.store(false, Ordering::Relaxed);
+            driver.submit(MetaInput::DiskRoomy);
+        }
+    }
+}
+
+fn take_request(driver: &Driver, asked: Asked) {
+    // An older secondary is never sealed, so its key sets would stall until they fail over.
+    if asked.admin
+        && matches!(asked.request, ClusterRequest::RaiseRevisions { .. })
+        && let Some(server) = driver.with(|_, shell| shell.server_without(FEATURE_RAISE))
+    {
+        // The client may be gone.
+        let _ = asked.reply.send(ClusterAnswer::Refused(ClusterRefusal::OlderServer(server)));
+        return;
+    }
+    let ticket = driver.with(|_, shell| {
+        let ticket = Ticket { link: shell.next_link(), request: 0 };
+        shell.waiting.insert(ticket, asked.reply);
+        ticket
+    });
+    let (request, admin) = (asked.request, asked.admin);
+    driver.submit(MetaInput::Request { ticket, request, admin });
+}
+
+/// Accepts the servers' links.
+struct Servers {
+    driver: Driver,
+    file: FileWatcher,
+    certified: Certified,
+    endings: Endings,
+}
+
+impl Acceptor for Servers {
+    fn judge(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
+        let cluster = self.driver.with(|machine, _| machine.cluster());
+        if hello.from.is_none() {
+            return Err(HelloRefusal::WrongPurpose { purpose: hello.purpose });
+        }
+        // The machine refuses a server of another cluster, because it knows what to tell it.
+        let hello = Hello { cluster: Default::default(), ..hello.clone() };
+        Local { cluster, member: None }.admit(&hello)
+    }
+
+    fn may_be_client(&self, _: SocketAddr) -> bool {
+        false
+    }
+
+    fn on_connection(&self, connection: Connection) {
+        let Some(member) = connection.hello().from else { return };
+        let worker = connection.hello().from_worker;
+        self.endings.on_link(member.server);
+        self.file.on_link(member.server);
+        let (driver, certified) = (self.driver.clone(), self.certified.clone());
+        spawn_local(async move {
+            let link = driver.with(|_, shell| {
+                let link = shell.next_link();
+                shell.servers.insert(link, connection.clone());
+                shell.send_rules(link);
+                link
+            });
+            driver.submit(MetaInput::ServerUp { link, member, worker });
+            let server = member.server;
+            if worker == WorkerId(0) {
+                certified.on_link(server, link, &connection);
+            }
+            let (driver_here, certified_here) = (driver.clone(), certified.clone());
+            let reader =
+                ServerReader { driver: driver_here, certified: certified_here, server, link };
+            let reason = connection.run(reader).await;
+            certified.on_link_end(server, link);
+            tracing::debug!(%member, "control connection closed: {reason}");
+            driver.with(|_, shell| {
+                shell.servers.remove(&link);
+                shell.sizes.on_link_end(link);
+                shell.quotas.on_link_end(clock::now(), link);
+            });
+            driver.submit(MetaInput::ServerDown { link });
+        });
+    }
+}
+
+/// Reads a server's messages.
+struct ServerReader {
+    driver: Driver,
+    certified: Certified,
+    server: ServerId,
+    link: LinkId,
+}
+
+impl ServerReader {
+    /// Tells servers which sizes of keys and values all of them take.
+    fn on_sizes(&self, own: SizeLimits, accepts: SizeLimits) {
+        self.driver.with(|machine, shell| {
+            let sets = machine.view().sets;
+            let named = sets.iter().filter_map(|it| it.configuration.as_ref());
+            let members = named.flat_map(|it| it.members()).map(|it| it.server).collect();
+            let of = (self.server, self.link);
+            let (accepted, links) = shell.sizes.on_told(of, (own, accepts), &members);
+            links.into_iter().for_each(|it| shell.send(it, &ToServer::Accept(accepted), false));
+        });
+    }
+}
+
+impl FrameHandler for ServerReader {
+    fn on_frame(&mut self, _: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
+        let message = wire::decode_to_meta(frame).map_err(CloseReason::Wire)?;
+        if let ToMeta::Credentials(facts) = message {
+            self.certified.on_told(self.server, self.link, facts);
+            return Ok(());
+        }
+        if let ToMeta::Stored(stored) = message {
+            self.driver.with(|_, shell| shell.on_stored(self.link, stored));
+            return Ok(());
+        }
+        if let ToMeta::Takes { own, accepts } = message {
+            self.on_sizes(own, accepts);
+            return Ok(());
+        }
+        self.driver.input(MetaInput::FromServer { link: self.link, message });
+        Ok(())
+    }
+
+    fn on_datagram(&mut self, frame: Frame<'_>) -> Result<(), CloseReason> {
+        self.on_frame(Lane::Control, frame)
+    }
+
+    fn on_batch_end(&mut self) {
+        self.driver.settle();
+    }
+}

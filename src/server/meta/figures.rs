@@ -1,0 +1,237 @@
+//! The metaserver's metrics: servers, key sets and recoveries of the whole cluster.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use tandem_protocol::message::{
+    CausesReport, ClusterAnswer, ClusterRequest, MetaserverState, Overview,
+};
+use tandem_protocol::records::{Cause, Recovery};
+use tandem_protocol::space::DataSize;
+use tandem_protocol::status::{ServerState, SetStatus, Status};
+use tandem_protocol::view::SetState;
+use tokio::sync::{mpsc, oneshot};
+
+use super::backups::Backups;
+use super::certified::Certified;
+use super::clients::{Asked, Gauge};
+use super::standbys::Standbys;
+use crate::metrics::{Sheet, Source};
+use crate::safety;
+
+/// Renders the data of the status page.
+pub static PAGE_JSON: std::sync::OnceLock<fn(Overview) -> serde_json::Value> =
+    std::sync::OnceLock::new();
+
+/// How long the control thread may take for an answer.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+const NO_STATUS: &str = "the metaserver is busy or shutting down";
+
+/// Asks the control thread, as clients do.
+pub struct Cluster {
+    pub name: String,
+    pub requests: mpsc::Sender<Asked>,
+    pub certified: Certified,
+    pub backups: Backups,
+    /// How often a server fell silent.
+    pub silences: Arc<AtomicU64>,
+    pub standbys: Standbys,
+    pub own_space: Gauge,
+}
+
+impl Cluster {
+    async fn ask(&self, request: ClusterRequest) -> Option<ClusterAnswer> {
+        let (reply, answer) = oneshot::channel();
+        self.requests.try_send(Asked { request, admin: false, reply }).ok()?;
+        tokio::time::timeout(PATIENCE, answer).await.ok()?.ok()
+    }
+
+    /// The state machine's sections of the overview.
+    async fn ask_overview(&self) -> Option<Overview> {
+        match self.ask(ClusterRequest::Overview).await {
+            Some(ClusterAnswer::Overview(overview)) => Some(*overview),
+            _ => None,
+        }
+    }
+
+    async fn status(&self) -> Option<Status> {
+        match self.ask(ClusterRequest::Status).await {
+            Some(ClusterAnswer::Status(status)) => Some(*status),
+            _ => None,
+        }
+    }
+}
+
+fn label(name: &'static str, value: impl ToString) -> Vec<(&'static str, String)> {
+    vec![(name, value.to_string())]
+}
+
+fn add_causes(sheet: &mut Sheet, causes: &CausesReport) {
+    sheet.counter(
+        "recoveries",
+        "Recoveries from server failures, excluding planned work",
+        causes.failures,
+    );
+    let total = |cause| causes.planned_totals.get(&cause).copied().unwrap_or(0);
+    let totals = Cause::ALL.map(|it| (label("cause", it.name()), total(it)));
+    sheet.counters("planned_work", "Batches of planned work started", totals);
+    let open = |cause| causes.planned.iter().filter(|it| it.cause == cause && !it.is_done).count();
+    let open = Cause::ALL.map(|it| (label("cause", it.name()), open(it) as f64));
+    sheet.gauges("planned_work_in_progress", "Servers with planned work in progress", open);
+    let help = "Servers that stopped gracefully and have not returned";
+    sheet.gauge("servers_stopped", help, causes.stopped.len() as f64);
+}
+
+impl Source for Cluster {
+    async fn sheet(&self) -> Sheet {
+        let mut sheet = Sheet::default();
+        let certified = self.certified.report();
+        let processes =
+            certified.servers.iter().map(|(id, it)| (format!("server-{}", id.0), it.ends));
+        let ends = processes.chain([("metaserver".to_owned(), certified.metaserver.ends)]);
+        let ends = ends.map(|(process, ends)| (label("process", process), ends as f64));
+        let help = "Expiry time of a process's certificate, in seconds since the Unix epoch";
+        sheet.gauges("certificate_ends_seconds", help, ends);
+        if let Some(at) = self.backups.newest() {
+            let help = "Time of the last backup, in seconds since the Unix epoch";
+            sheet.gauge("last_backup_seconds", help, at as f64);
+        }
+        let metaservers = self.standbys.report().into_iter().map(|it| {
+            let is_up = matches!(it.state, MetaserverState::Active | MetaserverState::Standby);
+            (label("metaserver", it.id), f64::from(u8::from(is_up)))
+        });
+        let help = "1 if the metaserver is active, or is registered in etcd as a standby";
+        sheet.gauges("metaserver_up", help, metaservers);
+        let help = "1 if the metaserver cannot write its state because its disk or etcd is full";
+        sheet.gauge("metaserver_store_full", help, f64::from(self.own_space.is_full()));
+        let Some(overview) = self.ask_overview().await else { return sheet };
+        if let Some(settings) = &overview.settings {
+            let help = "Version of the cluster settings";
+            sheet.gauge("settings_version", help, settings.version as f64);
+            let differs = settings.file_error.is_some() || settings.file_differences > 0;
+            let help =
+                "1 if this metaserver's cluster.toml is rejected or differs from the settings";
+            sheet.gauge("settings_file_mismatch", help, f64::from(differs));
+        }
+        let status = &overview.status;
+
+        let up =
+            |state| f64::from(u8::from(matches!(state, ServerState::Up | ServerState::Leaving)));
+        let servers = status.servers.iter().map(|it| (label("server", it.id.0), up(it.state)));
+        sheet.gauges(
+            "server_up",
+            "1 if the metaserver is receiving heartbeats from the server",
+            servers,
+        );
+        let led = status.servers.iter().map(|it| (label("server", it.id.0), it.primary_of.into()));
+        sheet.gauges("server_primaries", "Key sets for which the server is the primary", led);
+
+        let count =
+            |is: &dyn Fn(&SetStatus) -> bool| status.sets.iter().filter(|it| is(it)).count() as f64;
+        let states = [
+            ("unborn", SetState::Unborn),
+            ("available", SetState::Available),
+            ("unavailable", SetState::Unavailable),
+            ("lost", SetState::Lost),
+        ];
+        let states =
+            states.map(|(name, state)| (label("state", name), count(&|it| it.state == state)));
+        sheet.gauges("key_sets", "Key sets by state", states);
+        sheet.gauge(
+            "key_sets_unserved",
+            "Key sets without a responsive primary",
+            count(&|it| !it.open),
+        );
+        let missing = count(&|it| !it.redundant);
+        sheet.gauge(
+            "key_sets_missing_copies",
+            "Key sets with fewer replicas than configured",
+            missing,
+        );
+
+        let unknown = status.sets.len().saturating_sub(overview.sizes.len()) as f64;
+        let help = "Key sets of unknown size, which tandem_keys and tandem_data_bytes exclude";
+        sheet.gauge("key_sets_size_unknown", help, unknown);
+        if !overview.sizes.is_empty() {
+            let size: DataSize = overview.sizes.iter().map(|it| it.1).sum();
+            sheet.gauge(
+                "keys",
+                "Keys in the cluster; estimated for large key sets",
+                size.keys as f64,
+            );
+            let help = "Total size of all keys and values before replication; estimated for large \
+                key sets";
+            sheet.gauge("data_bytes", help, size.bytes as f64);
+        }
+
+        let epochs = status.sets.iter().filter_map(|it| Some(it.configuration.as_ref()?.epoch.0));
+        sheet.counter(
+            "epochs",
+            "Configuration changes (epochs), summed over all key sets",
+            epochs.sum(),
+        );
+        let silences = self.silences.load(Relaxed);
+        let help = "Server heartbeat timeouts since this metaserver started";
+        sheet.counter("missed_heartbeats", help, silences);
+
+        if let Some(causes) = &overview.causes {
+            add_causes(&mut sheet, causes);
+        }
+        // The failure of a server without replicas has no steps to time.
+        let has_sets =
+            |it: &&Recovery| it.primary_of.len() + it.secondary_of.len() > 0 || it.dropped > 0;
+        let last = status.recoveries.iter().rfind(has_sets);
+        let steps = ["invalidate", "copy-primary", "copy-secondary", "resume"];
+        let took = last.into_iter().flat_map(|it| steps.into_iter().zip(it.took_ms));
+        let took = took.filter_map(|(step, ms)| Some((label("step", step), ms? as f64 / 1e3)));
+        let help = "Time from the start of the last recovery to the completion of each step";
+        sheet.gauges("last_recovery_seconds", help, took);
+
+        let used = overview
+            .spaces
+            .iter()
+            .map(|(id, space)| (label("server", id.0), space.per_mille() as f64 / 1e3));
+        sheet.gauges(
+            "server_space_used_ratio",
+            "Used fraction of the server's fullest resource, from 0 to 1",
+            used,
+        );
+        let gone = overview.losses.iter().filter(|it| it.gone.is_some()).count() as f64;
+        let help = "Key sets that have lost acknowledged writes";
+        sheet.gauge("key_sets_with_lost_writes", help, gone);
+        sheet
+    }
+
+    async fn stop_safety(&self) -> Option<Result<(), String>> {
+        if self.own_space.is_full() {
+            return Some(Err(safety::cannot_write(self.own_space.is_in_etcd)));
+        }
+        let status = self.status().await.ok_or_else(|| NO_STATUS.to_owned());
+        Some(status.and_then(|it| safety::check_stop(&it)))
+    }
+
+    const HAS_PAGE: bool = true;
+
+    async fn overview(&self) -> Option<String> {
+        // Without an overview, the page says that it is out of date.
+        let mut shown = PAGE_JSON.get()?(self.ask_overview().await?);
+        shown["name"] = self.name.as_str().into();
+        Some(shown.to_string())
+    }
+
+    async fn readiness(&self) -> Result<(), String> {
+        let Some(status) = self.status().await else {
+            return Err(NO_STATUS.to_owned());
+        };
+        let unserved = status.sets.iter().filter(|it| !it.open).count();
+        match (status.sets.is_empty(), unserved) {
+            (true, _) => Err("the cluster has no key sets yet".to_owned()),
+            (false, 0) => Ok(()),
+            (false, _) => {
+                Err(format!("{unserved} of {} key sets are unavailable", status.sets.len()))
+            }
+        }
+    }
+}

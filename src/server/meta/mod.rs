@@ -1,0 +1,285 @@
+//! `--role meta`: the metaserver's state machine on one thread, its clients on another.
+//!
+//! ```text
+//!   control thread: endpoint for servers, Handle<MetaServer, MetaShell>, spawner
+//!        |  ^                                   |  ^
+//!        |  | status, administration           |  | persisted
+//!        v  |                                   v  |
+//!   clients thread: endpoint for clients      journal thread: one transaction a batch
+//! ```
+//!
+//! Clients have a port and a thread of their own, so that a flood of views and handshakes cannot
+//! starve heartbeats. That thread answers with the last durable view.
+
+mod backups;
+mod certified;
+mod clients;
+mod control;
+mod endings;
+pub mod figures;
+mod hearing;
+#[cfg(feature = "hooks")]
+mod hooks;
+mod journal;
+mod knock;
+mod open_writer;
+mod probes;
+mod quotas;
+mod rebuild;
+mod restart;
+mod rows;
+mod settings_file;
+mod shell;
+mod sizes;
+mod spawn;
+mod standbys;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use anyhow::{Context as _, Result, ensure};
+use arc_swap::ArcSwap;
+use tandem_config::{ClusterConfig, Engine};
+use tandem_disk::journal::JournalError;
+use tandem_metaserver::MetaSettings;
+use tandem_net::LiveCredentials;
+use tandem_os::clock;
+use tandem_protocol::records::MetaRecord;
+use tandem_protocol::types::ClusterId;
+use tandem_protocol::view::View;
+
+use crate::finish_logs;
+use crate::process::notify::Watchdog;
+use crate::process::{self, inherited, open_files};
+use rows::Rows;
+
+pub use journal::{Batch, Disk, Told};
+pub use rebuild::{WAIT as REBUILD_WAIT, run as rebuild};
+pub use rows::own_name;
+
+/// The view that clients get. It is durable, and is replaced as a whole.
+pub(super) type SharedView = Arc<ArcSwap<View>>;
+
+/// Runs the metaserver until a signal stops it. Servers that it started keep running. One of
+/// several metaservers first waits until it is the active one. Once another one is, it starts over.
+///
+/// # Errors
+/// The metaserver cannot start, or its durable state fails. The message says what to do.
+pub fn run(config: &ClusterConfig, id: Option<u16>) -> Result<()> {
+    // A standby needs no reload: it follows its certificate files.
+    inherited::survive_hangup().context("cannot install the SIGHUP handler")?;
+    open_files::raise();
+    let credentials = credentials(config)?;
+    process::remember_program();
+    let probes = probes::Probes::start(config).context("cannot start the health probe listener")?;
+    let (standbys, standing_by) =
+        standbys::Standbys::start(config, id).context("cannot register as a standby")?;
+    let Rows { state, store, records, term } = Rows::open(config)?;
+    drop(standing_by);
+    report_differences(config, &records)?;
+    let settings = settings(config, new_cluster(config)?);
+    let (mut clients, control) =
+        parts(config, credentials, state.reset_seed()?, settings, records, journal::start(store)?);
+    clients.facts.standbys = standbys.clone();
+    clients.facts.own_space.standbys = standbys.clone();
+    let cluster = figures::Cluster {
+        name: config.name().to_owned(),
+        requests: clients.requests.clone(),
+        certified: clients.facts.certified.clone(),
+        backups: clients.backups.clone(),
+        silences: control.silences.clone(),
+        own_space: clients.facts.own_space.clone(),
+        standbys,
+    };
+    probes.activate(config, cluster);
+    clients.start().context("cannot listen for clients")?;
+    tracing::info!(process = std::process::id(), control = %config.meta().listen,
+        clients = %config.meta().client_listen, "metaserver starts");
+    let ended = control::run(control);
+    match (ended, term) {
+        (Err(error), Some(_)) if is_deposed(&error) => {
+            tracing::warn!("{error:#}; restarting as a standby");
+            start_over()
+        }
+        (Ok(control::End::StartsOver), term) => {
+            term.inspect(|it| it.resign());
+            start_over()
+        }
+        (ended, term) => {
+            term.inspect(|it| it.resign());
+            ended.map(drop)
+        }
+    }
+}
+
+/// Returns only if that fails.
+fn start_over() -> Result<()> {
+    finish_logs();
+    Err(process::start_over()).context("cannot restart the metaserver")
+}
+
+fn is_deposed(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(JournalError::Deposed { .. }))
+}
+
+/// Test builds only: like `run`, but within the current `LocalSet` and until `stop`. The caller
+/// provides the disk, which holds `records`. Dropping the `LocalSet` kills the metaserver.
+///
+/// # Errors
+/// As for `run`.
+#[cfg(feature = "hooks")]
+pub async fn run_here(
+    config: &ClusterConfig,
+    new_cluster: ClusterId,
+    records: Vec<MetaRecord>,
+    disk: Disk,
+    stop: impl Future<Output = ()>,
+) -> Result<()> {
+    let credentials = credentials(config)?;
+    let settings = settings(config, new_cluster);
+    let state = crate::process::StateDir::lock(&config.meta().state)?;
+    let reset_seed = state.reset_seed()?;
+    let (clients, control) = parts(config, credentials, reset_seed, settings, records, disk);
+    let (listening, _started) = std::sync::mpsc::channel();
+    tokio::task::spawn_local(clients.serve(listening));
+    control::serve(control, stop).await.map(drop)
+}
+
+fn credentials(config: &ClusterConfig) -> Result<LiveCredentials> {
+    let identity = config.meta_identity();
+    let files = config.credential_files(&identity);
+    Ok(LiveCredentials::load(&config.ca_file(), &files.certificate, &files.key)?)
+}
+
+/// Makes the parts of both threads, and starts neither.
+fn parts(
+    config: &ClusterConfig,
+    credentials: LiveCredentials,
+    reset_seed: [u8; 32],
+    settings: MetaSettings,
+    records: Vec<MetaRecord>,
+    disk: Disk,
+) -> (clients::Clients, control::Control) {
+    // Clients can connect before the state machine runs.
+    for record in &records {
+        if let MetaRecord::Settings(row) = record {
+            credentials.set_revocations(&row.current.revocations);
+        }
+    }
+    let view: SharedView = Arc::new(ArcSwap::from_pointee(View::default()));
+    let waits = Arc::new(AtomicBool::new(false));
+    let watchdog = Watchdog::new(2);
+    let (requests, inbox) = tokio::sync::mpsc::channel(clients::REQUESTS_WAITING_MAX);
+    let certified = certified::Certified::new(credentials.clone());
+    let endings = endings::Endings::default();
+    let backups = backups::Backups::find(&config.meta().state);
+    backups.merge(&records, &requests);
+    let clients = clients::Clients {
+        address: config.meta().client_listen,
+        credentials: credentials.clone(),
+        backups,
+        reset_seed,
+        view: view.clone(),
+        requests,
+        watchdog: watchdog.clone(),
+        facts: clients::ProcessFacts {
+            own_space: clients::Gauge {
+                directory: config.meta().state.clone(),
+                thresholds: config.thresholds(),
+                waits: waits.clone(),
+                is_in_etcd: config.is_meta_in_etcd(),
+                standbys: standbys::Standbys::default(),
+            },
+            certified: certified.clone(),
+            endings: endings.clone(),
+            standbys: standbys::Standbys::default(),
+        },
+    };
+    let config = config.clone();
+    let requests = inbox;
+    let control = control::Control {
+        config,
+        credentials,
+        certified,
+        endings,
+        reset_seed,
+        settings,
+        records,
+        disk,
+        view,
+        requests,
+        waits,
+        watchdog,
+        child_ended: None,
+        silences: Arc::default(),
+    };
+    (clients, control)
+}
+
+/// A random id for a cluster that is not created yet.
+fn new_cluster(config: &ClusterConfig) -> Result<ClusterId> {
+    let mut random = [0; 16];
+    std::io::Read::read_exact(
+        &mut std::fs::File::open("/dev/urandom")
+            .context("cannot generate a cluster ID from /dev/urandom")?,
+        &mut random,
+    )?;
+    Ok(ClusterId::from_random(random, config.hash_tags()))
+}
+
+fn settings(config: &ClusterConfig, new_cluster: ClusterId) -> MetaSettings {
+    let small = |number: usize| u16::try_from(number).unwrap_or(u16::MAX);
+    MetaSettings {
+        timing: config.timing(),
+        servers: config.servers().iter().map(|it| (it.id, it.spawn)).collect(),
+        zones: config.zones(),
+        everywhere: config.is_everywhere(),
+        elastic: config.elastic(),
+        key_sets: config.key_sets(),
+        copies: small(config.replicas()),
+        min_write_copies: small(config.min_write_copies()),
+        copies_max: config.machine_limits().copies_max(),
+        durable: config.engine() == Engine::Durable,
+        thresholds: config.thresholds(),
+        replace_after: config.replace_after(),
+        new_cluster,
+        wall_ahead_ms: clock::wall_ahead_ms(),
+    }
+}
+
+/// Warns where `cluster.toml` differs from the durable state, which counts.
+///
+/// # Errors
+/// The file has another number of key sets, with which no server could work.
+fn report_differences(config: &ClusterConfig, records: &[MetaRecord]) -> Result<()> {
+    let path = config.path().display();
+    for record in records {
+        if let MetaRecord::Cluster(row) = record {
+            ensure!(
+                row.sets == config.key_sets(),
+                "{path} has key_sets = {}, but the cluster was created with {} and the value \
+                 cannot be changed: set key_sets = {}",
+                config.key_sets(),
+                row.sets,
+                row.sets
+            );
+            ensure!(
+                row.cluster.has_tags() == config.hash_tags(),
+                "{path} has hash_tags = {}, but the cluster was created with {} and the value \
+                 cannot be changed: set hash_tags = {}",
+                config.hash_tags(),
+                row.cluster.has_tags(),
+                row.cluster.has_tags()
+            );
+            if usize::from(row.copies) != config.replicas() && !config.is_everywhere() {
+                tracing::warn!(
+                    "ignoring replicas = {} in {path}: the cluster was created with {} and the \
+                     value cannot be changed",
+                    config.replicas(),
+                    row.copies
+                );
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,123 @@
+//! Restarts that an administrator asks for: of a server, or of this metaserver.
+//!
+//! The command `admin restart` restarts one process after the other. Each request names the process
+//! that it means, so that none restarts twice.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use tandem_os::clock;
+use tandem_protocol::message::{
+    ClusterAnswer, ClusterRefusal, ClusterRequest, FEATURE_RESTART, ToServer,
+};
+use tandem_protocol::types::{Member, WorkerId};
+use tokio::sync::{Notify, oneshot};
+use tokio::task::spawn_local;
+use tokio::time::timeout;
+
+use super::clients::{Asked, Reply};
+use super::control::Driver;
+use super::shell::MetaShell;
+use crate::process;
+
+/// The timeout for checking the next program and the configuration.
+const VERSION_WITHIN: Duration = Duration::from_secs(5);
+
+/// Answers requests for restarts.
+pub struct Restarts {
+    /// This process of the metaserver.
+    run: u64,
+    due: Rc<Notify>,
+}
+
+impl Restarts {
+    pub fn new() -> Restarts {
+        let since = clock::wall_clock().unix_timestamp_nanos();
+        Restarts { run: u64::try_from(since).unwrap_or(0), due: Rc::default() }
+    }
+
+    /// Waits until this metaserver is to start over.
+    pub async fn until_due(&self) {
+        self.due.notified().await;
+    }
+
+    /// Answers a request for a restart, and returns any other.
+    pub fn take(&self, driver: &Driver, asked: Asked) -> Option<Asked> {
+        let answer = match asked.request {
+            ClusterRequest::Restart { .. } | ClusterRequest::RestartSelf { .. } if !asked.admin => {
+                ClusterAnswer::Refused(ClusterRefusal::NotAdministrator)
+            }
+            ClusterRequest::Restart { .. } | ClusterRequest::RestartSelf { run: Some(_) }
+                if driver.with(|machine, _| machine.is_stopping()) =>
+            {
+                ClusterAnswer::Refused(ClusterRefusal::Stopping)
+            }
+            ClusterRequest::Restart { member } => restart(driver, member),
+            ClusterRequest::RestartSelf { run } if run != Some(self.run) => {
+                ClusterAnswer::Runs { run: self.run }
+            }
+            ClusterRequest::RestartSelf { .. } => {
+                spawn_local(start_over(self.run, asked.reply, self.due.clone()));
+                return None;
+            }
+            _ => return Some(asked),
+        };
+        // The client may be gone.
+        let _ = asked.reply.send(answer);
+        None
+    }
+}
+
+/// Tries the next program, while the metaserver goes on with its work. The client may be gone.
+async fn start_over(run: u64, reply: Reply, due: Rc<Notify>) {
+    if can_restart().await {
+        let _ = reply.send(ClusterAnswer::Runs { run });
+        due.notify_one();
+    } else {
+        let _ = reply.send(ClusterAnswer::Refused(ClusterRefusal::NoProgram));
+    }
+}
+
+/// Whether the program runs and the configuration is valid. Otherwise the metaserver keeps running.
+async fn can_restart() -> bool {
+    let (tell, told) = oneshot::channel();
+    std::thread::spawn(move || tell.send(process::check_restart()));
+    let told = timeout(VERSION_WITHIN, told).await.ok().and_then(Result::ok);
+    match told.unwrap_or_else(|| Err("the check of its binary and configuration timed out".into()))
+    {
+        Ok(version) => {
+            tracing::info!(%version, "restart requested");
+            true
+        }
+        Err(error) => {
+            tracing::error!("restart refused; the metaserver keeps running because {error}");
+            false
+        }
+    }
+}
+
+/// Has `member` start over, if it is still the latest incarnation of its server.
+fn restart(driver: &Driver, member: Member) -> ClusterAnswer {
+    driver.with(|machine, shell: &mut MetaShell| {
+        if machine.registered(member.server).is_none_or(|(latest, _)| latest != member) {
+            return ClusterAnswer::Noted;
+        }
+        let mut links = shell.servers.iter().rev();
+        let link = links.find(|(_, connection)| {
+            let hello = connection.hello();
+            hello.from.is_some_and(|it| it.server == member.server)
+                && hello.from_worker == WorkerId(0)
+        });
+        match link {
+            None => ClusterAnswer::Refused(ClusterRefusal::UnknownMember(member)),
+            Some((_, connection)) if connection.hello().features & FEATURE_RESTART == 0 => {
+                ClusterAnswer::Refused(ClusterRefusal::Older)
+            }
+            Some((&link, _)) => {
+                tracing::info!(%member, "requesting a server restart");
+                shell.send(link, &ToServer::StartOver, false);
+                ClusterAnswer::Noted
+            }
+        }
+    })
+}

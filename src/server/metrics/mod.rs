@@ -1,0 +1,249 @@
+//! Metrics and health over HTTP, for Prometheus, load balancers and Kubernetes.
+//!
+//! | path | answer |
+//! |---|---|
+//! | `/metrics` | every figure, as Prometheus reads it |
+//! | `/livez` | 200 while the process answers |
+//! | `/readyz` | 200 if the process does its work, otherwise 503 with the reason |
+//! | `/safe-to-stop` | metaserver: 200 if any one server can be stopped, otherwise 503 |
+//! | `/` | the metaserver's page for people; `/events` keeps it up to date |
+
+mod connections;
+mod events;
+mod sheet;
+
+use std::convert::Infallible;
+use std::future::Future;
+use std::io;
+use std::net::{SocketAddr, TcpListener as StdListener};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{Either, Full};
+use hyper::body::Incoming;
+use hyper::header::{
+    ACCEPT, CACHE_CONTROL, CONNECTION, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue,
+};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use tandem_net as net;
+use tokio::net::TcpListener;
+use tokio::sync::{Semaphore, oneshot};
+
+use self::connections::{Activity, Connections};
+use self::sheet::Exposition;
+use crate::https::{Door, Shown};
+
+pub use sheet::{Labels, Sheet, Waits};
+
+/// Pages that are kept up to date at a time; the other connections are left to scrapers.
+const VIEWERS_MAX: usize = 8;
+
+const PAGE: &str = include_str!("page.html");
+
+/// The page loads nothing from elsewhere.
+const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
+                      connect-src 'self'; img-src data:; frame-ancestors 'none'";
+
+/// How long a connection may last: a scraper that hangs makes room for others.
+const LASTS_MAX: Duration = Duration::from_secs(60);
+
+/// What a process tells of itself.
+pub trait Source: 'static {
+    /// All of its figures.
+    fn sheet(&self) -> impl Future<Output = Sheet>;
+
+    /// Whether it does its work; the error says what is missing.
+    fn readiness(&self) -> impl Future<Output = Result<(), String>>;
+
+    /// Whether any one server can be stopped now. `None` if this process cannot know that.
+    fn stop_safety(&self) -> impl Future<Output = Option<Result<(), String>>> {
+        async { None }
+    }
+
+    const HAS_PAGE: bool = false;
+
+    /// What the page shows, as JSON.
+    fn overview(&self) -> impl Future<Output = Option<String>> {
+        async { None }
+    }
+}
+
+/// Serves on a thread of its own, over TLS if there is a certificate to show. A process that cannot
+/// listen goes on without.
+pub fn start(address: SocketAddr, shown: Option<Shown>, source: impl Source + Send) {
+    match listen(address, shown, source) {
+        // Without the sender nothing closes it, so it serves until the process ends.
+        Ok(mut listener) => listener.close = None,
+        Err(error) => {
+            tracing::error!("metrics are unavailable: cannot listen on {address}: {error}")
+        }
+    }
+}
+
+/// Closes its port and all connections when it is dropped.
+pub struct Listener {
+    close: Option<oneshot::Sender<()>>,
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        // The thread may have failed.
+        let _ = self.close.take().map(|close| close.send(()));
+    }
+}
+
+/// Like `start`, but serves only until the result is dropped.
+///
+/// # Errors
+/// The address is in use, or the certificate cannot be used.
+pub fn listen(
+    address: SocketAddr,
+    shown: Option<Shown>,
+    source: impl Source + Send,
+) -> io::Result<Listener> {
+    // A wrong file is reported here. The other thread has a door of its own.
+    shown.clone().map(Door::new).transpose().map_err(io::Error::other)?;
+    let listener = StdListener::bind(address)?;
+    listener.set_nonblocking(true)?;
+    let (close, closed) = oneshot::channel();
+    std::thread::Builder::new().name("metrics".to_owned()).spawn(move || {
+        let served = net::run_on_thread(async move {
+            let door = shown.map(Door::new).transpose().map_err(io::Error::other);
+            match door.and_then(|door| Ok((TcpListener::from_std(listener)?, door))) {
+                Ok((listener, door)) => tokio::select! {
+                    biased;
+                    Ok(()) = closed => {}
+                    () = serve(listener, door, source) => {}
+                },
+                Err(error) => tracing::error!("cannot start the metrics listener: {error}"),
+            }
+        });
+        if let Err(error) = served {
+            tracing::error!("cannot start the metrics listener: {error}");
+        }
+    })?;
+    tracing::info!(%address, "serving metrics");
+    Ok(Listener { close: Some(close) })
+}
+
+/// Serves for ever, on a thread of `net::run_on_thread`.
+async fn serve(listener: TcpListener, door: Option<Door>, source: impl Source) {
+    let (source, door) = (Rc::new(source), Rc::new(door));
+    let viewers = Arc::new(Semaphore::new(VIEWERS_MAX));
+    let mut connections = Connections::default();
+    loop {
+        let stream = match listener.accept().await {
+            Ok((stream, _)) => stream,
+            Err(error) => {
+                tracing::debug!("cannot accept a metrics connection: {error}");
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                continue;
+            }
+        };
+        let (source, viewers, door) = (source.clone(), viewers.clone(), door.clone());
+        let task = |activity: Rc<Activity>| async move {
+            let answer = service_fn(move |request| {
+                let (source, viewers) = (source.clone(), viewers.clone());
+                let activity = activity.clone();
+                async move {
+                    activity.touch();
+                    let response = answer(&request, &source, &viewers).await;
+                    if matches!(response.body(), Either::Right(_)) {
+                        activity.pin();
+                    }
+                    Ok::<_, Infallible>(response)
+                }
+            });
+            let http = http1::Builder::new();
+            let served = async {
+                // A client that leaves early is no concern of this process.
+                match &*door {
+                    None => drop(http.serve_connection(TokioIo::new(stream), answer).await),
+                    Some(door) => match door.open(stream).await {
+                        Ok(io) => drop(http.serve_connection(TokioIo::new(io), answer).await),
+                        Err(error) => {
+                            tracing::debug!("TLS handshake failed on the metrics port: {error}")
+                        }
+                    },
+                }
+            };
+            let _ = tokio::time::timeout(LASTS_MAX, served).await;
+        };
+        connections.spawn(task).await;
+    }
+}
+
+type Body = Either<Full<Bytes>, events::Body>;
+
+async fn answer<S: Source>(
+    request: &Request<Incoming>,
+    source: &Rc<S>,
+    viewers: &Arc<Semaphore>,
+) -> Response<Body> {
+    if !matches!(request.method(), &Method::GET | &Method::HEAD) {
+        return text(StatusCode::METHOD_NOT_ALLOWED, "method not allowed: use GET\n");
+    }
+    match request.uri().path() {
+        "/metrics" => {
+            let accept = request.headers().get(ACCEPT).and_then(|it| it.to_str().ok());
+            let format = Exposition::negotiate(accept.unwrap_or_default());
+            of_kind(format.content_type(), source.sheet().await.text(format))
+        }
+        "/livez" => text(StatusCode::OK, "ok\n"),
+        "/readyz" => probe(source.readiness().await),
+        "/safe-to-stop" => match source.stop_safety().await {
+            Some(outcome) => probe(outcome),
+            None => text(
+                StatusCode::NOT_FOUND,
+                "this probe is available only on the active metaserver\n",
+            ),
+        },
+        "/" if S::HAS_PAGE => {
+            let mut response = of_kind("text/html; charset=utf-8", PAGE);
+            response
+                .headers_mut()
+                .insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+            response
+        }
+        "/events" if S::HAS_PAGE => match viewers.clone().try_acquire_owned() {
+            Ok(viewer) => {
+                let mut response =
+                    Response::new(Either::Right(events::start(source.clone(), viewer)));
+                let kind = HeaderValue::from_static("text/event-stream");
+                response.headers_mut().insert(CONTENT_TYPE, kind);
+                response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                response
+            }
+            Err(_) => text(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "too many status pages are open; close one and retry\n",
+            ),
+        },
+        _ => text(StatusCode::NOT_FOUND, "not found; try /metrics, /livez or /readyz\n"),
+    }
+}
+
+fn probe(outcome: Result<(), String>) -> Response<Body> {
+    match outcome {
+        Ok(()) => text(StatusCode::OK, "ok\n"),
+        Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
+    }
+}
+
+fn text(status: StatusCode, words: impl Into<Bytes>) -> Response<Body> {
+    let mut response = of_kind("text/plain; charset=utf-8", words);
+    *response.status_mut() = status;
+    response
+}
+
+fn of_kind(kind: &'static str, body: impl Into<Bytes>) -> Response<Body> {
+    let mut response = Response::new(Either::Left(Full::new(body.into())));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
+}

@@ -1,0 +1,228 @@
+//! Processes: which process owns a state directory, and servers that outlive the process that
+//! started them.
+//!
+//! Two files name a server's process. The holder of the directory's lock writes `process` itself,
+//! and the metaserver that started the server writes `spawned`. With both, no running server is
+//! ever unknown, whichever process dies at whatever time: a server that is started and not yet
+//! recorded has not locked its directory yet, and only one of two servers gets the lock.
+//!
+//! A process is identified by its number, its start time and the boot that both belong to. So a
+//! number that the kernel uses again is never mistaken for the old process. A process that is seen
+//! with these is alive. One that is not seen may be alive too: only the lock proves its death
+//! (`proof`).
+
+use std::fs;
+use std::io::{self, Read as _};
+use std::os::fd::OwnedFd;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::OnceLock;
+
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use tandem_os::persist::{self, Access, Lasting};
+
+pub mod descendants;
+pub mod inherited;
+pub mod memory;
+pub mod notify;
+pub mod open_files;
+mod ownership;
+pub mod proof;
+pub mod relay;
+pub mod spawner;
+pub mod state_dir;
+
+pub use proof::Doubt;
+pub use spawner::{Exited, Launch, SpawnError, Spawner};
+pub use state_dir::{KnownCluster, OwnIdentity, StateDir, StateError};
+
+#[cfg(test)]
+mod tests;
+
+/// The environment variable that `start_over` sets.
+const RESTARTED: &str = "TANDEM_RESTARTED";
+
+/// The longest answer to `--version` that is read.
+const VERSION_BYTES_MAX: u64 = 256;
+
+type ConfigCheck = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
+
+/// See `set_config_check`.
+static CONFIG_CHECK: OnceLock<ConfigCheck> = OnceLock::new();
+
+/// The file in the state directory that has the output of a started server.
+#[must_use]
+pub fn log_in(state: &Path) -> PathBuf {
+    state.join(state_dir::LOG)
+}
+
+/// Looks up this process's program file, for `start_over`: after an upgrade the system names a
+/// deleted file.
+pub fn remember_program() {
+    // `start_over` reports the error.
+    let _ = spawner::own_program();
+}
+
+/// Sets how `check_restart` checks the configuration that a restart would load. The first call
+/// counts.
+pub fn set_config_check(check: impl Fn() -> Result<(), String> + Send + Sync + 'static) {
+    CONFIG_CHECK.get_or_init(|| Box::new(check));
+}
+
+/// Checks that this process would survive `start_over`, and returns the version that it would run.
+///
+/// # Errors
+/// The configuration is invalid, or the program does not run. The message says which.
+pub fn check_restart() -> Result<String, String> {
+    if let Some(check) = CONFIG_CHECK.get() {
+        check().map_err(|error| format!("its configuration is invalid: {error}"))?;
+    }
+    next_version().map_err(|error| format!("the installed binary cannot be run: {error}"))
+}
+
+fn next_version() -> io::Result<String> {
+    let mut command = Command::new(spawner::own_program()?);
+    command.arg("--version").stdin(Stdio::null()).stderr(Stdio::null()).stdout(Stdio::piped());
+    let mut child = command.spawn()?;
+    let mut told = String::new();
+    if let Some(output) = child.stdout.take() {
+        output.take(VERSION_BYTES_MAX).read_to_string(&mut told)?;
+    }
+    // Another thread may have reaped it.
+    let _ = child.wait();
+    let version = told.trim().strip_prefix("tandem ").map(str::to_owned);
+    version.ok_or_else(|| io::Error::other("the file is not a working tandem binary"))
+}
+
+/// Replaces this process by a new one with the same arguments and the same number. Returns only if
+/// that fails.
+#[must_use]
+pub fn start_over() -> io::Error {
+    match spawner::own_program() {
+        Ok(program) => {
+            Command::new(program).args(std::env::args_os().skip(1)).env(RESTARTED, "1").exec()
+        }
+        Err(error) => error,
+    }
+}
+
+/// Whether `start_over` started this process, so that it has run before.
+#[must_use]
+pub fn has_started_over() -> bool {
+    std::env::var_os(RESTARTED).is_some()
+}
+
+/// Identifies a process among all past and future ones of this machine.
+#[derive(Clone, Debug, Eq, PartialEq)]
+struct ProcessRecord {
+    process: u32,
+    /// In clock ticks since the machine's boot.
+    started: u64,
+    /// The kernel's random id of that boot.
+    boot: String,
+}
+
+impl ProcessRecord {
+    /// Describes this process. If /proc cannot be read, only the number is known, and the record
+    /// matches no process that is ever looked up.
+    fn own() -> ProcessRecord {
+        let process = std::process::id();
+        let nameless = ProcessRecord { process, started: 0, boot: "unknown".to_owned() };
+        ProcessRecord::of(process).ok().flatten().unwrap_or(nameless)
+    }
+
+    /// Describes the process that has this number at the moment; none if no such process is seen
+    /// alive.
+    ///
+    /// # Errors
+    /// Processes cannot be seen: /proc is missing, or shows the numbers of another namespace.
+    fn of(process: u32) -> io::Result<Option<ProcessRecord>> {
+        let shown = fs::read_link("/proc/self")?;
+        if shown.as_os_str() != std::process::id().to_string().as_str() {
+            return Err(io::Error::other("/proc belongs to another PID namespace"));
+        }
+        let stat = match fs::read_to_string(format!("/proc/{process}/stat")) {
+            Ok(stat) => stat,
+            Err(error) if is_gone(&error) => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        let Some((state, started)) = parse_stat(&stat) else {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "cannot parse /proc/PID/stat"));
+        };
+        if matches!(state, "Z" | "X" | "x") {
+            return Ok(None);
+        }
+        Ok(Some(ProcessRecord { process, started, boot: proof::boot()? }))
+    }
+
+    /// A handle of exactly this process; none if it is dead.
+    fn handle(&self) -> io::Result<Option<OwnedFd>> {
+        let Some(pid) = i32::try_from(self.process).ok().and_then(Pid::from_raw) else {
+            return Ok(None);
+        };
+        // The handle is opened first: if the number still means this process afterwards, it did
+        // before.
+        let handle = match pidfd_open(pid, PidfdFlags::empty()) {
+            Ok(handle) => handle,
+            Err(rustix::io::Errno::SRCH) => return Ok(None),
+            Err(error) => return Err(error.into()),
+        };
+        let alive = ProcessRecord::of(self.process)?.as_ref() == Some(self);
+        Ok(alive.then_some(handle))
+    }
+
+    /// Reads a record; none if it is missing or malformed. A record is only a hint: the directory's
+    /// lock is what keeps a second process out.
+    fn read(path: &Path) -> io::Result<Option<ProcessRecord>> {
+        match fs::read_to_string(path) {
+            Ok(text) => Ok(ProcessRecord::parse(&text)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn parse(text: &str) -> Option<ProcessRecord> {
+        let [process, started, boot] = fields(text, ["process", "started", "boot"])?;
+        let (process, started) = (process.parse().ok()?, started.parse().ok()?);
+        Some(ProcessRecord { process, started, boot: boot.to_owned() })
+    }
+
+    fn text(&self) -> String {
+        let ProcessRecord { process, started, boot } = self;
+        format!("process {process}\nstarted {started}\nboot {boot}\n")
+    }
+
+    /// Writes the record atomically. It need not survive a crash of the machine.
+    fn write(&self, path: &Path) -> io::Result<()> {
+        persist::replace(path, &self.text(), Access::All, Lasting::Fleeting)
+    }
+}
+
+/// Whether the process died before or while its file was read.
+fn is_gone(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::NotFound
+        || rustix::io::Errno::from_io_error(error) == Some(rustix::io::Errno::SRCH)
+}
+
+/// State and start time. The name in parentheses may itself have spaces and parentheses.
+fn parse_stat(stat: &str) -> Option<(&str, u64)> {
+    let (_, rest) = stat.rsplit_once(')')?;
+    let mut words = rest.split_ascii_whitespace();
+    let state = words.next()?;
+    // The start time is the 22nd field, the state the third.
+    let started = words.nth(18)?.parse().ok()?;
+    Some((state, started))
+}
+
+/// The values of a file with lines `name value`. The file must have exactly these names, in this
+/// order.
+fn fields<'a, const N: usize>(text: &'a str, names: [&str; N]) -> Option<[&'a str; N]> {
+    let mut lines = text.lines();
+    let mut values = [""; N];
+    for (value, name) in values.iter_mut().zip(names) {
+        *value = lines.next()?.strip_prefix(name)?.strip_prefix(' ')?;
+    }
+    lines.next().is_none().then_some(values)
+}

@@ -1,0 +1,363 @@
+//! The spawner: starts servers for the metaserver, adopts running ones, and notices when they end.
+//!
+//! A started server has its own process group, no input and its own log. It outlives the
+//! metaserver, whose next process adopts it. The kernel reports the end of a server: a handle of
+//! the process (pidfd) becomes readable, for children and adopted processes alike. If the process
+//! cannot be seen, for example from within another container, the lock of its state directory
+//! becomes free.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fmt;
+use std::fs::{self, File};
+use std::future::poll_fn;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::OnceLock;
+use std::task::{Context, Poll, ready};
+
+use rustix::process::{WaitOptions, wait};
+use tandem_protocol::types::{Member, ServerId};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::sync::oneshot;
+
+use super::state_dir::{LOG, LOG_BEFORE, PROCESS, SPAWNED, StateDir, StateError};
+use super::{Doubt, ProcessRecord, notify, proof};
+
+/// If a server's log is larger than this, it is renamed when the server starts again. It replaces
+/// the log that was renamed before, so a directory has at most two.
+pub(super) const LOG_BYTES_MAX: u64 = 16 << 20;
+
+/// Variables that identify this process and its place. A server that it starts must not inherit
+/// them.
+const OWN_PLACE: [&str; 3] = ["TANDEM_ID", "TANDEM_ADVERTISE", "TANDEM_STATE"];
+
+/// How to start one server.
+#[derive(Clone, Debug)]
+pub struct Launch {
+    /// Its state directory.
+    pub state: PathBuf,
+    pub program: PathBuf,
+    pub arguments: Vec<OsString>,
+}
+
+impl Launch {
+    /// Starts `server` with the program of this process.
+    pub fn server(config: &Path, server: ServerId, state: PathBuf) -> io::Result<Launch> {
+        let program = own_program()?;
+        let id = server.0.to_string();
+        let words = ["--role", "server", "--config"].map(OsString::from);
+        let mut arguments = Vec::from(words);
+        arguments.extend([config.into(), "--id".into(), id.into()]);
+        Ok(Launch { state, program, arguments })
+    }
+}
+
+/// A server's process ended.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Exited {
+    pub server: ServerId,
+    pub process: u32,
+    /// The exit status; unknown for adopted processes.
+    pub status: Option<ExitStatus>,
+}
+
+/// Why a server could not be started or adopted.
+#[derive(Debug)]
+pub enum SpawnError {
+    /// The server is not listed in the configuration.
+    Unlisted { server: ServerId },
+    /// A process that is not recorded holds the server's state directory.
+    Held { server: ServerId, state: PathBuf },
+    /// The server's state directory cannot be used.
+    State { server: ServerId, error: StateError },
+    /// The system refused.
+    Start { server: ServerId, program: PathBuf, error: io::Error },
+}
+
+impl fmt::Display for SpawnError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            SpawnError::Unlisted { server } => write!(
+                f,
+                "cannot start server {}: it is not listed in the configuration; add the server and \
+                 restart the metaserver",
+                server.0
+            ),
+            SpawnError::Held { server, state } => write!(
+                f,
+                "cannot start server {}: its state directory {} is locked by a process that the \
+                 metaserver did not start; stop that process",
+                server.0,
+                state.display()
+            ),
+            SpawnError::State { server, error } => {
+                write!(f, "cannot start server {}: {error}", server.0)
+            }
+            SpawnError::Start { server, program, error } => write!(
+                f,
+                "cannot start server {}: cannot execute {} ({error}); check that the binary exists \
+                 and is executable, and check the process limit",
+                server.0,
+                program.display()
+            ),
+        }
+    }
+}
+
+impl std::error::Error for SpawnError {}
+
+/// The program file of this process; without /proc, the file by which it was called. It is looked
+/// up once: after an upgrade the system names the deleted file of the old version.
+pub(super) fn own_program() -> io::Result<PathBuf> {
+    static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
+    if let Some(known) = PROGRAM.get() {
+        return Ok(known.clone());
+    }
+    let found = std::env::current_exe().or_else(|error| {
+        let called = std::env::args_os().next().map(PathBuf::from).ok_or(error)?;
+        // A name without a folder is searched for in PATH again.
+        if called.components().count() > 1 { std::path::absolute(called) } else { Ok(called) }
+    })?;
+    Ok(PROGRAM.get_or_init(|| found).clone())
+}
+
+/// A process that is watched until its end is reported.
+struct Watch {
+    process: u32,
+    end: End,
+}
+
+/// How the end of a process is noticed.
+enum End {
+    /// Readable once this child has ended; with its exit status, if that is known already.
+    Child(AsyncFd<OwnedFd>, Child, Option<ExitStatus>),
+    /// Readable once the process has ended. Another process reaps it.
+    Other(AsyncFd<OwnedFd>),
+    /// For a process that cannot be seen: reports once its state directory is free.
+    Lock(oneshot::Receiver<()>),
+}
+
+/// Starts, adopts and watches the listed servers, with at most one process each.
+///
+/// All methods must be called on a tokio runtime with IO, which may be single-threaded.
+pub struct Spawner {
+    launches: BTreeMap<ServerId, Launch>,
+    watches: BTreeMap<ServerId, Watch>,
+}
+
+impl Spawner {
+    #[must_use]
+    pub fn new(launches: BTreeMap<ServerId, Launch>) -> Spawner {
+        Spawner { launches, watches: BTreeMap::new() }
+    }
+
+    /// Adds a server that can be started, or changes how it is started from now on.
+    pub fn list(&mut self, server: ServerId, launch: Launch) {
+        self.launches.insert(server, launch);
+    }
+
+    /// Returns the process of a running `server`, and watches it from here on. None if no process
+    /// is seen and the state directory is free. Further calls change nothing.
+    pub fn adopt(&mut self, server: ServerId) -> Result<Option<u32>, SpawnError> {
+        if let Some(watch) = self.watches.get(&server) {
+            return Ok(Some(watch.process));
+        }
+        let launch = self.launches.get(&server).ok_or(SpawnError::Unlisted { server })?;
+        let state = &launch.state;
+        // A process that cannot be seen is no error, because the lock decides.
+        let seen =
+            [PROCESS, SPAWNED].iter().find_map(|name| find(&state.join(name)).ok().flatten());
+        let (process, end) = match seen {
+            Some((process, handle)) => (process, End::Other(handle)),
+            None => {
+                let refused = |error| SpawnError::State { server, error };
+                if !state.is_dir() || StateDir::take(state).map_err(refused)?.is_some() {
+                    return Ok(None);
+                }
+                let holder = ProcessRecord::read(&state.join(PROCESS)).ok().flatten();
+                let held = || SpawnError::Held { server, state: state.clone() };
+                let process = holder.ok_or_else(held)?.process;
+                (process, End::Lock(proof::until_free(state).map_err(|_| held())?))
+            }
+        };
+        self.watches.insert(server, Watch { process, end });
+        Ok(Some(process))
+    }
+
+    /// Proves that `member`, which `process` registered, is dead. While the result is held, no
+    /// other process can use its state directory.
+    ///
+    /// # Errors
+    /// The server may be alive.
+    pub fn prove_dead(&self, member: Member, process: u32) -> Result<StateDir, Doubt> {
+        let launch = self.launches.get(&member.server);
+        let launch = launch.expect("only servers of the configuration are asked for");
+        proof::prove_dead(&launch.state, member, process)
+    }
+
+    /// Locks the state directory of `server`; none if another process holds it.
+    pub fn hold(&self, server: ServerId) -> Result<Option<StateDir>, SpawnError> {
+        let launch = self.launches.get(&server).ok_or(SpawnError::Unlisted { server })?;
+        StateDir::take(&launch.state).map_err(|error| SpawnError::State { server, error })
+    }
+
+    /// Makes sure that `server` has a process: adopts a running one or else starts one. Returns the
+    /// process.
+    pub fn start(&mut self, server: ServerId) -> Result<u32, SpawnError> {
+        if let Some(process) = self.adopt(server)? {
+            return Ok(process);
+        }
+        let launch = self.launches.get(&server).ok_or(SpawnError::Unlisted { server })?;
+        // The lock is released at once, because the started process takes it.
+        if self.hold(server)?.is_none() {
+            return Err(SpawnError::Held { server, state: launch.state.clone() });
+        }
+        let watch = spawn(launch).map_err(|error| {
+            let program = launch.program.clone();
+            SpawnError::Start { server, program, error }
+        })?;
+        let process = watch.process;
+        self.watches.insert(server, watch);
+        Ok(process)
+    }
+
+    /// Reaps all ended children, including those that this process did not start. It may have
+    /// replaced a program that started some (`exec`), or be the first process of a container, which
+    /// inherits all orphans.
+    pub fn reap(&mut self) {
+        while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
+            let status = ExitStatus::from_raw(status.as_raw());
+            for watch in self.watches.values_mut() {
+                if let End::Child(_, child, ended) = &mut watch.end
+                    && child.id() == pid.as_raw_nonzero().get().cast_unsigned()
+                {
+                    *ended = Some(status);
+                }
+            }
+        }
+    }
+
+    /// Waits for the end of any watched process; for ever, if there is none. Each end is reported
+    /// once, and a future that is dropped early loses none.
+    pub async fn exited(&mut self) -> Exited {
+        poll_fn(|context| self.poll_exited(context)).await
+    }
+
+    fn poll_exited(&mut self, context: &mut Context<'_>) -> Poll<Exited> {
+        let ended = self.watches.iter_mut().find_map(|(&server, watch)| {
+            let Poll::Ready(status) = watch.poll_ended(context) else { return None };
+            Some(Exited { server, process: watch.process, status })
+        });
+        let Some(exited) = ended else { return Poll::Pending };
+        self.watches.remove(&exited.server);
+        Poll::Ready(exited)
+    }
+}
+
+impl Watch {
+    fn poll_ended(&mut self, context: &mut Context<'_>) -> Poll<Option<ExitStatus>> {
+        loop {
+            let (handle, child) = match &mut self.end {
+                // The waiting thread always reports before it ends.
+                End::Lock(free) => return Pin::new(free).poll(context).map(|_| None),
+                End::Other(handle) => (handle, None),
+                End::Child(handle, child, ended) => (handle, Some((child, ended))),
+            };
+            let ready = ready!(handle.poll_read_ready(context));
+            let mut guard = ready.expect("the runtime outlives its spawner");
+            let Some((child, ended)) = child else { return Poll::Ready(None) };
+            if ended.is_some() {
+                return Poll::Ready(*ended);
+            }
+            // Reaping removes the dead child from the process table.
+            match child.try_wait() {
+                Ok(Some(status)) => return Poll::Ready(Some(status)),
+                Ok(None) => guard.clear_ready(),
+                // The child was reaped elsewhere, so it has ended.
+                Err(_) => return Poll::Ready(None),
+            }
+        }
+    }
+}
+
+/// The process that a record names, if it is alive.
+fn find(path: &Path) -> io::Result<Option<(u32, AsyncFd<OwnedFd>)>> {
+    let Some(record) = ProcessRecord::read(path)? else { return Ok(None) };
+    let Some(handle) = record.handle()? else { return Ok(None) };
+    Ok(Some((record.process, watched(handle)?)))
+}
+
+fn watched(handle: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
+    #[expect(
+        deprecated,
+        reason = "its successor is unsafe code; what that asks for, one descriptor that stays \
+                  open, an owned one gives by its type"
+    )]
+    AsyncFd::with_interest(handle, Interest::READABLE)
+}
+
+fn spawn(launch: &Launch) -> io::Result<Watch> {
+    let mut command = Command::new(&launch.program);
+    command.args(&launch.arguments).stdin(Stdio::null()).process_group(0);
+    for name in notify::ENVIRONMENT.into_iter().chain(OWN_PLACE) {
+        command.env_remove(name);
+    }
+    match open_log(&launch.state).and_then(|log| Ok((log.try_clone()?, log))) {
+        Ok((out, log)) => command.stdout(out).stderr(log),
+        Err(error) => {
+            let state = launch.state.display();
+            tracing::warn!(
+                "cannot open the log file in {state}; starting the server without it: {error}"
+            );
+            command.stdout(Stdio::null()).stderr(Stdio::null())
+        }
+    };
+    let mut child = command.spawn()?;
+    match record(&child, &launch.state) {
+        Ok(handle) => Ok(Watch { process: child.id(), end: End::Child(handle, child, None) }),
+        Err(error) => {
+            // The end of this child would never be noticed, so it must not run.
+            child.kill()?;
+            child.wait()?;
+            Err(error)
+        }
+    }
+}
+
+/// Opens the log in the directory `state`, for a process that is about to start.
+fn open_log(state: &Path) -> io::Result<File> {
+    let path = state.join(LOG);
+    match fs::metadata(&path) {
+        Ok(log) if log.len() > LOG_BYTES_MAX => fs::rename(&path, state.join(LOG_BEFORE))?,
+        Ok(_) => {}
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => return Err(error),
+    }
+    File::options().create(true).append(true).open(path)
+}
+
+/// Records a new child and watches it. A child keeps its number until it is reaped, so the handle
+/// is certainly the child's, even if it has ended already.
+fn record(child: &Child, state: &Path) -> io::Result<AsyncFd<OwnedFd>> {
+    // The record is a hint until the child has its lock. Without /proc or disk space the child runs
+    // anyway.
+    let written = match ProcessRecord::of(child.id()) {
+        Ok(Some(record)) => record.write(&state.join(SPAWNED)),
+        Ok(None) => Ok(()),
+        Err(error) => Err(error),
+    };
+    if let Err(error) = written {
+        tracing::debug!(
+            process = child.id(),
+            "cannot record the process ID of a spawned server: {error}"
+        );
+    }
+    let pid = rustix::process::Pid::from_child(child);
+    watched(rustix::process::pidfd_open(pid, rustix::process::PidfdFlags::empty())?)
+}

@@ -1,0 +1,411 @@
+//! The state directory of a server or metaserver: locked for the life of its process.
+//!
+//! ```text
+//!   lock       the lock itself, with the boot, device and inode that its last holder saw
+//!   process    the process that holds the lock: number, start time, boot
+//!   cluster    the cluster's UUID and the highest epoch that was seen in it
+//!   identity   the server's number, its latest incarnation, and the oldest incarnation whose
+//!              memory any of its workers had then
+//!   age        grows while the directory is written to, so that an older copy shows a lower one;
+//!              with the time at which it was set
+//!   workers    the number of workers among which the data here is divided
+//!   settings   a server's copy of the cluster settings
+//!   spawned    the process that the metaserver started here last
+//!   reset-seed the secret by which others notice a restart at once; only its owner can read it
+//!   server.log what a started server prints; server.log.1 is an older part
+//!   .*.new     room for the next version of a file; its content is ignored
+//! ```
+//!
+//! What a process finds here is made durable again before it is used: see `persist`.
+//!
+//! The lock is the proof behind a registration: an incarnation that registers while it holds the
+//! lock proves that every older one is dead. The kernel releases the lock with the last descriptor
+//! of the process.
+
+use std::fmt;
+use std::fmt::Write as _;
+use std::fs::{self, File, Permissions, TryLockError};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use rustix::rand::{GetRandomFlags, getrandom};
+use tandem_os::persist::{self, Access, Lasting};
+use tandem_protocol::types::{Age, ClusterId, Epoch, Incarnation, Member, Place, ServerId};
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::{ProcessRecord, fields, ownership, proof};
+
+/// The kernel's random id of the machine's current boot.
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+
+/// The mode of a folder with keys and values: only its owner has access.
+const OWN: u32 = 0o700;
+
+pub(super) const LOCK: &str = "lock";
+const AGE: &str = "age";
+const CLUSTER: &str = "cluster";
+pub(super) const IDENTITY: &str = "identity";
+pub(super) const RESET_SEED: &str = "reset-seed";
+pub(super) const SETTINGS: &str = "settings";
+const WORKERS: &str = "workers";
+pub(super) const PROCESS: &str = "process";
+pub(super) const SPAWNED: &str = "spawned";
+pub(super) const LOG: &str = "server.log";
+pub(super) const LOG_BEFORE: &str = "server.log.1";
+
+/// How often a process that starts tries to take the lock, and the pause between two tries. A
+/// metaserver takes the lock for a moment when it checks that no process has it.
+const LOCK_TRIES: usize = 20;
+const LOCK_PAUSE: Duration = Duration::from_millis(10);
+
+/// A state directory that this process holds.
+#[derive(Debug)]
+pub struct StateDir {
+    path: PathBuf,
+    lock: File,
+}
+
+/// The cluster that a directory belongs to.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct KnownCluster {
+    pub cluster: ClusterId,
+    /// Over all key sets; 0 = none was seen.
+    pub highest_epoch: Epoch,
+}
+
+/// The identity of a directory's last process.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct OwnIdentity {
+    pub member: Member,
+    /// The oldest incarnation whose memory a worker had when the process started; the process's own
+    /// incarnation if it had no memory.
+    pub memory: Incarnation,
+}
+
+/// Why a state directory cannot be used.
+#[derive(Debug)]
+pub enum StateError {
+    /// Another process holds the lock.
+    InUse { path: PathBuf, holder: Option<u32> },
+    /// A file in it is not what this program wrote.
+    Damaged { path: PathBuf },
+    /// A file in it has what this program knows, and further fields.
+    Foreign { path: PathBuf },
+    /// Tandem has never used the directory, and would overwrite or remove this entry of it.
+    NotOwned { path: PathBuf },
+    /// The disk or the system refused.
+    Io { path: PathBuf, error: io::Error },
+}
+
+impl fmt::Display for StateError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            StateError::InUse { path, holder } => {
+                write!(f, "the state directory {} is in use by ", path.display())?;
+                match holder {
+                    Some(process) => write!(f, "process {process}")?,
+                    None => f.write_str("another process")?,
+                }
+                f.write_str(": stop that process first, or configure another directory")
+            }
+            StateError::Damaged { path } => write!(
+                f,
+                "the file {} is corrupt: restore an intact copy, or, if you can afford to lose \
+                 this server's data, remove its state directory and restart the server",
+                path.display()
+            ),
+            StateError::Foreign { path } => write!(
+                f,
+                "the file {} was written by another version of Tandem in a format that this \
+                 version cannot read: run that version; nothing was changed",
+                path.display()
+            ),
+            StateError::NotOwned { path } => write!(
+                f,
+                "{} was not created by Tandem and would be overwritten: move it elsewhere, or set \
+                 `state` to a dedicated directory",
+                path.display()
+            ),
+            StateError::Io { path, error } => write!(
+                f,
+                "cannot read or write {} ({error}): check the disk, its free space and the \
+                 permissions",
+                path.display()
+            ),
+        }
+    }
+}
+
+impl std::error::Error for StateError {}
+
+impl StateDir {
+    /// Locks the directory until the value is dropped, and records this process as its holder. A
+    /// missing directory is created.
+    pub fn lock(path: &Path) -> Result<StateDir, StateError> {
+        let mut taken = StateDir::take(path)?;
+        for _ in 1..LOCK_TRIES {
+            if taken.is_some() {
+                break;
+            }
+            std::thread::sleep(LOCK_PAUSE);
+            taken = StateDir::take(path)?;
+        }
+        let Some(state) = taken else {
+            let holder = ProcessRecord::read(&path.join(PROCESS)).ok().flatten();
+            let holder = holder.map(|record| record.process);
+            return Err(StateError::InUse { path: path.to_owned(), holder });
+        };
+        // A folder that another user owns keeps its mode.
+        let _ = fs::set_permissions(path, Permissions::from_mode(OWN));
+        state.renew()?;
+        let record = path.join(PROCESS);
+        // The record is durable: after a power cut it identifies the directory's holder, if that
+        // had registered but not yet stored its identity.
+        let own = ProcessRecord::own().text();
+        persist::replace(&record, &own, Access::All, Lasting::Durable)
+            .map_err(|error| failed(&record, error))?;
+        if let Some(place) = proof::place(&state.lock) {
+            // Only network file systems need this text, and no text is better than a wrong one.
+            let written =
+                state.lock.set_len(0).and_then(|()| (&state.lock).write_all(place.as_bytes()));
+            written.or_else(|_| state.lock.set_len(0)).map_err(|error| failed(path, error))?;
+        }
+        Ok(state)
+    }
+
+    /// Makes the files durable: what an earlier process wrote may be in memory only.
+    fn renew(&self) -> Result<(), StateError> {
+        let files = [AGE, CLUSTER, IDENTITY, WORKERS, RESET_SEED, SETTINGS]
+            .map(|name| self.path.join(name));
+        persist::renew(&files).map_err(|error| failed(&self.path, error))?;
+        persist::sync_folder(&self.path).map_err(|error| failed(&self.path, error))
+    }
+
+    /// Locks the directory without recording this process; none if another process has it.
+    pub fn take(path: &Path) -> Result<Option<StateDir>, StateError> {
+        let lock = try_lock(path)?;
+        Ok(lock.map(|lock| StateDir { path: path.to_owned(), lock }))
+    }
+
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// The cluster that this directory belongs to, if it ever joined one.
+    pub fn cluster(&self) -> Result<Option<KnownCluster>, StateError> {
+        self.read(CLUSTER, |text| {
+            let [cluster, epoch] = fields(text, ["cluster", "highest_epoch"])?;
+            let highest_epoch = Epoch(epoch.parse().ok()?);
+            Some(KnownCluster { cluster: parse_cluster(cluster)?, highest_epoch })
+        })
+    }
+
+    /// Stores the cluster durably.
+    pub fn store_cluster(&self, known: KnownCluster) -> Result<(), StateError> {
+        let KnownCluster { cluster, highest_epoch } = known;
+        self.write(CLUSTER, &format!("cluster {cluster}\nhighest_epoch {}\n", highest_epoch.0))
+    }
+
+    /// The identity with which this directory's last process was registered, if it was.
+    pub fn identity(&self) -> Result<Option<OwnIdentity>, StateError> {
+        self.read(IDENTITY, |text| {
+            let [server, incarnation, memory] = fields(text, ["server", "incarnation", "memory"])?;
+            let server = ServerId(server.parse().ok()?);
+            let member = Member { server, incarnation: Incarnation(incarnation.parse().ok()?) };
+            Some(OwnIdentity { member, memory: Incarnation(memory.parse().ok()?) })
+        })
+    }
+
+    /// Stores durably what this process is registered as.
+    pub fn store_identity(&self, identity: OwnIdentity) -> Result<(), StateError> {
+        let OwnIdentity { member: Member { server, incarnation }, memory } = identity;
+        let lines = [("server", u64::from(server.0)), ("incarnation", incarnation.0)];
+        let lines = lines.into_iter().chain([("memory", memory.0)]);
+        let text: String = lines.map(|(name, value)| format!("{name} {value}\n")).collect();
+        self.write(IDENTITY, &text)
+    }
+
+    /// The age of this directory (rule 10).
+    pub fn age(&self) -> Result<Age, StateError> {
+        Ok(self.aged()?.map(|it| it.0).unwrap_or_default())
+    }
+
+    /// When this directory got its age, in seconds since 1970, if that is known.
+    pub fn written(&self) -> Result<Option<i64>, StateError> {
+        Ok(self.aged()?.and_then(|it| it.1))
+    }
+
+    fn aged(&self) -> Result<Option<(Age, Option<i64>)>, StateError> {
+        self.read(AGE, |text| {
+            if let Some([age, written]) = fields(text, ["age", "written"]) {
+                return Some((Age(age.parse().ok()?), Some(written.parse().ok()?)));
+            }
+            Some((Age(fields(text, ["age"])?[0].parse().ok()?), None))
+        })
+    }
+
+    /// Gives this directory a new age, durably; `written` is now, in seconds since 1970.
+    pub fn store_age(&self, age: Age, written: i64) -> Result<(), StateError> {
+        self.write(AGE, &format!("age {}\nwritten {written}\n", age.0))
+    }
+
+    /// Identifies this directory on this running machine.
+    pub fn place(&self) -> Result<Place, StateError> {
+        let found = fs::metadata(&self.path).map_err(|error| failed(&self.path, error))?;
+        let mut named = self.reset_seed()?.to_vec();
+        match fs::read(BOOT_ID) {
+            Ok(boot) => named.extend(boot),
+            // Without a boot id, a random value keeps this place distinct from all others.
+            Err(_) => named.extend(random()?),
+        }
+        named.extend([found.dev(), found.ino()].iter().flat_map(|it| it.to_le_bytes()));
+        Ok(Place(xxh3_128(&named).to_le_bytes()))
+    }
+
+    /// The number of workers that keep data here, if any ever did.
+    pub fn workers(&self) -> Result<Option<usize>, StateError> {
+        self.read(WORKERS, |text| fields(text, ["workers"])?[0].parse().ok())
+    }
+
+    /// Stores the number of workers durably.
+    pub fn store_workers(&self, count: usize) -> Result<(), StateError> {
+        self.write(WORKERS, &format!("workers {count}\n"))
+    }
+
+    /// The encoded cluster settings that were stored last, if any.
+    pub fn settings(&self) -> Result<Option<Vec<u8>>, StateError> {
+        self.read(SETTINGS, |text| {
+            let [data, checksum] = fields(text, ["settings-1", "checksum"])?;
+            let data = STANDARD.decode(data).ok()?;
+            (checksum.parse() == Ok(xxh3_128(&data))).then_some(data)
+        })
+    }
+
+    /// Stores the encoded cluster settings durably.
+    pub fn store_settings(&self, data: &[u8]) -> Result<(), StateError> {
+        let (text, checksum) = (STANDARD.encode(data), xxh3_128(data));
+        self.write(SETTINGS, &format!("settings-1 {text}\nchecksum {checksum}\n"))
+    }
+
+    /// The secret of this directory's processes, drawn once: see `net::EndpointOptions`. A damaged
+    /// file is replaced. Others then notice one restart later than they could.
+    pub fn reset_seed(&self) -> Result<[u8; 32], StateError> {
+        let path = self.path.join(RESET_SEED);
+        let known = self.read(RESET_SEED, |text| parse_hex(fields(text, ["seed"])?[0]));
+        match known {
+            Ok(Some(seed)) => return Ok(seed),
+            Ok(None) | Err(StateError::Damaged { .. }) => {}
+            Err(error) => return Err(error),
+        }
+        let seed = random()?;
+        let mut text = String::from("seed ");
+        for byte in seed {
+            // Writing to a string does not fail.
+            let _ = write!(text, "{byte:02x}");
+        }
+        text.push('\n');
+        let replaced = persist::replace(&path, &text, Access::Owner, Lasting::Durable);
+        replaced.map_err(|error| failed(&path, error))?;
+        Ok(seed)
+    }
+
+    fn read<T>(
+        &self,
+        name: &str,
+        parse: impl Fn(&str) -> Option<T>,
+    ) -> Result<Option<T>, StateError> {
+        let path = self.path.join(name);
+        match fs::read_to_string(&path) {
+            Ok(text) => match parse(&text) {
+                Some(found) => Ok(Some(found)),
+                None if says_more(&text, &parse) => Err(StateError::Foreign { path }),
+                None => Err(StateError::Damaged { path }),
+            },
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                Err(StateError::Damaged { path })
+            }
+            Err(error) => Err(failed(&path, error)),
+        }
+    }
+
+    fn write(&self, name: &str, text: &str) -> Result<(), StateError> {
+        let path = self.path.join(name);
+        let replaced = persist::replace(&path, text, Access::All, Lasting::Durable);
+        replaced.map_err(|error| failed(&path, error))
+    }
+}
+
+impl Drop for StateDir {
+    fn drop(&mut self) {
+        unlock(&self.lock);
+    }
+}
+
+/// Whether `text` is a file of ours that is followed by further `name value` lines, as a later
+/// version writes it.
+fn says_more<T>(text: &str, parse: impl Fn(&str) -> Option<T>) -> bool {
+    let is_field = |line: &str| line.split_once(' ').is_some_and(|(name, _)| !name.is_empty());
+    let ends = text.match_indices('\n').map(|(end, _)| end + 1);
+    let known = ends.filter(|&end| end < text.len()).find(|&end| parse(&text[..end]).is_some());
+    known.is_some_and(|end| text.ends_with('\n') && text[end..].lines().all(is_field))
+}
+
+/// The directory's lock, or none if another process has it.
+fn try_lock(path: &Path) -> Result<Option<File>, StateError> {
+    persist::make_folder(path).map_err(|error| failed(path, error))?;
+    if let Some(path) = ownership::foreign_entry(path).map_err(|error| failed(path, error))? {
+        return Err(StateError::NotOwned { path });
+    }
+    let name = path.join(LOCK);
+    let file = File::options().create(true).append(true).open(&name);
+    let file = file.map_err(|error| failed(&name, error))?;
+    match file.try_lock() {
+        Ok(()) => Ok(Some(file)),
+        Err(TryLockError::WouldBlock) => Ok(None),
+        Err(TryLockError::Error(error)) => Err(failed(&name, error)),
+    }
+}
+
+/// Releases a lock. Closing the file is not enough: a process that is being started holds copies of
+/// all descriptors for a moment.
+pub(super) fn unlock(lock: &File) {
+    lock.unlock().expect("an open file can be unlocked");
+}
+
+fn random() -> Result<[u8; 32], StateError> {
+    let mut bytes = [0; 32];
+    let drawn = getrandom(&mut bytes, GetRandomFlags::empty());
+    let drawn = drawn
+        .map_err(|error| failed(Path::new("the system random number generator"), error.into()))?;
+    assert!(drawn == bytes.len(), "the kernel never cuts short what fits 256 bytes");
+    Ok(bytes)
+}
+
+fn failed(path: &Path, error: io::Error) -> StateError {
+    StateError::Io { path: path.to_owned(), error }
+}
+
+/// Reads a UUID in exactly the form in which it is displayed.
+fn parse_cluster(text: &str) -> Option<ClusterId> {
+    let digits: String = text.chars().filter(|&digit| digit != '-').collect();
+    let cluster = ClusterId(parse_hex(&digits)?);
+    (cluster.to_string() == text).then_some(cluster)
+}
+
+/// Reads exactly `N` bytes, two hexadecimal digits each.
+fn parse_hex<const N: usize>(digits: &str) -> Option<[u8; N]> {
+    if digits.len() != 2 * N || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return None;
+    }
+    let mut bytes = [0; N];
+    for (index, byte) in bytes.iter_mut().enumerate() {
+        *byte = u8::from_str_radix(digits.get(2 * index..2 * index + 2)?, 16).ok()?;
+    }
+    Some(bytes)
+}

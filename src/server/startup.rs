@@ -1,0 +1,124 @@
+//! Loads `cluster.toml` and starts a role. An invalid file does not end a server or a metaserver at
+//! an in-place restart.
+
+use std::path::Path;
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use tandem_config::ClusterConfig;
+use tandem_net::Credentials;
+use tandem_protocol::identity::Identity;
+use tandem_protocol::types::ServerId;
+
+use super::{Exit, inherited, meta, place, say, start_logs};
+use crate::data as server;
+use crate::process::{self, notify};
+
+/// The pause between two attempts to load an invalid file.
+const RETRY: Duration = Duration::from_millis(500);
+
+/// Runs a metaserver until it is stopped.
+#[must_use]
+pub fn metaserver(path: &Path, id: Option<u16>, own: &place::Own) -> Exit {
+    let run = |config: &ClusterConfig| {
+        meta::run(&place::of_meta(config, id, own)?, id).map(|()| Exit::Done)
+    };
+    let (file, own) = (path.to_owned(), own.clone());
+    let load = move || {
+        let config = ClusterConfig::load(&file)?;
+        place::of_meta(&config, id, &own)?;
+        check_credentials(&config, &config.meta_identity())?;
+        Ok(config)
+    };
+    check_before_restart(load.clone());
+    if !process::has_started_over() {
+        return keep(path, run);
+    }
+    // A metaserver cannot refuse to step down, so it waits here instead.
+    start_logs();
+    match until_valid(load) {
+        Ok(config) => run_logged(&config, run),
+        Err(error) => {
+            say(format_args!("tandem: {error:#}"));
+            Exit::Unavailable
+        }
+    }
+}
+
+/// Runs a server until it is stopped.
+#[must_use]
+pub fn server(path: &Path, id: ServerId, own: &place::Own) -> Exit {
+    let run = |config: &ClusterConfig| {
+        server::run(&place::of_server(config, id, own)?, id).map(|()| Exit::Done)
+    };
+    let (file, own) = (path.to_owned(), own.clone());
+    check_before_restart(move || {
+        let config = ClusterConfig::load(&file)?;
+        ensure!(config.server(id).is_some(), "{} does not list server {}", file.display(), id.0);
+        check_credentials(&config, &config.server_identity(id))?;
+        place::of_server(&config, id, &own)
+    });
+    keep(path, run)
+}
+
+/// Calls `then` with the file at `path`, or reports why it is invalid.
+pub fn with_config(path: &Path, then: impl FnOnce(&ClusterConfig) -> Exit) -> Exit {
+    match ClusterConfig::load(path) {
+        Ok(config) => then(&config),
+        Err(error) => {
+            say(format_args!("tandem: {error}"));
+            Exit::Usage
+        }
+    }
+}
+
+/// Runs what logs and keeps state of its own.
+pub fn keep(path: &Path, role: impl FnOnce(&ClusterConfig) -> anyhow::Result<Exit>) -> Exit {
+    start_logs();
+    with_config(path, |config| run_logged(config, role))
+}
+
+/// Runs `role` once logging has started and `config` is loaded.
+fn run_logged(
+    config: &ClusterConfig,
+    role: impl FnOnce(&ClusterConfig) -> anyhow::Result<Exit>,
+) -> Exit {
+    config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+    let prepared = inherited::prepare_to_keep().map_err(anyhow::Error::msg);
+    prepared.and_then(|()| role(config)).unwrap_or_else(|error| {
+        say(format_args!("tandem: {error:#}"));
+        Exit::Unavailable
+    })
+}
+
+/// A running process tolerates a half-finished certificate renewal, but a new one cannot start.
+fn check_credentials(config: &ClusterConfig, identity: &Identity) -> Result<()> {
+    let files = config.credential_files(identity);
+    Credentials::load(&config.ca_file(), &files.certificate, &files.key)?;
+    Ok(())
+}
+
+fn check_before_restart(load: impl Fn() -> Result<ClusterConfig> + Send + Sync + 'static) {
+    process::set_config_check(move || load().map(drop).map_err(|error| format!("{error:#}")));
+}
+
+/// Retries `load` until it succeeds, and logs each new error once.
+fn until_valid(load: impl Fn() -> Result<ClusterConfig>) -> Result<ClusterConfig> {
+    // The operator may request a reload after correcting the file.
+    inherited::survive_hangup()?;
+    let mut logged = String::new();
+    let wait = || loop {
+        let error = match load() {
+            Ok(config) => return config,
+            Err(error) => format!("{error:#}"),
+        };
+        if error != logged {
+            tracing::error!("waiting for a valid configuration: {error}");
+            notify::status("waiting for a valid configuration");
+            logged = error;
+        }
+        thread::sleep(RETRY);
+    };
+    Ok(notify::alive_during(wait)?)
+}

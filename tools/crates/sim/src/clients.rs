@@ -1,0 +1,253 @@
+//! Clients: sessions that follow redirects, pinned ones that never do, and repeaters.
+//!
+//! A pinned client asks one server, whatever the view says, and so meets stale primaries. It has
+//! the inputs and effects of a session, so that one workload drives both kinds.
+
+use std::collections::BTreeMap;
+
+use tandem_protocol::Machine;
+use tandem_protocol::message::{AckLevel, Answer, ReadLevel, Refusal, Request};
+use tandem_protocol::session::{
+    AttemptId, CallId, NotDone, Outcome, SessionEffect, SessionInput, SessionMachine, Unknown,
+    Waiting,
+};
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{
+    Incarnation, LinkId, Member, Origin, RequestNumber, Revision, ServerId, SessionId, WorkerId,
+};
+
+use super::Process;
+use super::calls::InFlight;
+use super::node::{Wake, Wanted};
+use super::repeater::Repeater;
+use super::truth::OperationId;
+use super::workload::Workload;
+
+/// A running client.
+#[derive(Clone, Debug)]
+pub struct ClientProcess {
+    pub number: Process,
+    pub machine: ClientMachine,
+    pub wanted: Wanted,
+    pub flying: BTreeMap<OperationId, InFlight>,
+    /// What begins its operations; none if a test submits them.
+    pub workload: Option<Workload>,
+    /// How operations ended; only filled without a workload.
+    pub outcomes: BTreeMap<OperationId, Outcome>,
+    pub wake: Option<Wake>,
+    /// It has asked for the view and has no answer yet.
+    pub asking: bool,
+}
+
+/// Either kind of client.
+#[derive(Clone, Debug)]
+pub enum ClientMachine {
+    Session(Box<SessionMachine>),
+    Pinned(Pinned),
+    Repeater(Box<Repeater>),
+}
+
+impl Machine for ClientMachine {
+    type Input = SessionInput;
+    type Effect = SessionEffect;
+
+    fn handle(&mut self, now: Time, input: SessionInput, effects: &mut Vec<SessionEffect>) {
+        match self {
+            ClientMachine::Session(session) => session.handle(now, input, effects),
+            ClientMachine::Pinned(pinned) => pinned.handle(now, input, effects),
+            ClientMachine::Repeater(repeater) => repeater.handle(now, input, effects),
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        match self {
+            ClientMachine::Session(session) => session.deadline(),
+            ClientMachine::Pinned(pinned) => pinned.deadline(),
+            ClientMachine::Repeater(repeater) => repeater.deadline(),
+        }
+    }
+}
+
+/// One operation of a pinned client.
+#[derive(Clone, Debug)]
+struct Call {
+    id: CallId,
+    /// Without its origin.
+    request: Request,
+    deadline: Time,
+    number: RequestNumber,
+    base: Revision,
+    /// The attempt that is on its way.
+    sent: Option<AttemptId>,
+}
+
+/// A client that asks one server only, once, and takes its first answer.
+#[derive(Clone, Debug)]
+pub struct Pinned {
+    server: ServerId,
+    session: SessionId,
+    link: Option<LinkId>,
+    calls: Vec<Call>,
+    number_last: RequestNumber,
+    attempt_last: AttemptId,
+}
+
+impl Pinned {
+    #[must_use]
+    pub fn new(server: ServerId, session: SessionId) -> Pinned {
+        Pinned {
+            server,
+            session,
+            link: None,
+            calls: Vec::new(),
+            number_last: RequestNumber(0),
+            attempt_last: AttemptId(0),
+        }
+    }
+
+    /// The server that it asks.
+    #[must_use]
+    pub fn server(&self) -> ServerId {
+        self.server
+    }
+
+    fn peer(&self) -> Member {
+        Member { server: self.server, incarnation: Incarnation(0) }
+    }
+
+    fn submit(
+        &mut self,
+        id: CallId,
+        request: Request,
+        deadline: Time,
+        effects: &mut Vec<SessionEffect>,
+    ) {
+        self.number_last.0 += 1;
+        let (number, base) = (self.number_last, Revision::default());
+        self.calls.push(Call { id, request, deadline, number, base, sent: None });
+        match self.link {
+            Some(_) => self.send(self.calls.len() - 1, effects),
+            None => effects.push(self.connect()),
+        }
+    }
+
+    fn connect(&self) -> SessionEffect {
+        let address = super::processes::address(self.server);
+        SessionEffect::Connect { peer: self.peer(), worker: WorkerId(0), address }
+    }
+
+    fn send(&mut self, index: usize, effects: &mut Vec<SessionEffect>) {
+        let Some(link) = self.link else { return };
+        self.attempt_last.0 += 1;
+        let call = &mut self.calls[index];
+        call.sent = Some(self.attempt_last);
+        // This client never sends a write twice, so no server needs its older records.
+        let origin = call.request.operation.is_write().then_some(Origin {
+            session: self.session,
+            number: call.number,
+            answered_below: call.number,
+            base: call.base,
+        });
+        let request = Request { origin, ..call.request.clone() };
+        effects.push(SessionEffect::Send { link, attempt: self.attempt_last, request });
+    }
+
+    fn finish(&mut self, index: usize, outcome: Outcome, effects: &mut Vec<SessionEffect>) {
+        let call = self.calls.remove(index);
+        effects.push(SessionEffect::Complete { call: call.id, outcome });
+    }
+
+    fn on_answer(&mut self, attempt: AttemptId, answer: Answer, effects: &mut Vec<SessionEffect>) {
+        let Some(index) = self.calls.iter().position(|it| it.sent == Some(attempt)) else {
+            return;
+        };
+        match answer {
+            Answer::Refused(Refusal::BaseNeeded { base }) => {
+                self.calls[index].base = base;
+                self.send(index, effects);
+            }
+            Answer::Refused(refusal) => {
+                self.finish(index, Outcome::NotDone(NotDone::Refused(refusal)), effects);
+            }
+            Answer::Forgotten { .. } | Answer::Moved { .. } => {
+                self.finish(index, Outcome::Unknown(Unknown::Forgotten), effects);
+            }
+            Answer::Found { .. }
+            | Answer::Absent { .. }
+            | Answer::Written { .. }
+            | Answer::Mismatch { .. }
+            | Answer::Rejected { .. }
+            | Answer::Page { .. }
+            | Answer::Changes { .. } => self.finish(index, Outcome::Done(answer), effects),
+        }
+    }
+
+    /// Ends the calls for which `over` is true: those that were sent as unknown, the others as not
+    /// done.
+    fn give_up(&mut self, over: impl Fn(&Call) -> bool, effects: &mut Vec<SessionEffect>) {
+        while let Some(index) = self.calls.iter().position(&over) {
+            let call = &self.calls[index];
+            let waiting = Waiting::Answer;
+            let outcome = match call.sent {
+                Some(_) => Outcome::Unknown(Unknown::Deadline { waiting }),
+                None => Outcome::NotDone(NotDone::Deadline { waiting, refusal: None }),
+            };
+            self.finish(index, outcome, effects);
+        }
+    }
+}
+
+impl Machine for Pinned {
+    type Input = SessionInput;
+    type Effect = SessionEffect;
+
+    fn handle(&mut self, now: Time, input: SessionInput, effects: &mut Vec<SessionEffect>) {
+        match input {
+            SessionInput::Tick => {}
+            SessionInput::Submit { call, operation, deadline }
+            | SessionInput::SubmitNear { call, operation, deadline, .. } => {
+                self.submit(call, Request::read(operation), deadline, effects);
+            }
+            SessionInput::SubmitConfirmed { call, operation, deadline } => {
+                let request =
+                    Request { read_level: ReadLevel::Confirmed, ..Request::read(operation) };
+                self.submit(call, request, deadline, effects);
+            }
+            SessionInput::SubmitEarly { call, operation, deadline } => {
+                let request = Request { ack_level: AckLevel::Primary, ..Request::read(operation) };
+                self.submit(call, request, deadline, effects);
+            }
+            SessionInput::SubmitMarked { call, operation, mark, early, deadline } => {
+                let ack_level = if early { AckLevel::Primary } else { AckLevel::Every };
+                let request =
+                    Request { ack_level, expiry_ms: Some(mark), ..Request::read(operation) };
+                self.submit(call, request, deadline, effects);
+            }
+            SessionInput::LinkUp { link, .. } => {
+                self.link = Some(link);
+                for index in 0..self.calls.len() {
+                    self.send(index, effects);
+                }
+            }
+            SessionInput::ConnectFailed { .. } => {
+                if !self.calls.is_empty() {
+                    effects.push(self.connect());
+                }
+            }
+            SessionInput::LinkDown { .. } => {
+                self.link = None;
+                self.give_up(|call| call.sent.is_some(), effects);
+            }
+            SessionInput::Answer { attempt, answer, .. } => {
+                self.on_answer(attempt, answer, effects);
+            }
+            SessionInput::Revoked => self.give_up(|call| call.sent.is_none(), effects),
+            SessionInput::ViewLearned(_) => {}
+        }
+        self.give_up(|call| call.deadline <= now, effects);
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        self.calls.iter().map(|call| call.deadline).min()
+    }
+}

@@ -1,0 +1,63 @@
+//! An update on `Only::AbsentSince` succeeds only if no write has changed the key since then.
+
+use tandem_protocol::message::Answer;
+use tandem_protocol::time::Time;
+
+use super::Invariant;
+use crate::semantics::absence_conditions;
+use crate::truth::{Fact, Truth};
+
+/// See the head of this file.
+#[derive(Clone, Debug, Default, Hash)]
+pub struct AbsentSince;
+
+impl Invariant for AbsentSince {
+    const NAME: &'static str = "absent-since";
+
+    fn judge(&mut self, _: Time, fact: &Fact<'_>, truth: &Truth) -> Result<(), String> {
+        let Fact::Answered { set, request, answer, .. } = *fact else { return Ok(()) };
+        // The condition was evaluated on the state before this op.
+        let end = match answer {
+            Answer::Written { position, .. } => (position.loss_epoch, position.op),
+            Answer::Absent { position } => (position.loss_epoch, position.op.next()),
+            _ => return Ok(()),
+        };
+        let Some(committed) = truth.committed.get(&set) else { return Ok(()) };
+        for (key, since) in absence_conditions(&request.operation) {
+            let later = committed.range((since.loss_epoch, since.op.next())..);
+            let mut between = later.take_while(|(at, _)| **at < end);
+            if let Some((at, _)) = between.find(|(_, entry)| entry.change_of(&key).is_some()) {
+                return Err(format!(
+                    "{key:?} passed as absent since {since:?}, but {at:?} wrote it"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a condition that overlooks a write is found.
+    //! Method: a write at op 1, and conditions from before and after it.
+
+    use tandem_protocol::message::{Action, Only, Update};
+    use tandem_protocol::types::{Key, KeySet, Value};
+
+    use super::super::tests::*;
+    use super::*;
+    use crate::Process;
+
+    #[test]
+    fn an_overlooked_write_is_found() {
+        let (process, set, entry) = (Process(1), KeySet(0), &entry(1, 1, "a", "x"));
+        let applied = Fact::Applied { process, set, revision: revision(1), entry, copying: false };
+        let passes = |since| {
+            let update = Update { only: Only::AbsentSince(revision(since)), action: Action::Check };
+            let request = &request(update.operation(Key::from("a"), Value::new()), None);
+            let answered = Fact::Answered { process, set, request, answer: &absent(1, 2) };
+            run::<AbsentSince>(&[applied, answered]).is_ok()
+        };
+        assert_eq!((passes(0), passes(1)), (false, true));
+    }
+}

@@ -1,0 +1,104 @@
+//! A revision of a key never names two values.
+//!
+//! Clients also learn revisions that are not committed: from a primary-only acknowledgement, and
+//! from a read of such a write. If the write is lost and its revision is reused, a `cas` on that
+//! revision overwrites a value that its client has never seen.
+
+use std::collections::BTreeMap;
+
+use tandem_protocol::message::{Answer, Operation};
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{Key, KeySet, Revision, Value};
+
+use super::Invariant;
+use crate::truth::{Fact, Truth};
+
+/// See the head of this file.
+#[derive(Clone, Debug, Default, Hash)]
+pub struct RevisionsUnique {
+    /// What clients were told and the committed history does not confirm; none means deleted.
+    uncommitted: BTreeMap<(KeySet, Revision, Key), Option<Value>>,
+}
+
+/// A statement that `key` has `value` at `revision`.
+#[derive(Clone, Copy)]
+struct Claim<'a> {
+    set: KeySet,
+    key: &'a Key,
+    revision: Revision,
+    value: Option<&'a Value>,
+}
+
+impl Invariant for RevisionsUnique {
+    const NAME: &'static str = "revisions-unique";
+
+    fn judge(&mut self, _: Time, fact: &Fact<'_>, truth: &Truth) -> Result<(), String> {
+        match *fact {
+            Fact::Applied { set, revision, entry, .. } if !self.uncommitted.is_empty() => {
+                entry.changes().try_for_each(|it| {
+                    let claim = Claim { set, key: it.key, revision, value: it.value };
+                    let told = self.uncommitted.remove(&(set, revision, it.key.clone()));
+                    told.map_or(Ok(()), |told| claim.agrees_with(told.as_ref()))
+                })
+            }
+            Fact::AnsweredEarly { set, position, entry, .. } => {
+                entry.changes().try_for_each(|it| {
+                    let revision = position.revision();
+                    self.note(Claim { set, key: it.key, revision, value: it.value }, truth)
+                })
+            }
+            Fact::Answered { set, request, answer, .. } => match (&request.operation, answer) {
+                (Operation::Get { key }, &Answer::Found { revision, ref value, .. }) => {
+                    self.note(Claim { set, key, revision, value: Some(value) }, truth)
+                }
+                // Scans and watches return committed writes only, which other invariants check.
+                _ => Ok(()),
+            },
+            _ => Ok(()),
+        }
+    }
+}
+
+impl RevisionsUnique {
+    fn note(&mut self, claim: Claim<'_>, truth: &Truth) -> Result<(), String> {
+        let Claim { set, key, revision, value } = claim;
+        if let Some(committed) = truth.committed_at(set, revision).and_then(|it| it.change_of(key))
+        {
+            return claim.agrees_with(committed);
+        }
+        let told = self.uncommitted.entry((set, revision, key.clone())).or_insert(value.cloned());
+        claim.agrees_with(told.as_ref())
+    }
+}
+
+impl Claim<'_> {
+    fn agrees_with(self, other: Option<&Value>) -> Result<(), String> {
+        let Claim { set, key, revision, value } = self;
+        if value == other {
+            return Ok(());
+        }
+        Err(format!("{revision:?} of {key:?} in {set} names both {other:?} and {value:?}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: the reuse of a lost write's revision is found, in whichever order it shows.
+    //! Method: a primary-only acknowledgement at op 1, and a commit of the same or another value.
+
+    use super::super::tests::*;
+    use super::*;
+    use crate::Process;
+
+    #[test]
+    fn a_reused_revision_is_found() {
+        let (process, set) = (Process(1), KeySet(0));
+        let (lost, other) = (entry(1, 1, "a", "x"), entry(2, 1, "a", "y"));
+        let early = Fact::AnsweredEarly { process, set, position: position(1, 1), entry: &lost };
+        let applied =
+            |entry| Fact::Applied { process, set, revision: revision(1), entry, copying: false };
+        assert_eq!(run::<RevisionsUnique>(&[early, applied(&lost)]), Ok(()));
+        assert!(run::<RevisionsUnique>(&[early, applied(&other)]).is_err());
+        assert!(run::<RevisionsUnique>(&[applied(&other), early]).is_err());
+    }
+}

@@ -1,0 +1,80 @@
+//! No change of the cluster settings is undone (rule 34).
+//!
+//! The simulated operator adds each entry once, under a new name, and may remove it later. So an
+//! entry that returns, or one that disappears without having been removed, is a violation.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tandem_protocol::settings::VersionedSettings;
+
+pub const NAME: &str = "settings-kept";
+
+/// Checks each version that becomes durable against the earlier ones.
+#[derive(Clone, Debug, Default)]
+pub struct SettingsKept {
+    /// The operator's entries in each version.
+    history: BTreeMap<u64, BTreeSet<String>>,
+    /// Entries that the operator has tried to remove.
+    removals: BTreeSet<String>,
+}
+
+impl SettingsKept {
+    pub fn expect_removal(&mut self, entry: String) {
+        self.removals.insert(entry);
+    }
+
+    /// The highest durable version.
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.history.last_key_value().map_or(0, |(version, _)| *version)
+    }
+
+    /// The versions after `version` were lost with the metaserver's state.
+    pub fn truncate(&mut self, version: u64) {
+        self.history.split_off(&(version + 1));
+    }
+
+    /// # Errors
+    /// `written` undoes a change.
+    pub fn on_written(&mut self, written: &VersionedSettings) -> Result<(), String> {
+        let version = written.version;
+        if version <= self.version() {
+            return Ok(());
+        }
+        let revoked = written.revocations.certificates.keys().map(ToString::to_string);
+        let entries: BTreeSet<_> = revoked.chain(written.settings.identities.clone()).collect();
+        let last = self.history.values().next_back().cloned().unwrap_or_default();
+        if let Some(lost) = last.difference(&entries).find(|it| !self.removals.contains(*it)) {
+            return Err(format!("version {version} lacks {lost}, which was never removed"));
+        }
+        let was_removed = |entry: &&String| self.history.values().any(|it| it.contains(*entry));
+        if let Some(back) = entries.difference(&last).find(was_removed) {
+            return Err(format!("version {version} restores {back}, which was removed"));
+        }
+        self.history.insert(version, entries);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a lost entry and a restored entry are found. Method: versions by hand.
+
+    use super::*;
+
+    fn write(check: &mut SettingsKept, version: u64, names: &[&str]) -> Result<(), String> {
+        let mut written = VersionedSettings { version, ..VersionedSettings::default() };
+        written.settings.identities = names.iter().map(ToString::to_string).collect();
+        check.on_written(&written)
+    }
+
+    #[test]
+    fn an_undone_change_is_found() {
+        let mut check = SettingsKept::default();
+        assert_eq!(write(&mut check, 1, &["a", "b"]), Ok(()));
+        assert!(write(&mut check, 2, &["a"]).is_err_and(|it| it.contains("lacks b")));
+        check.expect_removal("b".to_owned());
+        assert_eq!(write(&mut check, 2, &["a"]), Ok(()));
+        assert!(write(&mut check, 3, &["a", "b"]).is_err_and(|it| it.contains("restores b")));
+    }
+}

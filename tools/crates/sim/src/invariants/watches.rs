@@ -1,0 +1,241 @@
+//! A watch delivers each committed change in its scope exactly once and in order, or reports a
+//! restart (rule 24).
+//!
+//! The check keeps its own cursor into the committed history for each watch, and trusts a watcher's
+//! position only where a watch starts or restarts. So a resume must continue exactly where the
+//! delivered events ended. A listing has every key of the starting state, except keys that have
+//! changed since: those come as changes.
+
+use std::collections::BTreeMap;
+
+use tandem_protocol::message::ToldChange;
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{Key, KeySet, Op, Position, Record, Revision, Value};
+use tandem_protocol::watch::Scope;
+
+use super::Invariant;
+use crate::ClientId;
+use crate::truth::{Fact, Truth, WatchStep};
+
+/// See the head of this file.
+#[derive(Clone, Debug, Default)]
+pub struct Watches {
+    current: BTreeMap<ClientId, Delivered>,
+    saved: BTreeMap<ClientId, Delivered>,
+}
+
+/// The model checker has no watches.
+impl std::hash::Hash for Watches {
+    fn hash<H: std::hash::Hasher>(&self, _: &mut H) {}
+}
+
+/// What one watch has delivered since it last started.
+#[derive(Clone, Debug)]
+struct Delivered {
+    scope: Scope,
+    cursors: BTreeMap<KeySet, Cursor>,
+    /// The keys of the starting state that the listing has not reached.
+    unlisted: BTreeMap<Key, (KeySet, Record)>,
+}
+
+/// The changes up to `revision` were delivered; if there is a `key`, those of `revision` itself
+/// only up to that key.
+#[derive(Clone, Debug)]
+struct Cursor {
+    revision: Revision,
+    key: Option<Key>,
+}
+
+/// A change in the order of delivery.
+type Change<'a> = (Revision, &'a Key, Option<&'a Value>);
+
+impl Invariant for Watches {
+    const NAME: &'static str = "watches";
+
+    fn judge(&mut self, _: Time, fact: &Fact<'_>, truth: &Truth) -> Result<(), String> {
+        let Fact::Watched { client, step } = *fact else { return Ok(()) };
+        let result = match (step, self.current.get_mut(&client)) {
+            (WatchStep::Started { scope, start, lists }, _) => {
+                self.current.insert(client, Delivered::new(scope, start, lists, truth));
+                Ok(())
+            }
+            (_, None) => Err("delivered an event before it started".to_owned()),
+            (WatchStep::Listed(record), Some(it)) => it.on_listed(record, truth),
+            (WatchStep::Changed(change), Some(it)) => it.on_changed(change, truth),
+            (WatchStep::Saved, Some(it)) => {
+                self.saved.insert(client, it.clone());
+                Ok(())
+            }
+            (WatchStep::Rewound, Some(_)) => {
+                self.current.extend(self.saved.remove_entry(&client));
+                Ok(())
+            }
+        };
+        result.map_err(|words| format!("the watch of c{} {words}", client.0))
+    }
+}
+
+impl Watches {
+    /// What the watch of `client` has yet to deliver; none if it has caught up.
+    #[must_use]
+    pub fn lag(&self, client: ClientId, truth: &Truth) -> Option<String> {
+        let words = match self.current.get(&client) {
+            None => Some("has not started".to_owned()),
+            Some(_) if self.has_lost_set(client, truth) => {
+                Some("has not restarted after the loss of a key set".to_owned())
+            }
+            Some(it) => it.check_skipped(it.unlisted.values(), truth).err().or_else(|| {
+                let next = it.cursors.keys().find_map(|&set| it.next_change(set, truth));
+                next.map(|change| format!("has not delivered {change:?}"))
+            }),
+        };
+        words.map(|words| format!("the watch of c{} {words}", client.0))
+    }
+
+    /// Whether a key set of this watch was reopened after a loss since the watch last started.
+    #[must_use]
+    pub fn has_lost_set(&self, client: ClientId, truth: &Truth) -> bool {
+        let watch = self.current.get(&client);
+        watch.is_some_and(|it| it.cursors.keys().any(|&set| it.is_lost(set, truth)))
+    }
+}
+
+impl Delivered {
+    fn new(
+        scope: &Scope,
+        start: &BTreeMap<KeySet, Position>,
+        lists: bool,
+        truth: &Truth,
+    ) -> Delivered {
+        let (mut cursors, mut unlisted) = (BTreeMap::new(), BTreeMap::new());
+        for (&set, position) in start {
+            cursors.insert(set, Cursor { revision: position.revision(), key: None });
+            for (key, (value, revision)) in truth.state_at(set, position.revision()) {
+                if lists && scope.contains(&key) {
+                    unlisted.insert(key.clone(), (set, Record { key, value, revision }));
+                }
+            }
+        }
+        Delivered { scope: scope.clone(), cursors, unlisted }
+    }
+
+    fn is_lost(&self, set: KeySet, truth: &Truth) -> bool {
+        let current = truth.configurations.get(&set);
+        current.is_some_and(|it| it.loss_epoch != self.cursors[&set].revision.loss_epoch)
+    }
+
+    fn on_listed(&mut self, record: &Record, truth: &Truth) -> Result<(), String> {
+        let rest = self.unlisted.split_off(&record.key);
+        let skipped = std::mem::replace(&mut self.unlisted, rest);
+        self.check_skipped(skipped.values(), truth)?;
+        let expected = self.unlisted.remove(&record.key).map(|(_, record)| record);
+        // A key set that was recovered during the listing has older values, and a restart follows.
+        let is_recovered = |&set: &KeySet| {
+            let there = truth.committed_at(set, record.revision);
+            self.is_lost(set, truth)
+                && there.and_then(|it| it.change_of(&record.key)) == Some(Some(&record.value))
+        };
+        if expected.as_ref() == Some(record) || self.cursors.keys().any(is_recovered) {
+            return Ok(());
+        }
+        Err(format!("listed {record:?} instead of {expected:?}"))
+    }
+
+    /// A listing may leave out only the keys that have changed since the start.
+    fn check_skipped<'a>(
+        &self,
+        mut skipped: impl Iterator<Item = &'a (KeySet, Record)>,
+        truth: &Truth,
+    ) -> Result<(), String> {
+        let missing = skipped.find(|(set, record)| {
+            let mut later = truth.writes_after(*set, self.cursors[set].revision);
+            !self.is_lost(*set, truth) && later.all(|(_, it)| it.change_of(&record.key).is_none())
+        });
+        missing.map_or(Ok(()), |(_, record)| Err(format!("did not list {record:?}")))
+    }
+
+    fn on_changed(&mut self, change: &ToldChange, truth: &Truth) -> Result<(), String> {
+        let skipped = std::mem::take(&mut self.unlisted);
+        self.check_skipped(skipped.values(), truth)?;
+        let ToldChange { key, value, revision, .. } = change;
+        let delivered = Some((*revision, key, value.as_ref()));
+        let mut sets = self.cursors.keys().copied();
+        let Some(set) = sets.find(|&set| self.next_change(set, truth) == delivered) else {
+            let due: Vec<_> =
+                self.cursors.keys().map(|&set| self.next_change(set, truth)).collect();
+            return Err(format!("delivered {change:?}, but the next changes are {due:?}"));
+        };
+        self.cursors.insert(set, Cursor { revision: *revision, key: Some(key.clone()) });
+        Ok(())
+    }
+
+    /// The first committed change of `set` in the scope that was not delivered.
+    fn next_change<'a>(&self, set: KeySet, truth: &'a Truth) -> Option<Change<'a>> {
+        let cursor = &self.cursors[&set];
+        let whole = Op(cursor.revision.op.0 - u64::from(cursor.key.is_some()));
+        let mut writes = truth.writes_after(set, Revision { op: whole, ..cursor.revision });
+        writes.find_map(|(revision, write)| {
+            let changes = write.changes.iter().map(|(key, value)| (revision, key, value.as_ref()));
+            let is_new = |key| revision > cursor.revision || Some(key) > cursor.key.as_ref();
+            changes.filter(|&(_, key, _)| self.scope.contains(key) && is_new(key)).min()
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a change that is skipped, repeated or uncommitted is found, and so is a listing that
+    //! lacks a key.
+    //! Method: three committed writes, and sequences of events by hand.
+
+    use super::super::tests::*;
+    use super::*;
+    use crate::Process;
+
+    const SET: KeySet = KeySet(0);
+
+    fn change(op: u64, key: &'static str, value: &'static str) -> ToldChange {
+        let (key, value) = (Key::from(key), Some(Value::from(value)));
+        ToldChange { key, value, revision: revision(op), age_ms: 0, left_ms: None }
+    }
+
+    /// The watch starts with a listing at op `start`.
+    fn watched(start: u64, steps: &[WatchStep<'_>]) -> Result<(), String> {
+        let entries = [entry(1, 1, "a", "x"), entry(1, 2, "b", "y"), entry(1, 3, "b", "z")];
+        let applied = entries.iter().map(|entry| {
+            let (process, revision) = (Process(1), revision(entry.op.0));
+            Fact::Applied { process, set: SET, revision, entry, copying: false }
+        });
+        let (scope, start) =
+            (Scope::Prefix(Key::new()), BTreeMap::from([(SET, position(1, start))]));
+        let started = WatchStep::Started { scope: &scope, start: &start, lists: true };
+        let steps = std::iter::once(started).chain(steps.iter().copied());
+        let watched = steps.map(|step| Fact::Watched { client: ClientId(0), step });
+        run::<Watches>(&applied.chain(watched).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn changes_come_once_and_in_order() {
+        let changes =
+            [change(1, "a", "x"), change(2, "b", "y"), change(3, "b", "z"), change(4, "a", "w")];
+        let [first, second, third, uncommitted] = changes.each_ref().map(WatchStep::Changed);
+        assert_eq!(watched(0, &[first, second, third]), Ok(()));
+        assert_eq!(
+            watched(0, &[first, WatchStep::Saved, second, WatchStep::Rewound, second]),
+            Ok(())
+        );
+        assert!(watched(0, &[first, third]).is_err());
+        assert!(watched(0, &[first, first]).is_err());
+        assert!(watched(0, &[first, second, third, uncommitted]).is_err());
+    }
+
+    #[test]
+    fn a_listing_has_every_key_that_has_not_changed() {
+        let record = Record { key: Key::from("a"), value: Value::from("x"), revision: revision(1) };
+        let change = change(3, "b", "z");
+        let (listed, changed) = (WatchStep::Listed(&record), WatchStep::Changed(&change));
+        assert_eq!(watched(2, &[listed, changed]), Ok(()));
+        assert!(watched(2, &[changed]).is_err());
+        assert!(watched(2, &[listed, listed]).is_err());
+    }
+}

@@ -1,0 +1,145 @@
+//! Primary-only writes as the simulator sees them (rule 20).
+//!
+//! The simulator decides by itself which writes may be acknowledged before their commit. Only
+//! those become `Fact::AnsweredEarly`. Every other acknowledgement is checked as a strict one, so
+//! an early answer to a transaction or to an ordinary write is a violation.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use tandem_protocol::message::{
+    AckLevel, Answer, EARLY_BY_RULE, Only, Operation, Request, transaction_in,
+};
+use tandem_protocol::types::Ticket;
+use tandem_protocol::types::{Entry, Key, KeySet, Op, Position, ServerId};
+use tandem_replication::effect::{StoreEffect, WorkerInput};
+
+use super::clients::ClientMachine;
+use super::counts::Count;
+use super::network::Side;
+use super::semantics::update_in;
+use super::truth::{Fact, write_id};
+use super::world::World;
+use super::{Node, Process};
+
+/// The clients' writes that a process has logged and not applied.
+#[derive(Clone, Debug, Default)]
+pub struct Uncommitted {
+    logged: BTreeMap<(KeySet, Op), Rc<Entry>>,
+    /// Those that it has acknowledged.
+    answered: BTreeMap<(KeySet, Op), Rc<Entry>>,
+}
+
+impl Uncommitted {
+    pub(super) fn follow(&mut self, effect: &StoreEffect) {
+        match *effect {
+            StoreEffect::Append { set, ref entries } => {
+                let writes = entries.iter().filter(|it| it.origin.is_some());
+                self.logged.extend(writes.map(|it| ((set, it.op), it.clone())));
+            }
+            StoreEffect::Apply { set, revision, .. } => {
+                self.logged.remove(&(set, revision.op));
+                self.answered.remove(&(set, revision.op));
+            }
+            StoreEffect::Cut { set, through } => self.drop_after(set, through),
+            StoreEffect::Clear { set, .. } | StoreEffect::Rebase { set, .. } => {
+                self.drop_after(set, Op(0));
+            }
+            _ => {}
+        }
+    }
+
+    fn drop_after(&mut self, set: KeySet, through: Op) {
+        for entries in [&mut self.logged, &mut self.answered] {
+            entries.retain(|&(it, op), _| it != set || op <= through);
+        }
+    }
+
+    /// Whether `answer` returns the newest acknowledged write of `key` that is not committed.
+    fn explains(&self, set: KeySet, key: &Key, answer: &Answer) -> bool {
+        let mut answered = self.answered.range((set, Op(0))..=(set, Op(u64::MAX))).rev();
+        let newest = answered.find_map(|(&(_, op), it)| Some((op, it.change_of(key)?.value)));
+        match (newest, answer) {
+            (Some((op, Some(written))), Answer::Found { position, revision, value }) => {
+                *revision == Position { op, ..*position }.revision() && value == written
+            }
+            (Some((_, None)), Answer::Absent { .. }) => true,
+            _ => false,
+        }
+    }
+}
+
+impl World {
+    /// Whether `operation` may be acknowledged before its commit. `is_asked` says that its client
+    /// asked for that.
+    pub(super) fn may_answer_early(&self, operation: &Operation, is_asked: bool) -> bool {
+        let rules = self.settings.key_rules.0.iter();
+        let rule = operation.key().and_then(|key| {
+            rules.filter(|(prefix, _)| key.starts_with(prefix)).max_by_key(|it| it.0.len())?.1
+        });
+        // Locks, leases and single-key transactions are conditional writes, which no rule weakens.
+        let is_conditional = || match update_in(operation) {
+            Some(update) => update.only != Only::Always,
+            None => matches!(operation, Operation::Cas { .. } | Operation::CasFor { .. }),
+        };
+        let is_allowed = is_asked || rule.is_some() && !is_conditional();
+        is_allowed && operation.is_write() && transaction_in(operation).is_none()
+    }
+
+    /// Does what a server's connection handler does with `[[keys]]`.
+    pub(super) fn apply_key_rules(&self, server: ServerId, input: &mut WorkerInput) {
+        let WorkerInput::Request { ticket, request } = input else { return };
+        let rules = self.running(server).map(|it| it.worker.key_rules());
+        if rules.is_some_and(|it| it.early(request).is_some()) && self.knows_key_rules(*ticket) {
+            request.ack_level = AckLevel::Primary;
+            ticket.request |= EARLY_BY_RULE;
+        }
+    }
+
+    /// Only sessions announce that they understand `[[keys]]`.
+    fn knows_key_rules(&self, ticket: Ticket) -> bool {
+        let node = self.network.links.get(&ticket.link).map(|it| it.end(Side::Dialler).node);
+        let Some(Node::Client(client)) = node else { return false };
+        matches!(self.clients[&client].running.machine, ClientMachine::Session(_))
+    }
+
+    /// Adds a server's answer to the facts. `request` is as the client sent it.
+    pub(super) fn learn_answer(
+        &mut self,
+        server: ServerId,
+        process: Process,
+        request: &Request,
+        answer: &Answer,
+    ) {
+        let set = request.operation.key_set(self.settings.key_sets);
+        let is_asked = request.ack_level == AckLevel::Primary;
+        if let Answer::Written { position, .. } = *answer
+            && self.may_answer_early(&request.operation, is_asked)
+            && let Some(uncommitted) = self.running_mut(server).map(|it| &mut it.uncommitted)
+            && let Some(entry) = uncommitted.logged.get(&(set, position.op)).cloned()
+            && entry.origin.map(write_id) == request.origin.map(write_id)
+        {
+            uncommitted.answered.insert((set, position.op), entry.clone());
+            self.counts.add(Count::PrimaryOnlyWrites, 1);
+            self.counts.add(Count::PrimaryOnlyWritesByRule, u64::from(!is_asked));
+            return self.learn(Fact::AnsweredEarly { process, set, position, entry: &entry });
+        }
+        if let Operation::Get { key } = &request.operation
+            && self.running(server).is_some_and(|it| it.uncommitted.explains(set, key, answer))
+        {
+            self.counts.add(Count::UncommittedReads, 1);
+            self.learn(Fact::ReadUncommitted { key, answer });
+        }
+        self.learn(Fact::Answered { process, set, request, answer });
+    }
+
+    /// Counts the primary-only writes that were acknowledged and never committed.
+    pub(super) fn count_lost_writes(&mut self) {
+        let truth = &self.truth;
+        let lost = truth.answered_early.iter().filter(|((set, position), write)| {
+            let applied = write.write.and_then(|id| truth.writes.get(&(*set, id)));
+            applied.is_none_or(|(_, op)| *op != position.op)
+        });
+        self.counts.add(Count::PrimaryOnlyWritesLost, lost.count() as u64);
+    }
+}

@@ -1,0 +1,170 @@
+//! The budget of faults: which memory may be lost now.
+//!
+//! What the store promises ends when the last copy of a key set is lost. So a server may lose its
+//! memory only while every key set keeps another member that is safe. A safe member is alive, has
+//! no planned crash, and was not asked to stop. It is in the durable configuration, and in the one
+//! that the metaserver has decided on and may not have written down yet. The metaserver does not
+//! suspect it, does not ask its primary about it, and does not look for its successor. Cuts, pauses
+//! and lost messages are within every budget.
+
+use tandem_protocol::types::{Configuration, KeySet, Member, ServerId};
+use tandem_protocol::view::SetState;
+
+use crate::Node;
+use crate::faults::Fault;
+use crate::world::World;
+
+impl World {
+    /// Whether a fault may strike now.
+    #[must_use]
+    pub fn is_within_budget(&self, fault: Fault) -> bool {
+        match fault {
+            Fault::Kill(Node::Server(victim))
+            | Fault::Wipe(victim)
+            | Fault::KillSoon(Node::Server(victim), _) => self.may_lose(victim),
+            Fault::PutBack(victim) => self.may_put_back(victim),
+            Fault::Clone(server) => !self.settings.spawn && self.has_old_image(server),
+            // A rebuild needs a server that knows the cluster.
+            Fault::LoseState { .. } => self.lost_state.is_none() && self.has_witness_besides(None),
+            Fault::Destroy(server) | Fault::Fence(Member { server, .. }) => {
+                self.lost_state.is_none() || self.has_witness_besides(Some(server))
+            }
+            Fault::Power => self.settings.durable,
+            // The last servers cannot leave: no other server would hold their data. During a
+            // rebuild, a server that stops may be the last one that knows the cluster.
+            Fault::Stop(server) => {
+                self.lost_state.is_none()
+                    && self.servers.keys().all(|&it| it == server || !self.is_leaving(it))
+                    && self.is_staying(server)
+            }
+            _ => true,
+        }
+    }
+
+    fn has_witness_besides(&self, victim: Option<ServerId>) -> bool {
+        let mut others = self.servers.values().filter(|it| Some(it.id) != victim);
+        others.any(|it| it.member().is_some() && self.is_staying(it.id))
+    }
+
+    fn may_lose(&self, victim: ServerId) -> bool {
+        let born = self.meta.disk.cluster().is_some_and(|row| row.born);
+        born && self.meta.disk.sets().all(|row| {
+            let durable = row.configuration.as_ref();
+            durable.is_some_and(|durable| {
+                let mut others = durable.members().filter(|member| member.server != victim);
+                others.any(|member| self.is_safe(row.set, member))
+            })
+        })
+    }
+
+    /// Whether a server has an image whose age shows that it is old.
+    fn has_old_image(&self, server: ServerId) -> bool {
+        let image = self.servers.get(&server).and_then(|node| node.image.as_ref());
+        image.is_some_and(|image| Some(image.age) < self.meta.disk.age(server))
+    }
+
+    /// Whether the victim has an image whose age shows that it is old, and every key set has
+    /// another member whose disk has everything that it ever acknowledged. The server of that
+    /// member may be down. To lose writes since the last age that the metaserver wrote down is
+    /// beyond every budget: nothing shows that they are missing.
+    fn may_put_back(&self, victim: ServerId) -> bool {
+        if !self.has_old_image(victim) {
+            return false;
+        }
+        if self.alive_at(Node::Server(victim)).is_some() {
+            return self.may_lose(victim);
+        }
+        let keeps = |member: Member| {
+            let node = self.servers.get(&member.server).filter(|_| member.server != victim);
+            let server_disk = node.and_then(|it| it.server_disk.as_ref());
+            server_disk.is_some_and(|it| it.incarnation >= Some(member.incarnation))
+        };
+        let decided = self.meta.disk.pending() == 0;
+        decided
+            && self
+                .meta
+                .disk
+                .sets()
+                .all(|row| row.configuration.as_ref().is_some_and(|it| it.members().any(keeps)))
+    }
+
+    /// Whether `set` keeps the copy of `member`, whatever the metaserver decides at the moment.
+    fn is_safe(&self, set: KeySet, member: Member) -> bool {
+        let doomed = self.running(member.server).is_none_or(|it| it.fate.fuse.is_some());
+        if doomed || !self.truth.is_alive(member) || !self.is_staying(member.server) {
+            return false;
+        }
+        // Decisions that are not durable are lost with the metaserver.
+        self.meta.running.as_ref().is_none_or(|meta| {
+            let decided = meta.machine.decided(set);
+            decided.is_some_and(|it| it.contains(member)) && !meta.machine.doubts(set, member)
+        })
+    }
+
+    /// A server that runs and was not asked to stop.
+    fn is_staying(&self, server: ServerId) -> bool {
+        self.alive_at(Node::Server(server)).is_some() && !self.is_leaving(server)
+    }
+
+    /// A server that runs and was asked to stop.
+    fn is_leaving(&self, server: ServerId) -> bool {
+        let process = self.alive_at(Node::Server(server));
+        process.zip(self.siege.as_ref()).is_some_and(|(it, siege)| siege.leaving.contains(&it))
+    }
+
+    /// Whether the metaserver and the members agree that every key set has all its copies.
+    #[must_use]
+    pub fn is_whole(&self) -> bool {
+        let Some(meta) = &self.meta.running else { return false };
+        let mut sets = self.meta.disk.sets().peekable();
+        let copies = usize::from(self.settings.copies);
+        sets.peek().is_some()
+            && sets.all(|row| {
+                let Some(configuration) = &row.configuration else { return false };
+                row.state == SetState::Available
+                    && configuration.copies() >= copies
+                    && meta.machine.decided(row.set) == Some(configuration)
+                    && self.members_agree(row.set, configuration)
+            })
+    }
+
+    /// Whether redundancy is complete and no server is about to stop.
+    pub(super) fn is_at_rest(&self) -> bool {
+        self.is_whole()
+            && self.twins.is_empty()
+            && self.servers.keys().all(|&it| self.is_staying(it))
+    }
+
+    /// From complete redundancy on, the loss of a key set is a violation again.
+    pub(super) fn end_disaster_if_whole(&mut self) {
+        if self.siege.as_ref().is_some_and(|it| it.may_lose_sets)
+            && self.is_whole()
+            && let Some(siege) = &mut self.siege
+        {
+            siege.may_lose_sets = false;
+        }
+    }
+
+    /// The running servers that have a complete replica of `set`, however stale.
+    pub(super) fn holders_of_old_replica(&self, set: KeySet) -> Vec<ServerId> {
+        let replica = |server| self.running(server)?.worker.replica(set)?.old_copy();
+        self.servers.keys().copied().filter(|&it| replica(it).is_some()).collect()
+    }
+
+    /// Whether every member lives and acts in this configuration, its primary open.
+    #[must_use]
+    pub fn members_agree(&self, set: KeySet, configuration: &Configuration) -> bool {
+        configuration.members().all(|member| {
+            let running = self.running(member.server).filter(|it| it.member == Some(member));
+            let replica = running.and_then(|it| it.worker.replica(set));
+            replica.is_some_and(|replica| {
+                let right_role = if member == configuration.primary {
+                    replica.base().is_some()
+                } else {
+                    replica.is_secondary()
+                };
+                replica.epoch() == configuration.epoch && right_role
+            })
+        })
+    }
+}

@@ -1,0 +1,53 @@
+//! An operator who changes the cluster settings among faults (rule 34).
+
+use tandem_protocol::time::{Span, Time};
+
+use super::driver::Driver;
+use crate::faults::Fault;
+use crate::rng::Rng;
+use crate::settings::{FILES, SettingsEdit};
+use crate::world::World;
+
+/// How long a healed cluster may take to agree on its settings.
+const CONVERGENCE_MAX: Span = Span::from_millis(10_000);
+
+/// The operator of a run.
+#[derive(Clone, Debug)]
+pub(super) struct Editor {
+    rng: Rng,
+    /// The longest pause between two changes.
+    gap_max: Span,
+    next: Time,
+    edits: u32,
+}
+
+impl Editor {
+    pub fn new(seed: u64) -> Editor {
+        let mut rng = Rng::new(seed.rotate_left(23) ^ 0x7365_7474_696e_6773);
+        let gap_max = Span::from_millis([300, 2_000, 8_000][rng.below(3) as usize]);
+        Editor { rng, gap_max, next: Time(0), edits: 0 }
+    }
+}
+
+impl Driver<'_> {
+    /// Makes a change, if one is due. The metaserver may be down.
+    pub(super) fn edit_settings_in_time(&mut self) {
+        let now = self.world.now();
+        let Some(editor) = self.editor.as_mut().filter(|it| now >= it.next) else { return };
+        editor.next = now + editor.rng.span(Span::ZERO, editor.gap_max);
+        editor.edits += 1;
+        let (file, number) = (editor.rng.below(FILES.into()) as u8, editor.edits);
+        let edit = match editor.rng.below(11) {
+            0..3 => SettingsEdit::AddToFile { file, client: number },
+            3..6 => SettingsEdit::RemoveFromFile { file },
+            6..8 => SettingsEdit::Add { client: number },
+            8..10 => SettingsEdit::Remove,
+            _ => SettingsEdit::Revoke { certificate: number },
+        };
+        self.world.strike(Fault::Settings(edit));
+    }
+
+    pub(super) fn await_settings(&mut self) {
+        self.wait(CONVERGENCE_MAX, World::settings_obstacle);
+    }
+}

@@ -1,0 +1,96 @@
+//! What the servers of a random world measure: their disks, and the sizes of their replicas.
+//!
+//! Workloads write little, so each key set counts as having **ballast** beside its real data. One
+//! key set has much more than all others together. Other files take most of every disk, and set its
+//! level.
+
+use tandem_protocol::space::{DataSize, Level, Space};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{KeySet, ServerId};
+use tandem_replication::effect::WorkerInput;
+
+use super::Node;
+use super::Process;
+use super::node::Input;
+use super::world::{Event, World};
+
+/// One percent of every disk.
+pub(super) const PERCENT: u64 = 10_000_000;
+
+/// The ballast of the large key set, and the most that any other one has.
+pub(super) const LARGE_BYTES: u64 = 12 * PERCENT;
+const SMALL_BYTES_MAX: u64 = PERCENT / 4;
+
+/// Other files on a disk that has room.
+const OTHER_FILES: u64 = 60 * PERCENT;
+
+const MEASURE_EVERY: Span = Span::from_millis(500);
+
+impl World {
+    pub(super) fn large_set(&self) -> KeySet {
+        KeySet(u16::from(self.cluster.0[0]) % self.settings.key_sets)
+    }
+
+    /// The size of a server's replica of `set`, with its ballast.
+    pub(super) fn size_at(&self, server: ServerId, set: KeySet) -> Option<DataSize> {
+        let drawn = u64::from(self.cluster.0[1 + usize::from(set.0) % 7]);
+        let ballast =
+            if set == self.large_set() { LARGE_BYTES } else { SMALL_BYTES_MAX * drawn / 256 };
+        let real = self.running(server)?.engine.set_stats(set);
+        Some(DataSize { bytes: real.bytes + ballast, ..real })
+    }
+
+    /// Lets a running server measure its disk, if this world measures space. From then on the
+    /// process measures periodically.
+    pub(super) fn measure(&mut self, server: ServerId) {
+        let Some(siege) = &self.siege else { return };
+        let Some((&level, running)) = siege.levels.get(&server).zip(self.running(server)) else {
+            return;
+        };
+        let replicas = running.worker.replicas().iter();
+        let held = replicas.filter(|it| it.is_primary() || it.is_secondary() || it.is_learner());
+        let data: DataSize = held.filter_map(|it| self.size_at(server, it.set())).sum();
+        let percent = match level {
+            Level::Ok => {
+                (siege.other_files.get(&server).unwrap_or(&OTHER_FILES) + data.footprint())
+                    / PERCENT
+            }
+            Level::Soft => 86,
+            Level::High => 92,
+            Level::Hard => 97,
+        };
+        let space =
+            Space { level, used: percent * PERCENT, capacity: 100 * PERCENT, ..Space::default() };
+        let process = running.number;
+        let before = self.running_mut(server).and_then(|it| it.space.replace(space));
+        if before.is_none() {
+            self.agenda.enter(self.now() + MEASURE_EVERY, Event::Measure { server, process });
+        }
+        if before != Some(space) {
+            self.hand_in(
+                Node::Server(server),
+                process,
+                Input::Worker(WorkerInput::Space { space }),
+            );
+        }
+    }
+
+    pub(super) fn measure_periodically(&mut self, server: ServerId, process: Process) {
+        let Some(node) = self.servers.get(&server) else { return };
+        if self.alive_at(Node::Server(server)) != Some(process) {
+            return;
+        }
+        let is_frozen = node.host.frozen_until.is_some();
+        self.agenda.enter(self.now() + MEASURE_EVERY, Event::Measure { server, process });
+        if !is_frozen {
+            let sets = (0..self.settings.key_sets).map(KeySet);
+            let sizes = sets.filter_map(|set| Some((set, self.size_at(server, set)?))).collect();
+            self.hand_in(
+                Node::Server(server),
+                process,
+                Input::Worker(WorkerInput::Sizes { sizes }),
+            );
+            self.measure(server);
+        }
+    }
+}

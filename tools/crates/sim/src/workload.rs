@@ -1,0 +1,245 @@
+//! The operations that clients begin by themselves: a seeded mix on few keys.
+//!
+//! With few keys, operations meet each other. Every value is unique, so that a read tells which
+//! write it saw.
+
+use std::collections::BTreeMap;
+
+use tandem_protocol::message::{
+    Action, Answer, Expect, KeyUpdate, Lifetime, Only, Operation, Update, When, transaction_in,
+    transaction_operation,
+};
+use tandem_protocol::placement::key_set;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{Key, KeySet, Revision, Value};
+
+use super::ClientId;
+use super::calls::Mode;
+use super::clients::ClientMachine;
+use super::features::{Feature, Features};
+use super::rng::Rng;
+use super::world::{Event, World};
+
+/// The longest TTL of a key, in milliseconds.
+const TTL_MS_MAX: u64 = 900;
+
+/// How a client begins operations, and which.
+#[derive(Clone, Debug)]
+pub struct Workload {
+    pub keys: Vec<Key>,
+    pub key_sets: u16,
+    /// Pause between operations.
+    pub think_min: Span,
+    pub think_max: Span,
+    /// Deadline of an operation.
+    pub patience: Span,
+    pub outstanding_max: usize,
+    /// Operations left to do.
+    pub left: u64,
+    /// Shares in a million: reads, then scans; the rest are writes of all kinds.
+    pub reads_ppm: u64,
+    pub scans_ppm: u64,
+    /// A pinned client reads at the last moment of its server's lease, every other time.
+    pub last_moment: bool,
+    /// The kinds of operations beyond plain reads and writes.
+    pub features: Features,
+    /// The last revision of each key that this client was told, committed or not.
+    pub revisions: BTreeMap<Key, Revision>,
+    /// The next operation is already scheduled.
+    pub wishing: bool,
+}
+
+impl Workload {
+    /// The next operation; `unique` makes its value unlike any other.
+    #[must_use]
+    pub fn operation(&self, rng: &mut Rng, unique: u64) -> Operation {
+        let key = rng.pick(&self.keys).cloned().unwrap_or_default();
+        let value = Value::from(unique.to_string().into_bytes());
+        let draw = rng.below(1_000_000);
+        if draw < self.reads_ppm {
+            return Operation::Get { key };
+        }
+        if draw < self.reads_ppm + self.scans_ppm {
+            let set = key_set(&key, self.key_sets);
+            let prefix = Key::new();
+            let (items_max, bytes_max) = (1 + rng.below(8) as u32, 4_096);
+            return Operation::Scan { set, prefix, after: None, items_max, bytes_max };
+        }
+        if self.features.has(Feature::Transactions) && rng.chance(250_000) {
+            return self.transaction(rng, &key, unique);
+        }
+        if self.features.has(Feature::Updates) && rng.chance(300_000) {
+            return self.update(rng, &key).operation(key, value);
+        }
+        let lifetime_ms = rng.between(1, TTL_MS_MAX);
+        match (rng.below(12), self.revisions.get(&key)) {
+            (0, _) => Operation::Delete { key },
+            (1, _) if rng.chance(250_000) => {
+                Operation::CasFor { key, expect: Expect::Absent, value, lifetime_ms }
+            }
+            (1, _) => Operation::Cas { key, expect: Expect::Absent, value: Some(value) },
+            (2, _) => {
+                let guess = unique.saturating_sub(rng.below(20));
+                let expect = Expect::Value(Value::from(guess.to_string().into_bytes()));
+                Operation::Cas { key, expect, value: Some(value) }
+            }
+            (3 | 4, _) => Operation::Incr { key, by: unique as i64 },
+            (5 | 6, Some(&revision)) => {
+                Operation::Cas { key, expect: Expect::Revision(revision), value: Some(value) }
+            }
+            _ if rng.chance(200_000) => Operation::PutFor { key, value, lifetime_ms },
+            _ => Operation::Put { key, value },
+        }
+    }
+
+    fn update(&self, rng: &mut Rng, key: &Key) -> Update {
+        let only = match (rng.below(8), self.revisions.get(key)) {
+            (0, _) => Only::Absent,
+            (1, _) => Only::Present,
+            (2, Some(&revision)) => Only::Revision(revision),
+            (3, Some(&revision)) => Only::AbsentSince(revision),
+            _ => Only::Always,
+        };
+        let ttl = Lifetime::Milliseconds(rng.between(1, TTL_MS_MAX));
+        let action = match rng.below(12) {
+            0 => Action::Delete,
+            1 => Action::Check,
+            2 | 3 => Action::Append,
+            4 => Action::Overwrite(rng.below(4) as u32),
+            5 => Action::SetBit(rng.below(32), rng.chance(500_000)),
+            6 => Action::Expire(ttl, When::Always),
+            7 => Action::Put(ttl),
+            8 => Action::Put(Lifetime::Unchanged),
+            9 => Action::Increment(rng.between(1, 1_000_000) as i64),
+            _ => Action::Put(Lifetime::Endless),
+        };
+        Update { only, action }
+    }
+
+    /// Updates `key`, and some other keys of its key set.
+    fn transaction(&self, rng: &mut Rng, key: &Key, unique: u64) -> Operation {
+        let set = key_set(key, self.key_sets);
+        let mut updates = Vec::new();
+        let read =
+            rng.chance(200_000).then_some(Update { only: Only::Always, action: Action::Get });
+        for other in self.keys.iter().filter(|it| key_set(it, self.key_sets) == set) {
+            if other == key || rng.chance(600_000) {
+                let operand = Value::from(format!("{unique}{}", updates.len()));
+                updates.push(KeyUpdate {
+                    key: other.clone(),
+                    update: read.clone().unwrap_or_else(|| self.update(rng, other)),
+                    operand,
+                });
+            }
+        }
+        transaction_operation(updates)
+    }
+
+    fn mode(&self, rng: &mut Rng, operation: &Operation) -> Mode {
+        let has = |feature| self.features.has(feature);
+        match (operation, rng.below(4)) {
+            (Operation::Get { .. }, 0) => Mode::Follower(Span::ZERO),
+            (Operation::Get { .. }, 1) => Mode::Follower(Span::from_millis(rng.below(200))),
+            (Operation::Get { .. }, 2) if has(Feature::ConfirmedReads) => Mode::Confirmed,
+            (write, 0 | 1)
+                if write.is_write()
+                    && has(Feature::PrimaryOnly)
+                    && transaction_in(write).is_none() =>
+            {
+                Mode::PrimaryOnly
+            }
+            _ => Mode::Strict,
+        }
+    }
+
+    /// Remembers the revision in an answer, for a later `cas`.
+    pub(super) fn remember(&mut self, operation: &Operation, answer: &Answer) {
+        let revision = match *answer {
+            Answer::Found { revision, .. } | Answer::Mismatch { found: Some(revision), .. } => {
+                revision
+            }
+            Answer::Written { position, .. } => position.revision(),
+            _ => return,
+        };
+        self.revisions.extend(operation.key().map(|key| (key.clone(), revision)));
+    }
+}
+
+/// `count` keys for each of `key_sets` key sets, in the order of the sets.
+#[must_use]
+pub fn keys_for(key_sets: u16, count: usize) -> Vec<Key> {
+    (0..key_sets)
+        .flat_map(|set| (0..count).map(move |index| (set, index)))
+        .map(|(set, index)| key_in(KeySet(set), key_sets, &format!("{set}/{index}")))
+        .collect()
+}
+
+/// A key that begins with `name` and belongs to `set`.
+#[must_use]
+pub fn key_in(set: KeySet, key_sets: u16, name: &str) -> Key {
+    let mut suffix = 0u32;
+    loop {
+        let key = Key::from(format!("{name}~{suffix}").into_bytes());
+        if key_set(&key, key_sets) == set {
+            return key;
+        }
+        suffix += 1;
+    }
+}
+
+impl World {
+    /// Lets a client begin its next operation, if it wants one.
+    pub(super) fn wish(&mut self, client: ClientId) {
+        let unique = self.next_operation();
+        let Some(node) = self.clients.get_mut(&client) else { return };
+        let busy = node.running.flying.len();
+        let Some(workload) = &mut node.running.workload else { return };
+        workload.wishing = false;
+        if workload.left == 0 || busy >= workload.outstanding_max {
+            return;
+        }
+        workload.left -= 1;
+        let mut operation = workload.operation(&mut self.rng, unique);
+        // Equal writes in flight could not be told apart.
+        if operation.is_write()
+            && node.running.flying.values().any(|it| it.operation == operation)
+            && let Some(key) = operation.key().cloned()
+        {
+            operation = Operation::Get { key };
+        }
+        let patience = workload.patience;
+        let mode = workload.mode(&mut self.rng, &operation);
+        self.submit_as(client, operation, mode, patience);
+        self.wish_later(client);
+    }
+
+    pub(super) fn wish_later(&mut self, client: ClientId) {
+        let Some(node) = self.clients.get_mut(&client) else { return };
+        let busy = node.running.flying.len();
+        let Some(workload) = &mut node.running.workload else { return };
+        if workload.wishing || workload.left == 0 || busy >= workload.outstanding_max {
+            return;
+        }
+        workload.wishing = true;
+        let (least, most) = (workload.think_min, workload.think_max);
+        let chance = workload.last_moment && self.rng.chance(500_000);
+        let last = if chance { self.last_moment(client) } else { None };
+        let at = last.unwrap_or(self.now() + self.rng.span(least, most));
+        self.agenda.enter(at, Event::Wish { client });
+    }
+
+    /// When a pinned client has to send a request so that its server handles it just before its
+    /// lease ends, as far as that is known.
+    fn last_moment(&mut self, client: ClientId) -> Option<Time> {
+        let ClientMachine::Pinned(pinned) = &self.clients.get(&client)?.running.machine else {
+            return None;
+        };
+        let node = self.servers.get(&pinned.server())?;
+        let replicas = node.running.as_ref()?.worker.replicas().iter();
+        let lease = self.settings.timing.lease;
+        let end = replicas.filter_map(|it| it.leased_until(lease)).max()?;
+        let end = node.host.clock.when(end);
+        let ahead = self.delay() + self.rng.span(Span::ZERO, Span::from_micros(500));
+        Some(end - ahead).filter(|at| *at > self.now())
+    }
+}
