@@ -40,12 +40,17 @@ pub const RULES: &[Rule] = &[
     },
 ];
 
+/// The root of the repository.
+pub fn root() -> &'static Path {
+    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
+}
+
 /// The text files that git tracks or would track.
 ///
 /// # Panics
 /// If git fails: tidy never passes without having read the tree.
 pub fn tracked() -> Vec<SourceFile> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = root();
     let listed = Command::new("git")
         .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
         .current_dir(root)
@@ -97,7 +102,7 @@ fn named_files(file: &SourceFile) -> Vec<Finding> {
     if !file.path.ends_with(".md") {
         return Vec::new();
     }
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = root();
     let own = Path::new(&file.path).parent().unwrap_or(Path::new(""));
     let folders = ["", "src", "src/protocol", "tests", "tools"].map(Path::new);
     let exists = |name: &str| {

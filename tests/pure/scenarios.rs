@@ -340,7 +340,7 @@ fn play(text: &str) -> Told {
 }
 
 fn transcripts() -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios");
     let files = std::fs::read_dir(&folder).expect("tests/scenarios is a folder");
     let mut found: Vec<_> = files.filter_map(|file| file.ok().map(|file| file.path())).collect();
     found.retain(|path| path.extension().is_some_and(|it| it == "txt"));

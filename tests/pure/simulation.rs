@@ -77,7 +77,6 @@ fn full_and_drained_servers_give_up_replicas() {
     }
 }
 
-#[cfg(feature = "mutants")]
 #[test]
 fn placement_that_ignores_reported_sizes_is_detected() {
     use tandem_protocol::mutants::{Mutant, plant};
