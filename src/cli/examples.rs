@@ -1,7 +1,7 @@
 //! The sections that follow the options in `--help` and in the man pages.
 //!
 //! A section is a heading followed by indented lines of at most 80 columns. The commands under
-//! "Examples:" succeed, in order, on the example cluster, and tests/cluster/inputs/help.rs runs
+//! "Examples:" succeed, in order, on the example cluster, and tests/cluster/cli/inputs/help.rs runs
 //! them. Commands that need anything else go under another heading, and are only parsed by a test.
 
 pub(super) const TANDEM: &str = "\

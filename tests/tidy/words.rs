@@ -158,7 +158,7 @@ fn clock(file: &SourceFile) -> Vec<Finding> {
 /// Only two files may sleep between checks of a condition: the wait helpers of the cluster tests
 /// and of the tests in virtual time, where a sleep costs nothing and hides no race.
 fn sleeps(file: &SourceFile) -> Vec<Finding> {
-    const HELPERS: [&str; 2] = ["tests/cluster/wait.rs", "tests/virtual_time/wait.rs"];
+    const HELPERS: [&str; 2] = ["tests/cluster/harness/wait.rs", "tests/virtual_time/wait.rs"];
     if !file.is_rust() || HELPERS.contains(&file.path.as_str()) {
         return Vec::new();
     }

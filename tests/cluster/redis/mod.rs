@@ -6,8 +6,9 @@
 //! the cluster's folder.
 
 mod pipelines;
-mod revoked;
+mod revocation;
 mod scan;
+mod scripts;
 mod transactions;
 
 use std::fs::File;
@@ -20,8 +21,7 @@ use std::time::Duration;
 use redis_protocol::resp2::{decode::decode, types::OwnedFrame};
 use tandem_local::{Plan, Role};
 
-use super::loopback::{busiest, client, until_whole};
-use super::{TestCluster, wait};
+use crate::cluster::harness::{TestCluster, busiest, client, until_whole, wait};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 

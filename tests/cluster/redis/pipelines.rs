@@ -8,9 +8,8 @@ use redis_protocol::resp2::types::OwnedFrame::{Integer, Null};
 use tandem_local::{Plan, Role, keys_led_by};
 use tandem_protocol::types::ServerId;
 
+use crate::cluster::harness::{TestCluster, busiest, client, until_whole, wait};
 use super::{PATIENCE, SideCar, assert_error, ok, small_cluster, text};
-use crate::cluster::loopback::{busiest, client, until_whole};
-use crate::cluster::{TestCluster, wait};
 
 #[test]
 fn an_increment_with_an_unknown_outcome_is_not_sent_again() {

@@ -8,8 +8,8 @@ use redis_protocol::resp2::types::OwnedFrame::{Array, BulkString, Error};
 use redis_protocol::resp2::types::Resp2Frame;
 use tandem_local::CLIENT;
 
+use crate::cluster::harness::wait;
 use super::{PATIENCE, Redis, SideCar, small_cluster};
-use crate::cluster::wait;
 
 /// Adds a page to `keys`, and returns the next cursor.
 fn page(redis: &mut Redis, cursor: &str, options: &str, keys: &mut BTreeSet<Vec<u8>>) -> String {

@@ -5,9 +5,8 @@
 use redis_protocol::resp2::types::OwnedFrame::{self, Array, Integer, Null};
 use tandem_local::{Plan, Role};
 
+use crate::cluster::harness::{TestCluster, busiest, client, metrics, until_whole};
 use super::{SideCar, assert_error, ok, small_cluster, text};
-use crate::cluster::loopback::{busiest, client, until_whole};
-use crate::cluster::{TestCluster, metrics};
 
 fn elements(reply: OwnedFrame) -> Vec<OwnedFrame> {
     let Array(elements) = reply else { panic!("{reply:?}") };
@@ -153,7 +152,7 @@ fn an_absolute_expiry_is_evaluated_at_exec() {
     let expiry = now_ms() + 200;
     redis.pipeline(&["MULTI", &format!("SET k v PXAT {expiry}"), "EXISTS k"]);
     let is_over = || if now_ms() > expiry { Ok(()) } else { Err("not yet".to_owned()) };
-    crate::cluster::wait::until("the expiry time", super::PATIENCE, is_over);
+    crate::cluster::harness::wait::until("the expiry time", super::PATIENCE, is_over);
     assert_eq!(redis.ask(&["EXEC"]), Array(vec![ok(), Integer(0)]));
 }
 

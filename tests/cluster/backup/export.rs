@@ -1,0 +1,63 @@
+//! A server's disk is read without a cluster.
+//!
+//! Goal: every acknowledged value is on as many disks as there are copies, and `export` prints it
+//! as `scan` does. The disk of a running server is refused.
+//! Method: a cluster with frequent checkpoints is killed as by a power cut.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
+
+use tandem_local::{CLIENT, Plan};
+use tandem_protocol::types::ServerId;
+
+use crate::cluster::harness::{BINARY, TestCluster, client, until_whole};
+
+const KEYS: usize = 200;
+
+fn export(state: &Path, arguments: &[&str]) -> Output {
+    let mut command = Command::new(BINARY);
+    command.args(["--role", "server", "export", "--state"]).arg(state).args(arguments);
+    command.stdin(Stdio::null()).output().expect("the binary runs")
+}
+
+fn lines(output: &Output) -> Vec<String> {
+    let Output { status, stdout, stderr } = output;
+    assert!(status.success(), "{}", String::from_utf8_lossy(stderr));
+    String::from_utf8_lossy(stdout).lines().map(str::to_owned).collect()
+}
+
+#[test]
+fn a_disk_is_read_without_a_cluster() {
+    let settings = vec!["checkpoint_log = \"1MiB\"".to_owned()];
+    let plan = Plan { durable: true, key_sets: 8, settings, ..Plan::default() };
+    let mut made = TestCluster::start(&plan);
+    until_whole(&client(&made));
+    let file = made.folder.join("import.tsv");
+    let value = "x".repeat(20_000);
+    let text: String = (0..KEYS).map(|it| format!("key-{it}\t{it}-{value}\n")).collect();
+    std::fs::write(&file, text).expect("the folder is ours");
+    let mut import = made.cluster.client(CLIENT);
+    assert!(import.arg("import").arg(&file).status().expect("the binary runs").success());
+    let mut scan = made.cluster.client(CLIENT);
+    let stored = lines(&scan.args(["-o", "json", "scan", ""]).output().expect("the binary runs"));
+    assert_eq!(stored.len(), KEYS);
+
+    let state = |id| made.cluster.config().server(id).expect("it is listed").state.clone();
+    let disks = (1..=plan.servers).map(|id| state(ServerId(id))).collect::<Vec<_>>();
+    let refused = export(&disks[0], &[]);
+    let said = String::from_utf8_lossy(&refused.stderr);
+    assert!(!refused.status.success() && said.contains("in use by a running server"), "{said}");
+
+    made.cluster.kill_all().expect("all are killed");
+    let mut copies: BTreeMap<String, u16> = BTreeMap::new();
+    for disk in &disks {
+        for line in lines(&export(disk, &["-o", "json"])) {
+            *copies.entry(line).or_default() += 1;
+        }
+    }
+    let expected = stored.into_iter().map(|line| (line, plan.replicas)).collect();
+    assert!(copies == expected, "{} lines", copies.len());
+    let few = disks.iter().flat_map(|disk| lines(&export(disk, &["key-19"])));
+    assert_eq!(few.count(), 11 * usize::from(plan.replicas), "key-19 and key-190 to key-199");
+}

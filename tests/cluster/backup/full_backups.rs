@@ -1,0 +1,248 @@
+//! Backups of real clusters, through the command line as people use it.
+//!
+//! Goal: a backup taken under writes holds each key set as it was at one revision. Restored into a
+//! cluster with other key sets and servers, it has the same content, byte for byte. A damaged or
+//! unfinished backup is refused and changes nothing.
+//! Method: writers change two keys of one key set, always the first before the second; the digest
+//! that `verify-backup` prints is compared; bytes of the backup are flipped.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use serde_json::Value;
+use tandem::client::{Client, Commit, Lifetime, Operation, Session, block_on};
+use tandem_local::Plan;
+use tandem_protocol::placement;
+
+use crate::cluster::harness::{TestCluster, WHOLE, client, until_whole};
+
+const KEY_SETS: u16 = 16;
+
+/// Runs `tandem --role client -o json`; returns exit code, JSON document and error text.
+pub(super) fn run(made: &TestCluster, words: &[&str]) -> (i32, Value, String) {
+    let mut command = made.cluster.client("ops");
+    command.args(["-o", "json", "--timeout", "20s"]).args(words);
+    let output = command.output().expect("the binary runs");
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    let said = serde_json::from_str(&text).unwrap_or(Value::Null);
+    let errors = String::from_utf8_lossy(&output.stderr).into_owned();
+    (output.status.code().unwrap_or(-1), said, errors)
+}
+
+pub(super) fn done(made: &TestCluster, words: &[&str]) -> Value {
+    let (code, said, errors) = run(made, words);
+    assert_eq!(code, 0, "{words:?}: {errors}");
+    said
+}
+
+pub(super) fn text(path: &Path) -> &str {
+    path.to_str().expect("test folders have plain names")
+}
+
+/// Two keys for each key set. Writers always write the first one first.
+fn pairs() -> Vec<[String; 2]> {
+    let in_set = |set: u16| {
+        let keys = (0..).map(|number| format!("pair {number}"));
+        let mut keys = keys.filter(|key| placement::key_set(key.as_bytes(), KEY_SETS).0 == set);
+        [keys.next(), keys.next()].map(|key| key.expect("numbers do not end"))
+    };
+    (0..KEY_SETS).map(in_set).collect()
+}
+
+fn fill(client: &Client) {
+    let keys = (0..3_000_u32).map(|number| Operation::Put {
+        key: format!("key {number}").into(),
+        value: vec![number as u8; (number % 700) as usize].into(),
+    });
+    for answer in block_on(client.session().with_timeout(WHOLE).batch(keys.collect())) {
+        answer.unwrap_or_else(|error| panic!("{error}"));
+    }
+}
+
+/// Increments both keys of every pair, again and again, and counts the rounds.
+fn count_up(client: &Client, stop: &AtomicBool, rounds: &AtomicU64) {
+    let session = client.session().with_timeout(WHOLE);
+    let pairs = pairs();
+    while !stop.load(Ordering::Relaxed) {
+        for place in 0..2 {
+            let step =
+                |pair: &[String; 2]| Operation::Incr { key: pair[place].clone().into(), by: 1 };
+            for answer in block_on(session.batch(pairs.iter().map(step).collect())) {
+                answer.unwrap_or_else(|error| panic!("{error}"));
+            }
+        }
+        rounds.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+fn number(client: &Client, key: &str) -> u64 {
+    let read = block_on(client.session().get(key.to_owned())).expect("the cluster serves");
+    let value = read.item.expect("the pair was written").value;
+    String::from_utf8_lossy(&value).parse().expect("a number")
+}
+
+#[test]
+fn a_backup_taken_under_writes_is_restored_in_another_cluster() {
+    let made = TestCluster::start(&Plan { key_sets: KEY_SETS, ..Plan::default() });
+    let client_here = client(&made);
+    until_whole(&client_here);
+    fill(&client_here);
+    let (first, second) = (made.folder.join("backup"), made.folder.join("again"));
+    let (stop, rounds) = (AtomicBool::new(false), AtomicU64::new(0));
+    thread::scope(|scope| {
+        scope.spawn(|| count_up(&client_here, &stop, &rounds));
+        crate::cluster::harness::wait::until("writes", WHOLE, || {
+            let rounds = rounds.load(Ordering::Relaxed);
+            if rounds > 3 { Ok(()) } else { Err(rounds.to_string()) }
+        });
+        let before = rounds.load(Ordering::Relaxed);
+        done(&made, &["admin", "backup", text(&first)]);
+        let during = rounds.load(Ordering::Relaxed) - before;
+        stop.store(true, Ordering::Relaxed);
+        assert!(during > 0, "nothing was written during the backup");
+    });
+    let told = done(&made, &["admin", "verify-backup", text(&first)]);
+    assert_eq!(told["keys"], 3_000 + 2 * u64::from(KEY_SETS));
+
+    let plan = Plan { key_sets: 7, servers: 2, name: "other".to_owned(), ..Plan::default() };
+    let other = TestCluster::start(&plan);
+    let client_there = client(&other);
+    until_whole(&client_there);
+    done(&other, &["admin", "restore", text(&first)]);
+    for [before, after] in pairs() {
+        let (before, after) = (number(&client_there, &before), number(&client_there, &after));
+        assert!(before == after || before == after + 1, "torn: {before} and {after}");
+    }
+    done(&other, &["admin", "backup", text(&second)]);
+    let again = done(&other, &["admin", "verify-backup", text(&second)]);
+    assert_eq!((&again["digest"], &again["bytes"]), (&told["digest"], &told["bytes"]));
+    assert_eq!(again["key_sets"], 7);
+}
+
+fn flip(path: &PathBuf) {
+    let mut bytes = std::fs::read(path).expect("a file of the backup");
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 4;
+    std::fs::write(path, bytes).expect("a file of the backup");
+}
+
+#[test]
+fn a_damaged_or_unfinished_backup_is_refused() {
+    let made = TestCluster::start(&Plan { key_sets: 4, ..Plan::default() });
+    let client = client(&made);
+    until_whole(&client);
+    fill(&client);
+    let folder = made.folder.join("backup");
+    done(&made, &["admin", "backup", text(&folder)]);
+    let (code, _, errors) = run(&made, &["admin", "backup", text(&folder)]);
+    assert!(code == 2 && errors.contains("not empty"), "{code}: {errors}");
+    let (code, _, errors) = run(&made, &["admin", "restore", text(&folder)]);
+    assert!(code == 5 && errors.contains("--over"), "{code}: {errors}");
+    done(&made, &["admin", "restore", "--over", "--rate", "100 MiB/s", text(&folder)]);
+    let file = folder.join("set-00002.tandem");
+    flip(&file);
+    for words in [&["admin", "verify-backup"][..], &["admin", "restore", "--over"][..]] {
+        let (code, _, errors) = run(&made, &[words, &[text(&folder)]].concat());
+        assert!(code == 5 && errors.contains("set-00002.tandem"), "{code}: {errors}");
+    }
+    flip(&file);
+    done(&made, &["admin", "verify-backup", text(&folder)]);
+    std::fs::rename(folder.join("manifest.json"), folder.join("other")).expect("it is there");
+    let (code, _, errors) = run(&made, &["admin", "verify-backup", text(&folder)]);
+    assert!(code == 5 && errors.contains("not a complete backup"), "{code}: {errors}");
+}
+
+/// Takes backups of one key set while threads repeat `write(session, thread, round)`. After each
+/// backup it restores that backup into an empty cluster, and calls `check` with a session of it.
+fn restored_under_writes(
+    threads: u64,
+    rounds_max: u64,
+    write: impl Fn(&Session, u64, u64) + Sync,
+    check: impl Fn(&Session),
+) {
+    let plan = Plan { key_sets: 1, servers: 1, replicas: 1, ..Plan::default() };
+    let [source, target] = [(); 2].map(|()| TestCluster::start(&plan));
+    let [writer, reader] = [&source, &target].map(client);
+    until_whole(&writer);
+    until_whole(&reader);
+    // Several pages, so that writes commit during the scan.
+    for number in 0..4 {
+        let written = writer.session().with_timeout(WHOLE);
+        block_on(written.put(format!("cold/{number}"), vec![0; 200_000])).expect("it serves");
+    }
+    let backups = [0, 1, 2].map(|number| source.folder.join(format!("backup-{number}")));
+    let results = backups.each_ref().map(|backup| {
+        let stop = AtomicBool::new(false);
+        thread::scope(|scope| {
+            for thread in 0..threads {
+                let session = writer.session().with_timeout(WHOLE);
+                write(&session, thread, 0);
+                let (write, stop) = (&write, &stop);
+                scope.spawn(move || {
+                    let rounds = (1..=rounds_max).take_while(|_| !stop.load(Ordering::Relaxed));
+                    rounds.for_each(|round| write(&session, thread, round));
+                });
+            }
+            let result = run(&source, &["admin", "backup", text(backup)]);
+            stop.store(true, Ordering::Relaxed);
+            result
+        })
+    });
+    for (backup, (code, _, errors)) in backups.iter().zip(results) {
+        assert_eq!(code, 0, "{errors}");
+        done(&target, &["admin", "restore", text(backup), "--over-ttl", "--prefix", "hot/"]);
+        check(&reader.session().with_timeout(WHOLE));
+    }
+}
+
+#[test]
+fn a_key_whose_ttl_changes_during_a_backup_has_the_ttl_of_its_value() {
+    let write = |session: &Session, thread, round: u64| {
+        let key = format!("hot/{thread}");
+        let written = match round % 2 {
+            0 => block_on(session.put_for(key, "expires", Duration::from_secs(3_600))),
+            _ => block_on(session.put(key, "persists")),
+        };
+        written.expect("the cluster serves");
+    };
+    restored_under_writes(8, u64::MAX, write, |session| {
+        for thread in 0..8 {
+            let found = block_on(session.look(format!("hot/{thread}"))).expect("it serves");
+            let value = found.item.as_ref().expect("the key was written").value.clone();
+            assert_eq!(found.expires_in.is_some(), value == "expires", "{found:?}");
+        }
+    });
+}
+
+#[test]
+fn large_transactions_during_a_backup_are_restored_whole() {
+    // Large values; more keys than an answer of changes has; more key bytes than the trail keeps.
+    let shapes = [(3, 10, 300_000), (100, 10, 8), (200, 900, 8)];
+    let key = |shape: usize, number: u32| {
+        format!("hot/{shape}/{number:0width$}", width = shapes[shape].1)
+    };
+    let write = |session: &Session, thread: u64, round: u64| {
+        let (count, _, value_bytes) = shapes[thread as usize];
+        let value = round.to_le_bytes().repeat(value_bytes / 8);
+        let mut transaction = session.transaction();
+        for number in 0..count {
+            let put =
+                transaction.put(key(thread as usize, number), value.clone(), Lifetime::Endless);
+            block_on(put).expect("the cluster serves");
+        }
+        let commit = block_on(transaction.commit()).expect("the cluster serves");
+        assert!(matches!(commit, Commit::Done { .. }), "no other client writes these keys");
+    };
+    // These rounds fit the watch history, so the result does not depend on who is faster.
+    restored_under_writes(3, 20, write, |session| {
+        for (shape, (count, ..)) in shapes.into_iter().enumerate() {
+            let item = |number| block_on(session.get(key(shape, number))).expect("it serves").item;
+            let value = |number| item(number).expect("the key was written").value;
+            let values: BTreeSet<_> = (0..count).map(value).collect();
+            assert_eq!(values.len(), 1, "transaction {shape} is torn");
+        }
+    });
+}

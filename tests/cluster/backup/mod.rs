@@ -1,0 +1,7 @@
+//! Backups, archives, restores and offline exports.
+
+pub mod archive;
+mod export;
+mod full_backups;
+mod restore;
+mod revisions;

@@ -1,0 +1,150 @@
+//! Restores into a cluster that is in use.
+//!
+//! Goal: a restore writes only what was asked for, keeps held locks, fails before its first write
+//! if it cannot succeed, and reports how far it got when it is interrupted.
+//! Method: the command line against a small cluster, whose keys are read afterwards.
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::json;
+use tandem::client::{Session, block_on};
+use tandem_local::Plan;
+
+use super::full_backups::{done, run, text};
+use crate::cluster::harness::{TestCluster, WHOLE, client, until_whole, wait};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+fn start(settings: &[&str]) -> (TestCluster, Session) {
+    let settings = settings.iter().map(|&it| it.to_owned()).collect();
+    let made = TestCluster::start(&Plan { key_sets: 2, servers: 2, settings, ..Plan::default() });
+    let client = client(&made);
+    until_whole(&client);
+    (made, client.session().with_timeout(WHOLE))
+}
+
+fn put(session: &Session, keys: &[&str], value: &str) {
+    for &key in keys {
+        block_on(session.put(key.to_owned(), value.to_owned())).expect("the cluster serves");
+    }
+}
+
+/// The values of the keys, with `-` for an absent key.
+fn values(session: &Session, keys: &[&str]) -> String {
+    let value = |&key: &&str| {
+        let item = block_on(session.get(key.to_owned())).expect("the cluster serves").item;
+        item.map_or("-".to_owned(), |it| String::from_utf8_lossy(&it.value).into_owned())
+    };
+    keys.iter().map(value).collect::<Vec<_>>().join(" ")
+}
+
+fn back_up(made: &TestCluster) -> String {
+    let directory = text(&made.folder.join("backup")).to_owned();
+    done(made, &["admin", "backup", &directory]);
+    directory
+}
+
+#[test]
+fn deleted_prefixes_are_restored_into_a_live_cluster() {
+    let (made, session) = start(&[]);
+    let keys = ["a/1", "a/2", "b/1", "c/1", "d/1"];
+    put(&session, &keys, "old");
+    let backup = back_up(&made);
+    put(&session, &["c/1"], "new");
+    for key in ["a/1", "a/2", "b/1", "d/1"] {
+        block_on(session.delete(key)).expect("the cluster serves");
+    }
+    let restore = |more: &[&str]| run(&made, &[&["admin", "restore", &backup], more].concat());
+
+    let (code, _, errors) = restore(&["--prefix", "a/", "--prefix", "c/"]);
+    assert!(code == 5 && errors.contains("keys with the prefix c/"), "{code}: {errors}");
+    let (code, _, errors) = restore(&["--prefix", "a/", "--prefix", "typo/"]);
+    assert!(code == 1 && errors.contains("no key with the prefix typo/"), "{code}: {errors}");
+    for (flags, exit) in [(&["--dry-run", "--over"][..], 0), (&["--dry-run"][..], 5)] {
+        let (code, counts, errors) = restore(flags);
+        assert_eq!(code, exit, "{errors}");
+        assert_eq!(counts["created"], json!({ "keys": 4, "bytes": 24 }));
+        assert_eq!(counts["overwritten"], json!({ "keys": 1, "bytes": 6 }));
+    }
+    assert_eq!(values(&session, &keys), "- - - new -");
+
+    let (code, counts, errors) = restore(&["--prefix", "a/", "--prefix", "b/"]);
+    assert_eq!((code, &counts["keys"]), (0, &json!(3)), "{errors}");
+    assert_eq!(values(&session, &keys), "old old old new -");
+}
+
+#[test]
+fn a_held_lock_is_not_overwritten() {
+    let (made, session) = start(&[]);
+    let lock = |holder| {
+        let taken = block_on(session.try_lock("lock", holder, HOUR));
+        taken.expect("the cluster serves").expect("the lock is free")
+    };
+    let first = lock("one");
+    put(&session, &["data"], "old");
+    block_on(session.put_for("cache", "same", HOUR)).expect("the cluster serves");
+    let backup = back_up(&made);
+    block_on(first.release()).expect("the cluster serves");
+    let mut second = lock("two");
+    put(&session, &["data"], "new");
+
+    let counts = done(&made, &["admin", "restore", &backup, "--over"]);
+    assert_eq!(counts["skipped_keys"], json!([{ "key": "lock", "reason": "has_ttl" }]));
+    assert_eq!((&counts["keys"], &counts["unchanged"]["keys"]), (&json!(2), &json!(1)));
+    assert_eq!(values(&session, &["lock", "data"]), "two old");
+    assert!(block_on(second.renew()).expect("the cluster serves"));
+
+    done(&made, &["admin", "restore", &backup, "--over-ttl"]);
+    assert_eq!(values(&session, &["lock"]), "one");
+}
+
+#[test]
+fn keys_and_values_above_the_limits_are_refused_before_any_write() {
+    let (made, session) = start(&[]);
+    let long_key = "k".repeat(200);
+    put(&session, &["a", "b", "z", &long_key], "small");
+    put(&session, &["value"], &"x".repeat(5_000));
+    let backup = back_up(&made);
+    let (small, session) = start(&["[limits]", "key_bytes_max = 100", "value_bytes_max = 1000"]);
+    for (prefix, setting) in [("k", "key_bytes_max"), ("v", "value_bytes_max")] {
+        let (code, _, errors) =
+            run(&small, &["admin", "restore", &backup, "--prefix", "a", "--prefix", prefix]);
+        assert!(code == 5 && errors.contains(&format!("raise {setting}")), "{code}: {errors}");
+    }
+    assert_eq!(values(&session, &["a", "b", "z", "value"]), "- - - -");
+    assert_eq!(done(&small, &["admin", "restore", &backup, "--prefix", "a"])["keys"], 1);
+}
+
+#[test]
+fn an_interrupted_restore_reports_its_progress_and_can_be_finished() {
+    let (made, session) = start(&[]);
+    for number in 0..200 {
+        put(&session, &[&format!("key/{number}")], "value");
+    }
+    let backup = back_up(&made);
+    let count = || done(&made, &["count"])["keys"].as_u64().expect("a number");
+    for (signal, code) in [(Signal::INT, 130), (Signal::TERM, 143)] {
+        done(&made, &["delete", "--prefix", "key/"]);
+        let mut command = made.cluster.client("ops");
+        // One key per second.
+        command.args(["--timeout", "20s", "admin", "restore", &backup, "--rate", "1KiB"]);
+        let child = command.stderr(Stdio::piped()).spawn().expect("the binary runs");
+        wait::until("the first write", WHOLE, || match count() {
+            0 => Err("no keys".to_owned()),
+            _ => Ok(()),
+        });
+        kill_process(Pid::from_child(&child), signal).expect("the restore is running");
+        let output = child.wait_with_output().expect("the restore ends");
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(code), "{errors}");
+        let (_, rest) = errors.split_once("incomplete: ").expect("the progress is reported");
+        let (written, rest) = rest.split_once(" of 200 keys").expect("the total is reported");
+        let (written, found) = (written.parse::<u64>().expect("a number"), count());
+        let is_right = written == found || written < found && rest.contains("may have been");
+        assert!(is_right && rest.contains("again with --over"), "{found} keys: {errors}");
+    }
+    assert_eq!(done(&made, &["admin", "restore", &backup, "--over"])["keys"], 200);
+    assert_eq!(count(), 200);
+}

@@ -1,0 +1,140 @@
+//! Revisions and fencing tokens after a restore or a rebuild.
+//!
+//! Goal: both only grow, and raising them loses no write and reports no loss (rules 31 and 32).
+//! Method: real durable processes; a restore into a cluster with other key sets, under load.
+
+use std::path::Path;
+use std::time::Duration;
+
+use serde_json::Value;
+use tandem::client::{CasAnswer, Client, Expect, block_on};
+use tandem_local::{ADMIN, Load, Plan, Role};
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
+use tandem_protocol::token::LOSS_EPOCH_JUMP;
+use tandem_protocol::types::{Revision, ServerId};
+
+use crate::cluster::harness::{TestCluster, WHOLE, client, until_progress, until_whole, wait};
+
+fn token(client: &Client) -> u64 {
+    let lock = block_on(client.session().lock("job", "me", Duration::from_secs(60)));
+    let lock = lock.expect("the lock");
+    let token = lock.token();
+    block_on(lock.release()).expect("it is released");
+    token
+}
+
+fn revision(client: &Client, key: &'static str) -> Revision {
+    block_on(client.session().get(key)).expect("a read").item.expect("the key").revision
+}
+
+/// Runs an `admin` command on `directory`; returns its JSON output and its standard error.
+fn admin(made: &TestCluster, arguments: &[&str], directory: &Path) -> (Value, String) {
+    let mut command = made.cluster.client(ADMIN);
+    let output = command.args(["-o", "json", "admin"]).args(arguments).arg(directory).output();
+    let output = output.expect("the binary runs");
+    let errors = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(output.status.success(), "{errors}");
+    (serde_json::from_slice(&output.stdout).expect("JSON"), errors)
+}
+
+fn loss_epochs(client: &Client) -> Vec<u32> {
+    let sets = until_whole(client).sets;
+    sets.iter().filter_map(|it| Some(it.configuration.as_ref()?.loss_epoch.0)).collect()
+}
+
+#[test]
+fn a_restore_into_a_cluster_that_was_rolled_back_raises_revisions() {
+    let plan = Plan { key_sets: 1, servers: 1, replicas: 1, durable: true, ..Plan::default() };
+    let mut made = TestCluster::start(&plan);
+    until_whole(&client(&made));
+    let [state, snapshot, backup] = ["state", "snapshot", "backup"].map(|it| made.folder.join(it));
+    made.cluster.kill_all().expect("running processes");
+    let copied = std::process::Command::new("cp").arg("-a").args([&state, &snapshot]).status();
+    assert!(copied.expect("cp runs").success());
+    made.cluster.start_all().expect("the binary starts");
+    let before = client(&made);
+    until_whole(&before);
+    for _ in 0..3 {
+        block_on(before.session().put("balance", "5")).expect("a put");
+    }
+    let backed_up = revision(&before, "balance");
+    admin(&made, &["backup"], &backup);
+
+    made.cluster.kill_all().expect("running processes");
+    std::fs::remove_dir_all(&state).expect("it exists");
+    std::fs::rename(&snapshot, &state).expect("it exists");
+    made.cluster.start_all().expect("the binary starts");
+    let after = client(&made);
+    until_whole(&after);
+    admin(&made, &["restore"], &backup);
+    assert!(revision(&after, "balance") > backed_up);
+}
+
+#[test]
+fn a_restore_into_another_cluster_raises_revisions_and_tokens() {
+    let old = TestCluster::start(&Plan { key_sets: 1, servers: 2, ..Plan::default() });
+    let old_client = client(&old);
+    until_whole(&old_client);
+    block_on(old_client.session().put("balance", "100")).expect("a put");
+    let stale = revision(&old_client, "balance");
+    block_on(old_client.session().put("balance", "5")).expect("a put");
+    let backup = old.folder.join("backup");
+    admin(&old, &["backup"], &backup);
+    admin(&old, &["restore", "--over"], &backup);
+    assert_eq!(loss_epochs(&old_client), [0], "the same cluster is left alone");
+    let (old_revision, old_token) = (revision(&old_client, "balance"), token(&old_client));
+
+    let plan = Plan { durable: true, spawn: false, workers: 2, key_sets: 6, ..Plan::default() };
+    let mut new = TestCluster::start(&plan);
+    let new_client = client(&new);
+    until_whole(&new_client);
+    let mut load = Load::new();
+    load.join(&new_client, "a", 4);
+    until_progress(&load, 100);
+    for _ in 0..2 {
+        let (report, errors) = admin(&new, &["restore", "--over"], &backup);
+        assert_eq!(report["revisions_above_backup"], true, "{errors}");
+        assert_eq!(loss_epochs(&new_client), [16; 6]);
+    }
+    until_progress(&load, 100);
+    new.cluster.kill_all().expect("running processes");
+    new.cluster.start_all().expect("the binary starts");
+    until_whole(&new_client);
+    load.finish(&new_client).expect("no acknowledged write is lost");
+    assert!(revision(&new_client, "balance") > old_revision);
+    assert!(token(&new_client) > old_token);
+    let cas = block_on(new_client.session().cas("balance", Expect::Revision(stale), None));
+    assert!(matches!(cas, Ok(CasAnswer::Mismatch { .. })), "{cas:?}");
+    let losses = block_on(new_client.request(ClusterRequest::Losses, WHOLE));
+    assert_eq!(losses, Ok(ClusterAnswer::Losses(Vec::new())));
+
+    new.cluster.kill(Role::Meta).expect("a running metaserver");
+    let (report, errors) = admin(&new, &["restore", "--over", "--timeout", "3s"], &backup);
+    assert_eq!(report["revisions_above_backup"], false);
+    assert!(errors.contains("revisions were not raised"), "{errors}");
+}
+
+#[test]
+fn a_rebuild_without_a_server_uses_few_loss_epochs() {
+    let plan = Plan { durable: true, spawn: false, servers: 2, key_sets: 1, ..Plan::default() };
+    let mut made = TestCluster::start(&plan);
+    let client = client(&made);
+    until_whole(&client);
+    let before = token(&client);
+    made.cluster.kill_all().expect("running processes");
+    for lost in ["state/meta", "state/server-2"] {
+        std::fs::remove_dir_all(made.cluster.directory().join(lost)).expect("its state");
+    }
+    made.cluster.start_server(ServerId(1)).expect("the binary starts");
+    let rebuilt = made.cluster.rebuild(&["--without", "2"]).output().expect("the binary runs");
+    assert!(rebuilt.status.success(), "{rebuilt:?}");
+    made.cluster.start_meta().expect("the binary starts");
+    made.cluster.start_server(ServerId(2)).expect("the binary starts");
+    let recover = ["admin", "recover", "--all", "--from", "1", "--accept-loss"];
+    wait::until("the replica of server 1", WHOLE, || {
+        let output = made.cluster.client(ADMIN).args(recover).output().expect("the binary runs");
+        if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+    });
+    assert!(loss_epochs(&client).iter().all(|&it| (1..=2 * LOSS_EPOCH_JUMP).contains(&it)));
+    assert!(token(&client) > before);
+}

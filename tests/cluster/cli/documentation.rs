@@ -1,0 +1,164 @@
+//! The sessions in the README and the tutorial.
+//!
+//! Goal: every command in them works, and prints what the page shows.
+//! Method: the `console` blocks of a page run in one shell, in a network and a process namespace of
+//! their own. Numbers may differ, and `...` stands for any lines or words. `.ci/run` runs the
+//! README's `tools/quickstart` and `tools/test`.
+
+use std::io::{BufRead as _, BufReader, Lines, Write as _};
+use std::path::Path;
+use std::process::{Child, ChildStdout, Command, Stdio};
+
+use crate::cluster::harness::{BINARY, WHOLE, wait};
+
+/// Separates the outputs of two commands.
+const MARK: &str = "@@ exit code ";
+
+/// `redis-cli` is not a prerequisite of the tests. This function sends one command as it would, and
+/// waits for the sidecar to listen, as a person typing does.
+const PRELUDE: &str = r#"
+ip link set lo up
+redis-cli() {
+    until exec 3<>/dev/tcp/127.0.0.1/6379; do :; done 2>/dev/null
+    printf '%s\r\n' "$*" >&3
+    read -r reply <&3
+    [[ $reply = \$* ]] && read -r reply <&3 && echo "\"${reply%?}\""
+}
+"#;
+
+/// A command of a page, and the lines that follow it.
+struct Example {
+    command: String,
+    output: Vec<String>,
+}
+
+fn examples(page: &str) -> Vec<Example> {
+    let mut examples: Vec<Example> = Vec::new();
+    for block in page.split("```console\n").skip(1) {
+        for line in block.lines().take_while(|line| *line != "```") {
+            match line.strip_prefix("$ ") {
+                Some(command) => examples.push(Example { command: command.into(), output: vec![] }),
+                None if line.is_empty() => {}
+                None => examples.last_mut().expect("a command first").output.push(line.into()),
+            }
+        }
+    }
+    examples
+}
+
+/// The words of a line, with every number as `0`.
+fn shape(line: &str) -> Vec<String> {
+    let word = |word: &str| {
+        let mut chars: Vec<char> =
+            word.chars().map(|it| if it.is_ascii_digit() { '0' } else { it }).collect();
+        chars.dedup_by(|a, b| *a == '0' && *b == '0');
+        chars.into_iter().collect()
+    };
+    line.split_whitespace().map(word).collect()
+}
+
+fn matches(expected: &[String], found: &[&str]) -> bool {
+    match (expected.split_first(), found.split_first()) {
+        (None, _) => found.is_empty(),
+        (Some((line, rest)), _) if line == "..." => {
+            (0..=found.len()).any(|skipped| matches(rest, &found[skipped..]))
+        }
+        (Some((line, rest)), Some((first, others))) => {
+            let is_same = match line.strip_suffix(" ...") {
+                Some(start) => shape(first).starts_with(&shape(start)),
+                None => shape(line) == shape(first),
+            };
+            is_same && matches(rest, others)
+        }
+        (Some(_), None) => false,
+    }
+}
+
+/// A shell that exits, with all its processes, when this value is dropped or after two minutes.
+struct Shell {
+    process: Child,
+    output: Lines<BufReader<ChildStdout>>,
+}
+
+impl Shell {
+    fn start(directory: &Path) -> Shell {
+        let binaries = Path::new(BINARY).parent().expect("a directory");
+        assert!(binaries.join("tandem-certs").exists(), "build tandem-certs, as tools/test does");
+        let path = std::env::var("PATH").expect("a PATH");
+        let mut process = Command::new("timeout")
+            .args(["--signal=KILL", "120", "unshare", "--user", "--map-root-user", "--net"])
+            .args(["--pid", "--fork", "--kill-child", "--mount-proc", "bash"])
+            .env("PATH", format!("{}:{path}", binaries.display()))
+            .current_dir(directory)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("timeout and unshare are installed");
+        let output = BufReader::new(process.stdout.take().expect("a pipe")).lines();
+        let mut shell = Shell { process, output };
+        assert_eq!(shell.run(PRELUDE), Ok(Vec::new()), "user namespaces are required");
+        shell
+    }
+
+    /// The lines that `command` prints, without empty ones; an error if it fails.
+    fn run(&mut self, command: &str) -> Result<Vec<String>, String> {
+        let input = self.process.stdin.as_mut().expect("a pipe");
+        let script = format!("{{ {command}\n}} </dev/null 2>&1; echo \"\n{MARK}$?\"\n");
+        input.write_all(script.as_bytes()).map_err(|error| error.to_string())?;
+        let mut lines = Vec::new();
+        for line in self.output.by_ref().map_while(Result::ok) {
+            match line.strip_prefix(MARK) {
+                Some("0") => return Ok(lines),
+                Some(code) => return Err(format!("exit code {code}: {lines:#?}")),
+                None if line.trim().is_empty() => {}
+                None => lines.push(line),
+            }
+        }
+        Err(format!("the shell has exited: {lines:#?}"))
+    }
+}
+
+impl Drop for Shell {
+    fn drop(&mut self) {
+        // Waiting closes the shell's input first, so it exits.
+        let _ = self.process.wait();
+    }
+}
+
+fn run(page: &str) {
+    let examples = examples(page);
+    assert!(examples.len() >= 5, "the page has lost its session");
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let mut shell = Shell::start(directory.path());
+    for Example { command, output } in examples {
+        let mut check = || {
+            let lines = shell.run(&command)?;
+            let found: Vec<&str> = lines.iter().map(String::as_str).collect();
+            if matches(&output, &found) { Ok(()) } else { Err(format!("{found:#?}")) }
+        };
+        // The output of these commands depends on the time.
+        if command == "tandem status" || command.starts_with("tandem ttl ") {
+            wait::until(&command, WHOLE, check);
+        } else {
+            check().unwrap_or_else(|error| panic!("`{command}`: {error}"));
+        }
+    }
+}
+
+#[test]
+fn the_session_in_the_readme_works() {
+    run(include_str!("../../../README.md"));
+}
+
+#[test]
+fn the_tutorial_works() {
+    run(include_str!("../../../docs/tutorial.md"));
+}
+
+#[test]
+fn output_that_differs_in_more_than_numbers_is_found() {
+    let expected = ["stored, revision 0.1", "...", "done"].map(str::to_owned);
+    assert!(matches(&expected, &["stored,  revision 0.27", "a", "b", "done"]));
+    assert!(!matches(&expected, &["saved, revision 0.1", "done"]));
+    assert!(!matches(&expected, &["stored, revision 0.1", "done", "more"]));
+}

@@ -1,0 +1,46 @@
+//! The examples in `--help`.
+//!
+//! Goal: every command under "Examples:" succeeds on a cluster like the example cluster.
+//! Method: find all commands through their man pages, and run the examples of each in order.
+
+use std::fs;
+
+use tandem_local::Plan;
+
+use super::shell;
+use crate::cluster::harness::{TestCluster, client, until_whole};
+
+#[test]
+fn the_examples_in_the_help_succeed() {
+    let made =
+        TestCluster::start(&Plan { servers: 3, key_sets: 8, durable: true, ..Plan::default() });
+    until_whole(&client(&made));
+    let run = |line: &str| {
+        let (code, output) = shell(&made.cluster, line);
+        assert_eq!(code, 0, "{line}: {output}");
+        output
+    };
+    run("tandem manual man");
+    let directory = made.cluster.directory().join("man");
+    let mut pages: Vec<_> =
+        fs::read_dir(directory).expect("the pages").map(|it| it.expect("a page").path()).collect();
+    pages.sort();
+    let mut count = 0;
+    for page in pages {
+        let text = fs::read_to_string(&page).expect("a page");
+        if !text.contains(".SH \"EXAMPLES\"\n.nf\n") {
+            continue;
+        }
+        // No command with examples has a dash in its name.
+        let command = page.file_stem().expect("a name").to_string_lossy().replace('-', " ");
+        let help = run(&format!("{command} --help"));
+        let (_, examples) = help.split_once("\nExamples:\n").expect(&help);
+        let examples = examples.lines().take_while(|it| !it.is_empty());
+        for example in examples.filter(|it| !it.ends_with("until Ctrl-C")) {
+            run(example);
+            count += 1;
+        }
+        run("tandem wait --ready");
+    }
+    assert!(count >= 40, "{count} examples");
+}

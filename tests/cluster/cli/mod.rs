@@ -1,0 +1,7 @@
+//! The command line: input handling, the shell and the documented sessions.
+
+mod documentation;
+mod inputs;
+mod no_response;
+mod shell;
+mod status_watch;

@@ -1,0 +1,113 @@
+//! The shell at a terminal.
+//!
+//! Goal: commands, pastes, completion and the history work as typed, also while a server is gone.
+//! Method: `script` (util-linux) gives the program a terminal, and types into it.
+
+use std::io::{Read, Write};
+use std::process::{Command, Stdio};
+use std::sync::{Arc, Mutex};
+use std::thread::spawn;
+use std::time::Duration;
+
+use tandem_local::{Plan, Role};
+
+use crate::cluster::harness::{BINARY, TestCluster, busiest, client, until_whole, wait};
+
+const PATIENCE: Duration = Duration::from_secs(30);
+
+#[test]
+fn commands_are_typed_and_completed() {
+    let mut made = TestCluster::start(&Plan::default());
+    let client = client(&made);
+    let leader = busiest(&until_whole(&client));
+    let config = made.cluster.config().path().display().to_string();
+    let mut terminal = Command::new("script")
+        .args(["--quiet", "--return", "--command"])
+        .arg(format!("{BINARY} --config {config}"))
+        .arg("/dev/null")
+        .env("XDG_STATE_HOME", made.cluster.directory())
+        .env("TERM", "xterm")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("`script` is there (apt install bsdutils)");
+    let mut keyboard = terminal.stdin.take().expect("a pipe");
+    let mut screen = terminal.stdout.take().expect("a pipe");
+    let shown = Arc::new(Mutex::new(String::new()));
+    let all = shown.clone();
+    let reader = spawn(move || {
+        let mut some = [0; 1_024];
+        while let Ok(count @ 1..) = screen.read(&mut some) {
+            let text = String::from_utf8_lossy(&some[..count]).into_owned();
+            all.lock().expect("the test goes on").push_str(&text);
+        }
+    });
+    // On a busy machine the cluster can be degraded for a moment. Enter refreshes the prompt.
+    let mut prompts = 0;
+    wait::until("the prompt of a healthy cluster", PATIENCE, || {
+        let shown = shown.lock().expect("the reader is running").clone();
+        if shown.contains("local> ") {
+            return Ok(());
+        }
+        if shown.matches(")> ").count() > prompts {
+            prompts += 1;
+            keyboard.write_all(b"\r").expect("the shell reads");
+        }
+        Err(shown)
+    });
+    // Types `line`, and waits until `answer` is shown after it.
+    let mut seen = 0;
+    let mut type_bytes = |line: &[u8], answer: &str| {
+        keyboard.write_all(line).and_then(|()| keyboard.flush()).expect("it reads");
+        wait::until(answer, PATIENCE, || {
+            let shown = shown.lock().expect("the reader goes on");
+            let place = shown[seen..].find(answer).ok_or_else(|| shown[seen..].to_owned())?;
+            seen += place + answer.len();
+            Ok(())
+        });
+    };
+    // Neither the part before an invalid byte nor the part after it is run.
+    type_bytes(b"put broken \xff", "not valid UTF-8");
+    type_bytes(b"", "press Enter");
+    type_bytes(b"put broken rest\r", "> ");
+    type_bytes(b"get broken\r", "key \"broken\" not found");
+    let mut type_in = |line: &str, answer: &str| type_bytes(line.as_bytes(), answer);
+    type_in("put greeting 'hello you'\r", "stored, revision");
+    type_in("get gree\t", "get greeting ");
+    // The value has a line of its own.
+    type_in("\r", "hello you\r\n(");
+    type_in("put draft 1\rput final 2\r put password hunter2\rget password\r", "hunter2\r\n(");
+    // A terminal brackets a paste, and the shell receives its lines as one input.
+    type_in("\x1b[200~delete draft\rget final\x1b[201~\r", "deleted");
+    type_in("", "\n2\r\n(");
+    type_in("get draft\r", "key \"draft\" not found");
+    type_in("delete draft; get final\r", "one command per line");
+    type_in("delete final --config other.toml\r", "one cluster");
+    type_in("put poem 'one\r", "unclosed quote");
+    type_in("two'\r", "stored, revision");
+    type_in("get poem final\r", "poem\t$'one\\ntwo'\r\nfinal\t2\r\n");
+    let count = 300;
+    let lines = "incr pasted\r".repeat(count);
+    type_in(&format!("\x1b[200~{lines}\x1b[201~\r"), &format!("\n{count}\r\n("));
+    type_in("get nothing\r", "code 1)");
+    type_in("help\r", "Exit the shell");
+    type_in("set habit/1 etcd\r", "stored, revision");
+    type_in("get habit/ --prefix\r", "habit/1\tetcd");
+    type_in("del habit/1\r", "deleted");
+    type_in("version\r", tandem::VERSION);
+    type_in("nonsense\r", "unrecognized subcommand");
+    made.cluster.kill(Role::Server(leader)).expect("a running server");
+    // A line that is typed ahead is not lost.
+    type_in("incr visits 7000000\rincr visits 1\r", "7000001");
+    type_in("exit\r", "exit");
+    let ended = wait::until("the end of the shell", PATIENCE, || {
+        terminal.try_wait().expect("it is a child").ok_or_else(|| "it runs".to_owned())
+    });
+    assert!(ended.success());
+    reader.join().expect("it reads to the end");
+    let history = made.cluster.directory().join("tandem/history");
+    let history = std::fs::read_to_string(history).expect("a history");
+    assert!(history.contains("put greeting 'hello you'"), "{history}");
+    assert!(history.contains("\ndelete draft\nget final\n"), "{history}");
+    assert!(!history.contains("hunter2"), "{history}");
+}

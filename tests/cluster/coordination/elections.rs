@@ -1,0 +1,40 @@
+//! `tandem elect`.
+//!
+//! Goal: candidates with the same value are not both elected, and listeners see every vacancy.
+//! Method: two candidates and two listeners; the leader's key is deleted, then a leader resigns.
+
+use rustix::process::Signal;
+use tandem::client::block_on;
+use tandem_local::{CLIENT, Plan};
+
+use crate::cluster::harness::{TestCluster, client, until_whole};
+use crate::cluster::harness::background::Background;
+
+#[test]
+fn equal_candidates_are_elected_one_at_a_time_and_vacancies_are_reported() {
+    let made = TestCluster::start(&Plan { servers: 1, replicas: 1, ..Plan::default() });
+    let client = client(&made);
+    until_whole(&client);
+    let elect = |words: &[&str]| {
+        Background::start(made.cluster.client(CLIENT).args(["elect", "leader"]).args(words))
+    };
+    let mut listener = elect(&["--listen"]);
+    listener.stderr.until("has no leader yet");
+    let mut first = elect(&["primary", "--ttl", "5s"]);
+    first.stdout.until("primary\n");
+    let mut json = elect(&["--listen", "-o", "json"]);
+    json.stdout.until("{\"elected\":\"primary\"}\n");
+    let mut second = elect(&["primary", "--ttl", "10m"]);
+    second.stderr.until("waiting");
+
+    block_on(client.session().delete("leader")).expect("it serves");
+    second.stdout.until("primary\n");
+    assert_eq!(first.exit_code(), Some(5));
+    assert!(block_on(client.session().get("leader")).expect("it serves").item.is_some());
+    second.signal(Signal::TERM);
+    assert_eq!(second.exit_code(), Some(0));
+
+    assert_eq!(listener.stdout.until("primary\n\nprimary\n\n"), "");
+    let rest = "{\"elected\":null}\n{\"elected\":\"primary\"}\n{\"elected\":null}\n";
+    assert_eq!(json.stdout.until(rest), "");
+}

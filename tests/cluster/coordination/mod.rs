@@ -1,0 +1,6 @@
+//! Locks, leases and leader elections.
+
+mod elections;
+mod leases;
+mod lock_command;
+mod locks;

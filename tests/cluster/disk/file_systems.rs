@@ -1,0 +1,80 @@
+//! File systems without preallocation or without space.
+//!
+//! Goal: a server runs on a file system that cannot preallocate. On a disk that is full to the last
+//! byte it restarts repeatedly, serves its data, and recovers once there is space.
+//! Method: one real server runs on a ramfs, which has no `fallocate`, and on a small tmpfs that a
+//! foreign file fills again after each start, in namespaces of the test.
+
+use std::time::Duration;
+
+use tandem::client::{Client, Session, block_on};
+use tandem_local::{Plan, Role};
+use tandem_protocol::types::ServerId;
+
+use crate::cluster::harness::{TestCluster, WHOLE, client, until_whole, wait};
+use crate::cluster::harness::disk::Disk;
+use crate::cluster::harness::network::{isolated, run};
+
+const SERVER: ServerId = ServerId(1);
+
+fn create() -> TestCluster {
+    run("ip", "link set lo up");
+    let settings = vec!["checkpoint_log = \"1MiB\"".to_owned()];
+    let plan =
+        Plan { servers: 1, replicas: 1, durable: true, spawn: false, settings, ..Plan::default() };
+    TestCluster::create(&plan)
+}
+
+/// Restarts the server, and reads its data.
+fn restart(made: &mut TestCluster, session: &Session) {
+    made.cluster.kill(Role::Server(SERVER)).expect("a running server");
+    made.cluster.start_server(SERVER).expect("the binary starts");
+    wait::until("a value after a start", WHOLE, || {
+        let read = block_on(session.get("kept")).map_err(|error| error.to_string())?;
+        let value = read.item.map(|it| it.value);
+        (value.as_deref() == Some(b"value")).then_some(()).ok_or_else(|| format!("{value:?}"))
+    });
+}
+
+fn put(client: &Client) -> Session {
+    until_whole(client);
+    let session = client.session();
+    block_on(session.put("kept", "value")).expect("there is room");
+    session
+}
+
+#[test]
+fn a_server_runs_on_a_file_system_without_preallocation() {
+    isolated(|| {
+        let mut made = create();
+        let state = made.cluster.config().servers()[0].state.clone();
+        std::fs::create_dir_all(&state).expect("the cluster's folder can be written");
+        run("mount", &format!("-t ramfs ramfs {}", state.display()));
+        made.cluster.start_all().expect("the binary starts");
+        let client = client(&made);
+        let session = put(&client);
+        restart(&mut made, &session);
+        let log = state.join("worker-0/log/next.log.new");
+        let bytes = std::fs::metadata(log).expect("the next file's room").len();
+        assert!(bytes >= 512 << 10, "{bytes} bytes");
+    });
+}
+
+#[test]
+fn a_server_starts_on_a_disk_that_is_full_to_the_last_byte() {
+    isolated(|| {
+        let mut made = create();
+        let mut disk = Disk::mount(&made.cluster.config().servers()[0].state, "48m");
+        made.cluster.start_all().expect("the binary starts");
+        let client = client(&made);
+        let session = put(&client);
+        for _ in 0..5 {
+            disk.take(100);
+            restart(&mut made, &session);
+        }
+        disk.give(u64::MAX);
+        wait::until("a write that grows", Duration::from_secs(30), || {
+            block_on(session.put("more", vec![1; 1_000])).map_err(|error| error.to_string())
+        });
+    });
+}

@@ -1,0 +1,10 @@
+//! Server storage: full, corrupt and outdated disks, and the data of released versions.
+
+mod corruption;
+mod file_systems;
+mod first_start;
+mod full_disk;
+mod released_data;
+mod sizes;
+mod space_rebalancing;
+mod stale_directories;

@@ -1,0 +1,9 @@
+//! Crashes and partitions, and the recovery from them.
+
+mod cluster_crash;
+mod partitions;
+mod process_failures;
+mod recovery_steps;
+mod rejoin;
+mod replacement;
+mod workers;

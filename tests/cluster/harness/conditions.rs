@@ -1,0 +1,45 @@
+//! Connecting to a test cluster, and waiting until it is healthy or makes progress.
+
+use std::time::Duration;
+
+use tandem::client::{Client, ClientOptions, block_on};
+use tandem_protocol::status::Status;
+use tandem_protocol::types::ServerId;
+use tandem_local::{CLIENT, Load, status};
+
+use super::{TestCluster, wait};
+
+/// Time until every key set has all its copies, after a start or a failure.
+pub const WHOLE: Duration = Duration::from_secs(30);
+
+/// Time until a load has some more writes acknowledged.
+const PROGRESS: Duration = Duration::from_secs(20);
+
+pub fn client(cluster: &TestCluster) -> Client {
+    let options = ClientOptions::from_config(cluster.cluster.config(), CLIENT)
+        .expect("every planned cluster lists this client");
+    Client::connect(options).unwrap_or_else(|error| panic!("no client: {error}"))
+}
+
+/// Waits until every key set is served with all its copies, and no recovery is under way.
+pub fn until_whole(client: &Client) -> Status {
+    wait::until("all copies of all key sets", WHOLE, || {
+        let status = block_on(status::ask(client)).map_err(|error| format!("{error:#}"))?;
+        if status::is_whole(&status) { Ok(status) } else { Err(format!("{:?}", status.sets)) }
+    })
+}
+
+/// Waits until `load` has at least `more` further writes acknowledged.
+pub fn until_progress(load: &Load, more: u64) {
+    let before = load.acknowledged();
+    wait::until("acknowledged writes", PROGRESS, || {
+        let count = load.acknowledged() - before;
+        if count >= more { Ok(()) } else { Err(format!("{count} of {more}")) }
+    });
+}
+
+/// The server that is primary for most key sets.
+pub fn busiest(status: &Status) -> ServerId {
+    status.servers.iter().max_by_key(|it| it.primary_of).expect("a server").id
+}
+

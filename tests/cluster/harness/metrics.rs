@@ -1,0 +1,53 @@
+//! Scraping the HTTP endpoints of a test cluster.
+
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, TcpStream};
+
+use tandem_local::{Plan, ports};
+
+use super::{TestCluster, WHOLE};
+
+/// A cluster with metrics, and the metaserver's port for them. Server N has it N ports further.
+pub fn start(plan: Plan) -> (TestCluster, u16) {
+    let meta = ports::row(plan.servers + 1).expect("free ports");
+    let section = format!("\n[metrics]\nlisten = \"127.0.0.1:{meta}\"");
+    (TestCluster::start(&Plan { settings: vec![section], ..plan }), meta)
+}
+
+/// The status and the body.
+pub fn ask(port: u16, method: &str, path: &str) -> Result<(u16, String), String> {
+    let answer = || {
+        let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
+        let head = format!("{method} {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");
+        stream.write_all(head.as_bytes())?;
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer)?;
+        Ok(answer)
+    };
+    let answer = answer().map_err(|error: std::io::Error| error.to_string())?;
+    let (head, body) = answer.split_once("\r\n\r\n").ok_or("no end of the head")?;
+    let status = head.split(' ').nth(1).and_then(|it| it.parse().ok()).ok_or("no status")?;
+    Ok((status, body.to_owned()))
+}
+
+/// The figure of a line that begins with `name`.
+pub fn figure(port: u16, name: &str) -> Result<f64, String> {
+    let (status, text) = ask(port, "GET", "/metrics")?;
+    assert_eq!(status, 200, "{text}");
+    let line = text.lines().find_map(|it| it.strip_prefix(name)?.strip_prefix(' '));
+    line.and_then(|it| it.parse().ok()).ok_or_else(|| format!("no {name} in\n{text}"))
+}
+
+/// Opens the stream of the page's events, and returns what comes up to `end`.
+pub fn events(port: u16, end: &str) -> (TcpStream, String) {
+    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).expect("it listens");
+    stream.set_read_timeout(Some(WHOLE)).expect("the stream is open");
+    stream.write_all(b"GET /events HTTP/1.1\r\nHost: test\r\n\r\n").expect("it reads");
+    let (mut text, mut more) = (String::new(), [0; 4_096]);
+    while !text.contains(end) {
+        let count = stream.read(&mut more).expect("it answers");
+        assert!(count > 0, "no {end} in {text}");
+        text.push_str(&String::from_utf8_lossy(&more[..count]));
+    }
+    (stream, text)
+}

@@ -1,0 +1,9 @@
+//! Reads, writes, TTLs and watches.
+
+mod follower_reads;
+mod large_values;
+mod primary_only_writes;
+mod raised_limits;
+mod ttl;
+mod wall_clock;
+mod watches;

@@ -1,0 +1,72 @@
+//! Servers that restart with a wrong wall clock.
+//!
+//! Goal: no TTL changes while the metaserver or any server keeps running (rule 30).
+//! Method: real processes with two workers; a preloaded library shifts the wall clock of restarted
+//! ones by two hours. Each key set has one replica, so servers never talk to each other.
+
+use std::time::Duration;
+
+use tandem::client::{Client, block_on};
+use tandem_local::{Plan, Role};
+use tandem_protocol::types::ServerId;
+
+use crate::cluster::harness::{TestCluster, WHOLE, client, preload, until_whole, wait};
+
+const KEYS: usize = 32;
+const HOUR: Duration = Duration::from_secs(3_600);
+
+fn count(client: &Client, prefix: &str) -> usize {
+    let mut scan = client.session().scan(prefix.to_owned(), Default::default());
+    std::iter::from_fn(|| block_on(scan.next()).expect("a scan")).count()
+}
+
+fn put_all(client: &Client, prefix: &str, ttl: Duration) {
+    for number in 0..KEYS {
+        block_on(client.session().put_for(format!("{prefix}{number}"), "x", ttl)).expect("a put");
+    }
+}
+
+#[test]
+fn a_restart_with_a_fast_wall_clock_expires_nothing() {
+    let plan = Plan {
+        durable: true,
+        spawn: false,
+        servers: 2,
+        workers: 2,
+        replicas: 1,
+        key_sets: 4,
+        // The restarted metaserver waits `grace` and a little more for the surviving server.
+        settings: vec![r#"grace = "5s""#.to_owned()],
+        ..Plan::default()
+    };
+    let mut made = TestCluster::start(&plan);
+    let client = client(&made);
+    until_whole(&client);
+    put_all(&client, "lock/", HOUR);
+    let shift = made.folder.join("shift");
+    std::fs::write(&shift, "7200 7200").expect("it is written");
+    made.cluster.set_environment(vec![
+        ("LD_PRELOAD".to_owned(), preload::library(&made.folder, "clock").into()),
+        ("CLOCK_FILE".to_owned(), shift.into()),
+    ]);
+    let [first, second] = [1, 2].map(|id| Role::Server(ServerId(id)));
+    // First only the metaserver survives, then only server 2.
+    for victims in [[first, second], [Role::Meta, first]] {
+        made.cluster.kill_those(|role| victims.contains(&role)).expect("running processes");
+        for victim in victims {
+            match victim {
+                Role::Server(id) => made.cluster.start_server(id),
+                _ => made.cluster.start_meta(),
+            }
+            .expect("the binary starts");
+        }
+        until_whole(&client);
+        // Once these have expired, every primary has deleted all keys that it considers due.
+        put_all(&client, "probe/", Duration::from_millis(1));
+        wait::until("the expiry of the probes", WHOLE, || match count(&client, "probe/") {
+            0 => Ok(()),
+            left => Err(format!("{left} left")),
+        });
+        assert_eq!(count(&client, "lock/"), KEYS, "after a restart of {victims:?}");
+    }
+}

@@ -1,0 +1,307 @@
+//! The etcd client while etcd is slow, overloaded, full, restored or reconfigured.
+//!
+//! Goal: transient faults are retried, each batch is applied once, and a metaserver that cannot
+//! write gives up its term.
+//! Method: `EtcdRows` in this process, on a double that injects the faults.
+
+use std::net::TcpListener;
+use std::os::unix::net::UnixDatagram;
+use std::sync::{Arc, Mutex, MutexGuard, mpsc};
+use std::time::Duration;
+
+use tandem_disk::journal::JournalError;
+use tandem_disk::rows::MetaStore;
+use tandem_local::{Plan, Role};
+use tandem_protocol::records::{DrainRow, MetaRecord};
+use tandem_protocol::types::ServerId;
+use tandem_server::etcd::{EtcdRows, News};
+
+use crate::cluster::harness::{TestCluster, WHOLE, wait};
+use crate::cluster::harness::etcd::{PASSWORD, USER};
+use crate::cluster::harness::etcd::fake::{Double, Failure};
+
+const OVERLOADED: Failure = Failure { code: 8, message: "etcdserver: too many requests" };
+const FULL: Failure = Failure { code: 8, message: "etcdserver: mvcc: database space exceeded" };
+
+/// A cluster of which no process runs, and its etcd.
+pub(super) struct Setup {
+    pub made: TestCluster,
+    double: Arc<Mutex<Double>>,
+}
+
+fn cluster(endpoints: Vec<String>) -> TestCluster {
+    let plan = Plan { spawn: false, standbys: 1, etcd: endpoints, ..Plan::default() };
+    let mut made = TestCluster::create(&plan);
+    let text = std::fs::read_to_string(made.cluster.config().path()).expect("the file");
+    let user = format!("[etcd]\nuser = \"{USER}\"\npassword_file = \"password\"\n");
+    made.cluster.rewrite(&text.replace("[etcd]\n", &user)).expect("a valid file");
+    std::fs::write(made.folder.join("password"), PASSWORD).expect("a password file");
+    made
+}
+
+impl Setup {
+    pub fn new() -> Setup {
+        let (url, double) = Double::start();
+        Setup { made: cluster(vec![url]), double }
+    }
+
+    pub fn etcd(&self) -> MutexGuard<'_, Double> {
+        self.double.lock().expect("the double has not panicked")
+    }
+
+    pub fn open(&self) -> EtcdRows {
+        self.open_with(|_| {})
+    }
+
+    fn open_with(&self, mut on_news: impl FnMut(News)) -> EtcdRows {
+        let mut attempts = 0;
+        let report = |news| {
+            on_news(news);
+            attempts += 1;
+            attempts < 300
+        };
+        EtcdRows::open(self.made.cluster.config(), "a test", report).expect("a term")
+    }
+
+    /// Ends the term of `rows`, and returns what the next metaserver reads.
+    fn stored(&self, rows: &EtcdRows) -> Vec<MetaRecord> {
+        rows.term().resign();
+        self.open().records()
+    }
+
+    fn until_renewed(&self) {
+        let before = self.etcd().renewals;
+        wait::until("a lease renewal", WHOLE, || match self.etcd().renewals - before {
+            0 => Err("none".to_owned()),
+            _ => Ok(()),
+        });
+    }
+}
+
+fn row(server: u16) -> MetaRecord {
+    MetaRecord::Drain(DrainRow { server: ServerId(server), drained: true })
+}
+
+#[test]
+fn transactions_may_take_longer_than_the_lease() {
+    let setup = Setup::new();
+    setup.etcd().transaction_delay = Duration::from_millis(1_100);
+    let mut rows = setup.open();
+    rows.commit(&[row(1)]).expect("a slow write");
+    setup.etcd().transaction_delay = Duration::ZERO;
+    assert_eq!(setup.stored(&rows), [row(1)]);
+}
+
+#[test]
+fn too_many_requests_are_retried() {
+    let setup = Setup::new();
+    setup.etcd().rejections = Some((OVERLOADED, 3));
+    let mut rows = setup.open();
+    setup.etcd().rejections = Some((OVERLOADED, 3));
+    rows.commit(&[row(1)]).expect("a retried write");
+    assert_eq!(setup.stored(&rows), [row(1)]);
+}
+
+#[test]
+fn a_full_etcd_is_waited_for() {
+    let setup = Setup::new();
+    setup.etcd().rejections = Some((FULL, 1));
+    let mut reported = Vec::new();
+    let mut rows = setup.open_with(|news| reported.push(format!("{news:?}")));
+    assert_eq!(reported[0], "Trouble(Full)");
+
+    // etcd applies the transaction that raises the alarm.
+    setup.etcd().failure_after_applying = Some(FULL);
+    let error = rows.commit(&[row(1)]).expect_err("etcd is full");
+    assert!(error.to_string().contains("alarm disarm"), "{error}");
+    rows.commit(&[row(1)]).expect("the same batch");
+    rows.commit(&[row(2)]).expect("the next batch");
+    assert_eq!(setup.stored(&rows), [row(1), row(2)]);
+}
+
+#[test]
+fn a_metaserver_that_cannot_write_gives_up_its_term() {
+    let setup = Setup::new();
+    let mut rows = setup.open();
+    setup.etcd().rejections = Some((OVERLOADED, usize::MAX));
+    let outcome = rows.commit(&[row(1)]);
+    assert!(matches!(outcome, Err(JournalError::Deposed { .. })), "{outcome:?}");
+    setup.etcd().rejections = None;
+    assert_eq!(setup.open().records(), []);
+}
+
+#[test]
+fn a_snapshot_restore_leads_to_a_new_term() {
+    let setup = Setup::new();
+    let mut rows = setup.open();
+    rows.commit(&[row(1)]).expect("a write");
+    let snapshot = setup.etcd().revision();
+    rows.commit(&[row(2)]).expect("a write");
+    setup.etcd().restore(snapshot);
+    let outcome = rows.commit(&[row(3)]);
+    assert!(matches!(outcome, Err(JournalError::Deposed { .. })), "{outcome:?}");
+    assert_eq!(setup.open().records(), [row(1)]);
+}
+
+#[test]
+fn a_term_from_before_a_restore_cannot_write_in_one_with_the_same_number() {
+    let setup = Setup::new();
+    let mut old = setup.open();
+    setup.etcd().restore(0);
+    let new = setup.open();
+    assert_eq!(old.term().number, new.term().number);
+    let outcome = old.commit(&[row(1)]);
+    assert!(matches!(outcome, Err(JournalError::Deposed { .. })), "{outcome:?}");
+    assert_eq!(setup.stored(&new), []);
+}
+
+#[test]
+fn the_term_outlasts_enabling_authentication_and_token_expiry() {
+    let setup = Setup::new();
+    setup.etcd().authentication = false;
+    let mut rows = setup.open();
+    rows.commit(&[row(1)]).expect("a write without a token");
+    setup.etcd().authentication = true;
+    setup.until_renewed();
+    setup.etcd().expire_tokens();
+    setup.until_renewed();
+    rows.commit(&[row(2)]).expect("a write in the same term");
+}
+
+#[test]
+fn a_standby_survives_sighup() {
+    let mut setup = Setup::new();
+    let active = setup.open();
+    let cluster = &mut setup.made.cluster;
+    cluster.start_metaserver(2, None).expect("it starts");
+    let log = cluster.directory().join("logs/meta-2.log");
+    let until_logged = |words: &str| {
+        wait::until(words, WHOLE, || {
+            let text = std::fs::read_to_string(&log).map_err(|error| error.to_string())?;
+            if text.contains(words) { Ok(()) } else { Err(text) }
+        });
+    };
+    until_logged("standing by");
+    let standby = cluster.process(Role::Standby(2)).expect("it runs");
+    standby.hang_up(cluster.config().path()).expect("it runs");
+    active.term().resign();
+    until_logged("metaserver starts");
+}
+
+#[test]
+fn a_standby_feeds_the_watchdog_while_etcd_is_silent() {
+    let silent = [(); 5].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
+    let url = |it: &TcpListener| format!("http://{}", it.local_addr().expect("an address"));
+    let mut made = cluster(silent.iter().map(url).collect());
+    let folder = tempfile::tempdir().expect("a folder");
+    let socket = folder.path().join("notify");
+    let manager = UnixDatagram::bind(&socket).expect("a socket");
+    manager.set_read_timeout(Some(WHOLE)).expect("a timeout");
+    made.cluster.set_environment(vec![("NOTIFY_SOCKET".to_owned(), socket.into())]);
+    made.cluster.start_metaserver(2, None).expect("it starts");
+    for _ in 0..2 {
+        let mut message = [0; 64];
+        let length = manager.recv(&mut message).expect("a message");
+        assert_eq!(&message[..length], b"WATCHDOG=1");
+    }
+    let log = std::fs::read_to_string(made.cluster.directory().join("logs/meta-2.log"));
+    assert!(!log.expect("a log").contains("retrying"), "it was fed only between calls");
+}
+
+#[test]
+fn a_metaserver_that_steps_down_retries_while_its_password_is_unusable() {
+    let mut setup = Setup::new();
+    let log = setup.made.cluster.directory().join("logs/meta.log");
+    let until_logged = |words: &str, times: usize| {
+        wait::until(words, WHOLE, || {
+            let text = std::fs::read_to_string(&log).map_err(|error| error.to_string())?;
+            if text.matches(words).count() >= times { Ok(()) } else { Err(text) }
+        });
+    };
+    setup.made.cluster.start_metaserver(1, None).expect("it starts");
+    until_logged("metaserver starts", 1);
+    // The running process has a token, but the restarted one has to authenticate.
+    let password = setup.made.folder.join("password");
+    std::fs::remove_file(&password).expect("a password file");
+    setup.etcd().end_leases();
+    until_logged("cannot use etcd yet", 1);
+    std::fs::write(&password, PASSWORD).expect("a password file");
+    until_logged("metaserver starts", 2);
+}
+
+#[test]
+fn a_member_without_the_gateway_is_skipped() {
+    let ((refusing, first), (url, double)) = (Double::start(), Double::start());
+    first.lock().expect("no panic").has_no_gateway = true;
+    let setup = Setup { made: cluster(vec![url, refusing]), double };
+    // One member is overloaded and the other refuses, which together is a transient error.
+    setup.etcd().rejections = Some((OVERLOADED, 2));
+    let mut rows = setup.open();
+    setup.etcd().rejections = Some((OVERLOADED, 1));
+    rows.commit(&[row(1)]).expect("a write after a failover");
+    assert_eq!(setup.stored(&rows), [row(1)]);
+
+    setup.etcd().has_no_gateway = true;
+    let opened = EtcdRows::open(setup.made.cluster.config(), "a test", |_| false);
+    let error = opened.expect_err("every member refuses").to_string();
+    assert!(error.contains("gateway enabled"), "{error}");
+}
+
+#[test]
+fn an_idle_term_ends_when_its_key_is_deleted() {
+    let setup = Setup::new();
+    let rows = setup.open();
+    let (sender, ended) = mpsc::channel();
+    rows.term().on_end(Box::new(move |reason| drop(sender.send(reason))));
+    let revision = setup.etcd().revision();
+    setup.until_renewed();
+    setup.etcd().delete("/active");
+    let reason = ended.recv_timeout(WHOLE).expect("the term ends");
+    assert!(reason.contains("deleted"), "{reason}");
+    assert_eq!(setup.etcd().revision(), revision + 1, "only the deletion is a write");
+}
+
+#[test]
+fn a_metaserver_that_steps_down_waits_for_a_valid_file() {
+    let mut setup = Setup::new();
+    let log = setup.made.cluster.directory().join("logs/meta.log");
+    let until_logged = |words: &str, times: usize| {
+        wait::until(words, WHOLE, || {
+            let text = std::fs::read_to_string(&log).map_err(|error| error.to_string())?;
+            if text.matches(words).count() == times { Ok(()) } else { Err(text) }
+        });
+    };
+    let folder = tempfile::tempdir().expect("a folder");
+    let socket = folder.path().join("notify");
+    let environment = vec![("NOTIFY_SOCKET".to_owned(), socket.clone().into())];
+    setup.made.cluster.set_environment(environment);
+    setup.made.cluster.start_metaserver(1, None).expect("it starts");
+    until_logged("metaserver starts", 1);
+    let path = setup.made.cluster.config().path().to_owned();
+    let valid = std::fs::read_to_string(&path).expect("the file");
+    let error = format!("waiting for a valid configuration: {}", path.display());
+    std::fs::write(&path, format!("{valid}\n[acces]\n")).expect("the file");
+    setup.etcd().end_leases();
+    until_logged(&error, 1);
+
+    let manager = UnixDatagram::bind(&socket).expect("a socket");
+    manager.set_read_timeout(Some(WHOLE)).expect("a timeout");
+    let mut message = [0; 64];
+    loop {
+        let length = manager.recv(&mut message).expect("a message");
+        if &message[..length] == b"WATCHDOG=1" {
+            break;
+        }
+    }
+    until_logged(&error, 1);
+    // The file is repaired while a certificate renewal is half done.
+    let config = setup.made.cluster.config();
+    let key = config.credential_files(&config.meta_identity()).key;
+    let valid_key = std::fs::read(&key).expect("the key");
+    std::fs::write(&key, "").expect("the key");
+    let next = path.with_extension("next");
+    std::fs::write(&next, valid).and_then(|()| std::fs::rename(next, &path)).expect("the file");
+    until_logged("waiting for a valid configuration", 2);
+    std::fs::write(&key, valid_key).expect("the key");
+    until_logged("metaserver starts", 2);
+}

@@ -1,0 +1,282 @@
+//! A metaserver whose own disk is full.
+//!
+//! Goal: on a full disk the metaserver still replaces a dead server, from space that it reserved.
+//! Without any space, healthy key sets continue, the metaserver announces no decision that is not
+//! durable, the log and `status` name the problem, and the recovery continues by itself once there
+//! is space.
+//! Method: the metaserver's state is on a small tmpfs, in a mount namespace of the test, and a
+//! foreign file fills it. One of the real servers is killed under load.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::process::Output;
+use std::time::Duration;
+
+use rustix::fs::{FallocateFlags, fallocate};
+use serde_json::Value;
+use tandem::client::{Client, block_on};
+use tandem_disk::journal::Journal;
+use tandem_local::{ADMIN, CLIENT, Load, Plan, Role, status};
+use tandem_protocol::placement;
+use tandem_protocol::records::MetaRecord;
+use tandem_protocol::status::Status;
+use tandem_protocol::types::{Epoch, ServerId};
+
+use crate::cluster::harness::{TestCluster, busiest, client, until_progress, wait};
+use crate::cluster::harness::disk::Disk;
+use crate::cluster::harness::network::isolated;
+
+/// So many that a decision on a server's key sets needs more pages than the journal can reuse.
+const KEY_SETS: u16 = 1024;
+
+/// With so many key sets, a busy machine misses the default deadlines. Each false suspicion causes
+/// a large transaction, whose pages the journal can reuse later.
+const TIMING: [&str; 3] = ["lease = \"1s\"", "grace = \"1500ms\"", "suspect = \"2s\""];
+
+/// The timeout of every wait: on a busy machine, copying all key sets takes about half a minute.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Attempts to leave the journal without space. Most succeed.
+const ATTEMPTS_MAX: usize = 10;
+
+/// What the metaserver logs when a commit starts and stops waiting for space.
+const WAITS: &str = "is full: free some space; failovers and configuration changes are blocked";
+const CONTINUES: &str = "can write its state again";
+
+/// A durable cluster whose metaserver's state is on a small disk.
+fn start() -> (TestCluster, Disk, Client) {
+    crate::cluster::harness::network::run("ip", "link set lo up");
+    let settings = TIMING.map(str::to_owned).to_vec();
+    let plan =
+        Plan { durable: true, spawn: false, key_sets: KEY_SETS, settings, ..Plan::default() };
+    let mut made = TestCluster::create(&plan);
+    let disk = Disk::mount(&made.cluster.config().meta().state, "16m");
+    made.cluster.start_all().expect("the binary starts");
+    let client = client(&made);
+    until_whole(&client);
+    (made, disk, client)
+}
+
+/// Compacts the journal of a metaserver that is not running.
+fn compact(state: &Path) {
+    let mut journal = redb::Database::open(state.join("meta.redb")).expect("no process has it");
+    while journal.compact().expect("there is room yet") {}
+}
+
+/// Turns the journal's unused pages into holes, so that its preallocated space is gone. A
+/// copy-on-write file system may do the same.
+fn dig_holes(state: &Path) {
+    const PAGE: usize = 4096;
+    let path = state.join("meta.redb");
+    let file = File::options().write(true).open(&path).expect("the journal is there");
+    let bytes = std::fs::read(&path).expect("it can be read");
+    let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    for (page, content) in bytes.chunks_exact(PAGE).enumerate() {
+        if content.iter().all(|&byte| byte == 0) {
+            let offset = (page * PAGE) as u64;
+            fallocate(&file, flags, offset, PAGE as u64).expect("tmpfs has holes");
+        }
+    }
+}
+
+/// Fills the disk with a foreign file, so that no byte is free.
+fn fill(made: &TestCluster, disk: &mut Disk) {
+    disk.take(100);
+    let state = &made.cluster.config().meta().state;
+    let probe = File::create(state.join("probe")).and_then(|it| it.write_all_at(&[1], 0));
+    assert!(probe.is_err(), "the disk is not full");
+}
+
+fn run(made: &TestCluster, name: &str, arguments: &[&str]) -> Output {
+    let output = made.cluster.client(name).args(["--timeout", "1m"]).args(arguments).output();
+    output.expect("the binary runs")
+}
+
+fn shown(made: &TestCluster) -> Value {
+    let run = run(made, CLIENT, &["-o", "json", "status"]);
+    assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
+    serde_json::from_slice(&run.stdout).expect("a document")
+}
+
+fn log_of_meta(made: &TestCluster) -> String {
+    let path = made.cluster.directory().join("logs/meta.log");
+    std::fs::read_to_string(path).unwrap_or_default()
+}
+
+/// A key of a key set that has no copy on `server`.
+fn healthy_key(status: &Status, server: ServerId) -> String {
+    let count = u16::try_from(status.sets.len()).expect("few key sets");
+    let healthy = |key: &String| {
+        let set = usize::from(placement::key_set(key.as_bytes(), count).0);
+        let configuration = status.sets[set].configuration.as_ref();
+        configuration.is_some_and(|it| it.members().all(|member| member.server != server))
+    };
+    (0..).map(|it: u32| it.to_string()).find(healthy).expect("three servers, two copies")
+}
+
+fn status_of(client: &Client) -> Status {
+    wait::until("the status", TIMEOUT, || {
+        block_on(status::ask(client)).map_err(|error| format!("{error:#}"))
+    })
+}
+
+fn until_whole(client: &Client) -> Status {
+    wait::until("all replicas of all key sets", TIMEOUT, || {
+        let status = status_of(client);
+        let lacking = status.sets.iter().filter(|it| !(it.open && it.redundant)).count();
+        if status::is_whole(&status) { Ok(status) } else { Err(format!("{lacking} key sets lack")) }
+    })
+}
+
+fn has_replicas(status: &Status, server: ServerId) -> bool {
+    let configurations = status.sets.iter().filter_map(|it| it.configuration.as_ref());
+    configurations.flat_map(|it| it.members()).any(|it| it.server == server)
+}
+
+/// Runs `work` while the metaserver is paused.
+fn while_paused<T>(made: &TestCluster, work: impl FnOnce() -> T) -> T {
+    let meta = made.cluster.process(Role::Meta).expect("it runs");
+    meta.pause(made.cluster.config().path()).expect("it may be stopped");
+    wait::until_paused(meta.pid, TIMEOUT);
+    let result = work();
+    meta.resume(made.cluster.config().path()).expect("it may continue");
+    result
+}
+
+/// The epochs that the metaserver would find after a crash.
+fn durable_epochs(made: &TestCluster) -> Vec<Epoch> {
+    let copy = tempfile::tempdir().expect("a temporary directory");
+    let journal = made.cluster.config().meta().state.join("meta.redb");
+    while_paused(made, || std::fs::copy(journal, copy.path().join("meta.redb"))).expect("a copy");
+    let (_, records) = Journal::open(copy.path()).expect("an intact journal");
+    let epoch = |record: &MetaRecord| match record {
+        MetaRecord::Set(row) => row.configuration.as_ref().map(|it| it.epoch),
+        _ => None,
+    };
+    records.iter().filter_map(epoch).collect()
+}
+
+/// What the cluster reported while a recovery waited for space.
+struct Reports {
+    status: Status,
+    durable_epochs: Vec<Epoch>,
+    json: Value,
+    table: Output,
+    fence: Output,
+}
+
+/// Takes all space from the metaserver, kills `victim`, and uses a healthy key set. Returns none
+/// if the journal found unused pages for the recovery, which depends on its earlier transactions.
+fn kill_without_space(
+    made: &mut TestCluster,
+    disk: &mut Disk,
+    client: &Client,
+    victim: ServerId,
+) -> Option<Reports> {
+    let state = made.cluster.config().meta().state.clone();
+    made.cluster.kill(Role::Meta).expect("a running metaserver");
+    compact(&state);
+    made.cluster.start_meta().expect("the binary starts");
+    until_whole(client);
+    let log_start = log_of_meta(made).len();
+    // A running metaserver would reserve the space again.
+    while_paused(made, || {
+        std::fs::remove_file(state.join("meta.reserve")).expect("space is reserved");
+        dig_holes(&state);
+        fill(made, disk);
+    });
+    made.cluster.kill(Role::Server(victim)).expect("a running server");
+    let waits = |made: &TestCluster| {
+        let log = log_of_meta(made).split_off(log_start);
+        log.matches(WAITS).count() > log.matches(CONTINUES).count()
+    };
+    wait::until("a full journal, or the removal of the dead server", TIMEOUT, || {
+        let is_decided = waits(made) || !has_replicas(&status_of(client), victim);
+        is_decided.then_some(()).ok_or_else(|| "the server still has replicas".to_owned())
+    });
+    let resumed = log_of_meta(made).matches(CONTINUES).count();
+    if !waits(made) {
+        return None;
+    }
+    let (session, key) = (client.session(), healthy_key(&status_of(client), victim));
+    for number in 0..200 {
+        block_on(session.put(key.clone(), number.to_string())).expect("writes continue");
+        let read = block_on(session.get(key.clone())).expect("reads continue");
+        assert!(read.item.is_some_and(|it| it.value == number.to_string()));
+    }
+    let reports = Reports {
+        json: shown(made),
+        table: run(made, CLIENT, &["status"]),
+        fence: run(made, ADMIN, &["admin", "fence", "s1.1"]),
+        status: status_of(client),
+        durable_epochs: durable_epochs(made),
+    };
+    (log_of_meta(made).matches(CONTINUES).count() == resumed).then_some(reports)
+}
+
+#[test]
+fn a_full_disk_of_the_metaserver_stops_no_recovery() {
+    isolated(|| {
+        let (mut made, mut disk, client) = start();
+        let victim = busiest(&until_whole(&client));
+        let mut load = Load::new();
+        load.join(&client, "a", 4);
+        until_progress(&load, 50);
+        fill(&made, &mut disk);
+        made.cluster.kill(Role::Server(victim)).expect("a running server");
+        wait::until("the removal of the dead server", TIMEOUT, || {
+            let status = block_on(status::ask(&client)).map_err(|error| format!("{error:#}"))?;
+            let names = status.sets.iter().filter(|it| {
+                let configuration = it.configuration.as_ref();
+                configuration.is_some_and(|it| it.members().any(|it| it.server == victim))
+            });
+            let left = names.count();
+            if left == 0 { Ok(()) } else { Err(format!("{left} key sets name it")) }
+        });
+        made.cluster.start_server(victim).expect("the binary starts");
+        until_whole(&client);
+        assert_eq!(shown(&made)["metaserver"]["space"]["level"], "hard");
+        // A new process finds the reserved space, and the decisions that were made.
+        made.cluster.kill(Role::Meta).expect("a running metaserver");
+        made.cluster.start_meta().expect("the binary starts");
+        until_whole(&client);
+        let tally = load.finish(&client).expect("no promise is broken");
+        assert_eq!(tally.failed(), 0, "a request failed: {tally:?}");
+    });
+}
+
+#[test]
+fn without_any_space_healthy_key_sets_serve_and_recoveries_wait() {
+    isolated(|| {
+        let (mut made, mut disk, client) = start();
+        let victim = busiest(&until_whole(&client));
+        let mut load = Load::new();
+        load.join(&client, "a", 4);
+        let reports = (0..ATTEMPTS_MAX).find_map(|_| {
+            until_progress(&load, 50);
+            let reports = kill_without_space(&mut made, &mut disk, &client, victim);
+            disk.give(u64::MAX);
+            until_progress(&load, 50);
+            made.cluster.start_server(victim).expect("the binary starts");
+            until_whole(&client);
+            reports
+        });
+        let Reports { status, durable_epochs, json, table, fence } =
+            reports.expect("the journal found space in every attempt");
+        let state = made.cluster.config().meta().state.display().to_string();
+        assert_eq!(json["metaserver"]["waits_for_room"], true, "{json}");
+        assert_eq!(json["metaserver"]["directory"], state, "{json}");
+        let table = String::from_utf8_lossy(&table.stdout);
+        assert!(
+            table.contains("metaserver: disk is FULL") && table.contains("/state/meta"),
+            "{table}"
+        );
+        assert_eq!(fence.status.code(), Some(5), "{}", String::from_utf8_lossy(&fence.stderr));
+        let announced = status.sets.iter().filter_map(|it| Some(it.configuration.as_ref()?.epoch));
+        assert!(announced.eq(durable_epochs), "a decision was announced that is not durable");
+        assert_eq!(shown(&made)["metaserver"]["waits_for_room"], false);
+        assert!(log_of_meta(&made).contains(CONTINUES));
+        load.finish(&client).expect("no promise is broken");
+    });
+}

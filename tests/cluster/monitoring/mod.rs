@@ -1,0 +1,4 @@
+//! Metrics, health checks, logs and debug bundles.
+
+mod diagnostics;
+mod metrics;

@@ -1,0 +1,137 @@
+//! `[access]`: clients that may do only some things.
+//!
+//! Goal: new rules count at every server without a restart, also for what began before them; a
+//! client that lost all its rights can do nothing, and administrators can do everything.
+//! Method: the file of a running cluster gets rules, other rules, and none.
+
+use std::time::Duration;
+
+use tandem::client::{Client, Error, Operation, Session, WatchFrom, block_on};
+use tandem_local::{ADMIN, CLIENT, Plan};
+
+use crate::cluster::harness::{TestCluster, client, metrics, until_whole, wait};
+
+/// Enough keys to reach every server.
+const KEYS: usize = 100;
+
+fn put(session: &Session, key: String) -> Result<(), Error> {
+    block_on(session.put(key, "1")).map(drop)
+}
+
+/// Waits until all servers allow, or refuse, writes of keys with this prefix.
+fn until(client: &Client, prefix: &str, is_allowed: bool) {
+    let session = client.session();
+    wait::until("the rules for clients", Duration::from_secs(30), || {
+        let differs = |number: &usize| match put(&session, format!("{prefix}{number}")) {
+            Ok(()) => !is_allowed,
+            Err(error) => is_allowed || !error.is_forbidden(),
+        };
+        match (0..KEYS).find(differs) {
+            Some(number) => Err(format!("{prefix}{number} is not as expected")),
+            None => Ok(()),
+        }
+    });
+}
+
+#[test]
+fn clients_do_what_the_rules_allow() {
+    let mut made = TestCluster::start(&Plan::default());
+    let client = client(&made);
+    until_whole(&client);
+    let session = client.session();
+    put(&session, "other/1".to_owned()).expect("there are no rules");
+    let mut watch = session.watch("other/", WatchFrom::Now);
+    block_on(watch.ready()).expect("there are no rules");
+    let before = std::fs::read_to_string(made.cluster.config().path()).expect("the file");
+    let mut change = |rules: &str| {
+        made.cluster.rewrite(&format!("{before}\n{rules}\n")).expect("a good file");
+    };
+
+    change(&format!("[access]\n{CLIENT} = {{ read = [\"shared/\"], write = [\"app/\"] }}"));
+    until(&client, "other/", false);
+    until(&client, "app/", true);
+    let ended = block_on(watch.next()).expect_err("the watch is over");
+    assert!(ended.is_forbidden(), "{ended}");
+    block_on(session.get("shared/1")).expect("it may read this");
+    assert!(put(&session, "shared/1".to_owned()).is_err_and(|it| it.is_forbidden()));
+    assert!(block_on(session.get("other/1")).is_err_and(|it| it.is_forbidden()));
+
+    // It is revoked.
+    change(&format!("[access]\n{CLIENT} = {{}}\n\"*\" = {{ write = [\"\"] }}"));
+    until(&client, "app/", false);
+    assert!(block_on(session.get("shared/1")).is_err_and(|it| it.is_forbidden()));
+
+    change("");
+    until(&client, "other/", true);
+
+    change("[access]");
+    until(&client, "other/", false);
+    let command = |name: &str| {
+        let output = made.cluster.client(name).args(["get", "other/1"]).output();
+        output.expect("it runs")
+    };
+    assert_eq!(command(ADMIN).stdout, b"1");
+    let refused = command(CLIENT);
+    let words = String::from_utf8_lossy(&refused.stderr);
+    assert!(words.contains("under [access] in cluster.toml"), "{words}");
+    assert!(!refused.status.success());
+}
+
+#[test]
+fn a_client_above_its_rate_is_throttled() {
+    let (mut made, port) = metrics::start(Plan { servers: 1, replicas: 1, ..Plan::default() });
+    let client = client(&made);
+    until_whole(&client);
+    let before = std::fs::read_to_string(made.cluster.config().path()).expect("the file");
+    let rules = format!("[access]\n{CLIENT} = {{ write = [\"app/\"], requests = 10 }}");
+    made.cluster.rewrite(&format!("{before}\n{rules}\n")).expect("a good file");
+    until(&client, "other/", false);
+    let session = client.session();
+    let refusals = || {
+        metrics::figure(port + 1, "tandem_answers_total{outcome=\"refused\"}").expect("a counter")
+    };
+    let before = refusals();
+    // One batch of three times the burst. The limiter's unit tests check the exact rate.
+    let write = |number| Operation::Put { key: format!("app/{number}").into(), value: "1".into() };
+    let session = session.with_timeout(Duration::from_secs(60));
+    for result in block_on(session.batch((0..30).map(write).collect())) {
+        result.expect("the client retries a throttled write");
+    }
+    assert!(refusals() > before, "the server throttled no request");
+}
+
+#[test]
+fn a_client_stores_no_more_once_its_quota_is_used() {
+    let mut made = TestCluster::start(&Plan { durable: true, ..Plan::default() });
+    let client = client(&made);
+    until_whole(&client);
+    let session = client.session();
+    let store = |prefix: &str, numbers: std::ops::Range<usize>| {
+        for number in numbers {
+            let put = session.put(format!("{prefix}{number}"), vec![0; 100 << 10]);
+            block_on(put).expect("it is below its quota");
+        }
+    };
+    let until_stores = |expected: bool| {
+        wait::until("the quota", Duration::from_secs(30), || {
+            (0..KEYS).try_for_each(|number| match put(&session, format!("app/{number}")) {
+                Ok(()) if expected => Ok(()),
+                Err(error) if error.is_over_quota() && !expected => Ok(()),
+                other => Err(format!("{other:?}")),
+            })
+        });
+    };
+    // What was there before the rule counts. Other prefixes, copies and replaced values do not.
+    store("app/large-", 0..6);
+    store("other/large-", 0..20);
+    let before = std::fs::read_to_string(made.cluster.config().path()).expect("the file");
+    let rules =
+        format!("[access]\n{CLIENT} = {{ write = [\"app/\", \"app/l\"], stored = \"1MiB\" }}");
+    made.cluster.rewrite(&format!("{before}\n{rules}\n")).expect("a good file");
+    until(&client, "other/", false);
+    store("app/large-", 0..11);
+    until_stores(false);
+    block_on(session.get("app/large-0")).expect("it may read");
+    block_on(session.delete("app/large-0")).expect("it may delete");
+    until_stores(true);
+}

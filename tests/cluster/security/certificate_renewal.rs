@@ -1,0 +1,130 @@
+//! The CA and all certificates of a cluster are replaced under load, without a restart.
+//!
+//! Goal: no request fails and no server is replaced, although retiring the old CA closes all
+//! connections that were opened with its certificates. Old certificates are refused afterwards.
+//! Method: the three steps that `tandem-certs add-ca --help` describes. Each begins once all
+//! processes report the files of the step before. Clients write and read all the time, under a
+//! ledger; one client keeps the old files.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use tandem::client::{Client, ClientOptions, Error, block_on};
+use tandem_local::{CLIENT, Load, Plan, Role};
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest, CredentialFacts};
+use tandem_protocol::types::{Configuration, ServerId};
+
+use crate::cluster::harness::{TestCluster, WHOLE, client, until_progress, until_whole, wait};
+
+const DAY: Duration = Duration::from_secs(86_400);
+
+/// Waits until all `count` processes report credentials that are `wanted`; returns the reports.
+fn until_all(
+    client: &Client,
+    count: usize,
+    wanted: impl Fn(&CredentialFacts) -> bool,
+) -> Vec<CredentialFacts> {
+    wait::until("all processes' new certificates", WHOLE, || {
+        let report = match block_on(client.request(ClusterRequest::Credentials, WHOLE)) {
+            Ok(ClusterAnswer::Credentials(report)) => report,
+            other => return Err(format!("{other:?}")),
+        };
+        let servers = report.servers.iter().map(|(_, facts)| *facts);
+        let all: Vec<CredentialFacts> = servers.chain([report.metaserver]).collect();
+        if all.len() == count && all.iter().all(&wanted) {
+            Ok(all)
+        } else {
+            Err(format!("{all:?}"))
+        }
+    })
+}
+
+/// The members and the epoch of every key set.
+fn configurations(client: &Client) -> Vec<Option<Configuration>> {
+    wait::until("the metaserver's view", WHOLE, || {
+        match block_on(client.request(ClusterRequest::View, WHOLE)) {
+            Ok(ClusterAnswer::View(view)) => {
+                Ok(view.sets.iter().map(|it| it.configuration.clone()).collect())
+            }
+            other => Err(format!("{other:?}")),
+        }
+    })
+}
+
+/// The options of a client that keeps copies of its current files.
+fn with_files_of_now(made: &TestCluster, folder: &Path) -> ClientOptions {
+    let mut options = ClientOptions::from_config(made.cluster.config(), CLIENT)
+        .expect("every planned cluster lists this client");
+    fs::create_dir(folder).expect("a folder");
+    for file in [&mut options.authority, &mut options.certificate, &mut options.key] {
+        let kept = folder.join(file.file_name().expect("a file"));
+        fs::copy(&*file, &kept).expect("a copy");
+        *file = kept;
+    }
+    options
+}
+
+/// Whether a connection failed because one side does not trust the other's CA.
+fn is_other_ca(error: &str) -> bool {
+    error.contains("not signed by this cluster's CA") || error.contains("trusts a different CA")
+}
+
+#[test]
+fn a_new_authority_and_new_certificates_fail_no_request() {
+    let plan = Plan { durable: true, spawn: false, workers: 2, ..Plan::default() };
+    let mut made = TestCluster::start(&plan);
+    let client = client(&made);
+    until_whole(&client);
+    let count = usize::from(plan.servers) + 1;
+    let first = until_all(&client, count, |it| it.authorities == 1);
+    let processes = made.cluster.processes().expect("a list");
+    let configured = configurations(&client);
+    let mut load = Load::new();
+    load.join(&client, "a", 4);
+    until_progress(&load, 100);
+
+    made.cluster.add_ca().expect("a new CA");
+    until_all(&client, count, |it| it.authorities == 2);
+    let old = with_files_of_now(&made, &made.folder.join("old"));
+    let connected = Client::connect(old.clone()).expect("good credentials");
+    let session = connected.session();
+    block_on(session.put("old", "before")).expect("it is trusted yet");
+    until_progress(&load, 100);
+
+    made.cluster.renew_all(DAY * 200).expect("new certificates");
+    for process in made.cluster.processes().expect("a list") {
+        process.hang_up(made.cluster.config().path()).expect("it may be signalled");
+    }
+    until_all(&client, count, |it| first.iter().all(|before| before.ends != it.ends));
+    until_progress(&load, 100);
+
+    made.cluster.retire_ca().expect("no certificate needs it");
+    until_all(&client, count, |it| it.authorities == 1);
+    until_progress(&load, 100);
+    wait::until("the end of the old CA's connections", WHOLE, || {
+        match block_on(session.with_timeout(Duration::from_millis(500)).get("old")) {
+            Err(_) if connected.last_failure().is_some_and(|it| is_other_ca(&it)) => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    });
+    assert_eq!(configurations(&client), configured, "a key set failed over");
+    let late = Client::connect(old).expect("its files fit each other");
+    let refused = block_on(late.session().with_timeout(Duration::from_secs(2)).get("old"));
+    assert!(matches!(refused, Err(Error::NotDone { .. })), "{refused:?}");
+    let words = late.last_failure().expect("a dial failed");
+    assert!(is_other_ca(&words), "{words}");
+
+    assert_eq!(made.cluster.processes().expect("a list"), processes, "a process was restarted");
+    // Restarted processes connect with the new files, and all others accept them.
+    made.cluster.terminate(Role::Server(ServerId(1)), WHOLE).expect("it stops in order");
+    made.cluster.start_server(ServerId(1)).expect("the binary starts");
+    made.cluster.terminate(Role::Meta, WHOLE).expect("it stops in order");
+    made.cluster.start_meta().expect("the binary starts");
+    until_all(&client, count, |it| it.authorities == 1);
+    until_whole(&client);
+    until_progress(&load, 100);
+    let failure = load.first_failure();
+    let tally = load.finish(&client).expect("no promise is broken");
+    assert_eq!((tally.not_done, tally.unknown), (0, 0), "{tally:?}; the first: {failure:?}");
+}
