@@ -1,26 +1,26 @@
-//! A program with many operations in flight, on a network whose packets queue.
+//! A client with many operations in flight on a congested network.
 //!
-//! Goal: its requests share packets, although the servers' answers come one after the other.
-//! Method: a closed loop of reads; the packets that the client sends are counted.
+//! Goal: its requests share packets, although the responses arrive one at a time.
+//! Method: run a closed loop of reads, and count the client's packets.
 
 use tandem::client::{Operation, Pipeline};
 use tandem_protocol::time::Span;
 use tandem_sim::{ClientId, Node};
 
-use super::network::{Weather, host};
-use super::until_whole;
+use super::network::{LinkProfile, host};
+use super::until_healthy;
 use super::world::{Settings, World, run};
 
 const IN_FLIGHT: usize = 16;
 const READS: u64 = 4_000;
 
-/// Reads `READS` times, and begins a read whenever one ends.
+/// Performs `READS` reads, starting a new read whenever one completes.
 async fn read(pipeline: &mut Pipeline) {
     let mut ended = Vec::new();
     for number in 0..READS {
         if pipeline.in_flight() == IN_FLIGHT {
             pipeline.next_batch(&mut ended).await;
-            ended.drain(..).for_each(|(_, result)| drop(result.expect("all is well")));
+            ended.drain(..).for_each(|(_, result)| drop(result.expect("the cluster is healthy")));
         }
         pipeline.submit(Operation::Get { key: format!("key-{number}").into() }, number);
     }
@@ -32,17 +32,17 @@ fn packets_sent(world: &World) -> u64 {
 }
 
 #[test]
-fn requests_share_packets_where_packets_queue() {
+fn requests_share_packets_under_congestion() {
     run(Settings { keep_trace: true, ..Settings::new(23) }, async |world| {
         let client = world.client(0);
-        until_whole(&client).await;
+        until_healthy(&client).await;
         let mut pipeline = client.session().pipeline();
         read(&mut pipeline).await;
         let (delay_min, delay_max) = (Span::from_millis(3), Span::from_millis(6));
-        world.net.set_weather(Weather { delay_min, delay_max, ..Weather::FAIR });
+        world.net.set_link_profile(LinkProfile { delay_min, delay_max, ..LinkProfile::RELIABLE });
         let before = packets_sent(&world);
         read(&mut pipeline).await;
-        // A third of those in flight goes to each server.
+        // Each server receives a third of the requests in flight.
         let packets = packets_sent(&world) - before;
         assert!(packets < READS / 4, "{packets} packets for {READS} reads");
     });

@@ -1,9 +1,9 @@
-//! A crowd of clients at servers for which each handshake takes time.
+//! Reconnect storms at servers for which each handshake costs CPU time.
 //!
-//! Goal: every client is served, in a time that grows only with their number, and no server is
-//! taken for dead. A short cut costs servers no handshake.
-//! Method: all clients write at the same moment: first without any connection, then when a cut
-//! heals. `TANDEM_VIRTUAL_CLIENTS` sets their number.
+//! Goal: every client is served in a time proportional to the number of clients, and no server is
+//! declared dead. A short partition causes no new handshakes.
+//! Method: all clients write simultaneously: first without connections, then when a partition
+//! heals. `TANDEM_VIRTUAL_CLIENTS` sets the number of clients.
 
 use std::time::Duration;
 
@@ -15,15 +15,16 @@ use tandem_sim::{ClientId, Node};
 use tokio::task::JoinSet;
 
 use super::world::{SERVERS, Settings, World, run};
-use super::{until_whole, wait};
+use super::{until_healthy, wait};
 
-/// Enough to fill the line of brief diallers at each server, and to make the others wait.
+/// Enough to fill each server's admission queue for new clients, so that the others have to wait.
 const CLIENTS: u16 = 500;
 
-/// Half of a handshake.
+/// The CPU cost of half a handshake.
 const PACKET: Span = Span::from_millis(1);
 
-/// Lets every client write once, and returns how long after `meanwhile` the last one is done.
+/// Writes once from every client, and returns the time from the end of `meanwhile` to the last
+/// acknowledgement.
 async fn all_write(clients: &[Client], meanwhile: impl Future<Output = ()>) -> Span {
     let mut writes = JoinSet::new();
     for (number, client) in clients.iter().enumerate() {
@@ -33,12 +34,12 @@ async fn all_write(clients: &[Client], meanwhile: impl Future<Output = ()>) -> S
     meanwhile.await;
     let begun = clock::now();
     for outcome in writes.join_all().await {
-        outcome.expect("it is done within its time");
+        outcome.expect("the operation completes before its timeout");
     }
     clock::now().since(begun)
 }
 
-/// Cuts the clients from 1 to `count` off.
+/// Partitions clients 1 to `count` from the cluster.
 fn cut_off(world: &World, count: u16) {
     for node in (1..=SERVERS).map(|id| Node::Server(ServerId(id))).chain([Node::Meta]) {
         for client in (1..=count).map(|number| Node::Client(ClientId(number))) {
@@ -49,18 +50,22 @@ fn cut_off(world: &World, count: u16) {
 }
 
 #[test]
-fn links_to_servers_outlast_a_cut() {
+fn connections_survive_a_short_partition() {
     run(Settings::new(20), async |world| {
         let client = world.client(1);
-        until_whole(&client).await;
+        until_healthy(&client).await;
         for number in 0..50 {
-            client.session().put(format!("key-{number}"), "value").await.expect("all is well");
+            client
+                .session()
+                .put(format!("key-{number}"), "value")
+                .await
+                .expect("the cluster is healthy");
         }
         let handshakes = world.net.handshake_packets();
         cut_off(&world, 1);
         let heal = async {
             wait::pause(Span::from_millis(17_000)).await;
-            world.net.mend_all();
+            world.net.heal_all();
         };
         let back = all_write(&[client], heal).await;
         assert!(back < Span::from_millis(3_000), "{back:?}");
@@ -69,33 +74,33 @@ fn links_to_servers_outlast_a_cut() {
 }
 
 #[test]
-fn a_link_that_cannot_send_probes_is_given_up() {
+fn a_connection_that_cannot_send_probes_is_closed() {
     run(Settings::new(22), async |world| {
         let client = world.client(1);
-        until_whole(&client).await;
+        until_healthy(&client).await;
         let session = client.session().with_timeout(Duration::from_secs(30));
-        session.put("key", "value").await.expect("all is well");
+        session.put("key", "value").await.expect("the cluster is healthy");
         cut_off(&world, 1);
         let heal = async {
             wait::pause(Span::from_millis(17_000)).await;
-            world.net.mend_all();
+            world.net.heal_all();
             clock::now()
         };
-        // The lost value fills the congestion window. QUIC would repeat it only seconds later.
+        // The lost value fills the congestion window. QUIC would retransmit it only seconds later.
         let (put, healed) = tokio::join!(session.put("key", vec![7; 500_000]), heal);
-        put.expect("it is done within its time");
+        put.expect("the operation completes before its timeout");
         let back = clock::now().since(healed);
         assert!(back < Span::from_millis(3_000), "{back:?}");
     });
 }
 
 #[test]
-fn a_crowd_is_served_and_costs_no_failover() {
+fn a_reconnect_storm_is_served_and_causes_no_failover() {
     let count = std::env::var("TANDEM_VIRTUAL_CLIENTS");
     let count = count.map_or(CLIENTS, |it| it.parse().expect("a number of clients"));
     run(Settings::new(18), async |world| {
         let observer = world.client(0);
-        until_whole(&observer).await;
+        until_healthy(&observer).await;
         world.net.charge_handshakes(PACKET);
         let clients: Vec<Client> = (1..=count).map(|number| world.client(number)).collect();
         let gathered = all_write(&clients, async {}).await;
@@ -104,12 +109,12 @@ fn a_crowd_is_served_and_costs_no_failover() {
         wait::pause(Span::from_millis(51_000)).await;
         let heal = async {
             wait::pause(Span::from_millis(500)).await;
-            world.net.mend_all();
+            world.net.heal_all();
         };
         let back = all_write(&clients, heal).await;
         println!("{count} clients: gathered after {gathered:?}, back after {back:?}");
         let most = Span::from_millis(500 + 3 * u64::from(count));
         assert!(gathered < most && back < most, "more than {most:?}");
-        assert_eq!(until_whole(&observer).await.recoveries, []);
+        assert_eq!(until_healthy(&observer).await.recoveries, []);
     });
 }

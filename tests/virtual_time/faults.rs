@@ -1,9 +1,8 @@
-//! Faults that the state machines alone cannot show: broken links, changed addresses, dropped
-//! calls.
+//! Faults outside the state machines: broken connections, address changes and cancelled calls.
 //!
-//! Goal: no fault of a connection loses an acknowledged write, fails a request that could wait, or
+//! Goal: no connection fault loses an acknowledged write, fails a request before its timeout, or
 //! leaves a call without an outcome.
-//! Method: one fault in each test, under a load whose ledger checks every read.
+//! Method: each test injects one fault under a load whose ledger checks every read.
 
 use tandem::client::{WatchEvent, WatchFrom};
 use tandem_protocol::time::Span;
@@ -11,10 +10,10 @@ use tandem_protocol::types::ServerId;
 use tandem_sim::{ClientId, Node};
 use tokio::time::timeout;
 
-use super::load::{Load, Manner, Tally};
-use super::network::Weather;
+use super::load::{Load, LoadSettings, Tally};
+use super::network::LinkProfile;
 use super::world::{SERVERS, Settings, run};
-use super::{busiest, until_ended, until_whole, wait};
+use super::{busiest, until_ended, until_healthy, wait};
 
 const CLIENT: Node = Node::Client(ClientId(0));
 
@@ -26,20 +25,20 @@ fn assert_none_failed(load: Option<String>, tally: Tally) {
 }
 
 #[test]
-fn a_killed_server_costs_no_write() {
-    let settings = Settings { weather: Weather::ROUGH, workers: 2, ..Settings::new(2) };
+fn a_killed_server_loses_no_write() {
+    let settings = Settings { link_profile: LinkProfile::LOSSY, workers: 2, ..Settings::new(2) };
     run(settings, async |world| {
         let (client, other) = (world.client(0), world.client(1));
-        let victim = busiest(&until_whole(&client).await);
-        let mut load = Load::new(Manner::default());
+        let victim = busiest(&until_healthy(&client).await);
+        let mut load = Load::new(LoadSettings::default());
         load.join(&world, &client, "a", 2);
         load.join(&world, &other, "b", 2);
         load.until_progress(100).await;
         world.kill_server(victim);
         load.until_progress(100).await;
         world.start_server(victim);
-        wait::until("the recovery of the killed server", super::WHOLE, async || {
-            let status = until_whole(&client).await;
+        wait::until("the recovery of the killed server", super::RECOVERY_TIMEOUT, async || {
+            let status = until_healthy(&client).await;
             let begun = status.recoveries.iter().any(|it| it.failed.server == victim);
             if begun { Ok(()) } else { Err(format!("{:?}", status.recoveries)) }
         })
@@ -54,12 +53,13 @@ fn a_killed_server_costs_no_write() {
 fn a_planned_stop_fails_no_request() {
     run(Settings::new(3), async |world| {
         let client = world.client(0);
-        let leaving = busiest(&until_whole(&client).await);
-        let mut load = Load::new(Manner { value_bytes_max: 100_000, ..Manner::default() });
+        let leaving = busiest(&until_healthy(&client).await);
+        let mut load =
+            Load::new(LoadSettings { value_bytes_max: 100_000, ..LoadSettings::default() });
         load.join(&world, &client, "a", 3);
         load.until_progress(50).await;
         world.stop_server(leaving);
-        until_ended(&world, leaving).await.expect("it stops in order");
+        until_ended(&world, leaving).await.expect("the process stops gracefully");
         load.until_progress(50).await;
         let failure = load.first_failure();
         let tally = load.finish(&world, &client).await;
@@ -68,11 +68,11 @@ fn a_planned_stop_fails_no_request() {
 }
 
 #[test]
-fn a_link_that_is_cut_one_way_times_out_and_comes_back() {
+fn a_link_that_is_cut_one_way_times_out_and_reconnects() {
     run(Settings::new(4), async |world| {
         let client = world.client(0);
-        until_whole(&client).await;
-        let mut load = Load::new(Manner::default());
+        until_healthy(&client).await;
+        let mut load = Load::new(LoadSettings::default());
         load.join(&world, &client, "a", 2);
         load.until_progress(50).await;
         for from in 1..=SERVERS {
@@ -80,8 +80,8 @@ fn a_link_that_is_cut_one_way_times_out_and_comes_back() {
             let (from, to) = (Node::Server(ServerId(from)), Node::Server(ServerId(to)));
             world.net.cut(from, to);
             wait::pause(LONG).await;
-            world.net.mend(from, to);
-            until_whole(&client).await;
+            world.net.heal(from, to);
+            until_healthy(&client).await;
         }
         let failure = load.first_failure();
         let tally = load.finish(&world, &client).await;
@@ -90,24 +90,24 @@ fn a_link_that_is_cut_one_way_times_out_and_comes_back() {
 }
 
 #[test]
-fn a_client_that_is_cut_off_comes_back() {
+fn a_partitioned_client_reconnects() {
     run(Settings::new(5), async |world| {
         let (client, watch) = (world.client(0), world.client(1));
-        until_whole(&client).await;
-        let mut load = Load::new(Manner::default());
+        until_healthy(&client).await;
+        let mut load = Load::new(LoadSettings::default());
         load.join(&world, &client, "a", 2);
         load.until_progress(50).await;
         let servers = || (1..=SERVERS).map(|id| Node::Server(ServerId(id)));
-        // First the client's requests arrive and the answers are lost, then the reverse.
+        // First drop the responses to the client, then its requests.
         servers().for_each(|server| world.net.cut(server, CLIENT));
         wait::pause(Span::from_millis(5_000)).await;
-        world.net.mend_all();
+        world.net.heal_all();
         load.until_progress(50).await;
         servers().for_each(|server| world.net.cut(CLIENT, server));
         wait::pause(Span::from_millis(5_000)).await;
-        world.net.mend_all();
+        world.net.heal_all();
         load.until_progress(50).await;
-        until_whole(&watch).await;
+        until_healthy(&watch).await;
         let failure = load.first_failure();
         let tally = load.finish(&world, &client).await;
         assert_none_failed(failure, tally);
@@ -115,12 +115,13 @@ fn a_client_that_is_cut_off_comes_back() {
 }
 
 #[test]
-fn a_client_that_moves_in_mid_traffic_fails_no_request() {
-    let settings = Settings { weather: Weather::ROUGH, ..Settings::new(6) };
+fn a_client_that_changes_address_under_load_fails_no_request() {
+    let settings = Settings { link_profile: LinkProfile::LOSSY, ..Settings::new(6) };
     run(settings, async |world| {
         let client = world.client(0);
-        until_whole(&client).await;
-        let mut load = Load::new(Manner { value_bytes_max: 50_000, ..Manner::default() });
+        until_healthy(&client).await;
+        let mut load =
+            Load::new(LoadSettings { value_bytes_max: 50_000, ..LoadSettings::default() });
         load.join(&world, &client, "a", 4);
         load.until_progress(20).await;
         for turn in 0..10 {
@@ -135,15 +136,15 @@ fn a_client_that_moves_in_mid_traffic_fails_no_request() {
 
 #[test]
 fn dropped_calls_leave_the_library_working() {
-    let settings = Settings { weather: Weather::ROUGH, ..Settings::new(7) };
+    let settings = Settings { link_profile: LinkProfile::LOSSY, ..Settings::new(7) };
     run(settings, async |world| {
         let client = world.client(0);
-        until_whole(&client).await;
-        let manner = Manner { drop_ppm: 500_000, ..Manner::default() };
-        let mut load = Load::new(manner);
+        until_healthy(&client).await;
+        let load_settings = LoadSettings { drop_ppm: 500_000, ..LoadSettings::default() };
+        let mut load = Load::new(load_settings);
         load.join(&world, &client, "a", 6);
         load.until_progress(200).await;
-        load.set_manner(Manner::default());
+        load.configure(LoadSettings::default());
         load.until_progress(200).await;
         let failure = load.first_failure();
         let tally = load.finish(&world, &client).await;
@@ -153,10 +154,10 @@ fn dropped_calls_leave_the_library_working() {
 }
 
 #[test]
-fn a_quiet_watch_finds_out_that_its_server_is_dead() {
+fn an_idle_watch_detects_a_failover() {
     run(Settings::new(19), async |world| {
         let (watcher, writer) = (world.client(0), world.client(1));
-        until_whole(&writer).await;
+        until_healthy(&writer).await;
         let mut watch = watcher.session().watch("key", WatchFrom::Now);
         timeout(LONG.into(), watch.next()).await.expect_err("nothing has changed");
         let view = writer.view(LONG.into()).await.expect("a view");
@@ -164,25 +165,30 @@ fn a_quiet_watch_finds_out_that_its_server_is_dead() {
         world.kill_server(configuration.expect("it is served").primary.server);
         writer.session().put("key", "value").await.expect("the next primary takes it");
         // This is virtual time. Without a notification, the watch would wait for 7 s.
-        let told = timeout(Span::from_millis(100).into(), watch.next()).await;
-        assert!(matches!(told, Ok(Ok(WatchEvent::Changed { .. }))), "{told:?}");
+        let reported = timeout(Span::from_millis(100).into(), watch.next()).await;
+        assert!(matches!(reported, Ok(Ok(WatchEvent::Changed { .. }))), "{reported:?}");
     });
 }
 
 #[test]
-fn a_quiet_watch_follows_failovers_in_quick_succession() {
+fn an_idle_watch_follows_failovers_in_quick_succession() {
     run(Settings::new(20), async |world| {
         let (watcher, writer) = (world.client(0), world.client(1));
-        until_whole(&writer).await;
+        until_healthy(&writer).await;
         let mut watch = watcher.session().watch("", WatchFrom::Now);
         timeout(LONG.into(), watch.next()).await.expect_err("nothing has changed");
         for victim in [1, 2, 3, 1, 2, 3].map(tandem_protocol::types::ServerId) {
-            let key = wait::until("a key set that the victim leads", super::WHOLE, async || {
-                let status = until_whole(&writer).await;
-                let server = status.servers.iter().find(|it| it.id == victim).expect("it is known");
-                let keys = tandem_local::keys_led_by(server, &status, "key", 1).expect("keys");
-                keys.into_iter().next().ok_or_else(|| "it leads none".to_owned())
-            })
+            let key = wait::until(
+                "a key set that the victim leads",
+                super::RECOVERY_TIMEOUT,
+                async || {
+                    let status = until_healthy(&writer).await;
+                    let server =
+                        status.servers.iter().find(|it| it.id == victim).expect("it is known");
+                    let keys = tandem_local::keys_led_by(server, &status, "key", 1).expect("keys");
+                    keys.into_iter().next().ok_or_else(|| "it leads none".to_owned())
+                },
+            )
             .await;
             // The watch sends its next request only while it is polled.
             timeout(Span::from_millis(200).into(), watch.next()).await.expect_err("no change");

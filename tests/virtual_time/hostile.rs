@@ -1,9 +1,9 @@
-//! Peers that stop in the middle of a frame, by resets, ends and closes that no correct peer sends.
+//! Misbehaving peers that stop in the middle of a frame.
 //!
-//! Goal: half a frame, followed by a reset stream, an ended stream or a closed connection, ends
-//! that link and nothing else. The other side connects again, and nothing is lost.
-//! Method: a peer of the test, with valid certificates and real QUIC, acts as a client of a server,
-//! and then in a server's place, beside correct clients under a ledger.
+//! Goal: a truncated frame, followed by a stream reset, a stream end or a connection close, affects
+//! only that connection. The other side reconnects, and no data is lost.
+//! Method: a test peer with valid certificates acts first as a client and then as a server, while a
+//! ledger checks the reads of correct clients.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -30,42 +30,42 @@ use tandem_protocol::wire::{self, Limits};
 use tandem_sim::{ClientId, Node};
 use tokio::task::spawn_local;
 
-use super::load::{Load, Manner};
+use super::load::{Load, LoadSettings};
 use super::network::host;
 use super::process::Process;
 use super::world::{Settings, World, run};
-use super::{busiest, until_whole, wait};
+use super::{busiest, until_healthy, wait};
 
-/// How a peer ends the link.
+/// How a peer aborts the connection.
 #[derive(Clone, Copy, Debug)]
-enum Break {
+enum Abort {
     Reset,
     End,
     Close,
 }
 
-const BREAKS: [Break; 3] = [Break::Reset, Break::End, Break::Close];
+const ABORTS: [Abort; 3] = [Abort::Reset, Abort::End, Abort::Close];
 
 /// A peer's certificates, as the TLS library reads them.
-struct Papers {
+struct PeerCredentials {
     roots: Arc<RootCertStore>,
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 }
 
-impl Papers {
-    fn of(world: &World, identity: &Identity) -> Papers {
+impl PeerCredentials {
+    fn of(world: &World, identity: &Identity) -> PeerCredentials {
         let read = |path: &Path| {
             let certificates = CertificateDer::pem_file_iter(path).expect("a readable file");
             certificates.map(|it| it.expect("a certificate")).collect::<Vec<_>>()
         };
         let mut roots = RootCertStore::empty();
         for root in read(&world.config.ca_file()) {
-            roots.add(root).expect("an authority");
+            roots.add(root).expect("a CA");
         }
         let files = world.config.credential_files(identity);
         let key = PrivateKeyDer::from_pem_file(&files.key).expect("a key");
-        Papers { roots: Arc::new(roots), chain: read(&files.certificate), key }
+        PeerCredentials { roots: Arc::new(roots), chain: read(&files.certificate), key }
     }
 
     fn dialling(self) -> quinn::ClientConfig {
@@ -86,7 +86,7 @@ impl Papers {
         let mut tls = rustls::ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
             .expect("TLS 1.3")
-            .with_client_cert_verifier(verifier.build().expect("an authority"))
+            .with_client_cert_verifier(verifier.build().expect("a CA"))
             .with_single_cert(self.chain, self.key)
             .expect("the key fits");
         tls.alpn_protocols = vec![ALPN.to_vec()];
@@ -95,7 +95,7 @@ impl Papers {
     }
 }
 
-/// An endpoint of the test at `address`; it accepts connections if it has a `config`.
+/// A test endpoint at `address`, which accepts connections if it has a `config`.
 fn endpoint(world: &World, address: SocketAddr, config: Option<quinn::ServerConfig>) -> Endpoint {
     let port = world.net.clone().bind(address).expect("a free address");
     let runtime = Arc::new(LocalRuntime);
@@ -103,34 +103,34 @@ fn endpoint(world: &World, address: SocketAddr, config: Option<quinn::ServerConf
         .expect("a bound port")
 }
 
-/// A frame without its end.
-fn half_a_frame(encode: impl FnOnce(&mut BytesMut, &Limits)) -> BytesMut {
+/// A truncated frame.
+fn truncated_frame(encode: impl FnOnce(&mut BytesMut, &Limits)) -> BytesMut {
     let mut frame = BytesMut::new();
     encode(&mut frame, &Limits::default());
     frame.truncate(frame.len() - 1);
     frame
 }
 
-/// Ends the link, and waits until the other side has closed the connection.
-async fn break_off(
-    how: Break,
+/// Aborts the connection, and waits until the other side has closed it.
+async fn abort(
+    how: Abort,
     connection: &quinn::Connection,
     send: &mut quinn::SendStream,
 ) -> ConnectionError {
     match how {
-        Break::Reset => send.reset(VarInt::from_u32(1)).expect("an open stream"),
-        Break::End => send.finish().expect("an open stream"),
-        Break::Close => connection.close(VarInt::from_u32(77), b"enough"),
+        Abort::Reset => send.reset(VarInt::from_u32(1)).expect("an open stream"),
+        Abort::End => send.finish().expect("an open stream"),
+        Abort::Close => connection.close(VarInt::from_u32(77), b"enough"),
     }
     connection.closed().await
 }
 
-/// Connects to a server as a client does, and ends the link within a request.
-async fn hostile_client(world: &World, to: SocketAddr, how: Break) {
+/// Connects to a server as a client, and aborts in the middle of a request.
+async fn hostile_client(world: &World, to: SocketAddr, how: Abort) {
     let identity = world.config.client_or_admin(CLIENT).expect("a listed client");
     world.net.enter(Node::Client(ClientId(9)));
     let endpoint = endpoint(world, SocketAddr::from(([0, 0, 0, 0], 0)), None);
-    let config = Papers::of(world, &identity).dialling();
+    let config = PeerCredentials::of(world, &identity).dialling();
     let connecting = endpoint.connect_with(config, to, NODE_NAME).expect("a good address");
     let connection = connecting.await.expect("the server listens");
     let (mut send, mut recv) = connection.open_bi().await.expect("a stream");
@@ -140,26 +140,28 @@ async fn hostile_client(world: &World, to: SocketAddr, how: Break) {
     send.write_all(&frame).await.expect("the server listens");
     let answered = recv.read_chunk(usize::MAX, true).await.expect("the server answers");
     assert!(answered.is_some(), "the server refused the hello");
-    let half = half_a_frame(|out, limits| {
+    let half = truncated_frame(|out, limits| {
         let request = tandem_protocol::message::ClusterRequest::View;
         wire::encode_cluster_request(out, limits, 1, &request).expect("a small message");
     });
     send.write_all(&half).await.expect("the server listens");
-    // The server must receive the half frame before the link ends.
+    // The server must receive the truncated frame before the abort.
     wait::pause(tandem_protocol::time::Span::from_millis(20)).await;
-    let closed = break_off(how, &connection, &mut send).await;
+    let closed = abort(how, &connection, &mut send).await;
     match (how, closed) {
-        (Break::Close, ConnectionError::LocallyClosed) => {}
-        (Break::Reset | Break::End, ConnectionError::ApplicationClosed(_)) => {}
+        (Abort::Close, ConnectionError::LocallyClosed) => {}
+        (Abort::Reset | Abort::End, ConnectionError::ApplicationClosed(_)) => {}
         (how, closed) => panic!("after {how:?} the server closed with {closed}"),
     }
 }
 
-/// Answers every hello at a server's address, ends the link within the first answer, and counts.
+/// Accepts every handshake at a server's address, aborts in the middle of the first response, and
+/// counts the aborts.
 async fn hostile_server(world: Rc<World>, id: ServerId, broken: Rc<Cell<usize>>) {
     let identity = world.config.server_identity(id);
     let address = SocketAddr::new(host(Node::Server(id)), 4_700);
-    let endpoint = endpoint(&world, address, Some(Papers::of(&world, &identity).accepting()));
+    let endpoint =
+        endpoint(&world, address, Some(PeerCredentials::of(&world, &identity).accepting()));
     while let Some(incoming) = endpoint.accept().await {
         let broken = broken.clone();
         spawn_local(async move {
@@ -183,7 +185,7 @@ async fn hostile_server(world: Rc<World>, id: ServerId, broken: Rc<Cell<usize>>)
             };
             let mut frame = BytesMut::new();
             wire::encode_hello_ack(&mut frame, &Limits::default(), &ack).expect("small");
-            let half = half_a_frame(|out, limits| {
+            let half = truncated_frame(|out, limits| {
                 let refused = Answer::Refused(Refusal::Busy);
                 wire::encode_answer(out, limits, 1, &refused).expect("a small message");
             });
@@ -191,25 +193,25 @@ async fn hostile_server(world: Rc<World>, id: ServerId, broken: Rc<Cell<usize>>)
             if send.write_all(&frame).await.is_err() {
                 return;
             }
-            // Ends the link only once the other side has sent something.
+            // Abort only after the other side has sent something.
             drop(recv.read_chunk(usize::MAX, true).await);
-            let how = BREAKS[broken.get() % BREAKS.len()];
+            let how = ABORTS[broken.get() % ABORTS.len()];
             broken.set(broken.get() + 1);
-            break_off(how, &connection, &mut send).await;
+            abort(how, &connection, &mut send).await;
         });
     }
 }
 
 #[test]
-fn a_client_that_breaks_off_in_mid_frame_ends_only_its_own_link() {
+fn a_client_that_aborts_mid_frame_affects_only_its_own_connection() {
     run(Settings::new(8), async |world| {
         let client = world.client(0);
-        until_whole(&client).await;
-        let mut load = Load::new(Manner::default());
+        until_healthy(&client).await;
+        let mut load = Load::new(LoadSettings::default());
         load.join(&world, &client, "a", 2);
         load.until_progress(20).await;
         let to = SocketAddr::new(host(Node::Server(ServerId(1))), 4_700);
-        for how in BREAKS {
+        for how in ABORTS {
             hostile_client(&world, to, how).await;
             load.until_progress(20).await;
         }
@@ -220,11 +222,14 @@ fn a_client_that_breaks_off_in_mid_frame_ends_only_its_own_link() {
 }
 
 #[test]
-fn a_server_that_breaks_off_in_mid_frame_costs_no_write() {
+fn a_server_that_aborts_mid_frame_loses_no_write() {
     run(Settings::new(9), async |world| {
         let client = world.client(0);
-        let victim = busiest(&until_whole(&client).await);
-        let mut load = Load::new(Manner { rest_max: Default::default(), ..Manner::default() });
+        let victim = busiest(&until_healthy(&client).await);
+        let mut load = Load::new(LoadSettings {
+            think_time_max: Default::default(),
+            ..LoadSettings::default()
+        });
         load.join(&world, &client, "a", 4);
         load.until_progress(50).await;
         let broken = Rc::new(Cell::new(0));
@@ -235,19 +240,19 @@ fn a_server_that_breaks_off_in_mid_frame_costs_no_write() {
             Ok(())
         });
         load.until_progress(50).await;
-        // Clients without a view ask any server for it, and so also this one.
+        // Clients without a view request it from any server, including this one.
         for number in 10..100 {
             let stranger = world.client(number);
             let session = stranger.session();
             session.put("stranger", number.to_string()).await.expect("other servers send the view");
-            if broken.get() >= 2 * BREAKS.len() {
+            if broken.get() >= 2 * ABORTS.len() {
                 break;
             }
         }
-        assert!(broken.get() >= 2 * BREAKS.len(), "only {} links were broken off", broken.get());
+        assert!(broken.get() >= 2 * ABORTS.len(), "only {} links were broken off", broken.get());
         place.kill();
         world.start_server(victim);
-        until_whole(&client).await;
+        until_healthy(&client).await;
         load.until_progress(50).await;
         let failure = load.first_failure();
         let tally = load.finish(&world, &client).await;

@@ -1,9 +1,9 @@
-//! Clients at work in a virtual world, under a ledger that checks every read.
+//! A workload for a virtual world, with a ledger that checks every read.
 //!
-//! A writer stores growing numbers under keys of its own and increments a counter; a reader reads
-//! the keys of all writers. Some calls are dropped in flight, as by a program that cancels them.
-//! Such a write has an unknown outcome, like one whose answer was lost, and the writer does not use
-//! its key again. A call that neither completes nor fails by its deadline is a lost wake-up.
+//! A writer stores increasing numbers in its own keys and increments a counter; a reader reads the
+//! keys of all writers. Some calls are cancelled in flight by dropping their futures. A cancelled
+//! write has an unknown outcome, so the writer abandons its key. A call that neither completes nor
+//! fails by its deadline indicates a lost wake-up.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -18,24 +18,24 @@ use tokio::task::{JoinHandle, spawn_local};
 use super::wait;
 use super::world::World;
 
-/// Deadline of one operation.
+/// The timeout of one operation.
 const TIMEOUT: Span = Span::from_millis(10_000);
 
-/// The longest delay after its deadline with which an operation may end.
+/// How long after its deadline an operation may still complete.
 const LATE_MAX: Span = Span::from_millis(1_000);
 
 /// Keys of one writer, spread over as many key sets.
-const KEYS_OF_WRITER: usize = 8;
+const KEYS_PER_WRITER: usize = 8;
 
 /// The longest time after which a call is dropped.
-const PATIENCE_MAX: Span = Span::from_millis(4);
+const CANCEL_AFTER_MAX: Span = Span::from_millis(4);
 
 /// The results of a load so far.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Tally {
     pub reads: u64,
     pub writes: u64,
-    /// Definitely not done by the deadline.
+    /// Failed with no effect.
     pub not_done: u64,
     pub unknown: u64,
     /// Dropped in flight, on purpose.
@@ -44,22 +44,22 @@ pub struct Tally {
 
 /// Settings of a load.
 #[derive(Clone, Copy, Debug)]
-pub struct Manner {
+pub struct LoadSettings {
     /// The longest pause between two operations of a writer or reader.
-    pub rest_max: Span,
+    pub think_time_max: Span,
     /// Share of calls that are dropped in flight.
     pub drop_ppm: u64,
     /// Upper limit of a value's padding.
     pub value_bytes_max: u64,
 }
 
-impl Default for Manner {
-    fn default() -> Manner {
-        Manner { rest_max: Span::from_millis(20), drop_ppm: 0, value_bytes_max: 64 }
+impl Default for LoadSettings {
+    fn default() -> LoadSettings {
+        LoadSettings { think_time_max: Span::from_millis(20), drop_ppm: 0, value_bytes_max: 64 }
     }
 }
 
-/// Writers and readers at work.
+/// Running writers and readers.
 pub struct Load {
     shared: Rc<Shared>,
     tasks: Vec<JoinHandle<()>>,
@@ -68,7 +68,7 @@ pub struct Load {
 /// State that all writers and readers share.
 struct Shared {
     ledger: Ledger,
-    manner: Cell<Manner>,
+    load_settings: Cell<LoadSettings>,
     stop: Cell<bool>,
     tally: Cell<Tally>,
     /// The first request that failed, as text.
@@ -77,10 +77,10 @@ struct Shared {
 
 impl Load {
     /// A load without writers and readers.
-    pub fn new(manner: Manner) -> Load {
+    pub fn new(load_settings: LoadSettings) -> Load {
         let shared = Shared {
             ledger: Ledger::default(),
-            manner: Cell::new(manner),
+            load_settings: Cell::new(load_settings),
             stop: Cell::new(false),
             tally: Cell::default(),
             failure: RefCell::default(),
@@ -92,25 +92,25 @@ impl Load {
     pub fn join(&mut self, world: &World, client: &Client, name: &str, pairs: usize) {
         for pair in 0..pairs {
             let writer = Writer {
-                party: self.party(world, client),
+                actor: self.actor(world, client),
                 name: format!("{name}-{pair}"),
-                keys: [(0, 0); KEYS_OF_WRITER],
+                keys: [(0, 0); KEYS_PER_WRITER],
                 counter: (0, 0, 0),
                 turn: 0,
             };
             self.tasks.push(spawn_local(writer.run()));
-            self.tasks.push(spawn_local(self.party(world, client).read_on()));
+            self.tasks.push(spawn_local(self.actor(world, client).read_until_stopped()));
         }
     }
 
-    fn party(&self, world: &World, client: &Client) -> Party {
+    fn actor(&self, world: &World, client: &Client) -> Actor {
         let rng = Rng::new(world.draw(Rng::next_u64));
         let session = client.session().with_timeout(TIMEOUT.into());
-        Party { shared: self.shared.clone(), session, rng }
+        Actor { shared: self.shared.clone(), session, rng }
     }
 
-    pub fn set_manner(&self, manner: Manner) {
-        self.shared.manner.set(manner);
+    pub fn configure(&self, load_settings: LoadSettings) {
+        self.shared.load_settings.set(load_settings);
     }
 
     pub fn tally(&self) -> Tally {
@@ -132,16 +132,16 @@ impl Load {
         .await;
     }
 
-    /// Ends the load and reads every key once more by `client`.
+    /// Stops the load, and reads every key once more through `client`.
     ///
     /// # Panics
-    /// If a promise is broken, or a call never returns.
+    /// If a guarantee is violated, or a call never returns.
     pub async fn finish(self, world: &World, client: &Client) -> Tally {
         self.shared.stop.set(true);
-        let mut last = self.party(world, client);
+        let mut last = self.actor(world, client);
         for task in self.tasks {
             let ended = tokio::time::timeout((TIMEOUT + TIMEOUT).into(), task).await;
-            ended.expect("a call never came back").expect("a promise was broken, see above");
+            ended.expect("a call never returned").expect("a guarantee was violated, see above");
         }
         for key in last.shared.ledger.keys() {
             if let Err(error) = last.read(&key).await {
@@ -160,71 +160,71 @@ impl Shared {
     }
 
     fn on_failed(&self, what: &str, error: &Error) {
-        let words = format!("{what} at {:?}: {error}", clock::now());
-        self.failure.borrow_mut().get_or_insert(words);
+        let message = format!("{what} at {:?}: {error}", clock::now());
+        self.failure.borrow_mut().get_or_insert(message);
     }
 }
 
-/// How a call ended.
-enum Ended<T> {
+/// The outcome of a call.
+enum CallOutcome<T> {
     Done(T),
-    /// The call may or may not have been done.
+    /// The call may or may not have taken effect.
     Unknown,
-    /// Definitely not done.
+    /// Failed with no effect.
     NotDone,
 }
 
-/// What one writer or reader works with.
-struct Party {
+/// The state of one writer or reader.
+struct Actor {
     shared: Rc<Shared>,
     session: Session,
     rng: Rng,
 }
 
-impl Party {
+impl Actor {
     async fn rest(&mut self) {
-        let rest_max = self.shared.manner.get().rest_max;
-        wait::pause(self.rng.span(Span::ZERO, rest_max)).await;
+        let think_time_max = self.shared.load_settings.get().think_time_max;
+        wait::pause(self.rng.span(Span::ZERO, think_time_max)).await;
     }
 
     /// Awaits `call`, or drops it in flight.
-    async fn call<T>(&mut self, call: impl Future<Output = Result<T, Error>>) -> Ended<T> {
+    async fn call<T>(&mut self, call: impl Future<Output = Result<T, Error>>) -> CallOutcome<T> {
         let begun = clock::now();
-        let dropped = self.rng.chance(self.shared.manner.get().drop_ppm);
-        let patience = self.rng.span(Span::ZERO, PATIENCE_MAX);
+        let dropped = self.rng.chance(self.shared.load_settings.get().drop_ppm);
+        let patience = self.rng.span(Span::ZERO, CANCEL_AFTER_MAX);
         let limit = if dropped { patience } else { TIMEOUT + LATE_MAX };
         let ended = match tokio::time::timeout(limit.into(), call).await {
             Ok(ended) => ended,
             Err(_) if dropped => {
                 self.shared.count(|tally| tally.dropped += 1);
-                return Ended::Unknown;
+                return CallOutcome::Unknown;
             }
             Err(_) => panic!("a call from {begun:?} has no outcome at {:?}", clock::now()),
         };
         match ended {
-            Ok(answer) => Ended::Done(answer),
+            Ok(answer) => CallOutcome::Done(answer),
             Err(error) if error.is_surely_not_done() => {
                 self.shared.on_failed("surely not done", &error);
                 self.shared.count(|tally| tally.not_done += 1);
-                Ended::NotDone
+                CallOutcome::NotDone
             }
             Err(error) => {
                 self.shared.on_failed("unknown", &error);
                 self.shared.count(|tally| tally.unknown += 1);
-                Ended::Unknown
+                CallOutcome::Unknown
             }
         }
     }
 
     /// Reads the keys of all writers until the load ends.
-    async fn read_on(mut self) {
+    async fn read_until_stopped(mut self) {
         while !self.shared.stop.get() {
             self.rest().await;
             let turn = self.rng.next_u64() as usize;
             let Some(key) = self.shared.ledger.pick(turn) else { continue };
             let session = self.session.clone();
             let before = self.shared.ledger.bounds(&key);
-            if let Ended::Done(read) = self.call(session.get(key.clone())).await {
+            if let CallOutcome::Done(read) = self.call(session.get(key.clone())).await {
                 let found = number(read.item.as_ref().map(|item| &item.value[..]));
                 self.judge(&key, before, found);
                 self.shared.count(|tally| tally.reads += 1);
@@ -257,10 +257,10 @@ fn number(value: Option<&[u8]>) -> u64 {
 
 /// A writer with its keys.
 struct Writer {
-    party: Party,
+    actor: Actor,
     name: String,
-    /// For each place: the generation of its key, and the last number attempted.
-    keys: [(u64, u64); KEYS_OF_WRITER],
+    /// For each slot: the generation of its key, and the last number attempted.
+    keys: [(u64, u64); KEYS_PER_WRITER],
     /// The counter's generation, its attempted increments, and its last acknowledged value.
     counter: (u64, u64, u64),
     turn: usize,
@@ -268,8 +268,8 @@ struct Writer {
 
 impl Writer {
     async fn run(mut self) {
-        while !self.party.shared.stop.get() {
-            self.party.rest().await;
+        while !self.actor.shared.stop.get() {
+            self.actor.rest().await;
             self.turn += 1;
             if self.turn.is_multiple_of(4) { self.count_up().await } else { self.store().await }
         }
@@ -277,23 +277,23 @@ impl Writer {
 
     /// Writes the next number to the next key.
     async fn store(&mut self) {
-        let place = self.turn % KEYS_OF_WRITER;
+        let place = self.turn % KEYS_PER_WRITER;
         let (generation, number) = &mut self.keys[place];
         *number += 1;
         let (key, number) = (format!("{}-{place}-{generation}", self.name), *number);
-        let bytes_max = self.party.shared.manner.get().value_bytes_max;
-        let padding = self.party.rng.below(bytes_max) as usize;
+        let bytes_max = self.actor.shared.load_settings.get().value_bytes_max;
+        let padding = self.actor.rng.below(bytes_max) as usize;
         let value = format!("{number} {}", ".".repeat(padding));
-        let shared = self.party.shared.clone();
+        let shared = self.actor.shared.clone();
         shared.ledger.on_attempt(&key, number);
-        let session = self.party.session.clone();
-        match self.party.call(session.put(key.clone(), value)).await {
-            Ended::Done(_) => {
+        let session = self.actor.session.clone();
+        match self.actor.call(session.put(key.clone(), value)).await {
+            CallOutcome::Done(_) => {
                 shared.ledger.on_acknowledged(&key, number);
                 shared.count(|tally| tally.writes += 1);
             }
-            Ended::NotDone => {}
-            Ended::Unknown => self.keys[place].0 += 1,
+            CallOutcome::NotDone => {}
+            CallOutcome::Unknown => self.keys[place].0 += 1,
         }
     }
 
@@ -303,20 +303,20 @@ impl Writer {
         *attempted += 1;
         let key = format!("{}-counter-{generation}", self.name);
         let (attempted, last) = (*attempted, *last);
-        let shared = self.party.shared.clone();
+        let shared = self.actor.shared.clone();
         shared.ledger.on_attempt(&key, attempted);
-        let session = self.party.session.clone();
-        match self.party.call(session.incr(key.clone(), 1)).await {
-            Ended::Done(count) => {
+        let session = self.actor.session.clone();
+        match self.actor.call(session.incr(key.clone(), 1)).await {
+            CallOutcome::Done(count) => {
                 let value = u64::try_from(count.value).expect("counters only grow");
                 assert_eq!(value, last + 1, "'{key}' was counted up once");
                 self.counter.2 = value;
                 shared.ledger.on_acknowledged(&key, value);
                 shared.count(|tally| tally.writes += 1);
             }
-            // The next attempt uses the number of one that was definitely not done.
-            Ended::NotDone => self.counter.1 -= 1,
-            Ended::Unknown => self.counter = (self.counter.0 + 1, 0, 0),
+            // The attempt had no effect, so the next attempt reuses its number.
+            CallOutcome::NotDone => self.counter.1 -= 1,
+            CallOutcome::Unknown => self.counter = (self.counter.0 + 1, 0, 0),
         }
     }
 }

@@ -1,10 +1,10 @@
-//! The product's whole shell in virtual time: real quinn and rustls over a network in memory.
+//! The product's I/O layer in virtual time: real quinn and rustls on an in-memory network.
 //!
-//! The simulator runs the state machines alone. These tests run what is around them: driver,
-//! connections, streams, handshakes, idle timeouts, dropped futures, wake-ups. A lost wake-up shows
-//! as a call without an outcome at its deadline. Virtual time costs nothing, so a world covers
-//! minutes of faults in a second. `TANDEM_VIRTUAL_SEED` runs one seed of the random worlds again;
-//! `TANDEM_VIRTUAL_SEEDS` sets the number of seeds.
+//! The simulator runs only the state machines. These tests cover the code around them: the driver,
+//! connections, streams, handshakes, idle timeouts, cancellation and wake-ups. A lost wake-up shows
+//! as a call without an outcome at its deadline. A world covers minutes of faults in a second.
+//! `TANDEM_VIRTUAL_SEED` repeats one seed of the random worlds, and `TANDEM_VIRTUAL_SEEDS` sets the
+//! number of seeds.
 
 mod batching;
 mod crowd;
@@ -27,12 +27,12 @@ use tandem_protocol::status::Status;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 
-/// Time until every key set has all its copies, after a start or a failure.
-const WHOLE: Span = Span::from_millis(60_000);
+/// The timeout for a cluster to become healthy after a start or a failure.
+const RECOVERY_TIMEOUT: Span = Span::from_millis(60_000);
 
-/// Waits until every key set is served with all its copies.
-async fn until_whole(client: &Client) -> Status {
-    wait::until("all copies of all key sets", WHOLE, async || {
+/// Waits until every key set is available with all its replicas.
+async fn until_healthy(client: &Client) -> Status {
+    wait::until("all replicas of all key sets", RECOVERY_TIMEOUT, async || {
         let status = status::ask(client).await.map_err(|error| format!("{error:#}"))?;
         if status::is_whole(&status) { Ok(status) } else { Err(format!("{:?}", status.sets)) }
     })
@@ -44,9 +44,9 @@ fn busiest(status: &Status) -> ServerId {
     status.servers.iter().max_by_key(|it| it.primary_of).expect("a server").id
 }
 
-/// Waits until server `id` has ended by itself, and returns its result.
+/// Waits until server `id` has exited, and returns its result.
 async fn until_ended(world: &Rc<world::World>, id: ServerId) -> anyhow::Result<()> {
-    wait::until("the end of a server", WHOLE, async || {
+    wait::until("the server's exit", RECOVERY_TIMEOUT, async || {
         if world.server_runs(id) { Err(format!("{id} runs")) } else { Ok(()) }
     })
     .await;

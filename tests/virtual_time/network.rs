@@ -19,24 +19,24 @@ use tandem_sim::Node;
 use tandem_sim::rng::Rng;
 use tokio::sync::Notify;
 
-/// The first port number for sockets that ask for none.
+/// The first ephemeral port.
 const FREE_PORT_FIRST: u16 = 40_000;
 
 /// Fault rates and delays of packets.
 #[derive(Clone, Copy, Debug)]
-pub struct Weather {
+pub struct LinkProfile {
     pub delay_min: Span,
     pub delay_max: Span,
     pub loss_ppm: u64,
     pub duplicate_ppm: u64,
-    /// Packets that arrive up to `late_max` late, so that others overtake them.
+    /// The share of packets that are delayed by up to `late_max`, and therefore reordered.
     pub late_ppm: u64,
     pub late_max: Span,
 }
 
-impl Weather {
+impl LinkProfile {
     /// No packet is lost.
-    pub const FAIR: Weather = Weather {
+    pub const RELIABLE: LinkProfile = LinkProfile {
         delay_min: Span(200_000),
         delay_max: Span(900_000),
         loss_ppm: 0,
@@ -46,8 +46,12 @@ impl Weather {
     };
 
     /// Two percent of the packets are lost; others arrive twice or late.
-    pub const ROUGH: Weather =
-        Weather { loss_ppm: 20_000, duplicate_ppm: 5_000, late_ppm: 20_000, ..Weather::FAIR };
+    pub const LOSSY: LinkProfile = LinkProfile {
+        loss_ppm: 20_000,
+        duplicate_ppm: 5_000,
+        late_ppm: 20_000,
+        ..LinkProfile::RELIABLE
+    };
 }
 
 /// A packet's entry in the trace.
@@ -90,10 +94,10 @@ struct Bound {
 
 struct State {
     rng: Rng,
-    weather: Weather,
+    link_profile: LinkProfile,
     /// The node whose code is running.
     running: Node,
-    /// By the address that others see.
+    /// Indexed by public address.
     ports: BTreeMap<SocketAddr, Bound>,
     /// For ports that moved: the bound address, and the address that others see.
     moved: BTreeMap<SocketAddr, SocketAddr>,
@@ -101,12 +105,12 @@ struct State {
     /// One-way cuts.
     cuts: BTreeSet<(Node, Node)>,
     /// Packets in flight by due time, then by the order of sending.
-    under_way: BTreeMap<(Time, u64), (SocketAddr, SocketAddr, Bytes)>,
+    in_flight: BTreeMap<(Time, u64), (SocketAddr, SocketAddr, Bytes)>,
     sent: u64,
     free_port_next: u16,
     /// Large packets of handshakes that servers have sent.
     handshake_packets: u64,
-    /// What each large packet of a handshake costs a server, and until when each one computes.
+    /// The CPU time that a server spends per large handshake packet, and until when each is busy.
     handshake_cost: Span,
     busy: BTreeMap<Node, Time>,
     trace: Trace,
@@ -130,17 +134,17 @@ pub fn host(node: Node) -> IpAddr {
 
 impl Net {
     /// A network that draws all faults from `seed`; with `keep`, the trace keeps the packets.
-    pub fn new(seed: u64, weather: Weather, keep: bool) -> Arc<Net> {
+    pub fn new(seed: u64, link_profile: LinkProfile, keep: bool) -> Arc<Net> {
         let trace = Trace { kept: keep.then(Vec::new), ..Trace::default() };
         let state = State {
             rng: Rng::new(seed),
-            weather,
+            link_profile,
             running: Node::Meta,
             ports: BTreeMap::new(),
             moved: BTreeMap::new(),
             moves: 0,
             cuts: BTreeSet::new(),
-            under_way: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             sent: 0,
             free_port_next: FREE_PORT_FIRST,
             handshake_packets: 0,
@@ -160,18 +164,18 @@ impl Net {
         self.state().running = node;
     }
 
-    /// Closes all ports of `node`, because its process has ended.
+    /// Closes all ports of `node`, because its process has exited.
     pub fn unplug(&self, node: Node) {
         self.state().ports.retain(|_, bound| bound.node != node);
     }
 
-    /// Servers and the metaserver do nothing else for `cost` for each large packet of a handshake
-    /// that they send. A handshake has two of them, and more if they are repeated.
+    /// Blocks a server or the metaserver for `cost` per large handshake packet that it sends. A
+    /// handshake has two such packets, plus retransmissions.
     pub fn charge_handshakes(&self, cost: Span) {
         self.state().handshake_cost = cost;
     }
 
-    /// How long `node` still computes.
+    /// How much longer `node` is busy.
     pub fn busy_for(&self, node: Node) -> Span {
         self.state().busy.get(&node).map_or(Span::ZERO, |until| until.since(clock::now()))
     }
@@ -180,8 +184,8 @@ impl Net {
         self.state().handshake_packets
     }
 
-    pub fn set_weather(&self, weather: Weather) {
-        self.state().weather = weather;
+    pub fn set_link_profile(&self, link_profile: LinkProfile) {
+        self.state().link_profile = link_profile;
     }
 
     /// Drops what `from` sends to `to`, until the link is mended.
@@ -189,13 +193,13 @@ impl Net {
         self.state().cuts.insert((from, to));
     }
 
-    /// Ends a one-way cut.
-    pub fn mend(&self, from: Node, to: Node) {
+    /// Removes a one-way cut.
+    pub fn heal(&self, from: Node, to: Node) {
         self.state().cuts.remove(&(from, to));
     }
 
-    /// Ends all cuts.
-    pub fn mend_all(&self) {
+    /// Removes all cuts.
+    pub fn heal_all(&self) {
         self.state().cuts.clear();
     }
 
@@ -240,13 +244,13 @@ impl Net {
         }
     }
 
-    /// Delivers the packets that are due; returns when the next one is.
+    /// Delivers the packets that are due, and returns the due time of the next packet.
     fn deliver(&self) -> Option<Time> {
         let now = clock::now();
         loop {
             let (port, from, packet) = {
                 let mut state = self.state();
-                let entry = state.under_way.first_entry()?;
+                let entry = state.in_flight.first_entry()?;
                 if entry.key().0 > now {
                     return Some(entry.key().0);
                 }
@@ -261,7 +265,7 @@ impl Net {
 }
 
 impl State {
-    /// The address that others see for `port`, and its node; none if its process has ended.
+    /// The public address of `port`, and its node; none if its process has exited.
     fn seen_at(&self, port: &Port) -> Option<(SocketAddr, Node)> {
         let bound_at = port.address();
         let seen = *self.moved.get(&bound_at).unwrap_or(&bound_at);
@@ -271,10 +275,10 @@ impl State {
 
     /// When the next packet arrives.
     fn due(&mut self, now: Time) -> Time {
-        let weather = self.weather;
-        let mut delay = self.rng.span(weather.delay_min, weather.delay_max);
-        if self.rng.chance(weather.late_ppm) {
-            delay = delay + self.rng.span(Span::ZERO, weather.late_max);
+        let link_profile = self.link_profile;
+        let mut delay = self.rng.span(link_profile.delay_min, link_profile.delay_max);
+        if self.rng.chance(link_profile.late_ppm) {
+            delay = delay + self.rng.span(Span::ZERO, link_profile.late_max);
         }
         now + delay
     }
@@ -318,8 +322,8 @@ impl Network for Net {
             let until = state.busy.entry(sender).or_default();
             *until = now.max(*until) + cost;
         }
-        let weather = state.weather;
-        let copies = match (state.rng.chance(weather.loss_ppm), weather.duplicate_ppm) {
+        let link_profile = state.link_profile;
+        let copies = match (state.rng.chance(link_profile.loss_ppm), link_profile.duplicate_ppm) {
             (true, _) => 0,
             (false, ppm) => 1 + usize::from(state.rng.chance(ppm)),
         };
@@ -331,7 +335,7 @@ impl Network for Net {
             let due = state.due(now);
             state.sent += 1;
             let key = (due, state.sent);
-            state.under_way.insert(key, (from, to, packet.clone()));
+            state.in_flight.insert(key, (from, to, packet.clone()));
         }
         drop(state);
         self.changed.notify_one();

@@ -9,13 +9,13 @@ thread_local! {
 }
 
 /// Counts the panics of this thread, and prints how to run a failed seed again.
-pub struct Witness {
+pub struct PanicCounter {
     seed: u64,
     before: u32,
 }
 
-impl Witness {
-    pub fn new(seed: u64) -> Witness {
+impl PanicCounter {
+    pub fn new(seed: u64) -> PanicCounter {
         static HOOK: Once = Once::new();
         HOOK.call_once(|| {
             let printed = panic::take_hook();
@@ -24,7 +24,7 @@ impl Witness {
                 printed(panicked);
             }));
         });
-        Witness { seed, before: SEEN.get() }
+        PanicCounter { seed, before: SEEN.get() }
     }
 
     /// # Panics
@@ -34,7 +34,7 @@ impl Witness {
     }
 }
 
-impl Drop for Witness {
+impl Drop for PanicCounter {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!(

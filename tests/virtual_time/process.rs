@@ -1,7 +1,7 @@
-//! A process of a virtual world: tasks that end together, and can be dropped at any await.
+//! A process of a virtual world: a group of tasks that can be killed at any await point.
 //!
-//! Each process is a `LocalSet` of its own on the one thread of the world. Dropping it drops every
-//! task, connection and buffer at once, as SIGKILL does; nothing more is sent.
+//! Each process is a separate `LocalSet` on the world's only thread. Dropping it drops every task,
+//! connection and buffer at once, like SIGKILL.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -19,9 +19,9 @@ use tokio::task::{LocalSet, spawn_local};
 use super::network::Net;
 use super::wait;
 
-/// A process, running or ended.
+/// A running or exited process.
 pub struct Process {
-    /// None once the process was killed or has ended.
+    /// None once the process was killed or has exited.
     tasks: Rc<RefCell<Option<LocalSet>>>,
     /// The result of the main task.
     outcome: Rc<RefCell<Option<Result<()>>>>,
@@ -30,7 +30,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a process on `node` that ends when `body` does.
+    /// Starts a process on `node` that exits when `body` completes.
     pub fn start(
         net: &Arc<Net>,
         node: Node,
@@ -38,13 +38,13 @@ impl Process {
     ) -> Process {
         let tasks = LocalSet::new();
         let outcome = Rc::new(RefCell::new(None));
-        let told = outcome.clone();
+        let reported = outcome.clone();
         tasks.spawn_local(async move {
             let ended = body.await;
             if let Err(error) = &ended {
                 println!("{node} ended at {:?}: {error:#}", clock::now());
             }
-            told.replace(Some(ended));
+            reported.replace(Some(ended));
         });
         let tasks = Rc::new(RefCell::new(Some(tasks)));
         let (net, held_tasks) = (net.clone(), tasks.clone());
@@ -63,7 +63,7 @@ impl Process {
             if idle.is_pending() && outcome.borrow().is_none() {
                 return Poll::Pending;
             }
-            // The main task is done, so the process ends with all its other tasks.
+            // The main task has completed, so drop the other tasks.
             drop(held.take());
             net.unplug(node);
             Poll::Ready(())
@@ -79,7 +79,7 @@ impl Process {
         }
     }
 
-    /// The main task's result, if the process ended by itself. Returned once.
+    /// The main task's result, if the process exited by itself. Returned once.
     pub fn take_outcome(&self) -> Option<Result<()>> {
         self.outcome.borrow_mut().take()
     }

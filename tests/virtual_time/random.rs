@@ -1,11 +1,10 @@
-//! Random worlds: faults of every kind, drawn from a seed, one after the other.
+//! Random worlds with a seeded sequence of faults.
 //!
-//! Goal: whatever faults hit connections, processes and addresses, no acknowledged write is lost,
-//! no read is stale, and no call stays without an outcome. After the faults every key set has all
-//! its copies again.
-//! Method: a world for each seed has faults while clients work under a ledger. Then all faults are
-//! mended, and every key must be served and read back. A server is killed only while every key set
-//! keeps another living member, because the protocol promises no more than that.
+//! Goal: under any faults of connections, processes and addresses, no acknowledged write is lost,
+//! no read is stale, and every call has an outcome. Afterwards all replicas are restored.
+//! Method: inject faults while a ledger checks the clients' reads, then heal all faults and read
+//! back every key. A server is killed only if every key set keeps another live member, because the
+//! protocol guarantees no more than that.
 
 use std::rc::Rc;
 
@@ -15,10 +14,10 @@ use tandem_protocol::types::ServerId;
 use tandem_sim::rng::Rng;
 use tandem_sim::{ClientId, Node};
 
-use super::load::{Load, Manner, Tally};
-use super::network::Weather;
-use super::world::{Ran, SERVERS, Settings, World, run};
-use super::{until_whole, wait};
+use super::load::{Load, LoadSettings, Tally};
+use super::network::LinkProfile;
+use super::world::{RunResult, SERVERS, Settings, World, run};
+use super::{until_healthy, wait};
 
 /// Number of seeds in an ordinary test run.
 const SEEDS: u64 = 20;
@@ -27,8 +26,9 @@ const CLIENTS: u16 = 2;
 
 const FAULTS: u64 = 12;
 
-/// Few calls, because calls cost more processor time than faults.
-const CALM: Manner = Manner { rest_max: Span::from_millis(150), drop_ppm: 0, value_bytes_max: 64 };
+/// A light load, because calls cost more CPU time than faults.
+const LIGHT_LOAD: LoadSettings =
+    LoadSettings { think_time_max: Span::from_millis(150), drop_ppm: 0, value_bytes_max: 64 };
 
 /// The faults of a world.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
@@ -73,8 +73,8 @@ fn restart_the_dead(world: &World) {
     }
 }
 
-/// Injects one fault; false if it is not possible at this moment.
-fn strike(world: &World, load: &Load, fault: Fault) -> bool {
+/// Injects one fault; returns false if the fault is currently impossible.
+fn inject(world: &World, load: &Load, fault: Fault) -> bool {
     let victim = ServerId(world.draw(|rng| rng.between(1, u64::from(SERVERS))) as u16);
     let client = Node::Client(ClientId(world.draw(|rng| rng.below(u64::from(CLIENTS))) as u16));
     let two = {
@@ -97,79 +97,79 @@ fn strike(world: &World, load: &Load, fault: Fault) -> bool {
             world.net.cut(node, two.0);
         }),
         Fault::Move => world.net.migrate(client, world.draw(|rng| rng.chance(500_000))),
-        Fault::Storm => world.net.set_weather(Weather {
+        Fault::Storm => world.net.set_link_profile(LinkProfile {
             loss_ppm: world.draw(|rng| rng.below(200_000)),
             late_ppm: 100_000,
             late_max: Span::from_millis(50),
-            ..Weather::ROUGH
+            ..LinkProfile::LOSSY
         }),
-        Fault::Drops => load.set_manner(Manner { drop_ppm: 500_000, ..CALM }),
+        Fault::Drops => load.configure(LoadSettings { drop_ppm: 500_000, ..LIGHT_LOAD }),
         Fault::LargeValues => {
-            load.set_manner(Manner { value_bytes_max: 200_000, ..CALM });
+            load.configure(LoadSettings { value_bytes_max: 200_000, ..LIGHT_LOAD });
         }
     }
     true
 }
 
-/// Ends `fault`.
-fn mend(world: &World, load: &Load, fault: Fault) {
+/// Heals `fault`.
+fn heal(world: &World, load: &Load, fault: Fault) {
     match fault {
         Fault::Kill | Fault::Stop | Fault::Move => {}
         Fault::KillMeta => world.start_meta(),
-        Fault::CutOneWay | Fault::CutBothWays | Fault::Isolate => world.net.mend_all(),
-        Fault::Storm => world.net.set_weather(Weather::ROUGH),
-        Fault::Drops | Fault::LargeValues => load.set_manner(CALM),
+        Fault::CutOneWay | Fault::CutBothWays | Fault::Isolate => world.net.heal_all(),
+        Fault::Storm => world.net.set_link_profile(LinkProfile::LOSSY),
+        Fault::Drops | Fault::LargeValues => load.configure(LIGHT_LOAD),
     }
     restart_the_dead(world);
 }
 
-/// Injects one fault after the other, some before the last one is mended.
-async fn trouble(world: &Rc<World>, load: &Load) -> Vec<Fault> {
+/// Injects a sequence of faults, some of which overlap.
+async fn inject_faults(world: &Rc<World>, load: &Load) -> Vec<Fault> {
     let mut struck = Vec::new();
     let mut lasting: Option<Fault> = None;
     while (struck.len() as u64) < FAULTS {
         let kind = world.draw(|rng| rng.pick(&FAULT_KINDS).copied()).expect("there are kinds");
-        if strike(world, load, kind) {
+        if inject(world, load, kind) {
             tracing::info!(fault = ?kind, at = ?clock::now(), "struck");
             struck.push(kind);
             let last = lasting.replace(kind);
             wait::pause(world.draw(draw_length)).await;
-            last.into_iter().for_each(|last| mend(world, load, last));
+            last.into_iter().for_each(|last| heal(world, load, last));
             if world.draw(|rng| rng.chance(600_000)) {
-                lasting.take().into_iter().for_each(|last| mend(world, load, last));
+                lasting.take().into_iter().for_each(|last| heal(world, load, last));
             }
         }
         wait::pause(world.draw(draw_length)).await;
     }
-    lasting.into_iter().for_each(|last| mend(world, load, last));
-    world.net.set_weather(Weather::ROUGH);
-    world.net.mend_all();
+    lasting.into_iter().for_each(|last| heal(world, load, last));
+    world.net.set_link_profile(LinkProfile::LOSSY);
+    world.net.heal_all();
     struck
 }
 
-/// Mostly about as long as leases and suspicions last, at times longer than the idle timeout.
+/// Usually close to the lease and suspicion timeouts, and sometimes beyond the idle timeout.
 fn draw_length(rng: &mut Rng) -> Span {
     let longest = if rng.chance(200_000) { 6_000 } else { 700 };
     rng.span(Span::from_millis(1), Span::from_millis(longest))
 }
 
 /// Runs one world; returns its run, its faults and the results of its load.
-fn random_world(seed: u64) -> (Ran, Vec<Fault>, Tally) {
+fn random_world(seed: u64) -> (RunResult, Vec<Fault>, Tally) {
     let workers = 1 + (seed % 2) as u16;
-    let settings = Settings { weather: Weather::ROUGH, workers, ..Settings::new(seed) };
+    let settings = Settings { link_profile: LinkProfile::LOSSY, workers, ..Settings::new(seed) };
     let mut outcome = None;
     let ran = run(settings, async |world| {
         let clients: Vec<_> = (0..CLIENTS).map(|number| world.client(number)).collect();
-        until_whole(&clients[0]).await;
-        let mut load = Load::new(CALM);
+        until_healthy(&clients[0]).await;
+        let mut load = Load::new(LIGHT_LOAD);
         for (number, client) in clients.iter().enumerate() {
             load.join(&world, client, &format!("c{number}"), 2);
         }
-        let struck = trouble(&world, &load).await;
-        wait::until("a whole cluster after all faults", super::WHOLE, async || {
+        let struck = inject_faults(&world, &load).await;
+        wait::until("a healthy cluster after all faults", super::RECOVERY_TIMEOUT, async || {
             restart_the_dead(&world);
-            let asked = tandem_local::status::ask(&clients[0]).await;
-            let status = asked.map_err(|error| format!("{error:#}"))?;
+            let request = tandem_local::status::ask(&clients[0]).await;
+            let status = request.map_err(|error| format!("{error:#}"))?;
             let whole = tandem_local::status::is_whole(&status);
             if whole { Ok(()) } else { Err(format!("{:?}", status.sets)) }
         })
@@ -195,7 +195,7 @@ fn seeds() -> Vec<u64> {
 }
 
 #[test]
-fn random_worlds_keep_their_promises() {
+fn random_worlds_keep_all_guarantees() {
     let begun = clock::now();
     let mut lasted = Span::ZERO;
     let (mut packets, mut faults, mut sum) = (0, 0, Tally::default());

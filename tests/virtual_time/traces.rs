@@ -10,30 +10,35 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 use tandem_sim::{ClientId, Node};
 
-use super::load::{Load, Manner};
-use super::network::{Sent, Weather};
+use super::load::{Load, LoadSettings};
+use super::network::{LinkProfile, Sent};
 use super::process::Process;
-use super::until_whole;
-use super::world::{Ran, Settings, run};
+use super::until_healthy;
+use super::world::{RunResult, Settings, run};
 
-fn eventful(seed: u64) -> Ran {
-    let settings =
-        Settings { weather: Weather::ROUGH, workers: 2, keep_trace: true, ..Settings::new(seed) };
+fn eventful(seed: u64) -> RunResult {
+    let settings = Settings {
+        link_profile: LinkProfile::LOSSY,
+        workers: 2,
+        keep_trace: true,
+        ..Settings::new(seed)
+    };
     run(settings, async |world| {
         let client = world.client(0);
-        until_whole(&client).await;
-        let mut load = Load::new(Manner { value_bytes_max: 20_000, ..Manner::default() });
+        until_healthy(&client).await;
+        let mut load =
+            Load::new(LoadSettings { value_bytes_max: 20_000, ..LoadSettings::default() });
         load.join(&world, &client, "a", 2);
         load.until_progress(40).await;
         world.kill_server(ServerId(1));
         load.until_progress(40).await;
         world.start_server(ServerId(1));
-        until_whole(&client).await;
+        until_healthy(&client).await;
         load.finish(&world, &client).await;
     })
 }
 
-fn packets(ran: &Ran) -> &[Sent] {
+fn packets(ran: &RunResult) -> &[Sent] {
     ran.trace.kept.as_deref().expect("the trace is kept")
 }
 
@@ -43,7 +48,7 @@ fn a_panic_in_a_task_fails_the_run() {
     run(Settings::new(3), async |world| {
         let body = async { panic!("as planned") };
         let process = Process::start(&world.net, Node::Client(ClientId(7)), body);
-        super::wait::until("the end of a process", Span::from_millis(1_000), async || {
+        super::wait::until("the exit of a process", Span::from_millis(1_000), async || {
             if process.runs() { Err("it runs".to_owned()) } else { Ok(()) }
         })
         .await;

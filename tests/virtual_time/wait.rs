@@ -5,21 +5,21 @@ use std::time::Duration;
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
-/// Between two checks of a condition.
+/// The polling interval.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Lets `span` pass.
+/// Advances virtual time by `span`.
 pub async fn pause(span: Span) {
     tokio::time::sleep(span.into()).await;
 }
 
-/// Checks `condition` until it returns `Ok`, and returns its value.
+/// Polls `condition` until it returns `Ok`, and returns its value.
 ///
 /// # Panics
-/// After `patience`, with what was waited for and the last error.
+/// After `timeout`, with `what` and the last error.
 pub async fn until<T>(
     what: &str,
-    patience: Span,
+    timeout: Span,
     mut condition: impl AsyncFnMut() -> Result<T, String>,
 ) -> T {
     let begun = clock::now();
@@ -27,8 +27,8 @@ pub async fn until<T>(
         match condition().await {
             Ok(answer) => return answer,
             Err(seen) => assert!(
-                clock::now().since(begun) < patience,
-                "{what}: not in {patience:?} of virtual time; last: {seen}"
+                clock::now().since(begun) < timeout,
+                "{what}: not in {timeout:?} of virtual time; last: {seen}"
             ),
         }
         tokio::time::sleep(PAUSE).await;

@@ -32,7 +32,7 @@ use tandem_sim::{ClientId, Node};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{LocalSet, spawn_local};
 
-use super::network::{Net, Trace, Weather, host};
+use super::network::{LinkProfile, Net, Trace, host};
 use super::process::Process;
 use super::wait;
 
@@ -49,15 +49,15 @@ const DISK_MAX: Span = Span::from_micros(4_000);
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     pub seed: u64,
-    pub weather: Weather,
+    pub link_profile: LinkProfile,
     pub workers: u16,
-    /// The trace keeps its packets.
+    /// Whether the trace retains its packets.
     pub keep_trace: bool,
 }
 
 impl Settings {
     pub fn new(seed: u64) -> Settings {
-        Settings { seed, weather: Weather::FAIR, workers: 1, keep_trace: false }
+        Settings { seed, link_profile: LinkProfile::RELIABLE, workers: 1, keep_trace: false }
     }
 }
 
@@ -89,19 +89,19 @@ pub struct World {
 
 /// The result of a run.
 #[derive(Clone, Debug)]
-pub struct Ran {
+pub struct RunResult {
     pub trace: Trace,
     /// Virtual time that the run took.
     pub lasted: Span,
 }
 
-/// Runs `test` in a world of its own.
+/// Runs `test` in a new world.
 ///
 /// # Panics
 /// If the test or a task of the product panics, or if the world gets stuck.
-pub fn run(settings: Settings, test: impl AsyncFnOnce(Rc<World>)) -> Ran {
-    let folder = Folder::make();
-    let witness = super::panics::Witness::new(settings.seed);
+pub fn run(settings: Settings, test: impl AsyncFnOnce(Rc<World>)) -> RunResult {
+    let directory = WorldDirectory::make();
+    let panics = super::panics::PanicCounter::new(settings.seed);
     #[cfg(feature = "mutants")]
     plant_mutant();
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -113,18 +113,18 @@ pub fn run(settings: Settings, test: impl AsyncFnOnce(Rc<World>)) -> Ran {
     LocalSet::new().block_on(&runtime, async {
         let _time = VirtualTime::begin();
         let begun = clock::now();
-        let net = Net::new(settings.seed, settings.weather, settings.keep_trace);
+        let net = Net::new(settings.seed, settings.link_profile, settings.keep_trace);
         let _ground = NetworkGuard::on(net.clone());
         spawn_local(net.clone().run());
-        let world = Rc::new(World::new(net.clone(), settings, &folder.path));
+        let world = Rc::new(World::new(net.clone(), settings, &directory.path));
         world.start_meta();
         (1..=SERVERS).for_each(|id| world.start_server(ServerId(id)));
         let bounded = tokio::time::timeout(VIRTUAL_MAX.into(), test(world.clone()));
         bounded.await.expect("the world is stuck");
         world.end();
-        ran = Some(Ran { trace: net.trace(), lasted: clock::now().since(begun) });
+        ran = Some(RunResult { trace: net.trace(), lasted: clock::now().since(begun) });
     });
-    witness.assert_none();
+    panics.assert_none();
     ran.expect("the world ran to its end")
 }
 
@@ -138,10 +138,11 @@ fn plant_mutant() {
 }
 
 impl World {
-    fn new(net: Arc<Net>, settings: Settings, folder: &Path) -> World {
+    fn new(net: Arc<Net>, settings: Settings, directory: &Path) -> World {
         let binary = Path::new(env!("CARGO_BIN_EXE_tandem"));
         // This cluster starts no process: only its files and certificates are used.
-        let made = Cluster::create(binary, folder, &plan(settings.workers)).expect("a folder");
+        let made =
+            Cluster::create(binary, directory, &plan(settings.workers)).expect("a directory");
         let config = made.config().clone();
         let mut rng = Rng::new(settings.seed ^ 0x7461_6e64_656d);
         let mut cluster = ClusterId::default();
@@ -170,7 +171,7 @@ impl World {
         let records = self.disk.borrow().records();
         let (stop, stopped) = oneshot::channel();
         let (batches, mut inbox) = mpsc::unbounded_channel();
-        let (confirm, told) = mpsc::unbounded_channel();
+        let (confirm, reported) = mpsc::unbounded_channel();
         let (disk, mut rng) = (self.disk.clone(), Rng::new(self.draw(Rng::next_u64)));
         let (config, cluster) = (self.config.clone(), self.cluster);
         let body = async move {
@@ -185,7 +186,7 @@ impl World {
                 }
             });
             let stopped = async { drop(stopped.await) };
-            meta::run_here(&config, cluster, records, Disk { batches, told }, stopped).await
+            meta::run_here(&config, cluster, records, Disk { batches, reported }, stopped).await
         };
         let process = Process::start(&self.net, Node::Meta, body);
         self.meta.replace(Some(Meta { process, _stop: stop }));
@@ -222,7 +223,7 @@ impl World {
     pub fn stop_server(&self, id: ServerId) {
         if let Some(server) = self.servers.borrow().get(&id) {
             server.stopping.set(true);
-            // A server that has ended is not told.
+            // The server may have exited already.
             let _ = server.stop.send(());
         }
     }
@@ -232,12 +233,12 @@ impl World {
         self.servers.borrow().get(&id).is_some_and(|server| server.process.runs())
     }
 
-    /// The result of server `id`, if it ended by itself. Returned once.
+    /// The result of server `id`, if it exited by itself. Returned once.
     pub fn server_outcome(&self, id: ServerId) -> Option<anyhow::Result<()>> {
         self.servers.borrow().get(&id).and_then(|server| server.process.take_outcome())
     }
 
-    /// Whether every key set keeps a member without `victim` that lives and is not stopping.
+    /// Whether every key set has a member other than `victim` that is running and not stopping.
     #[must_use]
     pub fn may_lose(&self, victim: ServerId) -> bool {
         let disk = self.disk.borrow();
@@ -265,7 +266,7 @@ impl World {
             // The top bit is set, so that all session ids have the same length on the wire.
             u128::from(rng.next_u64() | 1 << 63) << 64 | u128::from(rng.next_u64())
         });
-        let (client, body) = Client::connect_here(options, random).expect("good credentials");
+        let (client, body) = Client::connect_here(options, random).expect("valid credentials");
         let body = async move {
             body.await;
             Ok(())
@@ -283,23 +284,23 @@ impl World {
     }
 }
 
-/// A folder for one world's certificates and state directories, removed at the end.
-struct Folder {
+/// A temporary directory for one world's certificates and state.
+struct WorldDirectory {
     path: PathBuf,
 }
 
-impl Folder {
-    fn make() -> Folder {
+impl WorldDirectory {
+    fn make() -> WorldDirectory {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
         let path = Path::new(env!("CARGO_TARGET_TMPDIR"))
             .join(format!("world-{}-{number}", std::process::id()));
-        std::fs::create_dir_all(&path).expect("a folder for a world's state");
-        Folder { path }
+        std::fs::create_dir_all(&path).expect("a directory for a world's state");
+        WorldDirectory { path }
     }
 }
 
-impl Drop for Folder {
+impl Drop for WorldDirectory {
     fn drop(&mut self) {
         // Leftover files do no harm.
         drop(std::fs::remove_dir_all(&self.path));

@@ -8,20 +8,20 @@ use serde_json::Value;
 use tandem_local::{ADMIN, Plan, Role, ports};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{TestCluster, WHOLE, client, until_whole, wait};
-use crate::cluster::harness::metrics::{events, figure};
+use crate::cluster::harness::metrics::{events, metric};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
 
 struct Operator {
-    made: TestCluster,
+    cluster: TestCluster,
     metrics_port: u16,
 }
 
 impl Operator {
-    fn run(&self, words: &str) -> String {
-        let output = self.made.cluster.client(ADMIN).args(words.split(' ')).output();
+    fn run(&self, arguments: &str) -> String {
+        let output = self.cluster.client(ADMIN).args(arguments.split(' ')).output();
         let output = output.expect("the binary runs");
-        assert!(output.status.success(), "{words}: {output:?}");
-        String::from_utf8(output.stdout).expect("text")
+        assert!(output.status.success(), "{arguments}: {output:?}");
+        String::from_utf8(output.stdout).expect("valid UTF-8")
     }
 
     fn status(&self) -> Value {
@@ -29,13 +29,13 @@ impl Operator {
     }
 
     fn until(&self, what: &str, holds: impl Fn(&Value) -> bool) {
-        wait::until(what, WHOLE, || {
+        wait::until(what, RECOVERY_TIMEOUT, || {
             let status = self.status();
             if holds(&status) { Ok(()) } else { Err(status.to_string()) }
         });
     }
 
-    /// The data that the page draws.
+    /// The data of the status page.
     fn page(&self) -> Value {
         let (_, text) = events(self.metrics_port, "}\n\n");
         let data = text.lines().find_map(|it| it.strip_prefix("data: ")).expect("an event");
@@ -43,12 +43,12 @@ impl Operator {
     }
 
     fn metric(&self, name: &str) -> f64 {
-        figure(self.metrics_port, name).expect("the metric exists")
+        metric(self.metrics_port, name).expect("the metric exists")
     }
 
     /// The metaserver's warnings and errors, except those about this machine's socket buffers.
     fn warnings(&self) -> Vec<String> {
-        let log = self.made.cluster.directory().join("logs/meta.log");
+        let log = self.cluster.directory().join("logs/meta.log");
         let log = std::fs::read_to_string(log).expect("the metaserver has a log");
         let is_warning = |it: &&str| it.contains("WARN") || it.contains("ERROR");
         let lines = log.lines().filter(is_warning).filter(|it| !it.contains("socket buffers"));
@@ -83,21 +83,22 @@ fn is_settled(status: &Value) -> bool {
 }
 
 #[test]
-fn a_join_a_drain_and_a_rolling_restart_are_no_failures_and_a_kill_is_one() {
+fn only_a_kill_counts_as_a_failure_not_a_join_drain_or_rolling_restart() {
     let metrics_port = ports::row(5).expect("free ports");
     // A test machine under load must not make a healthy server look silent.
     let timing = "suspect = \"3s\"".to_owned();
     let settings = vec![timing, format!("\n[metrics]\nlisten = \"127.0.0.1:{metrics_port}\"")];
-    let made =
+    let cluster =
         TestCluster::start(&Plan { durable: true, key_sets: 8, settings, ..Plan::default() });
-    until_whole(&client(&made));
-    let mut operator = Operator { made, metrics_port };
+    until_healthy(&client(&cluster));
+    let mut operator = Operator { cluster, metrics_port };
 
     let port = ports::free(1).expect("a free port")[0];
-    let file = std::fs::read_to_string(operator.made.cluster.config().path()).expect("the file");
+    let file =
+        std::fs::read_to_string(operator.cluster.config().path()).expect("the file is readable");
     let joined =
         format!("{file}\n[[server]]\nid = 4\nworkers = ['127.0.0.1:{port}']\nspawn = true\n");
-    operator.made.cluster.rewrite(&joined).expect("a valid file");
+    operator.cluster.rewrite(&joined).expect("a valid configuration");
     operator.until("server 4's share", |it| {
         is_settled(it) && it["servers"][3]["secondary_of"].as_u64() > Some(0)
     });
@@ -116,12 +117,15 @@ fn a_join_a_drain_and_a_rolling_restart_are_no_failures_and_a_kill_is_one() {
         let index = usize::from(server) - 1;
         let incarnation = |status: &Value| status["servers"][index]["incarnation"].as_u64();
         let before = incarnation(&operator.status());
-        end(&mut operator.made, Role::Server(ServerId(server)));
+        end(&mut operator.cluster, Role::Server(ServerId(server)));
         operator.until("the server's return", |it| incarnation(it) > before && is_settled(it));
         operator.status()["failures"].clone()
     };
-    assert_eq!(replace(3, |it, role| it.cluster.terminate(role, WHOLE).expect("it stops")), 0);
-    assert_eq!(replace(2, |it, role| it.cluster.kill(role).expect("it runs")), 1);
+    assert_eq!(
+        replace(3, |it, role| it.terminate(role, RECOVERY_TIMEOUT).expect("the process stops")),
+        0
+    );
+    assert_eq!(replace(2, |it, role| it.kill(role).expect("the process runs")), 1);
     operator.assert_failures(1, "stop");
     assert_eq!(operator.status()["recoveries"][0]["failed"]["server"], 2);
 }
@@ -130,10 +134,14 @@ fn a_join_a_drain_and_a_rolling_restart_are_no_failures_and_a_kill_is_one() {
 fn a_server_that_stops_and_does_not_return_is_visible() {
     let metrics_port = ports::row(4).expect("free ports");
     let settings = vec![format!("\n[metrics]\nlisten = \"127.0.0.1:{metrics_port}\"")];
-    let made = TestCluster::start(&Plan { spawn: false, workers: 2, settings, ..Plan::default() });
-    until_whole(&client(&made));
-    let mut operator = Operator { made, metrics_port };
-    operator.made.cluster.terminate(Role::Server(ServerId(2)), WHOLE).expect("it stops");
+    let cluster =
+        TestCluster::start(&Plan { spawn: false, workers: 2, settings, ..Plan::default() });
+    until_healthy(&client(&cluster));
+    let mut operator = Operator { cluster, metrics_port };
+    operator
+        .cluster
+        .terminate(Role::Server(ServerId(2)), RECOVERY_TIMEOUT)
+        .expect("the process stops");
     operator.until("the stop", |it| it["servers"][1]["stopped"] == true);
     assert_eq!(operator.page()["servers"][1]["stopped"], true);
     assert!(operator.run("status").contains("server 2: stopped gracefully and HAS NOT RETURNED"));

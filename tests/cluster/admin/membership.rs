@@ -1,28 +1,34 @@
-//! Servers that are added to `cluster.toml` and removed from it while the cluster serves.
+//! Adding servers to a running cluster, and removing them.
 //!
-//! Goal: the metaserver notices a changed file without a restart. A new server gets its share of
-//! the key sets, one that is not listed any more gives its copies away, and no request fails.
-//! Method: the file of a running cluster under load gets a further server, and loses it again.
+//! Goal: the metaserver reloads `cluster.toml` without a restart. A new server receives its share
+//! of the replicas, a server that is no longer listed is drained, and no request fails.
+//! Method: add a server to a cluster under load, and remove it again.
 
 use tandem::client::{Client, block_on};
 use tandem_local::{ADMIN, Load, Plan, ports, status};
 use tandem_protocol::status::Status;
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{TestCluster, WHOLE, client, until_progress, until_whole, wait};
+use crate::cluster::harness::{
+    RECOVERY_TIMEOUT, TestCluster, client, until_healthy, until_progress, wait,
+};
 
 const NEW: ServerId = ServerId(4);
 
-/// Waits until the new server has as many copies as `wanted` demands.
-fn until_it_holds(client: &Client, wanted: impl Fn(usize) -> bool) {
-    wait::until("the new server's share", WHOLE, || {
+/// Waits until the new server's replica count satisfies `wanted`.
+fn until_replica_count(client: &Client, wanted: impl Fn(usize) -> bool) {
+    wait::until("the new server's share", RECOVERY_TIMEOUT, || {
         let status = block_on(status::ask(client)).map_err(|error| format!("{error:#}"))?;
-        let held = held(&status);
-        if wanted(held) && status::is_whole(&status) { Ok(()) } else { Err(format!("{held}")) }
+        let replica_count = replica_count(&status);
+        if wanted(replica_count) && status::is_whole(&status) {
+            Ok(())
+        } else {
+            Err(format!("{replica_count}"))
+        }
     });
 }
 
-fn held(status: &Status) -> usize {
+fn replica_count(status: &Status) -> usize {
     let named = |it: &&tandem_protocol::status::SetStatus| {
         it.configuration.iter().flat_map(|it| it.members()).any(|it| it.server == NEW)
     };
@@ -36,16 +42,16 @@ fn section(spawn: bool) -> String {
 
 #[test]
 fn a_server_joins_with_its_certificate_and_is_removed_by_command() {
-    let made = TestCluster::start(&Plan::default());
-    let client = client(&made);
-    until_whole(&client);
+    let cluster = TestCluster::start(&Plan::default());
+    let client = client(&cluster);
+    until_healthy(&client);
     let mut load = Load::new();
     load.join(&client, "a", 4);
-    let _new = made.cluster.start_unlisted(NEW, &section(false)).expect("it starts");
-    until_it_holds(&client, |count| count > 0);
-    let admin = |words: &str| {
-        let output = made.cluster.client(ADMIN).arg("admin").args(words.split(' ')).output();
-        let output = output.expect("it runs");
+    let _new = cluster.start_unlisted(NEW, &section(false)).expect("the process starts");
+    until_replica_count(&client, |count| count > 0);
+    let admin = |arguments: &str| {
+        let output = cluster.client(ADMIN).arg("admin").args(arguments.split(' ')).output();
+        let output = output.expect("the process runs");
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
     };
     for (command, expected) in [
@@ -57,29 +63,29 @@ fn a_server_joins_with_its_certificate_and_is_removed_by_command() {
         ("remove 4", "server 4 is removed"),
     ] {
         until_progress(&load, 100);
-        let said = admin(command);
-        assert!(said.contains(expected), "{command}: {said}");
+        let printed = admin(command);
+        assert!(printed.contains(expected), "{command}: {printed}");
     }
-    assert_eq!(until_whole(&client).servers.len(), 3);
-    let tally = load.finish(&client).expect("no promise is broken");
+    assert_eq!(until_healthy(&client).servers.len(), 3);
+    let tally = load.finish(&client).expect("no guarantee is violated");
     assert_eq!((tally.not_done, tally.unknown), (0, 0), "a request failed: {tally:?}");
 }
 
 #[test]
 fn servers_join_and_leave_when_the_file_changes() {
-    let mut made = TestCluster::start(&Plan::default());
-    let client = client(&made);
-    until_whole(&client);
+    let mut cluster = TestCluster::start(&Plan::default());
+    let client = client(&cluster);
+    until_healthy(&client);
     let mut load = Load::new();
     load.join(&client, "a", 4);
     until_progress(&load, 100);
-    let before = std::fs::read_to_string(made.cluster.config().path()).expect("the file");
-    made.cluster.rewrite(&(before.clone() + &section(true))).expect("a good file");
-    until_it_holds(&client, |count| count > 0);
+    let before = std::fs::read_to_string(cluster.config().path()).expect("the file is readable");
+    cluster.rewrite(&(before.clone() + &section(true))).expect("a valid configuration");
+    until_replica_count(&client, |count| count > 0);
     until_progress(&load, 100);
-    made.cluster.rewrite(&before).expect("a good file");
-    until_it_holds(&client, |count| count == 0);
+    cluster.rewrite(&before).expect("a valid configuration");
+    until_replica_count(&client, |count| count == 0);
     until_progress(&load, 100);
-    let tally = load.finish(&client).expect("no promise is broken");
+    let tally = load.finish(&client).expect("no guarantee is violated");
     assert_eq!((tally.not_done, tally.unknown), (0, 0), "a request failed: {tally:?}");
 }

@@ -1,9 +1,8 @@
 //! A rolling restart under load: every server in turn, then the metaserver.
 //!
-//! Goal: no request fails or has an unknown outcome, and every acknowledged write is there.
-//! Method: the processes of a durable cluster get SIGTERM one by one, and start again with their
-//! data; or one command restarts all of them as another program. Clients write and read all the
-//! time, under a ledger.
+//! Goal: no request fails or has an unknown outcome, and no acknowledged write is lost.
+//! Method: stop each process with SIGTERM and restart it on its data, or restart all processes into
+//! a new binary with `admin restart --rolling`. A ledger checks the clients' reads throughout.
 
 use std::fs;
 use std::path::Path;
@@ -15,7 +14,9 @@ use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest};
 use tandem_protocol::status::ServerState;
 use tandem_protocol::types::{Incarnation, Member, ServerId};
 
-use crate::cluster::harness::{BINARY, TestCluster, WHOLE, client, until_progress, until_whole, wait};
+use crate::cluster::harness::{
+    BINARY, RECOVERY_TIMEOUT, TestCluster, client, until_healthy, until_progress, wait,
+};
 
 fn incarnation(client: &Client, server: ServerId) -> Result<Incarnation, String> {
     let status = block_on(status::ask(client)).map_err(|error| format!("{error:#}"))?;
@@ -23,147 +24,155 @@ fn incarnation(client: &Client, server: ServerId) -> Result<Incarnation, String>
     if found.state == ServerState::Up { Ok(found.incarnation) } else { Err(format!("{found:?}")) }
 }
 
-fn rolls(plan: &Plan) {
-    let mut made = TestCluster::start(plan);
-    let client = client(&made);
-    until_whole(&client);
+fn check_rolling_restart(plan: &Plan) {
+    let mut cluster = TestCluster::start(plan);
+    let client = client(&cluster);
+    until_healthy(&client);
     let mut load = Load::new();
     load.join(&client, "a", 4);
     until_progress(&load, 200);
     for server in (1..=plan.servers).map(ServerId) {
-        let before = incarnation(&client, server).expect("the cluster is whole");
-        made.cluster.terminate(Role::Server(server), WHOLE).expect("it stops in order");
+        let before = incarnation(&client, server).expect("the cluster is healthy");
+        cluster
+            .terminate(Role::Server(server), RECOVERY_TIMEOUT)
+            .expect("the process stops gracefully");
         if !plan.spawn {
-            let status = made.cluster.exit_of(Role::Server(server));
+            let status = cluster.exit_of(Role::Server(server));
             assert!(status.is_some_and(|it| it.success()), "it ended with {status:?}");
-            made.cluster.start_server(server).expect("the binary starts");
+            cluster.start_server(server).expect("the binary starts");
         }
-        wait::until("the server's next incarnation", WHOLE, || {
+        wait::until("the server's next incarnation", RECOVERY_TIMEOUT, || {
             match incarnation(&client, server) {
                 Ok(after) if after > before => Ok(()),
                 other => Err(format!("{other:?}")),
             }
         });
-        until_whole(&client);
+        until_healthy(&client);
         until_progress(&load, 100);
     }
-    made.cluster.terminate(Role::Meta, WHOLE).expect("it stops in order");
+    cluster.terminate(Role::Meta, RECOVERY_TIMEOUT).expect("the process stops gracefully");
     until_progress(&load, 100);
-    made.cluster.start_meta().expect("the binary starts");
-    until_whole(&client);
+    cluster.start_meta().expect("the binary starts");
+    until_healthy(&client);
     until_progress(&load, 100);
     let failure = load.first_failure();
-    let tally = load.finish(&client).expect("no promise is broken");
+    let tally = load.finish(&client).expect("no guarantee is violated");
     assert_eq!((tally.not_done, tally.unknown), (0, 0), "{tally:?}; the first: {failure:?}");
 }
 
 #[test]
 fn a_rolling_restart_fails_no_request() {
-    rolls(&Plan { durable: true, spawn: false, ..Plan::default() });
+    check_rolling_restart(&Plan { durable: true, spawn: false, ..Plan::default() });
 }
 
 #[test]
 fn a_rolling_restart_of_spawned_servers_fails_no_request() {
-    rolls(&Plan { durable: true, workers: 2, ..Plan::default() });
+    check_rolling_restart(&Plan { durable: true, workers: 2, ..Plan::default() });
 }
 
-/// Puts a copy of the program at `path`, in the place of what is there.
+/// Installs a copy of the binary at `path`, replacing any existing file.
 fn install(path: &Path) {
     let next = path.with_extension("next");
-    fs::copy(BINARY, &next).expect("there is room");
-    fs::rename(&next, path).expect("the same folder");
+    fs::copy(BINARY, &next).expect("there is free space");
+    fs::rename(&next, path).expect("the same directory");
 }
 
-fn restart(made: &TestCluster, words: &[&str]) -> Output {
-    let mut command = made.cluster.client(ADMIN);
-    command.args(["admin", "restart"]).args(words).output().expect("the binary runs")
+fn restart(cluster: &TestCluster, arguments: &[&str]) -> Output {
+    let mut command = cluster.client(ADMIN);
+    command.args(["admin", "restart"]).args(arguments).output().expect("the binary runs")
 }
 
-/// Where the program of each process was read from.
-fn programs(made: &TestCluster) -> Vec<(Role, String)> {
-    let processes = made.cluster.processes().expect("the processes are listed");
-    let program = |pid| fs::read_link(format!("/proc/{pid}/exe")).expect("it runs");
+/// The executable path of each process.
+fn executables(cluster: &TestCluster) -> Vec<(Role, String)> {
+    let processes = cluster.processes().expect("the processes are listed");
+    let program = |pid| fs::read_link(format!("/proc/{pid}/exe")).expect("the process runs");
     processes.iter().map(|it| (it.role, program(it.pid).display().to_string())).collect()
 }
 
 fn one_command_restarts_all(plan: &Plan) {
-    let mut made = TestCluster::create(plan);
-    let program = made.cluster.directory().join("tandem");
+    let mut cluster = TestCluster::create(plan);
+    let program = cluster.directory().join("tandem");
     install(&program);
-    made.cluster.become_binary(&program);
-    made.cluster.start_all().expect("the cluster starts");
-    let client = client(&made);
-    until_whole(&client);
+    cluster.become_binary(&program);
+    cluster.start_all().expect("the cluster starts");
+    let client = client(&cluster);
+    until_healthy(&client);
     let mut load = Load::new();
     load.join(&client, "a", 4);
     until_progress(&load, 200);
-    let before = made.cluster.processes().expect("the processes are listed");
+    let before = cluster.processes().expect("the processes are listed");
 
     install(&program);
-    assert!(programs(&made).iter().all(|(_, it)| it.ends_with("(deleted)")), "the old ones run");
-    let plain = restart(&made, &["--rolling", "--dry-run"]);
+    assert!(
+        executables(&cluster).iter().all(|(_, it)| it.ends_with("(deleted)")),
+        "the old ones run"
+    );
+    let plain = restart(&cluster, &["--rolling", "--dry-run"]);
     assert!(plain.status.success(), "{plain:?}");
-    assert!(programs(&made).iter().all(|(_, it)| it.ends_with("(deleted)")), "nothing happened");
+    assert!(
+        executables(&cluster).iter().all(|(_, it)| it.ends_with("(deleted)")),
+        "nothing happened"
+    );
 
-    let restarted = restart(&made, &["--rolling", "-o", "json"]);
+    let restarted = restart(&cluster, &["--rolling", "-o", "json"]);
     assert!(restarted.status.success(), "{restarted:?}");
-    let told: serde_json::Value = serde_json::from_slice(&restarted.stdout).expect("JSON");
-    assert_eq!(told, serde_json::json!({ "restarted": [1, 2, 3], "metaserver": true }));
+    let reported: serde_json::Value = serde_json::from_slice(&restarted.stdout).expect("JSON");
+    assert_eq!(reported, serde_json::json!({ "restarted": [1, 2, 3], "metaserver": true }));
     let expected = program.display().to_string();
     let runs_new = |(_, it): &(Role, String)| *it == expected;
-    assert!(programs(&made).iter().all(runs_new), "{:?}", programs(&made));
-    let after = made.cluster.processes().expect("the processes are listed");
+    assert!(executables(&cluster).iter().all(runs_new), "{:?}", executables(&cluster));
+    let after = cluster.processes().expect("the processes are listed");
     assert_eq!(before, after, "a service manager sees the same processes");
     until_progress(&load, 100);
     let failure = load.first_failure();
-    let tally = load.finish(&client).expect("no promise is broken");
+    let tally = load.finish(&client).expect("no guarantee is violated");
     assert_eq!((tally.not_done, tally.unknown), (0, 0), "{tally:?}; the first: {failure:?}");
 }
 
 #[test]
-fn one_command_restarts_a_cluster_as_the_new_program() {
+fn one_command_restarts_a_cluster_into_a_new_binary() {
     one_command_restarts_all(&Plan { durable: true, spawn: false, ..Plan::default() });
 }
 
 #[test]
-fn one_command_restarts_spawned_servers_without_a_disk() {
+fn one_command_restarts_spawned_in_memory_servers() {
     one_command_restarts_all(&Plan::default());
 }
 
 #[test]
-fn a_server_whose_next_program_does_not_run_goes_on() {
+fn a_server_keeps_running_if_its_new_binary_is_broken() {
     let plan = Plan { durable: true, spawn: false, ..Plan::default() };
-    let mut made = TestCluster::create(&plan);
-    let program = made.cluster.directory().join("tandem");
+    let mut cluster = TestCluster::create(&plan);
+    let program = cluster.directory().join("tandem");
     install(&program);
-    made.cluster.become_binary(&program);
-    made.cluster.start_all().expect("the cluster starts");
-    let client = client(&made);
-    until_whole(&client);
+    cluster.become_binary(&program);
+    cluster.start_all().expect("the cluster starts");
+    let client = client(&cluster);
+    until_healthy(&client);
     let before = incarnation(&client, ServerId(1));
     fs::remove_file(&program).expect("it is there");
-    fs::write(&program, "half a file").expect("there is room");
-    made.cluster.become_binary(Path::new(BINARY));
+    fs::write(&program, "half a file").expect("there is free space");
+    cluster.become_binary(Path::new(BINARY));
 
-    let refused = restart(&made, &["1"]);
-    let words = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert_eq!(refused.status.code(), Some(3), "{words}");
-    assert!(words.contains("server 1 did not restart"), "{words}");
+    let refused = restart(&cluster, &["1"]);
+    let message = String::from_utf8_lossy(&refused.stderr).into_owned();
+    assert_eq!(refused.status.code(), Some(3), "{message}");
+    assert!(message.contains("server 1 did not restart"), "{message}");
     assert_eq!(incarnation(&client, ServerId(1)), before);
-    let refused = restart(&made, &["7"]);
+    let refused = restart(&cluster, &["7"]);
     assert_eq!(refused.status.code(), Some(5), "there is no such server: {refused:?}");
 }
 
 #[test]
 fn a_restart_with_an_invalid_file_is_refused() {
-    let made = TestCluster::start(&Plan { spawn: false, ..Plan::default() });
-    let options = ClientOptions::from_config(made.cluster.config(), ADMIN).expect("it is listed");
+    let cluster = TestCluster::start(&Plan { spawn: false, ..Plan::default() });
+    let options = ClientOptions::from_config(cluster.config(), ADMIN).expect("it is listed");
     let admin = Client::connect(options).expect("a client");
-    let servers = until_whole(&admin).servers;
-    let ask = |request| block_on(admin.request(request, WHOLE)).expect("a response");
-    let path = made.cluster.config().path();
-    let valid = fs::read_to_string(path).expect("the file");
-    fs::write(path, format!("{valid}\n[acces]\n")).expect("the file");
+    let servers = until_healthy(&admin).servers;
+    let ask = |request| block_on(admin.request(request, RECOVERY_TIMEOUT)).expect("a response");
+    let path = cluster.config().path();
+    let valid = fs::read_to_string(path).expect("the file is readable");
+    fs::write(path, format!("{valid}\n[acces]\n")).expect("the file is readable");
 
     let member = Member { server: servers[0].id, incarnation: servers[0].incarnation };
     assert_eq!(ask(ClusterRequest::Restart { member }), ClusterAnswer::Noted);
@@ -172,8 +181,8 @@ fn a_restart_with_an_invalid_file_is_refused() {
     let refused = ask(ClusterRequest::RestartSelf { run: Some(run) });
     assert_eq!(refused, ClusterAnswer::Refused(ClusterRefusal::NoProgram));
     for name in ["meta".to_owned(), format!("server-{}", member.server.0)] {
-        let log = made.cluster.directory().join(format!("logs/{name}.log"));
-        wait::until("the cause in the log", WHOLE, || {
+        let log = cluster.directory().join(format!("logs/{name}.log"));
+        wait::until("the cause in the log", RECOVERY_TIMEOUT, || {
             let text = fs::read_to_string(&log).map_err(|error| error.to_string())?;
             let is_cause = |it: &str| it.contains("restart refused") && it.contains("acces:");
             if text.lines().any(is_cause) { Ok(()) } else { Err(text) }

@@ -1,11 +1,10 @@
-//! A whole cluster that one command stops in order, and that starts again.
+//! Graceful shutdown of the whole cluster, followed by a restart.
 //!
-//! Goal: every process exits by itself and with success. During the stop no replica is promoted,
-//! removed or lost, so that all servers return as recovered servers: every acknowledged write is
-//! there, no copy is made again, and an epoch grows once for each recovered member. A cluster that
-//! would lose all its data is not stopped without consent.
-//! Method: real processes under load; the command as users run it; a comparison of logs and
-//! statuses.
+//! Goal: every process exits with code 0. No replica is promoted, removed or lost during the
+//! shutdown, so every server recovers from its disk: no acknowledged write is lost, nothing is
+//! copied, and an epoch advances once per recovered member. A shutdown that would lose all data
+//! requires `--accept-loss`.
+//! Method: run `admin stop-cluster` under load, and compare logs and status before and after.
 
 use std::collections::BTreeMap;
 
@@ -16,18 +15,20 @@ use tandem_local::{ADMIN, CLIENT, Load, Plan, Role, status};
 use tandem_protocol::status::{SetStatus, Status};
 use tandem_protocol::types::{KeySet, ServerId};
 
-use crate::cluster::harness::{TestCluster, WHOLE, client, until_progress, until_whole, wait};
+use crate::cluster::harness::{
+    RECOVERY_TIMEOUT, TestCluster, client, until_healthy, until_progress, wait,
+};
 
 const KEYS: u32 = 2_000;
 
 /// Runs `admin stop-cluster` with `-o json`; returns exit code, JSON document and error text.
-fn stop(made: &TestCluster, words: &[&str]) -> (Option<i32>, Value, String) {
-    let mut command = made.cluster.client(ADMIN);
-    command.args(["-o", "json", "admin", "stop-cluster"]).args(words);
+fn stop(cluster: &TestCluster, arguments: &[&str]) -> (Option<i32>, Value, String) {
+    let mut command = cluster.client(ADMIN);
+    command.args(["-o", "json", "admin", "stop-cluster"]).args(arguments);
     let output = command.output().expect("the binary runs");
-    let said = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
+    let printed = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
-    (output.status.code(), said, errors)
+    (output.status.code(), printed, errors)
 }
 
 fn fill(client: &Client) {
@@ -51,10 +52,10 @@ fn is_filled(client: &Client) {
     assert_eq!(found, KEYS);
 }
 
-/// Of each key set: epoch, primary and secondaries.
-type Held = BTreeMap<KeySet, (u64, ServerId, Vec<ServerId>)>;
+/// The epoch, primary and secondaries of each key set.
+type Configurations = BTreeMap<KeySet, (u64, ServerId, Vec<ServerId>)>;
 
-fn held(status: &Status) -> Held {
+fn held(status: &Status) -> Configurations {
     let of_set = |it: &SetStatus| {
         let configuration = it.configuration.as_ref()?;
         assert_eq!(configuration.loss_epoch.0, 0, "{configuration:?}");
@@ -65,132 +66,132 @@ fn held(status: &Status) -> Held {
 }
 
 /// The logs of all processes.
-fn logs(made: &TestCluster) -> String {
-    let folders = made.cluster.logs().into_iter();
+fn logs(cluster: &TestCluster) -> String {
+    let folders = cluster.logs().into_iter();
     let files = folders.flat_map(|it| std::fs::read_dir(it).into_iter().flatten().flatten());
     let logs = files.map(|it| it.path()).filter(|it| it.extension().is_some_and(|it| it == "log"));
     logs.filter_map(|it| std::fs::read_to_string(it).ok()).collect()
 }
 
-fn count(made: &TestCluster, words: &[&str]) -> usize {
-    logs(made).lines().filter(|line| words.iter().any(|word| line.contains(word))).count()
+fn count(cluster: &TestCluster, arguments: &[&str]) -> usize {
+    logs(cluster).lines().filter(|line| arguments.iter().any(|word| line.contains(word))).count()
 }
 
-/// Log lines of copies, and of changes of configuration other than the return of a recovered
-/// server.
+/// Log messages for replica transfers, and for configuration changes other than the return of a
+/// recovered server.
 const CHANGES: [&str; 6] =
     ["finished copying", "aborted copying", "promoted", "removed", "LOST", "handed over"];
 
 /// Counts the per-key-set debug lines, because summary lines are logged with a delay.
-fn count_changes(made: &TestCluster) -> usize {
+fn count_changes(cluster: &TestCluster) -> usize {
     let is_change = |line: &&str| CHANGES.iter().any(|word| line.contains(word));
-    logs(made).lines().filter(is_change).filter(|line| line.contains(" set=")).count()
+    logs(cluster).lines().filter(is_change).filter(|line| line.contains(" set=")).count()
 }
 
-fn ends_and_comes_back(plan: &Plan) {
-    let mut made = TestCluster::start(&Plan { logs_each_key_set: true, ..plan.clone() });
-    let client = client(&made);
-    until_whole(&client);
+fn check_stop_and_restart(plan: &Plan) {
+    let mut cluster = TestCluster::start(&Plan { logs_each_key_set: true, ..plan.clone() });
+    let client = client(&cluster);
+    until_healthy(&client);
     fill(&client);
     let mut load = Load::new();
     load.join(&client, "a", 4);
     until_progress(&load, 200);
-    let (before, changes) = (held(&until_whole(&client)), count_changes(&made));
-    let (code, said, errors) = stop(&made, &[]);
-    assert_eq!(code, Some(0), "{said} {errors}");
-    assert_eq!(said["stopped"], true, "{said}");
-    let servers = said["servers"].as_array().expect("a list").clone();
-    assert!(servers.iter().all(|it| it["state"] == "ended") && servers.len() == 3, "{said}");
-    assert_eq!(made.cluster.processes().expect("a list"), [], "a process is left");
+    let (before, changes) = (held(&until_healthy(&client)), count_changes(&cluster));
+    let (code, printed, errors) = stop(&cluster, &[]);
+    assert_eq!(code, Some(0), "{printed} {errors}");
+    assert_eq!(printed["stopped"], true, "{printed}");
+    let servers = printed["servers"].as_array().expect("a list").clone();
+    assert!(servers.iter().all(|it| it["state"] == "ended") && servers.len() == 3, "{printed}");
+    assert_eq!(cluster.processes().expect("a list"), [], "a process is left");
     let own = if plan.spawn { 0 } else { 3 };
     let roles = (1..=own).map(|id| Role::Server(ServerId(id))).chain([Role::Meta]);
     for role in roles {
-        wait::until("the end of a child", WHOLE, || {
-            let status = made.cluster.exit_of(role).ok_or_else(|| format!("{role:?} runs"))?;
+        wait::until("the child's exit", RECOVERY_TIMEOUT, || {
+            let status = cluster.exit_of(role).ok_or_else(|| format!("{role:?} runs"))?;
             assert!(status.success(), "{role:?} ended with {status}");
             Ok(())
         });
     }
-    let ended = count(&made, &["status=\"exit status: 0\""]);
+    let ended = count(&cluster, &["status=\"exit status: 0\""]);
     assert_eq!(ended, if plan.spawn { 3 } else { 0 }, "the metaserver saw other ends");
-    assert_eq!(count_changes(&made), changes, "something was changed on the way down");
-    made.cluster.start_all().expect("the binary starts");
+    assert_eq!(count_changes(&cluster), changes, "something was changed on the way down");
+    cluster.start_all().expect("the binary starts");
     until_progress(&load, 100);
-    let after = held(&until_whole(&client));
-    assert_eq!(count_changes(&made), changes, "something was changed on the way up");
+    let after = held(&until_healthy(&client));
+    assert_eq!(count_changes(&cluster), changes, "something was changed on the way up");
     // Each of the two members of a key set returned once as a recovered server.
-    let moved: Held = before
+    let moved: Configurations = before
         .into_iter()
         .map(|(set, (epoch, first, all))| (set, (epoch + 2, first, all)))
         .collect();
     assert_eq!(after, moved);
     is_filled(&client);
-    let tally = load.finish(&client).expect("no promise is broken");
+    let tally = load.finish(&client).expect("no guarantee is violated");
     assert_eq!(tally.unknown, 0, "a client has to guess: {tally:?}");
 }
 
 #[test]
-fn a_stopped_cluster_of_spawned_servers_comes_back_as_it_was() {
-    ends_and_comes_back(&Plan { durable: true, ..Plan::default() });
+fn a_stopped_cluster_of_spawned_servers_restarts_unchanged() {
+    check_stop_and_restart(&Plan { durable: true, ..Plan::default() });
 }
 
 #[test]
-fn a_stopped_cluster_without_spawned_servers_comes_back_as_it_was() {
-    ends_and_comes_back(&Plan { durable: true, spawn: false, workers: 2, ..Plan::default() });
+fn a_stopped_cluster_without_spawned_servers_restarts_unchanged() {
+    check_stop_and_restart(&Plan { durable: true, spawn: false, workers: 2, ..Plan::default() });
 }
 
 #[test]
 fn a_cluster_that_would_lose_its_data_is_not_stopped_without_consent() {
-    let made = TestCluster::start(&Plan::default());
-    let client = client(&made);
-    until_whole(&client);
-    block_on(client.session().put("key", "value")).expect("it serves");
-    let (code, _, errors) = stop(&made, &[]);
+    let cluster = TestCluster::start(&Plan::default());
+    let client = client(&cluster);
+    until_healthy(&client);
+    block_on(client.session().put("key", "value")).expect("the cluster serves");
+    let (code, _, errors) = stop(&cluster, &[]);
     assert!(code == Some(5) && errors.contains("--accept-loss"), "{code:?}: {errors}");
-    let mut command = made.cluster.client(CLIENT);
+    let mut command = cluster.client(CLIENT);
     let denied = command.args(["admin", "stop-cluster", "--accept-loss"]).output();
     let denied = denied.expect("the binary runs");
     let errors = String::from_utf8_lossy(&denied.stderr);
     assert!(denied.status.code() == Some(5) && errors.contains("administrator"), "{errors}");
-    assert!(status::is_whole(&block_on(status::ask(&client)).expect("it serves")));
-    let read = block_on(client.session().get("key")).expect("it serves");
+    assert!(status::is_whole(&block_on(status::ask(&client)).expect("the cluster serves")));
+    let read = block_on(client.session().get("key")).expect("the cluster serves");
     assert!(read.item.is_some());
-    let mut command = made.cluster.client(ADMIN);
+    let mut command = cluster.client(ADMIN);
     let stopped = command.args(["admin", "stop-cluster", "--accept-loss"]).output();
     let stopped = stopped.expect("the binary runs");
-    let words = |bytes| String::from_utf8_lossy(bytes).into_owned();
-    let (said, progress) = (words(&stopped.stdout), words(&stopped.stderr));
-    assert_eq!(stopped.status.code(), Some(0), "{said} {progress}");
-    assert_eq!(said, "cluster stopped: 3 servers and the metaserver\n");
+    let message = |bytes| String::from_utf8_lossy(bytes).into_owned();
+    let (printed, progress) = (message(&stopped.stdout), message(&stopped.stderr));
+    assert_eq!(stopped.status.code(), Some(0), "{printed} {progress}");
+    assert_eq!(printed, "cluster stopped: 3 servers and the metaserver\n");
     assert!(progress.contains("3 of 3 servers exited; stopping the metaserver"), "{progress}");
-    assert_eq!(made.cluster.processes().expect("a list"), [], "a process is left");
+    assert_eq!(cluster.processes().expect("a list"), [], "a process is left");
 }
 
 /// A host shuts down: all servers get SIGTERM at once.
 #[test]
-fn servers_that_are_stopped_together_end_with_their_data() {
+fn servers_that_are_stopped_together_keep_their_data() {
     let plan = Plan { durable: true, spawn: false, workers: 2, ..Plan::default() };
-    let mut made = TestCluster::start(&plan);
-    let client = client(&made);
-    until_whole(&client);
+    let mut cluster = TestCluster::start(&plan);
+    let client = client(&cluster);
+    until_healthy(&client);
     fill(&client);
     let servers = [1, 2, 3].map(|id| Role::Server(ServerId(id)));
     for server in servers {
-        let process = made.cluster.process(server).expect("it runs");
-        let pid = Pid::from_raw(process.pid).expect("a process number");
-        kill_process(pid, Signal::TERM).expect("it runs");
+        let process = cluster.process(server).expect("the process runs");
+        let pid = Pid::from_raw(process.pid).expect("a PID");
+        kill_process(pid, Signal::TERM).expect("the process runs");
     }
     for server in servers {
-        wait::until("the end of a server", WHOLE, || {
-            let status = made.cluster.exit_of(server).ok_or_else(|| format!("{server:?} runs"))?;
+        wait::until("the server's exit", RECOVERY_TIMEOUT, || {
+            let status = cluster.exit_of(server).ok_or_else(|| format!("{server:?} runs"))?;
             assert!(status.success(), "{server:?} ended with {status}");
             Ok(())
         });
     }
-    assert_eq!(count(&made, &["shutdown forced", "panicked"]), 0);
+    assert_eq!(count(&cluster, &["shutdown forced", "panicked"]), 0);
     for id in [1, 2, 3] {
-        made.cluster.start_server(ServerId(id)).expect("the binary starts");
+        cluster.start_server(ServerId(id)).expect("the binary starts");
     }
-    until_whole(&client);
+    until_healthy(&client);
     is_filled(&client);
 }

@@ -1,9 +1,9 @@
-//! Archives: going back to any moment.
+//! Point-in-time recovery from an archive.
 //!
-//! Goal: what is restored is what every key set was at that moment, also if a server died then and
-//! while a backup was being taken. A moment that the archive does not cover is refused.
-//! Method: writers count upwards in two keys of one key set, always the first before the second,
-//! and note when. States of random moments are restored and compared with that.
+//! Goal: a restore reproduces each key set as of the requested time, even during a failover or a
+//! base backup. A time that the archive does not cover is rejected.
+//! Method: each writer increments two keys of one key set in a fixed order, and records the time of
+//! each write. Restores of random times are compared with those records.
 
 use std::collections::hash_map::RandomState;
 use std::fs;
@@ -24,13 +24,13 @@ use tandem_os::clock;
 use tandem_protocol::placement;
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{TestCluster, busiest, client, until_whole, wait};
+use crate::cluster::harness::{TestCluster, busiest, client, until_healthy, wait};
 
 const KEY_SETS: u16 = 16;
 const WRITERS: u16 = 4;
-const MOMENTS: u64 = 20;
+const RESTORE_POINTS: u64 = 20;
 
-/// How much later the archive may see a write, where its server has just died.
+/// The longest delay with which the archive may observe a write during a failover.
 const LATE_MS: u64 = 1_000;
 
 fn now_ms() -> u64 {
@@ -38,10 +38,10 @@ fn now_ms() -> u64 {
     since.expect("it is after 1970").as_millis() as u64
 }
 
-/// Runs a command of an administrator; returns its lines as JSON, or its error.
-pub fn run(made: &TestCluster, words: &[&str]) -> Result<Vec<Value>, String> {
-    let mut command = made.cluster.client("ops");
-    let output = command.args(["-o", "json", "--timeout", "60s"]).args(words).output();
+/// Runs a command as the administrator; returns its JSON lines, or its error output.
+pub fn run(cluster: &TestCluster, arguments: &[&str]) -> Result<Vec<Value>, String> {
+    let mut command = cluster.client("ops");
+    let output = command.args(["-o", "json", "--timeout", "60s"]).args(arguments).output();
     let output = output.expect("the binary runs");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let lines = text.lines().map(|it| serde_json::from_str(it).expect("JSON")).collect();
@@ -53,10 +53,11 @@ pub fn run(made: &TestCluster, words: &[&str]) -> Result<Vec<Value>, String> {
 fn pair(writer: u16) -> [String; 2] {
     let mut keys = (0..).map(|number| format!("writer {writer}, {number}"));
     let is_here = |key: &String| placement::key_set(key.as_bytes(), KEY_SETS).0 == writer;
-    [keys.find(is_here), keys.find(is_here)].map(|it| it.expect("numbers do not end"))
+    [keys.find(is_here), keys.find(is_here)].map(|it| it.expect("the range is unbounded"))
 }
 
-/// Counts in both keys until `stop`; returns when each number was begun and done in the first.
+/// Increments both keys until `stop`; returns the start and end time of each write to the first
+/// key.
 fn count(session: Session, writer: u16, stop: Arc<AtomicBool>) -> JoinHandle<Vec<[u64; 2]>> {
     spawn(move || {
         let [first, second] = pair(writer);
@@ -72,16 +73,16 @@ fn count(session: Session, writer: u16, stop: Arc<AtomicBool>) -> JoinHandle<Vec
 }
 
 fn number(session: &Session, key: &str) -> u64 {
-    let item = block_on(session.get(key.to_owned())).expect("it serves").item;
+    let item = block_on(session.get(key.to_owned())).expect("the cluster serves").item;
     item.map_or(0, |it| String::from_utf8_lossy(&it.value).parse().expect("a number"))
 }
 
-/// Restores a moment, and compares it with what the writers noted.
+/// Restores the time `at`, and compares the result with the writers' records.
 fn check(other: &TestCluster, archive: &Path, at: u64, written: &[Vec<[u64; 2]>]) {
-    run(other, &["delete", "--prefix", ""]).expect("it serves");
-    let folder = archive.to_str().expect("test folders have plain names");
+    run(other, &["delete", "--prefix", ""]).expect("the cluster serves");
+    let directory = archive.to_str().expect("test directories have plain names");
     let moment = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(at));
-    run(other, &["admin", "restore", folder, "--at", &moment.to_string()]).expect("it is known");
+    run(other, &["admin", "restore", directory, "--at", &moment.to_string()]).expect("it is known");
     let session = client(other).session();
     for (writer, times) in written.iter().enumerate() {
         let [first, second] = pair(writer as u16).map(|key| number(&session, &key));
@@ -91,58 +92,58 @@ fn check(other: &TestCluster, archive: &Path, at: u64, written: &[Vec<[u64; 2]>]
         let (done, begun) = (count(&|it| it[1] + LATE_MS < at), count(&|it| it[0] <= at + 1));
         assert!((done..=begun).contains(&first), "at {at}: {first} is not {done} to {begun}");
     }
-    let left = block_on(session.measure("lasting an hour")).expect("it serves").expires_in;
+    let left = block_on(session.measure("lasting an hour")).expect("the cluster serves").expires_in;
     assert!(left.is_some_and(|it| it < Duration::from_secs(3_600)), "{left:?}");
 }
 
-fn archiving(made: &TestCluster, folder: &str) -> Child {
-    let mut command = made.cluster.client("ops");
-    command.args(["admin", "archive", folder, "--full-every", "3s"]);
+fn archiving(cluster: &TestCluster, directory: &str) -> Child {
+    let mut command = cluster.client("ops");
+    command.args(["admin", "archive", directory, "--full-every", "3s"]);
     command.spawn().expect("the binary runs")
 }
 
 fn end(mut process: Child) {
-    kill_process(Pid::from_child(&process), Signal::TERM).expect("it runs");
-    assert!(process.wait().expect("it ends").success());
+    kill_process(Pid::from_child(&process), Signal::TERM).expect("the process runs");
+    assert!(process.wait().expect("the process exits").success());
 }
 
-/// Waits for so many backups in the archive, and returns what moments each has.
-fn until_backups(made: &TestCluster, folder: &str, wanted: usize) -> Vec<Value> {
+/// Waits until the archive has `wanted` base backups, and returns their time ranges.
+fn until_backups(cluster: &TestCluster, directory: &str, wanted: usize) -> Vec<Value> {
     let mut spans = Vec::new();
     wait::until("backups in the archive", Duration::from_secs(60), || {
-        spans = run(made, &["admin", "verify-backup", folder]).unwrap_or_default();
+        spans = run(cluster, &["admin", "verify-backup", directory]).unwrap_or_default();
         if spans.len() >= wanted { Ok(()) } else { Err(format!("{spans:?}")) }
     });
     spans
 }
 
 #[test]
-fn any_moment_can_be_restored() {
-    let mut made = TestCluster::start(&Plan { key_sets: KEY_SETS, ..Plan::default() });
-    let client_here = client(&made);
-    until_whole(&client_here);
+fn any_point_in_time_can_be_restored() {
+    let mut cluster = TestCluster::start(&Plan { key_sets: KEY_SETS, ..Plan::default() });
+    let client_here = client(&cluster);
+    until_healthy(&client_here);
     let session = || client_here.session().with_timeout(Duration::from_secs(60));
     let hour = Duration::from_secs(3_600);
-    block_on(session().put_for("lasting an hour", "1", hour)).expect("it serves");
-    let archive = made.folder.join("archive");
-    let folder = archive.to_str().expect("test folders have plain names");
+    block_on(session().put_for("lasting an hour", "1", hour)).expect("the cluster serves");
+    let archive = cluster.directory().join("archive");
+    let directory = archive.to_str().expect("test directories have plain names");
     let stop = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> = (0..WRITERS).map(|it| count(session(), it, stop.clone())).collect();
-    let first = archiving(&made, folder);
-    until_backups(&made, folder, 1);
-    let refused = run(&made, &["admin", "archive", folder]).expect_err("it is in use");
+    let first = archiving(&cluster, directory);
+    until_backups(&cluster, directory, 1);
+    let refused = run(&cluster, &["admin", "archive", directory]).expect_err("it is in use");
     assert!(refused.contains("another process is writing to this archive"), "{refused}");
-    let victim = busiest(&until_whole(&client_here));
+    let victim = busiest(&until_healthy(&client_here));
     end(first);
-    // The next process goes on where this one was.
-    let second = archiving(&made, folder);
-    made.cluster.kill(Role::Server(victim)).expect("a running server");
-    until_backups(&made, folder, 3);
+    // A second archiver resumes where the first one stopped.
+    let second = archiving(&cluster, directory);
+    cluster.kill(Role::Server(victim)).expect("a running server");
+    until_backups(&cluster, directory, 3);
     stop.store(true, Ordering::Relaxed);
     let written: Vec<_> = writers.into_iter().map(|it| it.join().expect("it counts")).collect();
     end(second);
 
-    let spans = until_backups(&made, folder, 3);
+    let spans = until_backups(&cluster, directory, 3);
     let time = |value: &Value| {
         let at = humantime::parse_rfc3339(value.as_str().expect("a time")).expect("a time");
         at.duration_since(UNIX_EPOCH).expect("it is after 1970").as_millis() as u64
@@ -155,22 +156,22 @@ fn any_moment_can_be_restored() {
         name: "other".to_owned(),
         ..Plan::default()
     });
-    until_whole(&client(&other));
+    until_healthy(&client(&other));
     let chance = RandomState::new();
-    for round in 0..MOMENTS {
+    for round in 0..RESTORE_POINTS {
         check(&other, &archive, from + chance.hash_one(round) % (to - from), &written);
     }
     check(&other, &archive, to, &written);
-    let early = run(&other, &["admin", "restore", folder, "--over", "--at", "2001-01-01"]);
+    let early = run(&other, &["admin", "restore", directory, "--over", "--at", "2001-01-01"]);
     assert!(early.is_err_and(|it| it.contains("the archive does not cover 2001-01-01")));
 }
 
-/// A cluster of one server, for tests that need no failover.
+/// A single-server cluster, for tests that need no failover.
 pub fn small_cluster() -> TestCluster {
     let plan = Plan { servers: 1, replicas: 1, key_sets: 4, durable: false, ..Plan::default() };
-    let made = TestCluster::start(&plan);
-    until_whole(&client(&made));
-    made
+    let cluster = TestCluster::start(&plan);
+    until_healthy(&client(&cluster));
+    cluster
 }
 
 fn text(path: &Path) -> &str {
@@ -185,22 +186,22 @@ fn until_exists(path: &Path, exists: bool) {
 
 #[test]
 fn only_files_of_the_archive_are_deleted() {
-    let made = small_cluster();
-    let nightly = made.folder.join("nightly");
-    run(&made, &["admin", "backup", text(&nightly.join("20261224"))]).expect("a backup");
-    let refused = run(&made, &["admin", "archive", text(&nightly)]).expect_err("it has backups");
+    let cluster = small_cluster();
+    let nightly = cluster.directory().join("nightly");
+    run(&cluster, &["admin", "backup", text(&nightly.join("20261224"))]).expect("a backup");
+    let refused = run(&cluster, &["admin", "archive", text(&nightly)]).expect_err("it has backups");
     assert!(refused.contains("is not an archive and is not empty"), "{refused}");
     assert_eq!(fs::read_dir(&nightly).expect("a directory").count(), 1, "it was changed");
 
-    let archive = made.folder.join("archive");
-    let first = archiving(&made, text(&archive));
+    let archive = cluster.directory().join("archive");
+    let first = archiving(&cluster, text(&archive));
     until_exists(&archive.join("000001/based.json"), true);
     end(first);
     let foreign = ["202611/invoices.txt", "000001/notes.txt", "000001/backup/notes.txt"];
     fs::create_dir(archive.join("202611")).expect("writable");
     foreign.iter().for_each(|name| fs::write(archive.join(name), "mine").expect("writable"));
     symlink(nightly.join("20261224"), archive.join("000000")).expect("writable");
-    let mut command = made.cluster.client("ops");
+    let mut command = cluster.client("ops");
     command.args(["admin", "archive", text(&archive), "--full-every", "1s", "--keep", "0s"]);
     let second = command.spawn().expect("the binary runs");
     until_exists(&archive.join("000001/changes.tandem"), false);
@@ -212,15 +213,15 @@ fn only_files_of_the_archive_are_deleted() {
 
 /// The keys that the archive restores into `target`, which is emptied first.
 fn restored(target: &TestCluster, archive: &Path, options: &[&str]) -> Vec<String> {
-    run(target, &["delete", "--prefix", ""]).expect("it serves");
+    run(target, &["delete", "--prefix", ""]).expect("the cluster serves");
     run(target, &[&["admin", "restore", text(archive)], options].concat()).expect("restorable");
-    let records = run(target, &["scan", ""]).expect("it serves");
+    let records = run(target, &["scan", ""]).expect("the cluster serves");
     records.iter().map(|it| it["key"].as_str().expect("a key").to_owned()).collect()
 }
 
 /// Starts an archiver that takes no periodic base backup, and waits until `segment` is restorable.
-pub fn archiving_until(made: &TestCluster, archive: &Path, segment: &str) -> Child {
-    let mut command = made.cluster.client("ops");
+pub fn archiving_until(cluster: &TestCluster, archive: &Path, segment: &str) -> Child {
+    let mut command = cluster.client("ops");
     command.args(["admin", "archive", text(archive), "--full-every", "100y", "--keep", "100y"]);
     let archiver = command.stderr(Stdio::piped()).spawn().expect("the binary runs");
     wait::until("a segment that is being written", Duration::from_secs(60), || {
@@ -235,20 +236,20 @@ pub fn archiving_until(made: &TestCluster, archive: &Path, segment: &str) -> Chi
 
 /// Stops an archiver, and returns its exit code and its standard error.
 pub fn stop(archiver: Child) -> (Option<i32>, String) {
-    kill_process(Pid::from_child(&archiver), Signal::TERM).expect("it runs");
-    let output = archiver.wait_with_output().expect("it ends");
+    kill_process(Pid::from_child(&archiver), Signal::TERM).expect("the process runs");
+    let output = archiver.wait_with_output().expect("the process exits");
     (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
 #[test]
-fn another_cluster_begins_a_segment_and_a_stop_loses_no_write() {
+fn another_cluster_starts_a_new_segment_and_a_stop_loses_no_write() {
     let (old, new) = (small_cluster(), small_cluster());
-    let archive = old.folder.join("archive");
+    let archive = old.directory().join("archive");
     let archiver = archiving_until(&old, &archive, "000001");
-    block_on(client(&old).session().put("old", "1")).expect("it serves");
+    block_on(client(&old).session().put("old", "1")).expect("the cluster serves");
     assert_eq!(stop(archiver).0, Some(0));
 
-    run(&new, &["put", "new", "1"]).expect("it serves");
+    run(&new, &["put", "new", "1"]).expect("the cluster serves");
     let (code, log) = stop(archiving_until(&new, &archive, "000002"));
     assert!(code == Some(0) && log.contains("was re-created"), "{log}");
     let ranges = run(&new, &["admin", "verify-backup", text(&archive)]).expect("intact");
@@ -259,7 +260,7 @@ fn another_cluster_begins_a_segment_and_a_stop_loses_no_write() {
     assert_eq!(restored(&new, &archive, &["--at", last]), ["old"]);
 
     // Retention runs at startup, although no base backup is due.
-    let mut command = new.cluster.client("ops");
+    let mut command = new.client("ops");
     command.args(["admin", "archive", text(&archive), "--keep", "0s"]).stderr(Stdio::piped());
     let archiver = command.spawn().expect("the binary runs");
     until_exists(&archive.join("000001"), false);
@@ -269,45 +270,45 @@ fn another_cluster_begins_a_segment_and_a_stop_loses_no_write() {
 
 #[test]
 fn a_restarted_archiver_leaves_a_damaged_log_unchanged() {
-    let made = small_cluster();
-    let archive = made.folder.join("archive");
-    assert_eq!(stop(archiving_until(&made, &archive, "000001")).0, Some(0));
+    let cluster = small_cluster();
+    let archive = cluster.directory().join("archive");
+    assert_eq!(stop(archiving_until(&cluster, &archive, "000001")).0, Some(0));
     let log = archive.join("000001/changes.tandem");
     let mut bytes = fs::read(&log).expect("readable");
     let index = bytes.len() / 2;
     bytes[index] ^= 1;
     fs::write(&log, &bytes).expect("writable");
     for command in ["verify-backup", "restore"] {
-        let error = run(&made, &["admin", command, text(&archive)]).expect_err("damaged");
+        let error = run(&cluster, &["admin", command, text(&archive)]).expect_err("damaged");
         assert!(error.contains("changes.tandem is corrupt at byte"), "{error}");
     }
-    let (code, said) = stop(archiving_until(&made, &archive, "000002"));
-    assert!(code == Some(0) && said.contains("is corrupt at byte"), "{said}");
+    let (code, printed) = stop(archiving_until(&cluster, &archive, "000002"));
+    assert!(code == Some(0) && printed.contains("is corrupt at byte"), "{printed}");
     assert_eq!(fs::read(&log).expect("readable"), bytes);
 }
 
 #[test]
 fn an_incomplete_stop_and_a_gap_are_reported() {
     let plan = Plan { servers: 1, replicas: 1, key_sets: 4, spawn: false, ..Plan::default() };
-    let mut made = TestCluster::start(&Plan { durable: true, ..plan });
-    until_whole(&client(&made));
-    let archive = made.folder.join("archive");
-    let archiver = archiving_until(&made, &archive, "000001");
-    made.cluster.kill(Role::Server(ServerId(1))).expect("a running server");
+    let mut cluster = TestCluster::start(&Plan { durable: true, ..plan });
+    until_healthy(&client(&cluster));
+    let archive = cluster.directory().join("archive");
+    let archiver = archiving_until(&cluster, &archive, "000001");
+    cluster.kill(Role::Server(ServerId(1))).expect("a running server");
     let (code, log) = stop(archiver);
-    let ranges = run(&made, &["admin", "verify-backup", text(&archive)]).expect("intact");
+    let ranges = run(&cluster, &["admin", "verify-backup", text(&archive)]).expect("intact");
     let last = ranges[0]["to"].as_str().expect("a time");
     assert_eq!(code, Some(3), "{log}");
     assert!(log.contains(&format!("the last recovery point is {last}")), "{log}");
 
     // A restarted server has no history of the changes before its restart.
-    made.cluster.start_server(ServerId(1)).expect("the binary starts");
-    run(&made, &["put", "missed", "1"]).expect("it serves");
-    made.cluster.kill(Role::Server(ServerId(1))).expect("a running server");
-    made.cluster.start_server(ServerId(1)).expect("the binary starts");
-    let (code, log) = stop(archiving_until(&made, &archive, "000002"));
+    cluster.start_server(ServerId(1)).expect("the binary starts");
+    run(&cluster, &["put", "missed", "1"]).expect("the cluster serves");
+    cluster.kill(Role::Server(ServerId(1))).expect("a running server");
+    cluster.start_server(ServerId(1)).expect("the binary starts");
+    let (code, log) = stop(archiving_until(&cluster, &archive, "000002"));
     assert!(code == Some(0) && log.contains(&format!("has a gap from {last}")), "{log}");
-    let ranges = run(&made, &["admin", "verify-backup", text(&archive)]).expect("intact");
+    let ranges = run(&cluster, &["admin", "verify-backup", text(&archive)]).expect("intact");
     assert_eq!(ranges[1]["gap_from"], last);
-    assert_eq!(restored(&made, &archive, &[]), ["missed"]);
+    assert_eq!(restored(&cluster, &archive, &[]), ["missed"]);
 }

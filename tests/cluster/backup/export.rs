@@ -1,8 +1,8 @@
-//! A server's disk is read without a cluster.
+//! Offline export of a server's state directory.
 //!
-//! Goal: every acknowledged value is on as many disks as there are copies, and `export` prints it
-//! as `scan` does. The disk of a running server is refused.
-//! Method: a cluster with frequent checkpoints is killed as by a power cut.
+//! Goal: every acknowledged value is on one disk per replica, and `export` prints it in the format
+//! of `scan`. The directory of a running server is rejected.
+//! Method: kill all processes of a cluster with frequent checkpoints, and export each server.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,7 +11,7 @@ use std::process::{Command, Output, Stdio};
 use tandem_local::{CLIENT, Plan};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{BINARY, TestCluster, client, until_whole};
+use crate::cluster::harness::{BINARY, TestCluster, client, until_healthy};
 
 const KEYS: usize = 200;
 
@@ -28,28 +28,31 @@ fn lines(output: &Output) -> Vec<String> {
 }
 
 #[test]
-fn a_disk_is_read_without_a_cluster() {
+fn a_state_directory_is_exported_offline() {
     let settings = vec!["checkpoint_log = \"1MiB\"".to_owned()];
     let plan = Plan { durable: true, key_sets: 8, settings, ..Plan::default() };
-    let mut made = TestCluster::start(&plan);
-    until_whole(&client(&made));
-    let file = made.folder.join("import.tsv");
+    let mut cluster = TestCluster::start(&plan);
+    until_healthy(&client(&cluster));
+    let file = cluster.directory().join("import.tsv");
     let value = "x".repeat(20_000);
     let text: String = (0..KEYS).map(|it| format!("key-{it}\t{it}-{value}\n")).collect();
-    std::fs::write(&file, text).expect("the folder is ours");
-    let mut import = made.cluster.client(CLIENT);
+    std::fs::write(&file, text).expect("the directory is writable");
+    let mut import = cluster.client(CLIENT);
     assert!(import.arg("import").arg(&file).status().expect("the binary runs").success());
-    let mut scan = made.cluster.client(CLIENT);
+    let mut scan = cluster.client(CLIENT);
     let stored = lines(&scan.args(["-o", "json", "scan", ""]).output().expect("the binary runs"));
     assert_eq!(stored.len(), KEYS);
 
-    let state = |id| made.cluster.config().server(id).expect("it is listed").state.clone();
+    let state = |id| cluster.config().server(id).expect("it is listed").state.clone();
     let disks = (1..=plan.servers).map(|id| state(ServerId(id))).collect::<Vec<_>>();
     let refused = export(&disks[0], &[]);
-    let said = String::from_utf8_lossy(&refused.stderr);
-    assert!(!refused.status.success() && said.contains("in use by a running server"), "{said}");
+    let printed = String::from_utf8_lossy(&refused.stderr);
+    assert!(
+        !refused.status.success() && printed.contains("in use by a running server"),
+        "{printed}"
+    );
 
-    made.cluster.kill_all().expect("all are killed");
+    cluster.kill_all().expect("all are killed");
     let mut copies: BTreeMap<String, u16> = BTreeMap::new();
     for disk in &disks {
         for line in lines(&export(disk, &["-o", "json"])) {

@@ -1,10 +1,10 @@
-//! Backups of real clusters, through the command line as people use it.
+//! Full backups, taken and restored with the command line.
 //!
-//! Goal: a backup taken under writes holds each key set as it was at one revision. Restored into a
-//! cluster with other key sets and servers, it has the same content, byte for byte. A damaged or
-//! unfinished backup is refused and changes nothing.
-//! Method: writers change two keys of one key set, always the first before the second; the digest
-//! that `verify-backup` prints is compared; bytes of the backup are flipped.
+//! Goal: a backup taken during writes has a consistent snapshot of each key set. A restore into a
+//! cluster with different key sets and servers reproduces the content exactly. A corrupt or
+//! incomplete backup is rejected and changes nothing.
+//! Method: writers update two keys of one key set in a fixed order. The tests compare the digests
+//! that `verify-backup` prints, and flip bytes of the backup.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -17,37 +17,37 @@ use tandem::client::{Client, Commit, Lifetime, Operation, Session, block_on};
 use tandem_local::Plan;
 use tandem_protocol::placement;
 
-use crate::cluster::harness::{TestCluster, WHOLE, client, until_whole};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy};
 
 const KEY_SETS: u16 = 16;
 
 /// Runs `tandem --role client -o json`; returns exit code, JSON document and error text.
-pub(super) fn run(made: &TestCluster, words: &[&str]) -> (i32, Value, String) {
-    let mut command = made.cluster.client("ops");
-    command.args(["-o", "json", "--timeout", "20s"]).args(words);
+pub(super) fn run(cluster: &TestCluster, arguments: &[&str]) -> (i32, Value, String) {
+    let mut command = cluster.client("ops");
+    command.args(["-o", "json", "--timeout", "20s"]).args(arguments);
     let output = command.output().expect("the binary runs");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    let said = serde_json::from_str(&text).unwrap_or(Value::Null);
+    let printed = serde_json::from_str(&text).unwrap_or(Value::Null);
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
-    (output.status.code().unwrap_or(-1), said, errors)
+    (output.status.code().unwrap_or(-1), printed, errors)
 }
 
-pub(super) fn done(made: &TestCluster, words: &[&str]) -> Value {
-    let (code, said, errors) = run(made, words);
-    assert_eq!(code, 0, "{words:?}: {errors}");
-    said
+pub(super) fn done(cluster: &TestCluster, arguments: &[&str]) -> Value {
+    let (code, printed, errors) = run(cluster, arguments);
+    assert_eq!(code, 0, "{arguments:?}: {errors}");
+    printed
 }
 
 pub(super) fn text(path: &Path) -> &str {
-    path.to_str().expect("test folders have plain names")
+    path.to_str().expect("test directories have plain names")
 }
 
-/// Two keys for each key set. Writers always write the first one first.
+/// Two keys for each key set. Writers always update them in this order.
 fn pairs() -> Vec<[String; 2]> {
     let in_set = |set: u16| {
         let keys = (0..).map(|number| format!("pair {number}"));
         let mut keys = keys.filter(|key| placement::key_set(key.as_bytes(), KEY_SETS).0 == set);
-        [keys.next(), keys.next()].map(|key| key.expect("numbers do not end"))
+        [keys.next(), keys.next()].map(|key| key.expect("the range is unbounded"))
     };
     (0..KEY_SETS).map(in_set).collect()
 }
@@ -57,14 +57,14 @@ fn fill(client: &Client) {
         key: format!("key {number}").into(),
         value: vec![number as u8; (number % 700) as usize].into(),
     });
-    for answer in block_on(client.session().with_timeout(WHOLE).batch(keys.collect())) {
+    for answer in block_on(client.session().with_timeout(RECOVERY_TIMEOUT).batch(keys.collect())) {
         answer.unwrap_or_else(|error| panic!("{error}"));
     }
 }
 
-/// Increments both keys of every pair, again and again, and counts the rounds.
+/// Repeatedly increments both keys of every pair, and counts the rounds.
 fn count_up(client: &Client, stop: &AtomicBool, rounds: &AtomicU64) {
-    let session = client.session().with_timeout(WHOLE);
+    let session = client.session().with_timeout(RECOVERY_TIMEOUT);
     let pairs = pairs();
     while !stop.load(Ordering::Relaxed) {
         for place in 0..2 {
@@ -86,31 +86,31 @@ fn number(client: &Client, key: &str) -> u64 {
 
 #[test]
 fn a_backup_taken_under_writes_is_restored_in_another_cluster() {
-    let made = TestCluster::start(&Plan { key_sets: KEY_SETS, ..Plan::default() });
-    let client_here = client(&made);
-    until_whole(&client_here);
+    let cluster = TestCluster::start(&Plan { key_sets: KEY_SETS, ..Plan::default() });
+    let client_here = client(&cluster);
+    until_healthy(&client_here);
     fill(&client_here);
-    let (first, second) = (made.folder.join("backup"), made.folder.join("again"));
+    let (first, second) = (cluster.directory().join("backup"), cluster.directory().join("again"));
     let (stop, rounds) = (AtomicBool::new(false), AtomicU64::new(0));
     thread::scope(|scope| {
         scope.spawn(|| count_up(&client_here, &stop, &rounds));
-        crate::cluster::harness::wait::until("writes", WHOLE, || {
+        crate::cluster::harness::wait::until("writes", RECOVERY_TIMEOUT, || {
             let rounds = rounds.load(Ordering::Relaxed);
             if rounds > 3 { Ok(()) } else { Err(rounds.to_string()) }
         });
         let before = rounds.load(Ordering::Relaxed);
-        done(&made, &["admin", "backup", text(&first)]);
+        done(&cluster, &["admin", "backup", text(&first)]);
         let during = rounds.load(Ordering::Relaxed) - before;
         stop.store(true, Ordering::Relaxed);
         assert!(during > 0, "nothing was written during the backup");
     });
-    let told = done(&made, &["admin", "verify-backup", text(&first)]);
-    assert_eq!(told["keys"], 3_000 + 2 * u64::from(KEY_SETS));
+    let reported = done(&cluster, &["admin", "verify-backup", text(&first)]);
+    assert_eq!(reported["keys"], 3_000 + 2 * u64::from(KEY_SETS));
 
     let plan = Plan { key_sets: 7, servers: 2, name: "other".to_owned(), ..Plan::default() };
     let other = TestCluster::start(&plan);
     let client_there = client(&other);
-    until_whole(&client_there);
+    until_healthy(&client_there);
     done(&other, &["admin", "restore", text(&first)]);
     for [before, after] in pairs() {
         let (before, after) = (number(&client_there, &before), number(&client_there, &after));
@@ -118,7 +118,7 @@ fn a_backup_taken_under_writes_is_restored_in_another_cluster() {
     }
     done(&other, &["admin", "backup", text(&second)]);
     let again = done(&other, &["admin", "verify-backup", text(&second)]);
-    assert_eq!((&again["digest"], &again["bytes"]), (&told["digest"], &told["bytes"]));
+    assert_eq!((&again["digest"], &again["bytes"]), (&reported["digest"], &reported["bytes"]));
     assert_eq!(again["key_sets"], 7);
 }
 
@@ -130,33 +130,33 @@ fn flip(path: &PathBuf) {
 }
 
 #[test]
-fn a_damaged_or_unfinished_backup_is_refused() {
-    let made = TestCluster::start(&Plan { key_sets: 4, ..Plan::default() });
-    let client = client(&made);
-    until_whole(&client);
+fn a_corrupt_or_incomplete_backup_is_rejected() {
+    let cluster = TestCluster::start(&Plan { key_sets: 4, ..Plan::default() });
+    let client = client(&cluster);
+    until_healthy(&client);
     fill(&client);
-    let folder = made.folder.join("backup");
-    done(&made, &["admin", "backup", text(&folder)]);
-    let (code, _, errors) = run(&made, &["admin", "backup", text(&folder)]);
+    let directory = cluster.directory().join("backup");
+    done(&cluster, &["admin", "backup", text(&directory)]);
+    let (code, _, errors) = run(&cluster, &["admin", "backup", text(&directory)]);
     assert!(code == 2 && errors.contains("not empty"), "{code}: {errors}");
-    let (code, _, errors) = run(&made, &["admin", "restore", text(&folder)]);
+    let (code, _, errors) = run(&cluster, &["admin", "restore", text(&directory)]);
     assert!(code == 5 && errors.contains("--over"), "{code}: {errors}");
-    done(&made, &["admin", "restore", "--over", "--rate", "100 MiB/s", text(&folder)]);
-    let file = folder.join("set-00002.tandem");
+    done(&cluster, &["admin", "restore", "--over", "--rate", "100 MiB/s", text(&directory)]);
+    let file = directory.join("set-00002.tandem");
     flip(&file);
-    for words in [&["admin", "verify-backup"][..], &["admin", "restore", "--over"][..]] {
-        let (code, _, errors) = run(&made, &[words, &[text(&folder)]].concat());
+    for arguments in [&["admin", "verify-backup"][..], &["admin", "restore", "--over"][..]] {
+        let (code, _, errors) = run(&cluster, &[arguments, &[text(&directory)]].concat());
         assert!(code == 5 && errors.contains("set-00002.tandem"), "{code}: {errors}");
     }
     flip(&file);
-    done(&made, &["admin", "verify-backup", text(&folder)]);
-    std::fs::rename(folder.join("manifest.json"), folder.join("other")).expect("it is there");
-    let (code, _, errors) = run(&made, &["admin", "verify-backup", text(&folder)]);
+    done(&cluster, &["admin", "verify-backup", text(&directory)]);
+    std::fs::rename(directory.join("manifest.json"), directory.join("other")).expect("it is there");
+    let (code, _, errors) = run(&cluster, &["admin", "verify-backup", text(&directory)]);
     assert!(code == 5 && errors.contains("not a complete backup"), "{code}: {errors}");
 }
 
-/// Takes backups of one key set while threads repeat `write(session, thread, round)`. After each
-/// backup it restores that backup into an empty cluster, and calls `check` with a session of it.
+/// Takes backups of one key set while threads repeat `write(session, thread, round)`. Restores each
+/// backup into an empty cluster, and calls `check` with a session on that cluster.
 fn restored_under_writes(
     threads: u64,
     rounds_max: u64,
@@ -166,19 +166,20 @@ fn restored_under_writes(
     let plan = Plan { key_sets: 1, servers: 1, replicas: 1, ..Plan::default() };
     let [source, target] = [(); 2].map(|()| TestCluster::start(&plan));
     let [writer, reader] = [&source, &target].map(client);
-    until_whole(&writer);
-    until_whole(&reader);
+    until_healthy(&writer);
+    until_healthy(&reader);
     // Several pages, so that writes commit during the scan.
     for number in 0..4 {
-        let written = writer.session().with_timeout(WHOLE);
-        block_on(written.put(format!("cold/{number}"), vec![0; 200_000])).expect("it serves");
+        let written = writer.session().with_timeout(RECOVERY_TIMEOUT);
+        block_on(written.put(format!("cold/{number}"), vec![0; 200_000]))
+            .expect("the cluster serves");
     }
-    let backups = [0, 1, 2].map(|number| source.folder.join(format!("backup-{number}")));
+    let backups = [0, 1, 2].map(|number| source.directory().join(format!("backup-{number}")));
     let results = backups.each_ref().map(|backup| {
         let stop = AtomicBool::new(false);
         thread::scope(|scope| {
             for thread in 0..threads {
-                let session = writer.session().with_timeout(WHOLE);
+                let session = writer.session().with_timeout(RECOVERY_TIMEOUT);
                 write(&session, thread, 0);
                 let (write, stop) = (&write, &stop);
                 scope.spawn(move || {
@@ -194,7 +195,7 @@ fn restored_under_writes(
     for (backup, (code, _, errors)) in backups.iter().zip(results) {
         assert_eq!(code, 0, "{errors}");
         done(&target, &["admin", "restore", text(backup), "--over-ttl", "--prefix", "hot/"]);
-        check(&reader.session().with_timeout(WHOLE));
+        check(&reader.session().with_timeout(RECOVERY_TIMEOUT));
     }
 }
 
@@ -210,7 +211,8 @@ fn a_key_whose_ttl_changes_during_a_backup_has_the_ttl_of_its_value() {
     };
     restored_under_writes(8, u64::MAX, write, |session| {
         for thread in 0..8 {
-            let found = block_on(session.look(format!("hot/{thread}"))).expect("it serves");
+            let found =
+                block_on(session.look(format!("hot/{thread}"))).expect("the cluster serves");
             let value = found.item.as_ref().expect("the key was written").value.clone();
             assert_eq!(found.expires_in.is_some(), value == "expires", "{found:?}");
         }
@@ -218,8 +220,9 @@ fn a_key_whose_ttl_changes_during_a_backup_has_the_ttl_of_its_value() {
 }
 
 #[test]
-fn large_transactions_during_a_backup_are_restored_whole() {
-    // Large values; more keys than an answer of changes has; more key bytes than the trail keeps.
+fn large_transactions_during_a_backup_are_restored_atomically() {
+    // Large values; more keys than fit in one page of changes; more key bytes than the trail
+    // retains.
     let shapes = [(3, 10, 300_000), (100, 10, 8), (200, 900, 8)];
     let key = |shape: usize, number: u32| {
         format!("hot/{shape}/{number:0width$}", width = shapes[shape].1)
@@ -236,10 +239,12 @@ fn large_transactions_during_a_backup_are_restored_whole() {
         let commit = block_on(transaction.commit()).expect("the cluster serves");
         assert!(matches!(commit, Commit::Done { .. }), "no other client writes these keys");
     };
-    // These rounds fit the watch history, so the result does not depend on who is faster.
+    // These rounds fit in the watch history, so the result does not depend on timing.
     restored_under_writes(3, 20, write, |session| {
         for (shape, (count, ..)) in shapes.into_iter().enumerate() {
-            let item = |number| block_on(session.get(key(shape, number))).expect("it serves").item;
+            let item = |number| {
+                block_on(session.get(key(shape, number))).expect("the cluster serves").item
+            };
             let value = |number| item(number).expect("the key was written").value;
             let values: BTreeSet<_> = (0..count).map(value).collect();
             assert_eq!(values.len(), 1, "transaction {shape} is torn");

@@ -1,8 +1,8 @@
 //! Restores into a cluster that is in use.
 //!
-//! Goal: a restore writes only what was asked for, keeps held locks, fails before its first write
-//! if it cannot succeed, and reports how far it got when it is interrupted.
-//! Method: the command line against a small cluster, whose keys are read afterwards.
+//! Goal: a restore writes only the requested keys, preserves held locks, fails before its first
+//! write if it cannot succeed, and reports its progress when it is interrupted.
+//! Method: run the command line against a small cluster, and read the keys afterwards.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -13,16 +13,17 @@ use tandem::client::{Session, block_on};
 use tandem_local::Plan;
 
 use super::full_backups::{done, run, text};
-use crate::cluster::harness::{TestCluster, WHOLE, client, until_whole, wait};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
 fn start(settings: &[&str]) -> (TestCluster, Session) {
     let settings = settings.iter().map(|&it| it.to_owned()).collect();
-    let made = TestCluster::start(&Plan { key_sets: 2, servers: 2, settings, ..Plan::default() });
-    let client = client(&made);
-    until_whole(&client);
-    (made, client.session().with_timeout(WHOLE))
+    let cluster =
+        TestCluster::start(&Plan { key_sets: 2, servers: 2, settings, ..Plan::default() });
+    let client = client(&cluster);
+    until_healthy(&client);
+    (cluster, client.session().with_timeout(RECOVERY_TIMEOUT))
 }
 
 fn put(session: &Session, keys: &[&str], value: &str) {
@@ -40,23 +41,23 @@ fn values(session: &Session, keys: &[&str]) -> String {
     keys.iter().map(value).collect::<Vec<_>>().join(" ")
 }
 
-fn back_up(made: &TestCluster) -> String {
-    let directory = text(&made.folder.join("backup")).to_owned();
-    done(made, &["admin", "backup", &directory]);
+fn back_up(cluster: &TestCluster) -> String {
+    let directory = text(&cluster.directory().join("backup")).to_owned();
+    done(cluster, &["admin", "backup", &directory]);
     directory
 }
 
 #[test]
 fn deleted_prefixes_are_restored_into_a_live_cluster() {
-    let (made, session) = start(&[]);
+    let (cluster, session) = start(&[]);
     let keys = ["a/1", "a/2", "b/1", "c/1", "d/1"];
     put(&session, &keys, "old");
-    let backup = back_up(&made);
+    let backup = back_up(&cluster);
     put(&session, &["c/1"], "new");
     for key in ["a/1", "a/2", "b/1", "d/1"] {
         block_on(session.delete(key)).expect("the cluster serves");
     }
-    let restore = |more: &[&str]| run(&made, &[&["admin", "restore", &backup], more].concat());
+    let restore = |more: &[&str]| run(&cluster, &[&["admin", "restore", &backup], more].concat());
 
     let (code, _, errors) = restore(&["--prefix", "a/", "--prefix", "c/"]);
     assert!(code == 5 && errors.contains("keys with the prefix c/"), "{code}: {errors}");
@@ -77,7 +78,7 @@ fn deleted_prefixes_are_restored_into_a_live_cluster() {
 
 #[test]
 fn a_held_lock_is_not_overwritten() {
-    let (made, session) = start(&[]);
+    let (cluster, session) = start(&[]);
     let lock = |holder| {
         let taken = block_on(session.try_lock("lock", holder, HOUR));
         taken.expect("the cluster serves").expect("the lock is free")
@@ -85,28 +86,28 @@ fn a_held_lock_is_not_overwritten() {
     let first = lock("one");
     put(&session, &["data"], "old");
     block_on(session.put_for("cache", "same", HOUR)).expect("the cluster serves");
-    let backup = back_up(&made);
+    let backup = back_up(&cluster);
     block_on(first.release()).expect("the cluster serves");
     let mut second = lock("two");
     put(&session, &["data"], "new");
 
-    let counts = done(&made, &["admin", "restore", &backup, "--over"]);
+    let counts = done(&cluster, &["admin", "restore", &backup, "--over"]);
     assert_eq!(counts["skipped_keys"], json!([{ "key": "lock", "reason": "has_ttl" }]));
     assert_eq!((&counts["keys"], &counts["unchanged"]["keys"]), (&json!(2), &json!(1)));
     assert_eq!(values(&session, &["lock", "data"]), "two old");
     assert!(block_on(second.renew()).expect("the cluster serves"));
 
-    done(&made, &["admin", "restore", &backup, "--over-ttl"]);
+    done(&cluster, &["admin", "restore", &backup, "--over-ttl"]);
     assert_eq!(values(&session, &["lock"]), "one");
 }
 
 #[test]
 fn keys_and_values_above_the_limits_are_refused_before_any_write() {
-    let (made, session) = start(&[]);
+    let (cluster, session) = start(&[]);
     let long_key = "k".repeat(200);
     put(&session, &["a", "b", "z", &long_key], "small");
     put(&session, &["value"], &"x".repeat(5_000));
-    let backup = back_up(&made);
+    let backup = back_up(&cluster);
     let (small, session) = start(&["[limits]", "key_bytes_max = 100", "value_bytes_max = 1000"]);
     for (prefix, setting) in [("k", "key_bytes_max"), ("v", "value_bytes_max")] {
         let (code, _, errors) =
@@ -119,19 +120,19 @@ fn keys_and_values_above_the_limits_are_refused_before_any_write() {
 
 #[test]
 fn an_interrupted_restore_reports_its_progress_and_can_be_finished() {
-    let (made, session) = start(&[]);
+    let (cluster, session) = start(&[]);
     for number in 0..200 {
         put(&session, &[&format!("key/{number}")], "value");
     }
-    let backup = back_up(&made);
-    let count = || done(&made, &["count"])["keys"].as_u64().expect("a number");
+    let backup = back_up(&cluster);
+    let count = || done(&cluster, &["count"])["keys"].as_u64().expect("a number");
     for (signal, code) in [(Signal::INT, 130), (Signal::TERM, 143)] {
-        done(&made, &["delete", "--prefix", "key/"]);
-        let mut command = made.cluster.client("ops");
+        done(&cluster, &["delete", "--prefix", "key/"]);
+        let mut command = cluster.client("ops");
         // One key per second.
         command.args(["--timeout", "20s", "admin", "restore", &backup, "--rate", "1KiB"]);
         let child = command.stderr(Stdio::piped()).spawn().expect("the binary runs");
-        wait::until("the first write", WHOLE, || match count() {
+        wait::until("the first write", RECOVERY_TIMEOUT, || match count() {
             0 => Err("no keys".to_owned()),
             _ => Ok(()),
         });
@@ -145,6 +146,6 @@ fn an_interrupted_restore_reports_its_progress_and_can_be_finished() {
         let is_right = written == found || written < found && rest.contains("may have been");
         assert!(is_right && rest.contains("again with --over"), "{found} keys: {errors}");
     }
-    assert_eq!(done(&made, &["admin", "restore", &backup, "--over"])["keys"], 200);
+    assert_eq!(done(&cluster, &["admin", "restore", &backup, "--over"])["keys"], 200);
     assert_eq!(count(), 200);
 }

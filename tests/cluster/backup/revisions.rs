@@ -1,7 +1,8 @@
 //! Revisions and fencing tokens after a restore or a rebuild.
 //!
-//! Goal: both only grow, and raising them loses no write and reports no loss (rules 31 and 32).
-//! Method: real durable processes; a restore into a cluster with other key sets, under load.
+//! Goal: both increase monotonically, and raising them neither loses a write nor reports a loss
+//! (rules 31 and 32).
+//! Method: restore into a cluster with different key sets, under load.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,7 +14,9 @@ use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::token::LOSS_EPOCH_JUMP;
 use tandem_protocol::types::{Revision, ServerId};
 
-use crate::cluster::harness::{TestCluster, WHOLE, client, until_progress, until_whole, wait};
+use crate::cluster::harness::{
+    RECOVERY_TIMEOUT, TestCluster, client, until_healthy, until_progress, wait,
+};
 
 fn token(client: &Client) -> u64 {
     let lock = block_on(client.session().lock("job", "me", Duration::from_secs(60)));
@@ -28,8 +31,8 @@ fn revision(client: &Client, key: &'static str) -> Revision {
 }
 
 /// Runs an `admin` command on `directory`; returns its JSON output and its standard error.
-fn admin(made: &TestCluster, arguments: &[&str], directory: &Path) -> (Value, String) {
-    let mut command = made.cluster.client(ADMIN);
+fn admin(cluster: &TestCluster, arguments: &[&str], directory: &Path) -> (Value, String) {
+    let mut command = cluster.client(ADMIN);
     let output = command.args(["-o", "json", "admin"]).args(arguments).arg(directory).output();
     let output = output.expect("the binary runs");
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -38,35 +41,36 @@ fn admin(made: &TestCluster, arguments: &[&str], directory: &Path) -> (Value, St
 }
 
 fn loss_epochs(client: &Client) -> Vec<u32> {
-    let sets = until_whole(client).sets;
+    let sets = until_healthy(client).sets;
     sets.iter().filter_map(|it| Some(it.configuration.as_ref()?.loss_epoch.0)).collect()
 }
 
 #[test]
 fn a_restore_into_a_cluster_that_was_rolled_back_raises_revisions() {
     let plan = Plan { key_sets: 1, servers: 1, replicas: 1, durable: true, ..Plan::default() };
-    let mut made = TestCluster::start(&plan);
-    until_whole(&client(&made));
-    let [state, snapshot, backup] = ["state", "snapshot", "backup"].map(|it| made.folder.join(it));
-    made.cluster.kill_all().expect("running processes");
+    let mut cluster = TestCluster::start(&plan);
+    until_healthy(&client(&cluster));
+    let [state, snapshot, backup] =
+        ["state", "snapshot", "backup"].map(|it| cluster.directory().join(it));
+    cluster.kill_all().expect("the processes run");
     let copied = std::process::Command::new("cp").arg("-a").args([&state, &snapshot]).status();
     assert!(copied.expect("cp runs").success());
-    made.cluster.start_all().expect("the binary starts");
-    let before = client(&made);
-    until_whole(&before);
+    cluster.start_all().expect("the binary starts");
+    let before = client(&cluster);
+    until_healthy(&before);
     for _ in 0..3 {
         block_on(before.session().put("balance", "5")).expect("a put");
     }
     let backed_up = revision(&before, "balance");
-    admin(&made, &["backup"], &backup);
+    admin(&cluster, &["backup"], &backup);
 
-    made.cluster.kill_all().expect("running processes");
+    cluster.kill_all().expect("the processes run");
     std::fs::remove_dir_all(&state).expect("it exists");
     std::fs::rename(&snapshot, &state).expect("it exists");
-    made.cluster.start_all().expect("the binary starts");
-    let after = client(&made);
-    until_whole(&after);
-    admin(&made, &["restore"], &backup);
+    cluster.start_all().expect("the binary starts");
+    let after = client(&cluster);
+    until_healthy(&after);
+    admin(&cluster, &["restore"], &backup);
     assert!(revision(&after, "balance") > backed_up);
 }
 
@@ -74,11 +78,11 @@ fn a_restore_into_a_cluster_that_was_rolled_back_raises_revisions() {
 fn a_restore_into_another_cluster_raises_revisions_and_tokens() {
     let old = TestCluster::start(&Plan { key_sets: 1, servers: 2, ..Plan::default() });
     let old_client = client(&old);
-    until_whole(&old_client);
+    until_healthy(&old_client);
     block_on(old_client.session().put("balance", "100")).expect("a put");
     let stale = revision(&old_client, "balance");
     block_on(old_client.session().put("balance", "5")).expect("a put");
-    let backup = old.folder.join("backup");
+    let backup = old.directory().join("backup");
     admin(&old, &["backup"], &backup);
     admin(&old, &["restore", "--over"], &backup);
     assert_eq!(loss_epochs(&old_client), [0], "the same cluster is left alone");
@@ -87,7 +91,7 @@ fn a_restore_into_another_cluster_raises_revisions_and_tokens() {
     let plan = Plan { durable: true, spawn: false, workers: 2, key_sets: 6, ..Plan::default() };
     let mut new = TestCluster::start(&plan);
     let new_client = client(&new);
-    until_whole(&new_client);
+    until_healthy(&new_client);
     let mut load = Load::new();
     load.join(&new_client, "a", 4);
     until_progress(&load, 100);
@@ -97,18 +101,18 @@ fn a_restore_into_another_cluster_raises_revisions_and_tokens() {
         assert_eq!(loss_epochs(&new_client), [16; 6]);
     }
     until_progress(&load, 100);
-    new.cluster.kill_all().expect("running processes");
-    new.cluster.start_all().expect("the binary starts");
-    until_whole(&new_client);
+    new.kill_all().expect("the processes run");
+    new.start_all().expect("the binary starts");
+    until_healthy(&new_client);
     load.finish(&new_client).expect("no acknowledged write is lost");
     assert!(revision(&new_client, "balance") > old_revision);
     assert!(token(&new_client) > old_token);
     let cas = block_on(new_client.session().cas("balance", Expect::Revision(stale), None));
     assert!(matches!(cas, Ok(CasAnswer::Mismatch { .. })), "{cas:?}");
-    let losses = block_on(new_client.request(ClusterRequest::Losses, WHOLE));
+    let losses = block_on(new_client.request(ClusterRequest::Losses, RECOVERY_TIMEOUT));
     assert_eq!(losses, Ok(ClusterAnswer::Losses(Vec::new())));
 
-    new.cluster.kill(Role::Meta).expect("a running metaserver");
+    new.kill(Role::Meta).expect("a running metaserver");
     let (report, errors) = admin(&new, &["restore", "--over", "--timeout", "3s"], &backup);
     assert_eq!(report["revisions_above_backup"], false);
     assert!(errors.contains("revisions were not raised"), "{errors}");
@@ -117,22 +121,23 @@ fn a_restore_into_another_cluster_raises_revisions_and_tokens() {
 #[test]
 fn a_rebuild_without_a_server_uses_few_loss_epochs() {
     let plan = Plan { durable: true, spawn: false, servers: 2, key_sets: 1, ..Plan::default() };
-    let mut made = TestCluster::start(&plan);
-    let client = client(&made);
-    until_whole(&client);
+    let mut cluster = TestCluster::start(&plan);
+    let client = client(&cluster);
+    until_healthy(&client);
     let before = token(&client);
-    made.cluster.kill_all().expect("running processes");
+    cluster.kill_all().expect("the processes run");
     for lost in ["state/meta", "state/server-2"] {
-        std::fs::remove_dir_all(made.cluster.directory().join(lost)).expect("its state");
+        std::fs::remove_dir_all(cluster.directory().join(lost))
+            .expect("the state directory exists");
     }
-    made.cluster.start_server(ServerId(1)).expect("the binary starts");
-    let rebuilt = made.cluster.rebuild(&["--without", "2"]).output().expect("the binary runs");
+    cluster.start_server(ServerId(1)).expect("the binary starts");
+    let rebuilt = cluster.rebuild(&["--without", "2"]).output().expect("the binary runs");
     assert!(rebuilt.status.success(), "{rebuilt:?}");
-    made.cluster.start_meta().expect("the binary starts");
-    made.cluster.start_server(ServerId(2)).expect("the binary starts");
+    cluster.start_meta().expect("the binary starts");
+    cluster.start_server(ServerId(2)).expect("the binary starts");
     let recover = ["admin", "recover", "--all", "--from", "1", "--accept-loss"];
-    wait::until("the replica of server 1", WHOLE, || {
-        let output = made.cluster.client(ADMIN).args(recover).output().expect("the binary runs");
+    wait::until("the replica of server 1", RECOVERY_TIMEOUT, || {
+        let output = cluster.client(ADMIN).args(recover).output().expect("the binary runs");
         if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
     });
     assert!(loss_epochs(&client).iter().all(|&it| (1..=2 * LOSS_EPOCH_JUMP).contains(&it)));

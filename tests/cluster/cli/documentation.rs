@@ -1,21 +1,21 @@
-//! The sessions in the README and the tutorial.
+//! The shell sessions in the README and the tutorial.
 //!
-//! Goal: every command in them works, and prints what the page shows.
-//! Method: the `console` blocks of a page run in one shell, in a network and a process namespace of
-//! their own. Numbers may differ, and `...` stands for any lines or words. `.ci/run` runs the
-//! README's `tools/quickstart` and `tools/test`.
+//! Goal: every command works, and prints what the page shows.
+//! Method: the `console` blocks of a page run in one shell, in private network and PID namespaces.
+//! Numbers may differ, and `...` matches any lines or words. `.ci/run` covers the README's
+//! `tools/quickstart` and `tools/test`.
 
 use std::io::{BufRead as _, BufReader, Lines, Write as _};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-use crate::cluster::harness::{BINARY, WHOLE, wait};
+use crate::cluster::harness::{BINARY, RECOVERY_TIMEOUT, wait};
 
 /// Separates the outputs of two commands.
-const MARK: &str = "@@ exit code ";
+const SEPARATOR: &str = "@@ exit code ";
 
-/// `redis-cli` is not a prerequisite of the tests. This function sends one command as it would, and
-/// waits for the sidecar to listen, as a person typing does.
+/// A stand-in for `redis-cli`, which the tests do not require. It waits until the sidecar listens,
+/// and sends one command.
 const PRELUDE: &str = r#"
 ip link set lo up
 redis-cli() {
@@ -26,7 +26,7 @@ redis-cli() {
 }
 "#;
 
-/// A command of a page, and the lines that follow it.
+/// A documented command and its expected output.
 struct Example {
     command: String,
     output: Vec<String>,
@@ -46,8 +46,8 @@ fn examples(page: &str) -> Vec<Example> {
     examples
 }
 
-/// The words of a line, with every number as `0`.
-fn shape(line: &str) -> Vec<String> {
+/// The words of a line, with every number replaced by `0`.
+fn normalize(line: &str) -> Vec<String> {
     let word = |word: &str| {
         let mut chars: Vec<char> =
             word.chars().map(|it| if it.is_ascii_digit() { '0' } else { it }).collect();
@@ -65,8 +65,8 @@ fn matches(expected: &[String], found: &[&str]) -> bool {
         }
         (Some((line, rest)), Some((first, others))) => {
             let is_same = match line.strip_suffix(" ...") {
-                Some(start) => shape(first).starts_with(&shape(start)),
-                None => shape(line) == shape(first),
+                Some(start) => normalize(first).starts_with(&normalize(start)),
+                None => normalize(line) == normalize(first),
             };
             is_same && matches(rest, others)
         }
@@ -103,11 +103,11 @@ impl Shell {
     /// The lines that `command` prints, without empty ones; an error if it fails.
     fn run(&mut self, command: &str) -> Result<Vec<String>, String> {
         let input = self.process.stdin.as_mut().expect("a pipe");
-        let script = format!("{{ {command}\n}} </dev/null 2>&1; echo \"\n{MARK}$?\"\n");
+        let script = format!("{{ {command}\n}} </dev/null 2>&1; echo \"\n{SEPARATOR}$?\"\n");
         input.write_all(script.as_bytes()).map_err(|error| error.to_string())?;
         let mut lines = Vec::new();
         for line in self.output.by_ref().map_while(Result::ok) {
-            match line.strip_prefix(MARK) {
+            match line.strip_prefix(SEPARATOR) {
                 Some("0") => return Ok(lines),
                 Some(code) => return Err(format!("exit code {code}: {lines:#?}")),
                 None if line.trim().is_empty() => {}
@@ -138,7 +138,7 @@ fn run(page: &str) {
         };
         // The output of these commands depends on the time.
         if command == "tandem status" || command.starts_with("tandem ttl ") {
-            wait::until(&command, WHOLE, check);
+            wait::until(&command, RECOVERY_TIMEOUT, check);
         } else {
             check().unwrap_or_else(|error| panic!("`{command}`: {error}"));
         }
@@ -156,7 +156,7 @@ fn the_tutorial_works() {
 }
 
 #[test]
-fn output_that_differs_in_more_than_numbers_is_found() {
+fn output_that_differs_in_more_than_numbers_is_detected() {
     let expected = ["stored, revision 0.1", "...", "done"].map(str::to_owned);
     assert!(matches(&expected, &["stored,  revision 0.27", "a", "b", "done"]));
     assert!(!matches(&expected, &["saved, revision 0.1", "done"]));

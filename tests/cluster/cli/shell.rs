@@ -1,7 +1,7 @@
-//! The shell at a terminal.
+//! The interactive shell.
 //!
-//! Goal: commands, pastes, completion and the history work as typed, also while a server is gone.
-//! Method: `script` (util-linux) gives the program a terminal, and types into it.
+//! Goal: commands, pastes, completion and the history work, even while a server is down.
+//! Method: `script` (util-linux) runs the shell on a pseudo-terminal, and the test types into it.
 
 use std::io::{Read, Write};
 use std::process::{Command, Stdio};
@@ -11,21 +11,21 @@ use std::time::Duration;
 
 use tandem_local::{Plan, Role};
 
-use crate::cluster::harness::{BINARY, TestCluster, busiest, client, until_whole, wait};
+use crate::cluster::harness::{BINARY, TestCluster, busiest, client, until_healthy, wait};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
 fn commands_are_typed_and_completed() {
-    let mut made = TestCluster::start(&Plan::default());
-    let client = client(&made);
-    let leader = busiest(&until_whole(&client));
-    let config = made.cluster.config().path().display().to_string();
+    let mut cluster = TestCluster::start(&Plan::default());
+    let client = client(&cluster);
+    let leader = busiest(&until_healthy(&client));
+    let config = cluster.config().path().display().to_string();
     let mut terminal = Command::new("script")
         .args(["--quiet", "--return", "--command"])
         .arg(format!("{BINARY} --config {config}"))
         .arg("/dev/null")
-        .env("XDG_STATE_HOME", made.cluster.directory())
+        .env("XDG_STATE_HOME", cluster.directory())
         .env("TERM", "xterm")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -39,12 +39,12 @@ fn commands_are_typed_and_completed() {
         let mut some = [0; 1_024];
         while let Ok(count @ 1..) = screen.read(&mut some) {
             let text = String::from_utf8_lossy(&some[..count]).into_owned();
-            all.lock().expect("the test goes on").push_str(&text);
+            all.lock().expect("the test continues").push_str(&text);
         }
     });
-    // On a busy machine the cluster can be degraded for a moment. Enter refreshes the prompt.
+    // On a busy machine the cluster can be degraded briefly. Enter refreshes the prompt.
     let mut prompts = 0;
-    wait::until("the prompt of a healthy cluster", PATIENCE, || {
+    wait::until("the prompt of a healthy cluster", TIMEOUT, || {
         let shown = shown.lock().expect("the reader is running").clone();
         if shown.contains("local> ") {
             return Ok(());
@@ -59,8 +59,8 @@ fn commands_are_typed_and_completed() {
     let mut seen = 0;
     let mut type_bytes = |line: &[u8], answer: &str| {
         keyboard.write_all(line).and_then(|()| keyboard.flush()).expect("it reads");
-        wait::until(answer, PATIENCE, || {
-            let shown = shown.lock().expect("the reader goes on");
+        wait::until(answer, TIMEOUT, || {
+            let shown = shown.lock().expect("the reader continues");
             let place = shown[seen..].find(answer).ok_or_else(|| shown[seen..].to_owned())?;
             seen += place + answer.len();
             Ok(())
@@ -74,7 +74,7 @@ fn commands_are_typed_and_completed() {
     let mut type_in = |line: &str, answer: &str| type_bytes(line.as_bytes(), answer);
     type_in("put greeting 'hello you'\r", "stored, revision");
     type_in("get gree\t", "get greeting ");
-    // The value has a line of its own.
+    // The value is printed on a separate line.
     type_in("\r", "hello you\r\n(");
     type_in("put draft 1\rput final 2\r put password hunter2\rget password\r", "hunter2\r\n(");
     // A terminal brackets a paste, and the shell receives its lines as one input.
@@ -96,16 +96,16 @@ fn commands_are_typed_and_completed() {
     type_in("del habit/1\r", "deleted");
     type_in("version\r", tandem::VERSION);
     type_in("nonsense\r", "unrecognized subcommand");
-    made.cluster.kill(Role::Server(leader)).expect("a running server");
+    cluster.kill(Role::Server(leader)).expect("a running server");
     // A line that is typed ahead is not lost.
     type_in("incr visits 7000000\rincr visits 1\r", "7000001");
     type_in("exit\r", "exit");
-    let ended = wait::until("the end of the shell", PATIENCE, || {
+    let ended = wait::until("the shell's exit", TIMEOUT, || {
         terminal.try_wait().expect("it is a child").ok_or_else(|| "it runs".to_owned())
     });
     assert!(ended.success());
     reader.join().expect("it reads to the end");
-    let history = made.cluster.directory().join("tandem/history");
+    let history = cluster.directory().join("tandem/history");
     let history = std::fs::read_to_string(history).expect("a history");
     assert!(history.contains("put greeting 'hello you'"), "{history}");
     assert!(history.contains("\ndelete draft\nget final\n"), "{history}");

@@ -1,8 +1,8 @@
-//! `status --watch`: one view of the cluster after the other, until the user interrupts it.
+//! `status --watch`.
 //!
-//! Goal: programs get one object a line, also while the metaserver is away, and Ctrl-C ends the
-//! command with success.
-//! Method: the real command on a real cluster is read line by line; the test waits for every line.
+//! Goal: JSON output has one object per line, even while the metaserver is down, and Ctrl-C exits
+//! with code 0.
+//! Method: read the command's output line by line.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -10,17 +10,16 @@ use std::process::Stdio;
 use rustix::process::{Pid, Signal, kill_process};
 use tandem_local::{CLIENT, Plan, Role};
 
-use crate::cluster::harness::{TestCluster, client, until_whole};
+use crate::cluster::harness::{TestCluster, client, until_healthy};
 
-/// Lines that may come before the expected one: each takes two seconds at most.
+/// How many lines may precede the expected line. Each takes at most two seconds.
 const LINES_MAX: usize = 100;
 
 #[test]
 fn the_status_is_watched_until_an_interrupt() {
-    let mut made = TestCluster::start(&Plan::default());
-    until_whole(&client(&made));
-    let mut watch = made
-        .cluster
+    let mut cluster = TestCluster::start(&Plan::default());
+    until_healthy(&client(&cluster));
+    let mut watch = cluster
         .client(CLIENT)
         .args(["status", "--watch", "50ms", "-o", "json"])
         .stdout(Stdio::piped())
@@ -28,7 +27,7 @@ fn the_status_is_watched_until_an_interrupt() {
         .expect("the binary starts");
     let out = watch.stdout.take().expect("it was piped");
     let mut lines = BufReader::new(out).lines().map(|line| {
-        let line = line.expect("text");
+        let line = line.expect("valid UTF-8");
         let object: serde_json::Value = serde_json::from_str(&line).expect("one object a line");
         assert!(object["at"].is_string(), "{line}");
         object
@@ -38,11 +37,11 @@ fn the_status_is_watched_until_an_interrupt() {
     };
     until("a whole cluster", |it| it["ready"] == true);
     until("another picture", |it| it["ready"] == true);
-    made.cluster.kill(Role::Meta).expect("a running metaserver");
+    cluster.kill(Role::Meta).expect("a running metaserver");
     until("words about the metaserver's absence", |it| it["error"].is_string());
-    made.cluster.start_meta().expect("the binary starts");
+    cluster.start_meta().expect("the binary starts");
     until("a whole cluster again", |it| it["ready"] == true);
-    let pid = Pid::from_raw(i32::try_from(watch.id()).expect("a process number"));
-    kill_process(pid.expect("a process number"), Signal::INT).expect("it runs");
+    let pid = Pid::from_raw(i32::try_from(watch.id()).expect("a PID"));
+    kill_process(pid.expect("a PID"), Signal::INT).expect("the process runs");
     assert!(watch.wait().expect("a child").success(), "Ctrl-C is the way to end it");
 }

@@ -7,16 +7,16 @@ use rustix::process::Signal;
 use tandem::client::block_on;
 use tandem_local::{CLIENT, Plan};
 
-use crate::cluster::harness::{TestCluster, client, until_whole};
 use crate::cluster::harness::background::Background;
+use crate::cluster::harness::{TestCluster, client, until_healthy};
 
 #[test]
 fn equal_candidates_are_elected_one_at_a_time_and_vacancies_are_reported() {
-    let made = TestCluster::start(&Plan { servers: 1, replicas: 1, ..Plan::default() });
-    let client = client(&made);
-    until_whole(&client);
-    let elect = |words: &[&str]| {
-        Background::start(made.cluster.client(CLIENT).args(["elect", "leader"]).args(words))
+    let cluster = TestCluster::start(&Plan { servers: 1, replicas: 1, ..Plan::default() });
+    let client = client(&cluster);
+    until_healthy(&client);
+    let elect = |arguments: &[&str]| {
+        Background::start(cluster.client(CLIENT).args(["elect", "leader"]).args(arguments))
     };
     let mut listener = elect(&["--listen"]);
     listener.stderr.until("has no leader yet");
@@ -27,10 +27,10 @@ fn equal_candidates_are_elected_one_at_a_time_and_vacancies_are_reported() {
     let mut second = elect(&["primary", "--ttl", "10m"]);
     second.stderr.until("waiting");
 
-    block_on(client.session().delete("leader")).expect("it serves");
+    block_on(client.session().delete("leader")).expect("the cluster serves");
     second.stdout.until("primary\n");
     assert_eq!(first.exit_code(), Some(5));
-    assert!(block_on(client.session().get("leader")).expect("it serves").item.is_some());
+    assert!(block_on(client.session().get("leader")).expect("the cluster serves").item.is_some());
     second.signal(Signal::TERM);
     assert_eq!(second.exit_code(), Some(0));
 

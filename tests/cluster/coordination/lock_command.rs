@@ -13,36 +13,36 @@ use tandem::client::{Session, block_on};
 use tandem_local::{CLIENT, Plan, Role};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{BINARY, TestCluster, client, until_whole, wait};
 use crate::cluster::harness::background::Background;
+use crate::cluster::harness::{BINARY, TestCluster, client, until_healthy, wait};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A TTL that no test outlasts, and one that a test waits for.
+/// A TTL that outlasts every test, and a TTL that a test waits out.
 const LONG: &str = "10m";
 const SHORT: &str = "3s";
 
-/// Prints the ids of the keeper, the command, a child and a child in a session of its own. `sleep`
-/// bounds what a failed test leaves behind.
+/// Prints the PIDs of the keeper, the command, a child, and a child in a separate session. `sleep`
+/// limits how long the processes of a failed test survive.
 const TREE: &str =
     "sh -c 'sleep 100 & a=$!; setsid sleep 100 & echo $0 $a $!; wait' \"$PPID $$\"; :";
 
 struct Fixture {
-    made: TestCluster,
+    cluster: TestCluster,
     session: Session,
 }
 
 impl Fixture {
     fn start() -> Fixture {
-        let made = TestCluster::start(&Plan { servers: 1, replicas: 1, ..Plan::default() });
-        let client = client(&made);
-        until_whole(&client);
-        Fixture { session: client.session().with_timeout(PATIENCE), made }
+        let cluster = TestCluster::start(&Plan { servers: 1, replicas: 1, ..Plan::default() });
+        let client = client(&cluster);
+        until_healthy(&client);
+        Fixture { session: client.session().with_timeout(TIMEOUT), cluster }
     }
 
     /// Starts `tandem lock` without a terminal and without core dumps, whatever the tests inherit.
     fn lock_with(&self, launcher: &str, options: &[&str], script: &str) -> Background {
-        let tandem = self.made.cluster.client(CLIENT);
+        let tandem = self.cluster.client(CLIENT);
         let mut command = Command::new("sh");
         command
             .arg("-c")
@@ -56,23 +56,23 @@ impl Fixture {
     }
 
     fn is_taken(&self, name: &str) -> bool {
-        block_on(self.session.get(name.to_owned())).expect("it serves").item.is_some()
+        block_on(self.session.get(name.to_owned())).expect("the cluster serves").item.is_some()
     }
 
-    /// Takes the lock as the next holder, and checks that none of `processes` runs.
+    /// Takes the lock as the next holder, and asserts that none of `processes` is running.
     fn succeed(&self, name: &str, processes: &[Pid]) {
-        block_on(self.session.lock(name.to_owned(), "next", PATIENCE)).expect("it serves");
+        block_on(self.session.lock(name.to_owned(), "next", TIMEOUT)).expect("the cluster serves");
         assert_stopped(processes, name);
     }
 
     fn until_renewed(&self, name: &str, times: usize) {
         let revision = || {
-            let read = block_on(self.session.get(name.to_owned())).expect("it serves");
+            let read = block_on(self.session.get(name.to_owned())).expect("the cluster serves");
             read.item.expect("the lock is held").revision
         };
         for _ in 0..times {
             let before = revision();
-            wait::until("a renewal", PATIENCE, || {
+            wait::until("a renewal", TIMEOUT, || {
                 if revision() > before { Ok(()) } else { Err("none yet".to_owned()) }
             });
         }
@@ -117,7 +117,8 @@ fn a_signal_stops_every_process_before_the_lock_is_released() {
         fixture.succeed(&name, &processes[1..]);
         assert_eq!(holder.exit_code(), code);
     }
-    // Shells start background processes with these signals ignored, so this child is in front.
+    // Shells start background processes with these signals ignored, so this child runs in the
+    // foreground.
     for signal in [Signal::INT, Signal::QUIT] {
         let name = format!("signal-{}", signal.as_raw());
         let mut holder = fixture.lock(&name, LONG, "env sh -c 'echo $$; read line'; :");
@@ -158,7 +159,7 @@ fn a_background_process_keeps_the_lock_and_a_daemon_does_not() {
     holder.write("finish\n");
     assert_eq!(holder.exit_code(), Some(7));
     assert!(!fixture.is_taken("job") && runs(processes[1]));
-    kill_process(processes[1], Signal::KILL).expect("it runs");
+    kill_process(processes[1], Signal::KILL).expect("the process runs");
 }
 
 #[test]
@@ -171,8 +172,9 @@ fn a_command_that_ignores_sigterm_is_killed_whichever_process_fails() {
         fixture.succeed(name, &processes[1..]);
         assert_eq!(holder.exit_code(), code, "{name}");
     };
-    let to_keeper =
-        |signal| move |_: &Background, keeper| kill_process(keeper, signal).expect("it runs");
+    let to_keeper = |signal| {
+        move |_: &Background, keeper| kill_process(keeper, signal).expect("the process runs")
+    };
     std::thread::scope(|scope| {
         scope.spawn(|| case("supervisor killed", &|it, _| it.signal(Signal::KILL), None));
         scope.spawn(|| case("keeper killed", &to_keeper(Signal::KILL), Some(4)));
@@ -187,15 +189,15 @@ fn a_command_is_stopped_when_the_cluster_does_not_answer() {
     let mut polite = fixture.lock("polite", "4s", polite);
     let mut deaf = fixture.lock("deaf", SHORT, &format!("trap '' TERM; {TREE}"));
     let processes = [ids(&mut polite), ids(&mut deaf)].concat();
-    let config = fixture.made.cluster.config().path();
-    let server = fixture.made.cluster.process(Role::Server(ServerId(1))).expect("it runs");
-    server.pause(config).expect("it runs");
+    let config = fixture.cluster.config().path();
+    let server = fixture.cluster.process(Role::Server(ServerId(1))).expect("the process runs");
+    server.pause(config).expect("the process runs");
     assert_eq!((polite.exit_code(), deaf.exit_code()), (Some(4), Some(137)));
     polite.stderr.until("could not be renewed");
-    wait::until("the end of all processes", PATIENCE, || {
+    wait::until("the exit of all processes", TIMEOUT, || {
         processes.iter().find(|it| runs(**it)).map_or(Ok(()), |it| Err(format!("{it} runs")))
     });
-    // An unavailable cluster is not a lock that is taken.
+    // An unavailable cluster must not be reported as a held lock.
     let mut late =
         fixture.lock_with("", &["free", "--wait", "0s", "--timeout", "200ms"], "echo ran");
     assert_eq!(late.exit_code(), Some(3));
@@ -207,8 +209,9 @@ fn a_command_is_stopped_when_its_key_is_replaced() {
     let fixture = Fixture::start();
     let mut holder = fixture.lock("job", "4s", TREE);
     let processes = ids(&mut holder);
-    let value = block_on(fixture.session.get("job")).expect("it serves").item.expect("held").value;
-    block_on(fixture.session.put("job", value)).expect("it serves");
+    let value =
+        block_on(fixture.session.get("job")).expect("the cluster serves").item.expect("held").value;
+    block_on(fixture.session.put("job", value)).expect("the cluster serves");
     assert_eq!(holder.exit_code(), Some(143));
     holder.stderr.until("the lock is lost");
     assert_stopped(&processes, "replaced");
@@ -220,7 +223,7 @@ fn a_contender_tries_once_or_says_why_it_waits() {
     let fixture = Fixture::start();
     let once = |name| fixture.lock_with("", &[name, "--wait", "0s"], "exit 9");
     assert_eq!(once("free").exit_code(), Some(9));
-    block_on(fixture.session.put("deploy", "a secret")).expect("it serves");
+    block_on(fixture.session.put("deploy", "a secret")).expect("the cluster serves");
     let mut refused = once("deploy");
     assert_eq!(refused.exit_code(), Some(1));
     refused.stderr.until("without a TTL");
@@ -232,12 +235,13 @@ fn a_contender_tries_once_or_says_why_it_waits() {
     let mut bereft = fixture.lock("deploy", LONG, "exit 9");
     bereft.stderr.until("without a TTL");
     let children = format!("/proc/{0}/task/{0}/children", bereft.id());
-    let keeper = std::fs::read_to_string(children).expect("it runs").trim().parse().ok();
-    kill_process(keeper.and_then(Pid::from_raw).expect("a keeper"), Signal::KILL).expect("it runs");
+    let keeper = std::fs::read_to_string(children).expect("the process runs").trim().parse().ok();
+    kill_process(keeper.and_then(Pid::from_raw).expect("a keeper"), Signal::KILL)
+        .expect("the process runs");
     assert_eq!(bereft.exit_code(), Some(4));
     bereft.stderr.until("has died");
     patient.stderr.until("without a TTL");
-    block_on(fixture.session.delete("deploy")).expect("it serves");
+    block_on(fixture.session.delete("deploy")).expect("the cluster serves");
     assert_eq!(patient.exit_code(), Some(9));
     assert!(!patient.stderr.text().contains("secret"));
 }
@@ -281,10 +285,10 @@ print "end\n";"#;
 #[test]
 fn a_forwarded_signal_arrives_once() {
     let fixture = Fixture::start();
-    let counter = fixture.made.folder.join("counter.pl");
-    std::fs::write(&counter, COUNTER).expect("it is written");
+    let counter = fixture.cluster.directory().join("counter.pl");
+    std::fs::write(&counter, COUNTER).expect("the write succeeds");
     let job = format!("perl '{}'", counter.display());
-    let config = fixture.made.cluster.config().path().display();
+    let config = fixture.cluster.config().path().display();
     let cases = [
         ("plain", format!("exec {job}")),
         ("foreground", format!("{job}; :")),
@@ -314,14 +318,14 @@ fn a_forwarded_signal_arrives_once() {
 #[test]
 fn job_control_works_at_a_terminal() {
     let fixture = Fixture::start();
-    let job = fixture.made.folder.join("job");
+    let job = fixture.cluster.directory().join("job");
     let script = "trap 'echo interrupted' INT; echo \"pid=$$.\"\n\
                   while :; do read line && echo \"got $line\"; [ \"$line\" = end ] && exit 7; done";
-    std::fs::write(&job, script).expect("it is written");
+    std::fs::write(&job, script).expect("the write succeeds");
     let mut command = Command::new("env");
     command.args(["--default-signal", "script", "--quiet", "--return", "--command"]);
     command.args(["bash --norc --noediting +o history -i", "/dev/null"]);
-    command.env("TANDEM_CONFIG", fixture.made.cluster.config().path());
+    command.env("TANDEM_CONFIG", fixture.cluster.config().path());
     let mut terminal = Background::start(command.env("BINARY", BINARY).env("JOB", &job));
     let mut type_in = |text: &str, answer: &str| {
         terminal.write(text);

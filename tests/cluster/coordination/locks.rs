@@ -1,8 +1,8 @@
-//! Locks, elections, and commands on several keys.
+//! Locks, and commands on several keys.
 //!
-//! Goal: a lock has one holder at a time, whatever dies, and later holders have higher tokens.
-//! Method: many threads take one lock in turn while servers are killed and paused, links are cut
-//! and clocks are set; a resource notes the tokens of all that use it.
+//! Goal: mutual exclusion holds under any failure, and fencing tokens increase.
+//! Method: many threads contend for one lock while servers are killed and paused, links are cut and
+//! wall clocks jump. The protected resource records the token of each holder.
 
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,35 +14,34 @@ use tandem::client::{Client, Lock, block_on};
 use tandem_local::{CLIENT, Hosts, Plan, Role};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{TestCluster, busiest, client, preload, until_whole, wait};
 use crate::cluster::harness::network::{Network, Node, isolated};
+use crate::cluster::harness::{TestCluster, busiest, client, preload, until_healthy, wait};
 
 const CONTENDERS: u64 = 20;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3_600);
-const LIFETIME: Duration = Duration::from_secs(1);
+const TTL: Duration = Duration::from_secs(1);
 
-/// Programs that take one lock in turn, and the resource that it guards.
+/// The contenders for one lock, and the resource that the lock protects.
 #[derive(Clone, Default)]
 struct Contest {
     stop: Arc<AtomicBool>,
-    /// Who uses the resource now.
+    /// The contender that currently uses the resource.
     inside: Arc<AtomicU64>,
-    /// The tokens of all holders, in the order in which they used it.
+    /// The fencing tokens of all holders, in order of access.
     tokens: Arc<Mutex<Vec<u64>>>,
 }
 
 impl Contest {
     fn join(&self, client: &Client, number: u64) -> JoinHandle<()> {
-        let session = client.session().with_timeout(PATIENCE);
+        let session = client.session().with_timeout(TIMEOUT);
         let Contest { stop, inside, tokens } = self.clone();
         spawn(move || {
             let mut turn = 0;
             while !stop.load(Ordering::Relaxed) {
                 turn += 1;
                 let holder = format!("{number}.{turn}");
-                let mut lock =
-                    block_on(session.lock("the lock", holder, LIFETIME)).expect("in time");
+                let mut lock = block_on(session.lock("the lock", holder, TTL)).expect("in time");
                 if lock.is_held() {
                     let before = inside.swap(number, Ordering::SeqCst);
                     assert_eq!(before, 0, "{number} holds it beside {before}");
@@ -52,7 +51,7 @@ impl Contest {
                 if turn % 4 == 0 {
                     assert!(block_on(lock.renew()).expect("in time") || !lock.is_held());
                 }
-                // Some die with the lock.
+                // Some holders crash without releasing the lock.
                 if turn % 8 != 1 || number > 8 {
                     block_on(lock.release()).expect("in time");
                 }
@@ -64,7 +63,7 @@ impl Contest {
     fn until_used(&self) {
         let count = || self.tokens.lock().expect("no holder fails").len();
         let before = count();
-        wait::until("more holders", PATIENCE, || {
+        wait::until("more holders", TIMEOUT, || {
             let now = count() - before;
             if now >= 20 { Ok(()) } else { Err(format!("{now} of 20")) }
         });
@@ -80,21 +79,21 @@ impl Contest {
 
 #[test]
 fn a_lock_has_one_holder_at_a_time() {
-    let mut made = TestCluster::start(&Plan::default());
-    let client = client(&made);
-    until_whole(&client);
+    let mut cluster = TestCluster::start(&Plan::default());
+    let client = client(&cluster);
+    until_healthy(&client);
     let contest = Contest::default();
     let contenders = (1..=CONTENDERS).map(|it| contest.join(&client, it)).collect();
     contest.until_used();
     for _ in 0..2 {
-        let victim = busiest(&until_whole(&client));
-        made.cluster.kill(Role::Server(victim)).expect("a running server");
+        let victim = busiest(&until_healthy(&client));
+        cluster.kill(Role::Server(victim)).expect("a running server");
         contest.until_used();
     }
-    let config = made.cluster.config().path().to_owned();
-    let paused = made.cluster.process(Role::Server(busiest(&until_whole(&client))));
-    let paused = paused.expect("it runs");
-    paused.pause(&config).expect("it runs");
+    let config = cluster.config().path().to_owned();
+    let paused = cluster.process(Role::Server(busiest(&until_healthy(&client))));
+    let paused = paused.expect("the process runs");
+    paused.pause(&config).expect("the process runs");
     contest.until_used();
     paused.resume(&config).expect("it is paused");
     contest.until_used();
@@ -103,34 +102,35 @@ fn a_lock_has_one_holder_at_a_time() {
 
 /// Node 1 has the metaserver, nodes 2 to 4 have servers, and nodes 5 and 6 clients.
 #[test]
-fn a_lock_has_one_holder_through_cuts_and_set_clocks() {
+fn a_lock_has_one_holder_despite_partitions_and_clock_jumps() {
     isolated(|| {
         let network = Network::new(6);
         let hosts = (1..=4).map(|it| network.address(it)).collect();
         let plan = Plan { spawn: false, hosts: Hosts::Each(hosts), ..Plan::default() };
-        let mut made = TestCluster::create(&plan);
-        let calendar = made.folder.join("calendar");
-        let set_clocks = |ahead: &str| std::fs::write(&calendar, ahead).expect("it is written");
+        let mut cluster = TestCluster::create(&plan);
+        let wall_clock = cluster.directory().join("calendar");
+        let set_clocks =
+            |ahead: &str| std::fs::write(&wall_clock, ahead).expect("the write succeeds");
         set_clocks("0 0");
-        let library = preload::library(&made.folder, "clock");
-        made.cluster.set_environment(vec![
+        let library = preload::library(cluster.directory(), "clock");
+        cluster.set_environment(vec![
             ("LD_PRELOAD".to_owned(), library.into()),
-            ("CLOCK_FILE".to_owned(), calendar.clone().into()),
+            ("CLOCK_FILE".to_owned(), wall_clock.clone().into()),
         ]);
         let node = |server: ServerId| 1 + Node::try_from(server.0).expect("three servers");
-        network.on(1, || made.cluster.start_meta()).expect("the binary starts");
+        network.on(1, || cluster.start_meta()).expect("the binary starts");
         for server in (1..=3).map(ServerId) {
-            network.on(node(server), || made.cluster.start_server(server)).expect("it starts");
+            network.on(node(server), || cluster.start_server(server)).expect("the process starts");
         }
-        let clients = [5, 6].map(|it| network.on(it, || client(&made)));
-        until_whole(&clients[0]);
+        let clients = [5, 6].map(|it| network.on(it, || client(&cluster)));
+        until_healthy(&clients[0]);
         let contest = Contest::default();
         let contend = |it: u64| contest.join(&clients[it as usize % 2], it);
         let contenders = (1..=CONTENDERS).map(contend).collect();
         contest.until_used();
-        // An hour ahead, and back again: for some processes, for all, and for the others.
+        // Move the wall clock an hour ahead for some processes, then for all, then for the others.
         for (round, ahead) in ["3600 0", "3600 3600", "0 3600"].into_iter().enumerate() {
-            let primary = busiest(&until_whole(&clients[0]));
+            let primary = busiest(&until_healthy(&clients[0]));
             let other = node(ServerId(primary.0 % 3 + 1));
             match round {
                 0 => network.cut(node(primary), other),
@@ -141,10 +141,12 @@ fn a_lock_has_one_holder_through_cuts_and_set_clocks() {
             set_clocks(ahead);
             contest.until_used();
             network.heal();
-            until_whole(&clients[0]);
-            // A process reads the calendar as it starts.
-            made.cluster.kill(Role::Server(primary)).expect("a running server");
-            network.on(node(primary), || made.cluster.start_server(primary)).expect("it starts");
+            until_healthy(&clients[0]);
+            // A process reads the wall clock at startup.
+            cluster.kill(Role::Server(primary)).expect("a running server");
+            network
+                .on(node(primary), || cluster.start_server(primary))
+                .expect("the process starts");
             contest.until_used();
         }
         contest.end(contenders);
@@ -153,123 +155,131 @@ fn a_lock_has_one_holder_through_cuts_and_set_clocks() {
 
 #[test]
 fn commands_run_one_at_a_time() {
-    let made = TestCluster::start(&Plan { servers: 1, replicas: 1, ..Plan::default() });
-    let client = client(&made);
-    until_whole(&client);
+    let cluster = TestCluster::start(&Plan { servers: 1, replicas: 1, ..Plan::default() });
+    let client = client(&cluster);
+    until_healthy(&client);
     let run = |arguments: &[&str]| {
-        let mut command: Command = made.cluster.client(CLIENT);
-        let output = command.args(arguments).output().expect("it runs");
-        (output.status.code(), String::from_utf8(output.stdout).expect("text"))
+        let mut command: Command = cluster.client(CLIENT);
+        let output = command.args(arguments).output().expect("the process runs");
+        (output.status.code(), String::from_utf8(output.stdout).expect("valid UTF-8"))
     };
     let script = "echo $TANDEM_LOCK $TANDEM_LOCK_TOKEN; exit 7";
     let (code, first) = run(&["lock", "deploy", "--", "sh", "-c", script]);
     let (_, second) = run(&["lock", "deploy", "--", "sh", "-c", script]);
-    let token = |told: &str| -> u64 {
-        let (name, token) = told.trim().split_once(' ').expect("two words");
+    let token = |reported: &str| -> u64 {
+        let (name, token) = reported.trim().split_once(' ').expect("two words");
         assert_eq!(name, "deploy");
         token.parse().expect("a number")
     };
     assert!(code == Some(7) && token(&first) < token(&second), "{code:?}: {first}, {second}");
 
-    let mut command: Command = made.cluster.client(CLIENT);
-    let mut elected =
-        command.args(["elect", "leader", "node-1"]).stdout(Stdio::null()).spawn().expect("it runs");
-    wait::until("an election", PATIENCE, || {
+    let mut command: Command = cluster.client(CLIENT);
+    let mut elected = command
+        .args(["elect", "leader", "node-1"])
+        .stdout(Stdio::null())
+        .spawn()
+        .expect("the process runs");
+    wait::until("an election", TIMEOUT, || {
         let item = block_on(client.session().get("leader")).map_err(|it| it.to_string())?.item;
         item.map(drop).ok_or_else(|| "there is no leader".to_owned())
     });
     assert_eq!(run(&["lock", "leader", "--wait", "100ms", "--", "true"]), (Some(1), String::new()));
-    elected.kill().and_then(|()| elected.wait()).expect("it runs");
+    elected.kill().and_then(|()| elected.wait()).expect("the process runs");
 }
 
 #[test]
 fn a_former_holder_cannot_renew_or_release_a_lock_with_the_same_value() {
-    let made = TestCluster::start(&Plan { servers: 1, replicas: 1, ..Plan::default() });
-    let client = client(&made);
-    until_whole(&client);
-    let session = client.session().with_timeout(PATIENCE);
+    let cluster = TestCluster::start(&Plan { servers: 1, replicas: 1, ..Plan::default() });
+    let client = client(&cluster);
+    until_healthy(&client);
+    let session = client.session().with_timeout(TIMEOUT);
     let take = || {
-        block_on(session.delete("leader")).expect("it serves");
-        block_on(session.try_lock("leader", "primary", HOUR)).expect("it serves").expect("free")
+        block_on(session.delete("leader")).expect("the cluster serves");
+        block_on(session.try_lock("leader", "primary", HOUR))
+            .expect("the cluster serves")
+            .expect("free")
     };
     let (mut first, second, mut third) = (take(), take(), take());
     assert!(first.token() < second.token() && second.token() < third.token());
     assert_eq!(block_on(first.renew()), Ok(false));
     assert!(!first.is_held());
-    block_on(second.release()).expect("it serves");
+    block_on(second.release()).expect("the cluster serves");
     assert_eq!(block_on(third.renew()), Ok(true));
-    block_on(third.release()).expect("it serves");
-    assert_eq!(block_on(session.get("leader")).expect("it serves").item, None);
+    block_on(third.release()).expect("the cluster serves");
+    assert_eq!(block_on(session.get("leader")).expect("the cluster serves").item, None);
 }
 
 /// The paused server applies each renewal after its caller has timed out.
 #[test]
 fn a_renewal_with_an_unknown_outcome_does_not_lose_the_lock() {
-    let made = TestCluster::start(&Plan { servers: 1, replicas: 1, ..Plan::default() });
-    let client = client(&made);
-    until_whole(&client);
-    let session = client.session().with_timeout(PATIENCE);
+    let cluster = TestCluster::start(&Plan { servers: 1, replicas: 1, ..Plan::default() });
+    let client = client(&cluster);
+    until_healthy(&client);
+    let session = client.session().with_timeout(TIMEOUT);
     let hasty = session.with_timeout(Duration::from_millis(200));
-    let item = || block_on(session.get("job")).expect("it serves").item;
-    let mut lock = wait::until("the lock", PATIENCE, || {
-        block_on(session.delete("job")).expect("it serves");
+    let item = || block_on(session.get("job")).expect("the cluster serves").item;
+    let mut lock = wait::until("the lock", TIMEOUT, || {
+        block_on(session.delete("job")).expect("the cluster serves");
         let taken = block_on(hasty.try_lock("job", "me", HOUR)).map_err(|it| it.to_string())?;
         taken.ok_or_else(|| "an earlier attempt holds it".to_owned())
     });
     let token = lock.token();
-    let config = made.cluster.config().path();
-    let server = made.cluster.process(Role::Server(ServerId(1))).expect("it runs");
+    let config = cluster.config().path();
+    let server = cluster.process(Role::Server(ServerId(1))).expect("the process runs");
     let renew_unanswered = |lock: &mut Lock| {
         let before = item();
-        server.pause(config).expect("it runs");
+        server.pause(config).expect("the process runs");
         let error = block_on(lock.renew()).expect_err("the server is paused");
         assert!(!error.is_surely_not_done(), "{error}");
         server.resume(config).expect("it is paused");
-        wait::until("the late renewal", PATIENCE, || {
+        wait::until("the late renewal", TIMEOUT, || {
             if item() == before { Err("the revision is the same".to_owned()) } else { Ok(()) }
         });
     };
     renew_unanswered(&mut lock);
     assert!(
-        wait::until("a renewal", PATIENCE, || block_on(lock.renew()).map_err(|it| it.to_string()))
+        wait::until("a renewal", TIMEOUT, || block_on(lock.renew()).map_err(|it| it.to_string()))
     );
     assert_eq!(lock.token(), token);
     renew_unanswered(&mut lock);
-    // The deletion is sent even if its answer comes too late for this handle.
+    // The delete is sent even if the release times out.
     let _ = block_on(lock.release());
-    wait::until("the release", PATIENCE, || item().map_or(Ok(()), |it| Err(format!("{it:?}"))));
+    wait::until("the release", TIMEOUT, || item().map_or(Ok(()), |it| Err(format!("{it:?}"))));
 }
 
 #[test]
 fn commands_take_several_keys() {
-    let made = TestCluster::start(&Plan { servers: 1, replicas: 1, ..Plan::default() });
-    let client = client(&made);
-    until_whole(&client);
+    let cluster = TestCluster::start(&Plan { servers: 1, replicas: 1, ..Plan::default() });
+    let client = client(&cluster);
+    until_healthy(&client);
     for key in ["a/1", "a/2", "b"] {
         block_on(client.session().put(key, format!("value {key}"))).expect("the cluster serves");
     }
     let run = |arguments: &[&str]| {
-        let mut command: Command = made.cluster.client(CLIENT);
-        let output = command.args(arguments).output().expect("it runs");
-        let mut lines: Vec<String> =
-            String::from_utf8(output.stdout).expect("text").lines().map(str::to_owned).collect();
+        let mut command: Command = cluster.client(CLIENT);
+        let output = command.args(arguments).output().expect("the process runs");
+        let mut lines: Vec<String> = String::from_utf8(output.stdout)
+            .expect("valid UTF-8")
+            .lines()
+            .map(str::to_owned)
+            .collect();
         lines.sort_unstable();
         (output.status.code().expect("a code"), lines.join("|"))
     };
-    let told = |code, words: &str| (code, words.to_owned());
-    assert_eq!(run(&["get", "b", "a/1"]), told(0, "a/1\tvalue a/1|b\tvalue b"));
-    assert_eq!(run(&["get", "b", "c"]), told(1, "b\tvalue b"));
-    assert_eq!(run(&["count"]), told(0, "3"));
-    assert_eq!(run(&["ttl", "b"]), told(0, "no TTL"));
+    let reported = |code, message: &str| (code, message.to_owned());
+    assert_eq!(run(&["get", "b", "a/1"]), reported(0, "a/1\tvalue a/1|b\tvalue b"));
+    assert_eq!(run(&["get", "b", "c"]), reported(1, "b\tvalue b"));
+    assert_eq!(run(&["count"]), reported(0, "3"));
+    assert_eq!(run(&["ttl", "b"]), reported(0, "no TTL"));
     assert_eq!(run(&["put", "brief", "x", "--ttl", "1h"]).0, 0);
     let (code, left) = run(&["ttl", "brief"]);
     assert!(code == 0 && left.starts_with("59m 59s"), "{left}");
     let (_, told_all) = run(&["get", "brief", "-o", "json"]);
     assert!(told_all.contains("\"expires_in_ms\":3599"), "{told_all}");
     assert_eq!(run(&["delete", "brief"]).0, 0);
-    assert_eq!(run(&["count", "a/"]), told(0, "2"));
-    assert_eq!(run(&["delete", "--prefix", "a/", "--dry-run"]), told(0, "a/1|a/2"));
-    assert_eq!(run(&["delete", "--prefix", "a/"]), told(0, "2 keys deleted"));
-    assert_eq!(run(&["delete", "b", "c"]), told(1, "1 key deleted"));
-    assert_eq!(run(&["count"]), told(0, "0"));
+    assert_eq!(run(&["count", "a/"]), reported(0, "2"));
+    assert_eq!(run(&["delete", "--prefix", "a/", "--dry-run"]), reported(0, "a/1|a/2"));
+    assert_eq!(run(&["delete", "--prefix", "a/"]), reported(0, "2 keys deleted"));
+    assert_eq!(run(&["delete", "b", "c"]), reported(1, "1 key deleted"));
+    assert_eq!(run(&["count"]), reported(0, "0"));
 }

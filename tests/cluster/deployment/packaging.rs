@@ -33,18 +33,19 @@ impl MockSystem {
         for name in ["getent", "useradd", "install", "systemctl", "deb-systemd-invoke"] {
             let mock = mocks.path().join(name);
             let text = format!("#!/bin/sh\necho {name} \"$@\" >>/run/calls\n");
-            fs::write(&mock, text).expect("the directory is ours");
-            fs::set_permissions(&mock, PermissionsExt::from_mode(0o755)).expect("the file is ours");
+            fs::write(&mock, text).expect("the directory is writable");
+            fs::set_permissions(&mock, PermissionsExt::from_mode(0o755))
+                .expect("the file is writable");
         }
         run("mount", "-t tmpfs tmpfs /run");
         run("mount", "-t tmpfs tmpfs /etc");
-        fs::create_dir_all("/run/systemd/system").expect("the mount is ours");
+        fs::create_dir_all("/run/systemd/system").expect("the mount is private");
         MockSystem { mocks }
     }
 
-    /// Runs a maintainer script, and returns its calls of mocks, one a line.
+    /// Runs a maintainer script, and returns the mocked commands that it ran, one per line.
     fn run(&self, script: &str, arguments: &[&str]) -> String {
-        fs::write("/run/calls", "").expect("the mount is ours");
+        fs::write("/run/calls", "").expect("the mount is private");
         let status = Command::new(source("tools/packaging/debian").join(script))
             .args(arguments)
             .env("PATH", format!("{}:/usr/bin:/bin", self.mocks.path().display()))
@@ -64,8 +65,8 @@ fn maintainer_scripts_install_upgrade_remove_and_purge() {
         let wants = Path::new("/etc/systemd/system/multi-user.target.wants");
         let (unit, config) = (wants.join("tandem-server@2.service"), "/etc/tandem/cluster.toml");
         for file in [&unit, Path::new(config)] {
-            fs::create_dir_all(file.parent().expect("a directory")).expect("the mount is ours");
-            fs::write(file, "").expect("the mount is ours");
+            fs::create_dir_all(file.parent().expect("a directory")).expect("the mount is private");
+            fs::write(file, "").expect("the mount is private");
         }
         let upgrade = system.run("prerm", &["upgrade", "2"])
             + &system.run("postrm", &["upgrade", "2"])

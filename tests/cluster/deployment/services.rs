@@ -1,10 +1,9 @@
-//! How the product works with service managers and containers.
+//! Integration with service managers and containers.
 //!
-//! Goal: metaserver and servers report that they are ready, feed the watchdog while they work, and
-//! report that they stop. A paused process does not feed the watchdog. The units and the container
-//! recipe name commands and files that the product accepts.
-//! Method: a socket of the test takes the place of systemd's; the files are those in
-//! `tools/packaging`.
+//! Goal: the metaserver and servers report readiness and shutdown, and ping the watchdog while they
+//! work, but not while they are paused. The systemd units and container files use valid commands
+//! and configurations.
+//! Method: the test provides the notification socket, and reads the files in `tools/packaging`.
 
 use std::ffi::OsString;
 use std::fs;
@@ -18,74 +17,75 @@ use tandem_cli as cli;
 use tandem_local::{Plan, Role};
 use tandem_protocol::types::ServerId;
 
-use super::parent_process::start_by;
-use crate::cluster::harness::{TestCluster, WHOLE, client, until_whole};
+use super::parent_process::install_wrapper;
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy};
 
-/// The watchdog has to be fed within this time.
-const WITHIN: Duration = Duration::from_millis(600);
+/// The watchdog timeout.
+const WATCHDOG_TIMEOUT: Duration = Duration::from_millis(600);
 
 /// The next datagram, if one arrives in time.
-fn hear(socket: &UnixDatagram, patience: Duration) -> Option<String> {
+fn receive(socket: &UnixDatagram, timeout: Duration) -> Option<String> {
     let mut heard = [0; 256];
-    socket.set_read_timeout(Some(patience)).expect("a length of time");
+    socket.set_read_timeout(Some(timeout)).expect("a length of time");
     let length = socket.recv(&mut heard).ok()?;
     Some(String::from_utf8_lossy(&heard[..length]).into_owned())
 }
 
-/// Reads datagrams until one is `words`.
-fn until_heard(socket: &UnixDatagram, words: &str) {
+/// Reads datagrams until the expected one arrives.
+fn until_received(socket: &UnixDatagram, message: &str) {
     let mut others = Vec::new();
     loop {
-        match hear(socket, WHOLE) {
-            Some(heard) if heard == words => return,
+        match receive(socket, RECOVERY_TIMEOUT) {
+            Some(heard) if heard == message => return,
             Some(heard) => others.push(heard),
-            None => panic!("{words} was not sent, but {others:?}"),
+            None => panic!("{message} was not sent, but {others:?}"),
         }
     }
 }
 
-fn is_heard_of(role: Role) {
+fn check_notifications(role: Role) {
     let plan = Plan { servers: 1, replicas: 1, key_sets: 4, spawn: false, ..Plan::default() };
-    let mut made = TestCluster::create(&plan);
+    let mut cluster = TestCluster::create(&plan);
     let name = format!("tandem-{role:?}-{}", std::process::id());
     let address = SocketAddr::from_abstract_name(&name).expect("a short name");
     let socket = UnixDatagram::bind_addr(&address).expect("a free name");
-    let told = format!("NOTIFY_SOCKET='@{name}' WATCHDOG_USEC={}", WITHIN.as_micros());
-    let start = |made: &mut TestCluster, one| match one {
-        Role::Server(id) => made.cluster.start_server(id).expect("it starts"),
-        _ => made.cluster.start_meta().expect("it starts"),
+    let reported =
+        format!("NOTIFY_SOCKET='@{name}' WATCHDOG_USEC={}", WATCHDOG_TIMEOUT.as_micros());
+    let start = |cluster: &mut TestCluster, one| match one {
+        Role::Server(id) => cluster.start_server(id).expect("the process starts"),
+        _ => cluster.start_meta().expect("the process starts"),
     };
-    start_by(&mut made, "", &format!("env {told} WATCHDOG_PID=$$"), "");
-    start(&mut made, role);
-    until_heard(&socket, "READY=1");
+    install_wrapper(&mut cluster, "", &format!("env {reported} WATCHDOG_PID=$$"), "");
+    start(&mut cluster, role);
+    until_received(&socket, "READY=1");
     // The other role reports nothing to this socket.
-    start_by(&mut made, "", "", "");
-    start(&mut made, if role == Role::Meta { Role::Server(ServerId(1)) } else { Role::Meta });
-    until_whole(&client(&made));
-    until_heard(&socket, "WATCHDOG=1");
-    let process = made.cluster.process(role).expect("it runs");
-    process.pause(made.cluster.config().path()).expect("it may be stopped");
-    while hear(&socket, 3 * WITHIN).is_some() {}
-    process.resume(made.cluster.config().path()).expect("it may go on");
-    until_heard(&socket, "WATCHDOG=1");
-    // The only server continues to serve, and still reports that it is asked to stop.
-    let _ = process.terminate(made.cluster.config().path(), WITHIN);
-    until_heard(&socket, "STOPPING=1");
+    install_wrapper(&mut cluster, "", "", "");
+    start(&mut cluster, if role == Role::Meta { Role::Server(ServerId(1)) } else { Role::Meta });
+    until_healthy(&client(&cluster));
+    until_received(&socket, "WATCHDOG=1");
+    let process = cluster.process(role).expect("the process runs");
+    process.pause(cluster.config().path()).expect("it may be stopped");
+    while receive(&socket, 3 * WATCHDOG_TIMEOUT).is_some() {}
+    process.resume(cluster.config().path()).expect("the process can be resumed");
+    until_received(&socket, "WATCHDOG=1");
+    // The only server keeps serving, but still reports that it was asked to stop.
+    let _ = process.terminate(cluster.config().path(), WATCHDOG_TIMEOUT);
+    until_received(&socket, "STOPPING=1");
 }
 
 #[test]
 fn the_metaserver_notifies_its_service_manager() {
-    is_heard_of(Role::Meta);
+    check_notifications(Role::Meta);
 }
 
 #[test]
 fn a_server_notifies_its_service_manager() {
-    is_heard_of(Role::Server(ServerId(1)));
+    check_notifications(Role::Server(ServerId(1)));
 }
 
 fn packaged(name: &str) -> String {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tools/packaging");
-    fs::read_to_string(folder.join(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tools/packaging");
+    fs::read_to_string(directory.join(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
 #[test]
@@ -93,8 +93,8 @@ fn systemd_units_have_valid_commands() {
     for name in ["tandem-meta.service", "tandem-server@.service"] {
         let unit = packaged(name);
         let command = unit.lines().find_map(|it| it.strip_prefix("ExecStart=")).expect("a command");
-        let words = command.split(' ').map(|it| OsString::from(it.replace("%i", "2")));
-        cli::check(words).unwrap_or_else(|error| panic!("{name}: {error}"));
+        let arguments = command.split(' ').map(|it| OsString::from(it.replace("%i", "2")));
+        cli::check(arguments).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert!(unit.contains("Type=notify") && unit.contains("WatchdogSec="), "{name}");
     }
 }

@@ -1,10 +1,10 @@
-//! A bit of a file flips while its server is down.
+//! Bit flips in the files of a stopped server.
 //!
-//! Goal: whichever file of a durable server is damaged, no wrong value is ever served, and the
-//! server ends up with all its copies: its own, or new ones from its peer.
-//! Method: two servers make frequent checkpoints. In each round the first one is killed, one bit of
-//! one of its files is flipped, and the server is started again, as often as it exits. Every key is
-//! in a key set whose preferred primary is this server, so that every read uses its files.
+//! Goal: whichever file is corrupt, no wrong value is served, and the server regains all its
+//! replicas, from its own disk or from its peer.
+//! Method: two servers take frequent checkpoints. Each round kills the first server, flips one bit
+//! in one of its files, and restarts it whenever it exits. It is the preferred primary of every
+//! key, so that every read uses its files.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,24 +14,24 @@ use tandem_local::{Plan, Role, status};
 use tandem_protocol::placement;
 use tandem_protocol::types::{KeySet, ServerId};
 
-use crate::cluster::harness::{TestCluster, WHOLE, client, until_whole, wait};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
 
 const VICTIM: ServerId = ServerId(1);
 const KEY_SETS: u16 = 4;
 
-/// Number of keys, and bytes of a value: several times what the log holds between two checkpoints.
+/// The key count and value size: together several times the log size between two checkpoints.
 const KEYS: usize = 120;
 const VALUE_BYTES: usize = 1_000;
 
-/// Keys written in a round: enough for some checkpoints.
-const KEYS_A_ROUND: usize = 60;
+/// Keys written per round: enough for several checkpoints.
+const KEYS_PER_ROUND: usize = 60;
 
 /// Length of a log file's header.
 const LOG_HEADER_BYTES: usize = 40;
 
 /// The part of the file where a bit is flipped.
 #[derive(Clone, Copy, Debug)]
-enum Place {
+enum FilePart {
     Begin,
     Middle,
     End,
@@ -39,18 +39,18 @@ enum Place {
 
 /// How the server recovered.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
-enum Ending {
-    /// The damage did no harm, or is not found yet.
-    Itself,
-    /// The server found the damage at its start, and copied everything from its peer.
-    CopiedAnew,
-    /// A read found the damage; the process exited, and the next one copied everything from its
+enum Recovery {
+    /// The corruption is harmless, or not yet detected.
+    Unaffected,
+    /// The server detected the corruption at startup, and resynced from its peer.
+    ResyncedAtStartup,
+    /// A read detected the corruption. The process exited, and its successor resynced from its
     /// peer.
-    Condemned,
+    ResyncedAfterRead,
 }
 
 struct Round {
-    made: TestCluster,
+    cluster: TestCluster,
     client: Client,
     session: Session,
     keys: Vec<String>,
@@ -68,20 +68,20 @@ impl Round {
             settings: vec!["checkpoint_log = \"16KiB\"".to_owned()],
             ..Plan::default()
         };
-        let made = TestCluster::start(&plan);
-        let client = client(&made);
-        until_whole(&client);
+        let cluster = TestCluster::start(&plan);
+        let client = client(&cluster);
+        until_healthy(&client);
         let is_own = |key: &String| {
             let set = placement::key_set(key.as_bytes(), KEY_SETS);
             placement::target(set, &[VICTIM, ServerId(2)], 2)[0] == VICTIM
         };
         let keys = (0..).map(|number| format!("key-{number}")).filter(is_own).take(KEYS).collect();
         let session = client.session();
-        Round { made, client, session, keys, known: BTreeMap::new(), written: 0 }
+        Round { cluster, client, session, keys, known: BTreeMap::new(), written: 0 }
     }
 
-    fn folder(&self) -> PathBuf {
-        self.made.cluster.directory().join("state/server-1")
+    fn directory(&self) -> PathBuf {
+        self.cluster.directory().join("state/server-1")
     }
 
     /// Writes the next `count` keys in turn.
@@ -92,7 +92,7 @@ impl Round {
             let value: String =
                 (0..).map(|part| format!("{key}:{}:{part};", self.written)).take(90).collect();
             let value = value[..VALUE_BYTES.min(value.len())].to_owned();
-            block_on(self.session.put(key.clone(), value.clone())).expect("a write is done");
+            block_on(self.session.put(key.clone(), value.clone())).expect("the write succeeds");
             self.known.insert(key, value);
         }
     }
@@ -111,29 +111,29 @@ impl Round {
         }
     }
 
-    /// Kills the victim. It may just be exiting by itself, because of damage that it found late.
+    /// Kills the victim, which may already be exiting because it detected the corruption late.
     fn kill(&mut self) {
-        wait::until("the victim's end", WHOLE, || {
+        wait::until("the victim's exit", RECOVERY_TIMEOUT, || {
             self.revive();
-            let killed = self.made.cluster.kill(Role::Server(VICTIM));
+            let killed = self.cluster.kill(Role::Server(VICTIM));
             killed.map_err(|error| format!("{error:#}"))
         });
     }
 
     fn revive(&mut self) {
-        if self.made.cluster.has_ended(Role::Server(VICTIM)) {
-            self.made.cluster.start_server(VICTIM).expect("the binary starts");
+        if self.cluster.has_ended(Role::Server(VICTIM)) {
+            self.cluster.start_server(VICTIM).expect("the binary starts");
         }
     }
 
-    /// Waits until all copies are there and the victim is primary of all these key sets again.
-    fn until_home(&mut self) {
-        let Round { made, client, keys, .. } = self;
+    /// Waits until all replicas are restored and the victim is the primary of its key sets again.
+    fn until_primary_again(&mut self) {
+        let Round { cluster, client, keys, .. } = self;
         let sets: Vec<KeySet> =
             keys.iter().map(|key| placement::key_set(key.as_bytes(), KEY_SETS)).collect();
-        wait::until("the victim's return", WHOLE, || {
-            if made.cluster.has_ended(Role::Server(VICTIM)) {
-                made.cluster.start_server(VICTIM).expect("the binary starts");
+        wait::until("the victim's return", RECOVERY_TIMEOUT, || {
+            if cluster.has_ended(Role::Server(VICTIM)) {
+                cluster.start_server(VICTIM).expect("the binary starts");
             }
             let status = block_on(status::ask(client)).map_err(|error| format!("{error:#}"))?;
             let home = |it: &&tandem_protocol::status::SetStatus| {
@@ -145,70 +145,70 @@ impl Round {
     }
 
     /// Kills the victim, flips a bit of one of its files, and returns how the server recovered.
-    fn turn(
+    fn corrupt(
         &mut self,
         what: &str,
         find: impl Fn(&Path) -> Option<PathBuf>,
-        place: Place,
-    ) -> Ending {
+        file_part: FilePart,
+    ) -> Recovery {
         self.kill();
-        let folder = self.folder();
-        let aside = folder.join("worker-0.aside");
+        let directory = self.directory();
+        let aside = directory.join("worker-0.aside");
         if aside.exists() {
-            std::fs::remove_dir_all(&aside).expect("a folder of the victim");
+            std::fs::remove_dir_all(&aside).expect("a directory of the victim");
         }
-        let path = find(&folder).unwrap_or_else(|| panic!("{what}: no such file"));
-        let at = turn_bit(&path, place);
-        let before = self.told();
-        self.made.cluster.start_server(VICTIM).expect("the binary starts");
+        let path = find(&directory).unwrap_or_else(|| panic!("{what}: no such file"));
+        let at = flip_bit(&path, file_part);
+        let before = self.reported();
+        self.cluster.start_server(VICTIM).expect("the binary starts");
         self.read_all();
-        self.until_home();
+        self.until_primary_again();
         self.read_all();
-        // Checkpoints and merges find damage that no read has found.
-        self.write(KEYS_A_ROUND);
-        self.until_home();
-        let told = &self.told()[before.len()..];
-        let ending = match (aside.exists(), told.contains("corrupt data quarantined")) {
-            (false, _) => Ending::Itself,
-            (true, false) => Ending::CopiedAnew,
-            (true, true) => Ending::Condemned,
+        // Checkpoints and compactions detect corruption that no read has touched.
+        self.write(KEYS_PER_ROUND);
+        self.until_primary_again();
+        let reported = &self.reported()[before.len()..];
+        let ending = match (aside.exists(), reported.contains("corrupt data quarantined")) {
+            (false, _) => Recovery::Unaffected,
+            (true, false) => Recovery::ResyncedAtStartup,
+            (true, true) => Recovery::ResyncedAfterRead,
         };
-        let name = path.strip_prefix(&folder).unwrap_or(&path).display();
+        let name = path.strip_prefix(&directory).unwrap_or(&path).display();
         println!("{what} ({name}, byte {at}): {ending:?}");
         ending
     }
 
-    fn told(&self) -> String {
-        let log = self.made.cluster.directory().join("logs/server-1.log");
+    fn reported(&self) -> String {
+        let log = self.cluster.directory().join("logs/server-1.log");
         std::fs::read_to_string(log).expect("the victim's log")
     }
 }
 
 /// Flips one bit within the written part of a file; returns the byte's offset.
-fn turn_bit(path: &Path, place: Place) -> usize {
+fn flip_bit(path: &Path, file_part: FilePart) -> usize {
     let mut bytes = std::fs::read(path).expect("a file of the victim");
     if bytes.is_empty() {
-        // The store has written nothing to this file: a stray byte is damage too.
+        // The store has not written to this file, so append a stray byte instead.
         bytes.push(0);
     }
     let end = bytes.iter().rposition(|&it| it != 0).map_or(0, |last| last + 1);
     let begin = if path.extension().is_some_and(|it| it == "log") { LOG_HEADER_BYTES } else { 0 };
-    let at = match place {
-        Place::Begin => begin + (end - begin) / 8,
-        Place::Middle => begin + (end - begin) / 2,
-        Place::End => (end - (end - begin) / 8).saturating_sub(1),
+    let at = match file_part {
+        FilePart::Begin => begin + (end - begin) / 8,
+        FilePart::Middle => begin + (end - begin) / 2,
+        FilePart::End => (end - (end - begin) / 8).saturating_sub(1),
     };
     bytes[at] ^= 1;
     std::fs::write(path, bytes).expect("a file of the victim");
     at
 }
 
-/// All files below a folder, sorted by name.
-fn below(folder: &Path) -> Vec<PathBuf> {
+/// All files under a directory, sorted by name.
+fn files_under(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         let path = entry.path();
-        if path.is_dir() { found.extend(below(&path)) } else { found.push(path) }
+        if path.is_dir() { found.extend(files_under(&path)) } else { found.push(path) }
     }
     found.sort();
     found
@@ -216,14 +216,14 @@ fn below(folder: &Path) -> Vec<PathBuf> {
 
 /// The last file with `part` in its path.
 fn last(part: &'static str) -> impl Fn(&Path) -> Option<PathBuf> {
-    move |folder| {
+    move |directory| {
         let named = |it: &PathBuf| it.to_str().is_some_and(|it| it.contains(part));
-        below(folder).into_iter().rfind(named)
+        files_under(directory).into_iter().rfind(named)
     }
 }
 
-fn largest_table(folder: &Path) -> Option<PathBuf> {
-    let tables = below(&folder.join("worker-0/store/keyspaces/1/tables"));
+fn largest_table(directory: &Path) -> Option<PathBuf> {
+    let tables = files_under(&directory.join("worker-0/store/keyspaces/1/tables"));
     tables.into_iter().max_by_key(|it| std::fs::metadata(it).map_or(0, |it| it.len()))
 }
 
@@ -232,28 +232,31 @@ fn a_flipped_bit_is_never_served() {
     let mut round = Round::new();
     round.write(2 * KEYS);
     // A kill may leave a log file that was just created.
-    let log = |folder: &Path| {
-        let mut files = below(&folder.join("worker-0/log"));
+    let log = |directory: &Path| {
+        let mut files = files_under(&directory.join("worker-0/log"));
         files.retain(|it| std::fs::metadata(it).is_ok_and(|it| it.len() > LOG_HEADER_BYTES as u64));
         files
     };
     let written = |it: &PathBuf| {
         std::fs::read(it).is_ok_and(|it| it[LOG_HEADER_BYTES..].iter().any(|&byte| byte != 0))
     };
-    let newest_log = move |folder: &Path| log(folder).into_iter().rfind(written);
-    let older_log = move |folder: &Path| log(folder).into_iter().nth_back(2);
+    let newest_log = move |directory: &Path| log(directory).into_iter().rfind(written);
+    let older_log = move |directory: &Path| log(directory).into_iter().nth_back(2);
     // Depending on when the last checkpoint ran, the bit is in a file that the checkpoint covers,
     // or in the last frame, which counts as a torn write. A few more writes move it elsewhere.
     let is_found = (0..8).any(|_| {
         round.write(5);
-        round.turn("newest log file", newest_log, Place::Begin) == Ending::CopiedAnew
+        round.corrupt("newest log file", newest_log, FilePart::Begin) == Recovery::ResyncedAtStartup
     });
     assert!(is_found, "the log is read at the start");
     // Log files older than the last checkpoint are kept for a while, and not read.
-    round.turn("older log file", older_log, Place::Middle);
-    let tables = [Place::Begin, Place::Middle, Place::End]
-        .map(|place| round.turn("largest table", largest_table, place));
-    assert!(tables.contains(&Ending::Condemned), "records are found bad on reading: {tables:?}");
+    round.corrupt("older log file", older_log, FilePart::Middle);
+    let tables = [FilePart::Begin, FilePart::Middle, FilePart::End]
+        .map(|file_part| round.corrupt("largest table", largest_table, file_part));
+    assert!(
+        tables.contains(&Recovery::ResyncedAfterRead),
+        "records are found bad on reading: {tables:?}"
+    );
     for (what, part) in [
         ("the store's journal", "store/0.jnl"),
         ("the store's version", "store/version"),
@@ -262,8 +265,8 @@ fn a_flipped_bit_is_never_served() {
         ("the store's own list", "keyspaces/0/tables/"),
         ("the manifest of that list", "keyspaces/0/v"),
     ] {
-        round.turn(what, last(part), Place::Middle);
+        round.corrupt(what, last(part), FilePart::Middle);
     }
-    let identity = round.turn("identity", last("server-1/identity"), Place::Begin);
-    assert_eq!(identity, Ending::CopiedAnew, "whose memory it is cannot be told");
+    let identity = round.corrupt("identity", last("server-1/identity"), FilePart::Begin);
+    assert_eq!(identity, Recovery::ResyncedAtStartup, "whose memory it is cannot be told");
 }

@@ -1,9 +1,9 @@
-//! File systems without preallocation or without space.
+//! File systems without preallocation or without free space.
 //!
-//! Goal: a server runs on a file system that cannot preallocate. On a disk that is full to the last
-//! byte it restarts repeatedly, serves its data, and recovers once there is space.
-//! Method: one real server runs on a ramfs, which has no `fallocate`, and on a small tmpfs that a
-//! foreign file fills again after each start, in namespaces of the test.
+//! Goal: a server runs on a file system that cannot preallocate. On a completely full disk it can
+//! restart repeatedly, serves its data, and recovers once there is space.
+//! Method: one server runs on a ramfs, which has no `fallocate`, and on a small tmpfs that a filler
+//! file fills again after each start. Both are mounted in a private namespace.
 
 use std::time::Duration;
 
@@ -11,9 +11,9 @@ use tandem::client::{Client, Session, block_on};
 use tandem_local::{Plan, Role};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{TestCluster, WHOLE, client, until_whole, wait};
 use crate::cluster::harness::disk::Disk;
 use crate::cluster::harness::network::{isolated, run};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
 
 const SERVER: ServerId = ServerId(1);
 
@@ -26,10 +26,10 @@ fn create() -> TestCluster {
 }
 
 /// Restarts the server, and reads its data.
-fn restart(made: &mut TestCluster, session: &Session) {
-    made.cluster.kill(Role::Server(SERVER)).expect("a running server");
-    made.cluster.start_server(SERVER).expect("the binary starts");
-    wait::until("a value after a start", WHOLE, || {
+fn restart(cluster: &mut TestCluster, session: &Session) {
+    cluster.kill(Role::Server(SERVER)).expect("a running server");
+    cluster.start_server(SERVER).expect("the binary starts");
+    wait::until("a value after a start", RECOVERY_TIMEOUT, || {
         let read = block_on(session.get("kept")).map_err(|error| error.to_string())?;
         let value = read.item.map(|it| it.value);
         (value.as_deref() == Some(b"value")).then_some(()).ok_or_else(|| format!("{value:?}"))
@@ -37,40 +37,40 @@ fn restart(made: &mut TestCluster, session: &Session) {
 }
 
 fn put(client: &Client) -> Session {
-    until_whole(client);
+    until_healthy(client);
     let session = client.session();
-    block_on(session.put("kept", "value")).expect("there is room");
+    block_on(session.put("kept", "value")).expect("there is free space");
     session
 }
 
 #[test]
 fn a_server_runs_on_a_file_system_without_preallocation() {
     isolated(|| {
-        let mut made = create();
-        let state = made.cluster.config().servers()[0].state.clone();
-        std::fs::create_dir_all(&state).expect("the cluster's folder can be written");
+        let mut cluster = create();
+        let state = cluster.config().servers()[0].state.clone();
+        std::fs::create_dir_all(&state).expect("the cluster's directory can be written");
         run("mount", &format!("-t ramfs ramfs {}", state.display()));
-        made.cluster.start_all().expect("the binary starts");
-        let client = client(&made);
+        cluster.start_all().expect("the binary starts");
+        let client = client(&cluster);
         let session = put(&client);
-        restart(&mut made, &session);
+        restart(&mut cluster, &session);
         let log = state.join("worker-0/log/next.log.new");
-        let bytes = std::fs::metadata(log).expect("the next file's room").len();
+        let bytes = std::fs::metadata(log).expect("space for the next file").len();
         assert!(bytes >= 512 << 10, "{bytes} bytes");
     });
 }
 
 #[test]
-fn a_server_starts_on_a_disk_that_is_full_to_the_last_byte() {
+fn a_server_starts_on_a_completely_full_disk() {
     isolated(|| {
-        let mut made = create();
-        let mut disk = Disk::mount(&made.cluster.config().servers()[0].state, "48m");
-        made.cluster.start_all().expect("the binary starts");
-        let client = client(&made);
+        let mut cluster = create();
+        let mut disk = Disk::mount(&cluster.config().servers()[0].state, "48m");
+        cluster.start_all().expect("the binary starts");
+        let client = client(&cluster);
         let session = put(&client);
         for _ in 0..5 {
             disk.take(100);
-            restart(&mut made, &session);
+            restart(&mut cluster, &session);
         }
         disk.give(u64::MAX);
         wait::until("a write that grows", Duration::from_secs(30), || {

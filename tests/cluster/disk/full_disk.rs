@@ -1,16 +1,12 @@
-//! A server whose disk is full refuses writes that grow, with a refusal that names it. Everything
-//! else continues, and the server recovers by itself as soon as there is space.
+//! A server with a full disk rejects writes that increase its usage, with an error that names the
+//! server. Other requests continue, and the server recovers as soon as there is space.
 //!
-//! Goal: a foreign file fills the disk up to the last threshold, and to the last byte. This costs
-//! no acknowledged write, no member and no epoch, wherever the server runs out of space: at a new
-//! file of the log, at a checkpoint, during a copy.
-//! Method: two real servers, one of them on a small tmpfs that the test mounts in a namespace of
-//! its own; a load with its ledger beside values that fill the disk.
+//! Goal: a disk that is above the highest threshold, or completely full, costs no acknowledged
+//! write, member or epoch, whether space runs out at a new log file, a checkpoint or a replica
+//! transfer.
+//! Method: one of two servers uses a small tmpfs in a private mount namespace. A ledger checks a
+//! background load while large values and a filler file fill the disk.
 
-use std::fs::File;
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,18 +17,20 @@ use tandem_protocol::session::NotDone;
 use tandem_protocol::space::{Level, Space};
 use tandem_protocol::types::{Incarnation, ServerId};
 
-use crate::cluster::harness::{TestCluster, WHOLE, client, until_progress, until_whole, wait};
 use crate::cluster::harness::disk::Disk;
 use crate::cluster::harness::network::{isolated, run};
+use crate::cluster::harness::{
+    RECOVERY_TIMEOUT, TestCluster, client, until_healthy, until_progress, wait,
+};
 
 /// The server on the small disk.
 const SMALL: ServerId = ServerId(2);
 
-/// Bytes of a value, and the number of keys.
+/// The value size and the key count.
 const VALUE_BYTES: usize = 64 << 10;
 const KEYS: u32 = 400;
 
-/// Deadline of an operation that nothing delays.
+/// The timeout of an operation that should not block.
 const SOON: Duration = Duration::from_secs(5);
 
 fn key(number: u32) -> Bytes {
@@ -61,13 +59,13 @@ fn space(client: &Client) -> Option<Space> {
 }
 
 fn until_level(client: &Client, wanted: impl Fn(Level) -> bool) {
-    wait::until("another level of space", WHOLE, || match space(client) {
+    wait::until("another level of space", RECOVERY_TIMEOUT, || match space(client) {
         Some(space) if wanted(space.level) => Ok(()),
         other => Err(format!("{other:?}")),
     });
 }
 
-/// Whether a new key is refused because the small server is full.
+/// Whether a write of a new key is rejected because the small server is full.
 fn is_refused(session: &Session, name: &str) -> bool {
     match block_on(session.put(Bytes::from(name.to_owned()), Bytes::from_static(b"value"))) {
         Ok(_) => false,
@@ -80,15 +78,15 @@ fn is_refused(session: &Session, name: &str) -> bool {
 }
 
 fn epochs(client: &Client) -> Vec<u64> {
-    let status = until_whole(client);
+    let status = until_healthy(client);
     let epoch =
         |it: &tandem_protocol::status::SetStatus| it.configuration.as_ref().map(|it| it.epoch.0);
     status.sets.iter().filter_map(epoch).collect()
 }
 
-/// The incarnation of every server: it stays the same while no server restarts.
+/// The incarnation of every server, which changes only on a restart.
 fn incarnations(client: &Client) -> Vec<(u32, Incarnation)> {
-    let status = until_whole(client);
+    let status = until_healthy(client);
     status.servers.iter().map(|it| (it.process, it.incarnation)).collect()
 }
 
@@ -96,41 +94,41 @@ fn incarnations(client: &Client) -> Vec<(u32, Incarnation)> {
 fn filled(size: &str) -> (TestCluster, Disk, Client, Session) {
     run("ip", "link set lo up");
     let plan = Plan { durable: true, spawn: false, servers: 2, ..Plan::default() };
-    let mut made = TestCluster::create(&plan);
-    let disk = Disk::mount(&made.cluster.config().servers()[1].state, size);
-    made.cluster.start_all().expect("the binary starts");
-    let client = client(&made);
-    until_whole(&client);
+    let mut cluster = TestCluster::create(&plan);
+    let disk = Disk::mount(&cluster.config().servers()[1].state, size);
+    cluster.start_all().expect("the binary starts");
+    let client = client(&cluster);
+    until_healthy(&client);
     let session = client.session().with_timeout(SOON);
     for number in 0..KEYS {
         let stored = block_on(session.put(key(number), value(number, VALUE_BYTES)));
         stored.unwrap_or_else(|error| panic!("while there is room: {error}"));
     }
-    (made, disk, client, session)
+    (cluster, disk, client, session)
 }
 
-fn log_of_small(made: &TestCluster) -> String {
-    let path = made.cluster.directory().join("logs/server-2.log");
+fn log_of_small(cluster: &TestCluster) -> String {
+    let path = cluster.directory().join("logs/server-2.log");
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
 #[test]
-fn above_the_last_threshold_only_growing_writes_are_refused() {
+fn above_the_highest_threshold_only_growing_writes_are_rejected() {
     isolated(|| {
-        let (made, mut disk, client, session) = filled("320m");
+        let (cluster, mut disk, client, session) = filled("320m");
         let before = epochs(&client);
         assert!(!is_refused(&session, "while there is room"));
-        // A checkpoint may end meanwhile and free the files that it replaced: the foreign file
-        // takes that space too.
-        wait::until("the last threshold", WHOLE, || {
+        // A checkpoint may finish meanwhile and free the files that it replaced, so keep growing
+        // the filler file.
+        wait::until("the last threshold", RECOVERY_TIMEOUT, || {
             disk.take(96);
             match space(&client) {
                 Some(space) if space.level == Level::Hard => Ok(()),
                 other => Err(format!("{other:?}")),
             }
         });
-        wait::until("a refusal", WHOLE, || {
-            // Merges free space too.
+        wait::until("a refusal", RECOVERY_TIMEOUT, || {
+            // Compactions free space too.
             disk.take(96);
             let refused = (0..16).all(|it| is_refused(&session, &format!("new-{it}")));
             refused.then_some(()).ok_or_else(|| "it is stored".to_owned())
@@ -139,29 +137,29 @@ fn above_the_last_threshold_only_growing_writes_are_refused() {
         assert!(block_on(session.put(key(1), longer)).is_err(), "it grows");
         block_on(session.put(key(1), value(2, VALUE_BYTES))).expect("it does not grow");
         block_on(session.put(key(2), value(2, 10))).expect("it shrinks");
-        let deleted = block_on(session.delete(key(3))).expect("deletes go on");
+        let deleted = block_on(session.delete(key(3))).expect("deletes continue");
         assert!(deleted.existed);
-        let read = block_on(session.get(key(2))).expect("reads go on");
+        let read = block_on(session.get(key(2))).expect("reads continue");
         assert_eq!(read.item.map(|it| it.value), Some(value(2, 10)));
         let ask = |arguments: &[&str]| {
-            let run = made.cluster.client(CLIENT).args(arguments).output();
+            let run = cluster.client(CLIENT).args(arguments).output();
             let run = run.expect("the binary runs");
-            let said = [run.stdout, run.stderr].concat();
-            (run.status.code(), String::from_utf8_lossy(&said).into_owned())
+            let printed = [run.stdout, run.stderr].concat();
+            (run.status.code(), String::from_utf8_lossy(&printed).into_owned())
         };
-        wait::until("a refusal that names the server", WHOLE, || {
+        wait::until("a refusal that names the server", RECOVERY_TIMEOUT, || {
             disk.take(96);
-            let (code, said) = ask(&["put", "new", "value"]);
-            let refused = code == Some(5) && said.contains("server 2 is full");
-            refused.then_some(()).ok_or_else(|| format!("{code:?}: {said}"))
+            let (code, printed) = ask(&["put", "new", "value"]);
+            let refused = code == Some(5) && printed.contains("server 2 is full");
+            refused.then_some(()).ok_or_else(|| format!("{code:?}: {printed}"))
         });
-        wait::until("a full disk in the status", WHOLE, || {
+        wait::until("a full disk in the status", RECOVERY_TIMEOUT, || {
             disk.take(96);
-            let (_, said) = ask(&["status"]);
-            said.contains("disk, FULL").then_some(()).ok_or(said)
+            let (_, printed) = ask(&["status"]);
+            printed.contains("disk, FULL").then_some(()).ok_or(printed)
         });
         disk.give(u64::MAX);
-        wait::until("room, without an administrator", WHOLE, || {
+        wait::until("room, without an administrator", RECOVERY_TIMEOUT, || {
             let refused = is_refused(&session, "there is room again");
             (!refused).then_some(()).ok_or_else(|| "it is refused".to_owned())
         });
@@ -170,9 +168,9 @@ fn above_the_last_threshold_only_growing_writes_are_refused() {
 }
 
 #[test]
-fn a_disk_that_is_full_to_the_last_byte_loses_no_write() {
+fn a_completely_full_disk_loses_no_write() {
     isolated(|| {
-        let (mut made, mut disk, client, session) = filled("320m");
+        let (mut cluster, mut disk, client, session) = filled("320m");
         let before = epochs(&client);
         let mut load = Load::new();
         load.join(&client, "a", 2);
@@ -185,70 +183,69 @@ fn a_disk_that_is_full_to_the_last_byte_loses_no_write() {
             number = (number + 1) % KEYS;
             block_on(impatient.put(key(number), value(KEYS, VALUE_BYTES))).is_ok()
         };
-        wait::until("a log without room for its next file", WHOLE, || {
+        wait::until("a log without space for its next file", RECOVERY_TIMEOUT, || {
             let _ = overwrite();
             disk.take(100);
-            let stalls = log_of_small(&made).contains("the disk is full: writes are blocked");
+            let stalls = log_of_small(&cluster).contains("the disk is full: writes are blocked");
             stalls.then_some(()).ok_or_else(|| "writes go on".to_owned())
         });
-        let read = block_on(session.get(key(KEYS - 1))).expect("reads go on");
+        let read = block_on(session.get(key(KEYS - 1))).expect("reads continue");
         assert_eq!(read.item.map(|it| it.value.len()), Some(VALUE_BYTES));
-        // Frees enough space for the log, and not for a checkpoint.
-        wait::until("a checkpoint that is put off", WHOLE, || {
+        // Free enough space for the log, but not for a checkpoint.
+        wait::until("a deferred checkpoint", RECOVERY_TIMEOUT, || {
             if !overwrite() {
                 disk.give(11 << 20);
             }
-            let put_off = log_of_small(&made).contains("checkpoint postponed");
+            let put_off = log_of_small(&cluster).contains("checkpoint postponed");
             put_off.then_some(()).ok_or_else(|| format!("{} bytes are foreign", disk.taken))
         });
         assert_eq!(epochs(&client), before, "a full server is not a failed one");
         // A new process finds the reserved space.
         disk.take(100);
-        made.cluster.kill(Role::Server(SMALL)).expect("a running server");
-        made.cluster.start_server(SMALL).expect("the binary starts");
-        until_whole(&client);
+        cluster.kill(Role::Server(SMALL)).expect("a running server");
+        cluster.start_server(SMALL).expect("the binary starts");
+        until_healthy(&client);
         disk.give(u64::MAX);
-        wait::until("room, without an administrator", WHOLE, || {
+        wait::until("room, without an administrator", RECOVERY_TIMEOUT, || {
             let stored = block_on(session.put(key(KEYS), value(KEYS, VALUE_BYTES)));
             stored.map_err(|error| error.to_string())
         });
         until_progress(&load, 100);
-        // Everything is on the disk: first of the only server left, then of the whole restarted
-        // cluster.
+        // Everything is durable: check the only remaining server, and then the restarted cluster.
         for server in [1, 2] {
-            made.cluster.kill(Role::Server(ServerId(server))).expect("a running server");
+            cluster.kill(Role::Server(ServerId(server))).expect("a running server");
         }
-        made.cluster.start_server(ServerId(1)).expect("the binary starts");
-        made.cluster.start_server(SMALL).expect("the binary starts");
-        until_whole(&client);
+        cluster.start_server(ServerId(1)).expect("the binary starts");
+        cluster.start_server(SMALL).expect("the binary starts");
+        until_healthy(&client);
         for number in 0..KEYS {
             let read = block_on(session.get(key(number))).expect("a read");
             let found = read.item.map(|it| it.value).unwrap_or_default();
             let known = [value(number, VALUE_BYTES), value(KEYS, VALUE_BYTES)];
             assert!(known.contains(&found), "key {number} has {} bytes", found.len());
         }
-        load.finish(&client).expect("no promise is broken");
+        load.finish(&client).expect("no guarantee is violated");
     });
 }
 
 #[test]
-fn a_copy_to_a_full_disk_continues_once_there_is_space() {
+fn a_replica_transfer_to_a_full_disk_resumes_once_there_is_space() {
     isolated(|| {
-        let (mut made, disk, client, session) = filled("320m");
-        made.cluster.kill(Role::Server(SMALL)).expect("a running server");
+        let (mut cluster, disk, client, session) = filled("320m");
+        cluster.kill(Role::Server(SMALL)).expect("a running server");
         std::fs::remove_dir_all(disk.at.join("worker-0")).expect("the small disk can be written");
         // Less space than the copied records and their log need.
         disk.resize("28m");
-        made.cluster.start_server(SMALL).expect("the binary starts");
+        cluster.start_server(SMALL).expect("the binary starts");
         until_level(&client, |level| level == Level::Hard);
-        let read = block_on(session.get(key(0))).expect("reads go on");
+        let read = block_on(session.get(key(0))).expect("reads continue");
         assert_eq!(read.item.map(|it| it.value), Some(value(0, VALUE_BYTES)));
         assert!(!status::is_whole(&block_on(status::ask(&client)).expect("a status")));
         disk.resize("320m");
-        until_whole(&client);
-        made.cluster.kill(Role::Server(ServerId(1))).expect("a running server");
+        until_healthy(&client);
+        cluster.kill(Role::Server(ServerId(1))).expect("a running server");
         for number in 0..KEYS {
-            let read = wait::until("the copy, as the only one", WHOLE, || {
+            let read = wait::until("the copy, as the only one", RECOVERY_TIMEOUT, || {
                 block_on(session.get(key(number))).map_err(|error| error.to_string())
             });
             assert_eq!(read.item.map(|it| it.value), Some(value(number, VALUE_BYTES)));
@@ -257,11 +254,11 @@ fn a_copy_to_a_full_disk_continues_once_there_is_space() {
 }
 
 #[test]
-fn deletes_alone_make_room_again() {
+fn deletes_alone_free_enough_space() {
     let of_servers = vec![(SMALL.0, "disk_capacity = \"64MiB\"".to_owned())];
     let plan = Plan { durable: true, spawn: false, servers: 2, of_servers, ..Plan::default() };
-    let made = TestCluster::start(&plan);
-    let client = client(&made);
+    let cluster = TestCluster::start(&plan);
+    let client = client(&cluster);
     let before = incarnations(&client);
     let session = client.session().with_timeout(SOON);
     let full = (0..4_000).find(|&number| {
@@ -275,13 +272,13 @@ fn deletes_alone_make_room_again() {
         }
     });
     let stored = full.expect("a server with a capacity fills up");
-    // A few values stay, with the log and its reserve.
+    // A few values remain, in addition to the log and its reserve.
     let kept = 40;
     for number in kept..stored {
-        let deleted = block_on(session.delete(key(number))).expect("deletes go on");
+        let deleted = block_on(session.delete(key(number))).expect("deletes continue");
         assert!(deleted.existed);
     }
-    wait::until("room, without an administrator", WHOLE, || {
+    wait::until("room, without an administrator", RECOVERY_TIMEOUT, || {
         let refused = (0..16).any(|it| is_refused(&session, &format!("new-{it}")));
         (!refused).then_some(()).ok_or_else(|| format!("{:?}", space(&client)))
     });

@@ -1,9 +1,9 @@
-//! State that released versions left behind.
+//! Data that released versions stored.
 //!
 //! Goal: every later version opens it without loss.
-//! Method: a cluster of real processes starts on the files of a released version and reads all
-//! data. `kept/` has the state of a metaserver and three durable servers after an orderly stop, and
-//! a backup, and for d42ed80 an archive. `kept/VERSION.json.xz` is what that version printed.
+//! Method: start a cluster on the files of a released version, and read all data. `tests/kept` has
+//! the state of a metaserver and three durable servers after a graceful stop, a backup, and for
+//! d42ed80 an archive. `tests/kept/VERSION.json.xz` lists the keys as that version printed them.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -14,7 +14,7 @@ use tandem::client::block_on;
 use tandem_local::{ADMIN, CLIENT, Plan};
 
 use crate::cluster::backup::archive::{archiving_until, small_cluster, stop};
-use crate::cluster::harness::{TestCluster, client, until_whole, wait};
+use crate::cluster::harness::{TestCluster, client, until_healthy, wait};
 
 fn kept(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kept").join(name)
@@ -23,8 +23,8 @@ fn kept(name: &str) -> PathBuf {
 fn output(command: &mut Command) -> Vec<u8> {
     let run = command.stdin(Stdio::null()).output();
     let run = run.unwrap_or_else(|error| panic!("{command:?} cannot be run: {error}"));
-    let said = String::from_utf8_lossy(&run.stderr);
-    assert!(run.status.success(), "{command:?}: {said}");
+    let printed = String::from_utf8_lossy(&run.stderr);
+    assert!(run.status.success(), "{command:?}: {printed}");
     run.stdout
 }
 
@@ -49,41 +49,44 @@ fn unpack(version: &str, directory: &Path, members: &[&str]) {
     output(Command::new("tar").arg("-xJf").arg(tar).arg("-C").arg(directory).args(members));
 }
 
-fn scan(made: &TestCluster) -> Vec<Value> {
-    json_lines(&output(made.cluster.client(CLIENT).args(["scan", "", "-o", "json"])))
+fn scan(cluster: &TestCluster) -> Vec<Value> {
+    json_lines(&output(cluster.client(CLIENT).args(["scan", "", "-o", "json"])))
 }
 
 /// Starts a cluster on the state of `version`, and checks all its keys and the version's backup.
-fn opens_whole(version: &str, settings: &[&str]) -> TestCluster {
+fn open_and_verify(version: &str, settings: &[&str]) -> TestCluster {
     let settings = settings.iter().map(|&it| it.to_owned()).collect();
     let plan = Plan { name: "kept".to_owned(), durable: true, settings, ..Plan::default() };
-    let mut made = TestCluster::create(&plan);
-    let folder = made.cluster.directory().to_owned();
-    unpack(version, &folder, &["state", "backup"]);
-    made.cluster.start_all().expect("the binary starts");
-    until_whole(&client(&made));
-    assert_same(&scan(&made), &expected(version));
-    output(made.cluster.client(ADMIN).args(["admin", "verify-backup"]).arg(folder.join("backup")));
-    made
+    let mut cluster = TestCluster::create(&plan);
+    let directory = cluster.directory().to_owned();
+    unpack(version, &directory, &["state", "backup"]);
+    cluster.start_all().expect("the binary starts");
+    until_healthy(&client(&cluster));
+    assert_same(&scan(&cluster), &expected(version));
+    output(cluster.client(ADMIN).args(["admin", "verify-backup"]).arg(directory.join("backup")));
+    cluster
 }
 
 /// Restores `source` into an empty cluster, and compares its keys and values with `expected`.
 fn assert_restores(source: &Path, options: &[&str], expected: &[Value]) {
     let target = small_cluster();
-    output(target.cluster.client(ADMIN).args(["admin", "restore"]).arg(source).args(options));
+    output(target.client(ADMIN).args(["admin", "restore"]).arg(source).args(options));
     let content = |records: &[Value]| -> Vec<Value> {
         records.iter().map(|it| json!([it["key"], it["value"]])).collect()
     };
     assert_same(&content(&scan(&target)), &content(expected));
     let session = client(&target).session();
     for key in ["year/1", "lease/worker", "leased/a"] {
-        assert!(block_on(session.measure(key)).expect("it serves").expires_in.is_some(), "{key}");
+        assert!(
+            block_on(session.measure(key)).expect("the cluster serves").expires_in.is_some(),
+            "{key}"
+        );
     }
 }
 
 #[test]
 fn state_stored_by_5dd34ea_opens_without_loss() {
-    opens_whole("5dd34ea", &["checkpoint_log = \"1MiB\""]);
+    open_and_verify("5dd34ea", &["checkpoint_log = \"1MiB\""]);
 }
 
 #[test]
@@ -98,24 +101,24 @@ fn the_backup_and_the_archive_of_d42ed80_restore_completely() {
 #[test]
 fn state_stored_by_d42ed80_opens_without_loss_and_its_archive_continues() {
     const LAST_MOMENT: &str = "2026-12-26T06:08:56.272Z";
-    let made = opens_whole("d42ed80", &["checkpoint_log = \"256KiB\"", "hash_tags = true"]);
-    unpack("d42ed80", made.cluster.directory(), &["archive"]);
-    let archive = made.cluster.directory().join("archive");
+    let cluster = open_and_verify("d42ed80", &["checkpoint_log = \"256KiB\"", "hash_tags = true"]);
+    unpack("d42ed80", cluster.directory(), &["archive"]);
+    let archive = cluster.directory().join("archive");
     // Nothing was written since its last checkpoint, so the segment continues without a gap.
-    let archiver = archiving_until(&made, &archive, "000001");
+    let archiver = archiving_until(&cluster, &archive, "000001");
     let verify = || {
-        let mut command = made.cluster.client(ADMIN);
+        let mut command = cluster.client(ADMIN);
         json_lines(&output(command.args(["admin", "verify-backup", "-o", "json"]).arg(&archive)))
     };
     wait::until("a new checkpoint", Duration::from_secs(60), || {
         let ranges = verify();
         if ranges[0]["to"] != LAST_MOMENT { Ok(()) } else { Err(format!("{ranges:?}")) }
     });
-    output(made.cluster.client(CLIENT).args(["put", "after the upgrade", "1"]));
+    output(cluster.client(CLIENT).args(["put", "after the upgrade", "1"]));
     let (code, log) = stop(archiver);
     assert_eq!(code, Some(0), "{log}");
     let first = &verify()[0];
     assert_eq!(first["from"], "2026-12-26T06:08:32.146Z");
     assert_eq!((&first["changes"], &first["end"]), (&json!(892), &json!("closed")));
-    assert_restores(&archive, &[], &scan(&made));
+    assert_restores(&archive, &[], &scan(&cluster));
 }

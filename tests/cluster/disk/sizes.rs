@@ -1,8 +1,8 @@
 //! The sizes of key sets in `status`, in the metrics and in placement.
 //!
-//! Goal: the figures follow writes, deletes, expiry, copies and restarts with both engines, and
-//! other files on the disks do not prevent a repair.
-//! Method: real processes; for the repair, on a small tmpfs in a namespace of the test's own.
+//! Goal: the sizes follow writes, deletes, expiry, replica transfers and restarts with both
+//! engines, and unrelated files on the disks do not prevent a repair.
+//! Method: real processes; the repair runs on a small tmpfs in a private mount namespace.
 
 use std::time::Duration;
 
@@ -12,14 +12,16 @@ use tandem::client::block_on;
 use tandem_local::{CLIENT, Plan, Role};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{TestCluster, WHOLE, busiest, client, metrics, until_whole, wait};
 use crate::cluster::harness::disk::Disk;
 use crate::cluster::harness::network::{isolated, run};
+use crate::cluster::harness::{
+    RECOVERY_TIMEOUT, TestCluster, busiest, client, metrics, until_healthy, wait,
+};
 
-fn until_size(made: &TestCluster, keys: u64, bytes: u64) {
+fn until_size(cluster: &TestCluster, keys: u64, bytes: u64) {
     let expected = json!({ "keys": keys, "bytes": bytes, "key_sets_unknown": 0 });
-    wait::until("the size in the status", WHOLE, || {
-        let run = made.cluster.client(CLIENT).args(["status", "-o", "json"]).output();
+    wait::until("the size in the status", RECOVERY_TIMEOUT, || {
+        let run = cluster.client(CLIENT).args(["status", "-o", "json"]).output();
         let status: Value = serde_json::from_slice(&run.expect("the binary runs").stdout)
             .map_err(|error| error.to_string())?;
         (status["data"] == expected).then_some(()).ok_or_else(|| status["data"].to_string())
@@ -27,33 +29,33 @@ fn until_size(made: &TestCluster, keys: u64, bytes: u64) {
 }
 
 /// Leaves 30 keys of 100 bytes each.
-fn write_delete_and_expire(made: &TestCluster) {
-    let client = client(made);
-    until_whole(&client);
+fn write_delete_and_expire(cluster: &TestCluster) {
+    let client = client(cluster);
+    until_healthy(&client);
     let session = client.session();
     for (keys, bytes) in [(0..40, 10), (0..40, 94)] {
         for key in keys {
             block_on(session.put(format!("key {key:02}"), vec![1; bytes])).expect("a put");
         }
     }
-    until_size(made, 40, 4_000);
+    until_size(cluster, 40, 4_000);
     for key in 30..39 {
         block_on(session.delete(format!("key {key:02}"))).expect("a delete");
     }
-    let put = made.cluster.client(CLIENT).args(["put", "key 39", "v", "--ttl", "100ms"]).output();
+    let put = cluster.client(CLIENT).args(["put", "key 39", "v", "--ttl", "100ms"]).output();
     assert!(put.expect("the binary runs").status.success());
-    until_size(made, 30, 3_000);
+    until_size(cluster, 30, 3_000);
 }
 
 #[test]
 fn the_memory_engine_reports_sizes_to_a_restarted_metaserver() {
-    let (mut made, port) = metrics::start(Plan { spawn: false, key_sets: 4, ..Plan::default() });
-    write_delete_and_expire(&made);
-    made.cluster.kill(Role::Meta).expect("it runs");
-    made.cluster.start_meta().expect("the binary starts");
-    until_size(&made, 30, 3_000);
+    let (mut cluster, port) = metrics::start(Plan { spawn: false, key_sets: 4, ..Plan::default() });
+    write_delete_and_expire(&cluster);
+    cluster.kill(Role::Meta).expect("the process runs");
+    cluster.start_meta().expect("the binary starts");
+    until_size(&cluster, 30, 3_000);
     for (name, value) in [("keys", 30.0), ("data_bytes", 3_000.0), ("key_sets_size_unknown", 0.0)] {
-        assert_eq!(metrics::figure(port, &format!("tandem_{name}")), Ok(value));
+        assert_eq!(metrics::metric(port, &format!("tandem_{name}")), Ok(value));
     }
 }
 
@@ -61,17 +63,17 @@ fn the_memory_engine_reports_sizes_to_a_restarted_metaserver() {
 fn the_durable_engine_recounts_its_store_after_a_restart() {
     let settings = vec!["checkpoint_log = \"1MiB\"".to_owned()];
     let plan = Plan { durable: true, spawn: false, servers: 2, key_sets: 4, ..Plan::default() };
-    let mut made = TestCluster::start(&Plan { settings, ..plan });
-    write_delete_and_expire(&made);
+    let mut cluster = TestCluster::start(&Plan { settings, ..plan });
+    write_delete_and_expire(&cluster);
     // Enough for several checkpoints, so that the restart finds most keys in the store alone.
-    let (client, value) = (client(&made), Bytes::from(vec![7; 99_995]));
+    let (client, value) = (client(&cluster), Bytes::from(vec![7; 99_995]));
     let session = client.session();
     for _ in 0..60 {
         block_on(session.put("large", value.clone())).expect("a put");
     }
-    made.cluster.kill_all().expect("they run");
-    made.cluster.start_all().expect("the binary starts");
-    until_size(&made, 31, 103_000);
+    cluster.kill_all().expect("the processes run");
+    cluster.start_all().expect("the binary starts");
+    until_size(&cluster, 31, 103_000);
 }
 
 #[test]
@@ -80,20 +82,20 @@ fn a_replica_is_rebuilt_although_other_files_fill_most_of_the_disk() {
         run("ip", "link set lo up");
         let settings = ["replace_after = \"1s\"", "checkpoint_log = \"1MiB\""].map(str::to_owned);
         let plan = Plan { durable: true, spawn: false, servers: 3, key_sets: 1, ..Plan::default() };
-        let mut made = TestCluster::create(&Plan { settings: settings.into(), ..plan });
-        let state = &made.cluster.config().servers()[0].state;
-        let mut disk = Disk::mount(state.parent().expect("the folder of all states"), "256m");
+        let mut cluster = TestCluster::create(&Plan { settings: settings.into(), ..plan });
+        let state = &cluster.config().servers()[0].state;
+        let mut disk = Disk::mount(state.parent().expect("the directory of all states"), "256m");
         disk.take(55);
-        made.cluster.start_all().expect("the binary starts");
-        let client = client(&made);
-        let first: ServerId = busiest(&until_whole(&client));
+        cluster.start_all().expect("the binary starts");
+        let client = client(&cluster);
+        let first: ServerId = busiest(&until_healthy(&client));
         let session = client.session().with_timeout(Duration::from_secs(20));
         block_on(session.put("key", "value")).expect("a put");
-        made.cluster.kill(Role::Server(first)).expect("it runs");
+        cluster.kill(Role::Server(first)).expect("the process runs");
         block_on(session.put("key", "after")).expect("the secondary takes over");
-        let status = until_whole(&client);
+        let status = until_healthy(&client);
         let configuration = status.sets[0].configuration.as_ref().expect("it is served");
         assert!(configuration.members().all(|it| it.server != first), "{configuration:?}");
-        until_size(&made, 1, 8);
+        until_size(&cluster, 1, 8);
     });
 }

@@ -1,11 +1,9 @@
-//! A server that is nearly full moves key sets to other servers, and their space is free
-//! afterwards.
+//! A nearly full server moves key sets to other servers, and frees their space.
 //!
-//! Goal: among servers of unequal capacity the small one fills up, and falls below its threshold
-//! again without help. All key sets keep their copies, every acknowledged value is there, and only
-//! writes that grow are refused, and only while a server is full. This holds with records in memory
-//! and on disk.
-//! Method: real servers with capacities of their own, and values that fill the small one.
+//! Goal: with unequal capacities, the small server fills up and then drops below its threshold
+//! without intervention. No replica or acknowledged value is lost. Only growing writes are
+//! rejected, and only while a server is full. This holds for both engines.
+//! Method: configure a capacity for each server, and write enough to fill the small one.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,15 +17,15 @@ use tandem_protocol::space::{Level, Space};
 use tandem_protocol::status::Status;
 use tandem_protocol::types::{KeySet, ServerId};
 
-use crate::cluster::harness::{TestCluster, WHOLE, client, until_whole, wait};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
 
 /// The server with the small capacity.
 const SMALL: ServerId = ServerId(2);
 
 const VALUE_BYTES: usize = 64 << 10;
 
-/// Time until a server has moved its surplus key sets and freed their space.
-const MOVED: Duration = Duration::from_secs(120);
+/// The timeout for a server to move its surplus key sets and free their space.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn key(number: u32) -> Bytes {
     Bytes::from(format!("large-{number:04}"))
@@ -46,7 +44,7 @@ fn value(seed: u32) -> Bytes {
 }
 
 fn spaces(client: &Client) -> Vec<(ServerId, Space)> {
-    match block_on(client.request(ClusterRequest::Space, WHOLE)) {
+    match block_on(client.request(ClusterRequest::Space, RECOVERY_TIMEOUT)) {
         Ok(ClusterAnswer::Space(spaces)) => spaces,
         other => panic!("no spaces: {other:?}"),
     }
@@ -54,7 +52,7 @@ fn spaces(client: &Client) -> Vec<(ServerId, Space)> {
 
 /// Stores a value once the small server is not full.
 fn store(session: &Session, number: u32) {
-    wait::until("room for a value", MOVED, || {
+    wait::until("space for a value", MOVE_TIMEOUT, || {
         match block_on(session.put(key(number), value(number))) {
             Ok(_) => Ok(()),
             Err(Error::NotDone { why: NotDone::Refused(Refusal::Full { server }), .. }) => {
@@ -74,21 +72,21 @@ fn held(status: &Status, server: ServerId) -> BTreeSet<KeySet> {
     status.sets.iter().filter(named).map(|it| it.set).collect()
 }
 
-/// Fills four servers with `keys` values, and waits until none is nearly full. The small server has
-/// the capacity `small`, each other one `large`.
+/// Writes `keys` values to four servers, and waits until no server is nearly full. One server has
+/// the capacity `small`, and the others `large`.
 fn fill(durable: bool, keys: u32, small: &str, large: &str) {
     let of = if durable { "disk_capacity" } else { "memory_capacity" };
     let capacity = |it: u16| if ServerId(it) == SMALL { small } else { large };
     let of_servers = (1..=4).map(|it| (it, format!("{of} = \"{}\"", capacity(it)))).collect();
     let plan = Plan { durable, servers: 4, spawn: false, of_servers, ..Plan::default() };
-    let made = TestCluster::start(&Plan { logs_each_key_set: true, ..plan });
-    let client = client(&made);
-    let before = held(&until_whole(&client), SMALL);
+    let cluster = TestCluster::start(&Plan { logs_each_key_set: true, ..plan });
+    let client = client(&cluster);
+    let before = held(&until_healthy(&client), SMALL);
     let session = client.session();
     for number in 0..keys {
         store(&session, number);
     }
-    wait::until("room on the small server, and all copies", MOVED, || {
+    wait::until("free space on the small server, and all replicas", MOVE_TIMEOUT, || {
         let status = block_on(status::ask(&client)).map_err(|error| format!("{error:#}"))?;
         let spaces = spaces(&client);
         let roomy = spaces.len() == 4 && spaces.iter().all(|it| it.1.level < Level::High);
@@ -104,12 +102,12 @@ fn fill(durable: bool, keys: u32, small: &str, large: &str) {
         let read = block_on(session.get(key(number))).expect("a read");
         assert_eq!(read.item.map(|it| it.value), Some(value(number)), "key {number}");
     }
-    let log = std::fs::read_to_string(made.cluster.directory().join("logs/meta.log"));
+    let log = std::fs::read_to_string(cluster.directory().join("logs/meta.log"));
     let log = log.expect("the metaserver's log");
     let given = format!("moving replicas from {SMALL} ");
     let moved = log.lines().filter(|it| it.contains(&given) && it.contains(" set="));
     let moved = moved.count();
-    let after = held(&until_whole(&client), SMALL);
+    let after = held(&until_healthy(&client), SMALL);
     assert!(after.is_subset(&before), "nothing comes back: {before:?}, {after:?}");
     assert_eq!(moved, before.len() - after.len(), "as many as it takes, each once");
 }

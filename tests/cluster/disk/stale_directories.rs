@@ -1,8 +1,8 @@
-//! State directories that are outdated, exchanged or copied, under real processes.
+//! State directories that are outdated, swapped or cloned.
 //!
-//! Goal: whatever state directory a server finds, no acknowledged write is lost while one intact
-//! copy exists, and each refusal names its cause.
-//! Method: state directories are copied, put back and exchanged between starts of the servers.
+//! Goal: whichever state directory a server starts on, no acknowledged write is lost while one
+//! intact replica exists, and each rejection names its cause.
+//! Method: copy, restore and swap state directories between server starts.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use tandem::client::{Client, block_on};
 use tandem_local::{ADMIN, Plan, Role};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{TestCluster, WHOLE, client, until_whole, wait};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
 
 const KEYS: u32 = 40;
 
@@ -21,14 +21,15 @@ fn pair() -> TestCluster {
     TestCluster::start(&Plan { durable: true, spawn: false, servers: 2, ..Plan::default() })
 }
 
-fn folder(made: &TestCluster, server: ServerId) -> PathBuf {
-    made.cluster.config().server(server).expect("a planned server").state.clone()
+fn directory(cluster: &TestCluster, server: ServerId) -> PathBuf {
+    cluster.config().server(server).expect("a planned server").state.clone()
 }
 
 fn write(client: &Client, value: &str) {
     let session = client.session();
     for number in 0..KEYS {
-        block_on(session.put(format!("key-{number}"), value.to_owned())).expect("a write is done");
+        block_on(session.put(format!("key-{number}"), value.to_owned()))
+            .expect("the write succeeds");
     }
 }
 
@@ -42,8 +43,8 @@ fn holds(client: &Client, value: &str) {
 }
 
 fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("a folder");
-    for entry in fs::read_dir(from).expect("a folder") {
+    fs::create_dir_all(to).expect("a directory");
+    for entry in fs::read_dir(from).expect("a directory") {
         let entry = entry.expect("an entry");
         let (from, to) = (entry.path(), to.join(entry.file_name()));
         if entry.file_type().expect("a type").is_dir() {
@@ -54,21 +55,22 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-fn age(folder: &Path) -> String {
-    fs::read_to_string(folder.join("age")).unwrap_or_default()
+fn age(directory: &Path) -> String {
+    fs::read_to_string(directory.join("age")).unwrap_or_default()
 }
 
-/// Server 1's state directory, and a copy of it with the values "old"; the cluster has "new" since.
-fn with_old_copy(made: &mut TestCluster, client: &Client) -> (PathBuf, PathBuf) {
-    until_whole(client);
+/// Returns server 1's state directory and a copy of it that has the values "old". The cluster has
+/// since stored "new".
+fn with_old_copy(cluster: &mut TestCluster, client: &Client) -> (PathBuf, PathBuf) {
+    until_healthy(client);
     write(client, "old");
     let first = ServerId(1);
-    let (state, night) = (folder(made, first), made.folder.join("night"));
-    made.cluster.kill(Role::Server(first)).expect("a running server");
+    let (state, night) = (directory(cluster, first), cluster.directory().join("night"));
+    cluster.kill(Role::Server(first)).expect("a running server");
     copy(&state, &night);
-    made.cluster.start_server(first).expect("the binary starts");
-    until_whole(client);
-    wait::until("a newer age on the disk", WHOLE, || {
+    cluster.start_server(first).expect("the binary starts");
+    until_healthy(client);
+    wait::until("a newer age on the disk", RECOVERY_TIMEOUT, || {
         write(client, "new");
         let (now, then) = (age(&state), age(&night));
         if now == then { Err(format!("still {now}")) } else { Ok(()) }
@@ -78,103 +80,104 @@ fn with_old_copy(made: &mut TestCluster, client: &Client) -> (PathBuf, PathBuf) 
 
 #[test]
 fn a_server_on_an_old_copy_of_its_disk_serves_no_old_value() {
-    let mut made = pair();
-    let client = client(&made);
-    let (state, night) = with_old_copy(&mut made, &client);
-    made.cluster.kill_all().expect("running processes");
-    fs::remove_dir_all(&state).expect("the folder can be removed");
-    fs::rename(&night, &state).expect("the folder can be put back");
-    made.cluster.start_all().expect("the binary starts");
-    until_whole(&client);
+    let mut cluster = pair();
+    let client = client(&cluster);
+    let (state, night) = with_old_copy(&mut cluster, &client);
+    cluster.kill_all().expect("the processes run");
+    fs::remove_dir_all(&state).expect("the directory can be removed");
+    fs::rename(&night, &state).expect("the directory can be put back");
+    cluster.start_all().expect("the binary starts");
+    until_healthy(&client);
     holds(&client, "new");
-    // Both copies are equal, so either server may fail.
-    made.cluster.kill(Role::Server(ServerId(2))).expect("a running server");
+    // Both replicas are equal, so either server may fail.
+    cluster.kill(Role::Server(ServerId(2))).expect("a running server");
     holds(&client, "new");
 }
 
 #[test]
-fn exchanged_folders_are_refused_and_lose_nothing() {
-    let mut made = pair();
-    let client = client(&made);
-    until_whole(&client);
+fn swapped_directories_are_rejected_and_lose_nothing() {
+    let mut cluster = pair();
+    let client = client(&cluster);
+    until_healthy(&client);
     write(&client, "value");
-    made.cluster.kill_all().expect("running processes");
-    let [first, second] = [1, 2].map(|id| folder(&made, ServerId(id)));
-    let aside = made.folder.join("aside");
+    cluster.kill_all().expect("the processes run");
+    let [first, second] = [1, 2].map(|id| directory(&cluster, ServerId(id)));
+    let aside = cluster.directory().join("aside");
     let exchange = || {
         for (from, to) in [(&first, &aside), (&second, &first), (&aside, &second)] {
-            fs::rename(from, to).expect("a folder can be moved");
+            fs::rename(from, to).expect("a directory can be moved");
         }
     };
     exchange();
-    made.cluster.start_all().expect("the binary starts");
+    cluster.start_all().expect("the binary starts");
     for server in [1, 2].map(ServerId) {
-        wait::until("the end of a server on another's folder", WHOLE, || {
-            let ended = made.cluster.has_ended(Role::Server(server));
+        wait::until("the exit of a server on another server's directory", RECOVERY_TIMEOUT, || {
+            let ended = cluster.has_ended(Role::Server(server));
             ended.then_some(()).ok_or_else(|| "it runs".to_owned())
         });
-        let log = made.cluster.directory().join("logs").join(format!("server-{}.log", server.0));
+        let log = cluster.directory().join("logs").join(format!("server-{}.log", server.0));
         let text = fs::read_to_string(log).expect("its log");
         assert!(text.contains("is the state directory of server"), "{text}");
     }
     exchange();
     for server in [1, 2].map(ServerId) {
-        made.cluster.start_server(server).expect("the binary starts");
+        cluster.start_server(server).expect("the binary starts");
     }
-    until_whole(&client);
+    until_healthy(&client);
     holds(&client, "value");
 }
 
 /// Runs an administrator's command; returns exit code, JSON document and error text.
-fn admin(made: &TestCluster, words: &[&str]) -> (Option<i32>, Value, String) {
-    let mut command = made.cluster.client(ADMIN);
+fn admin(cluster: &TestCluster, arguments: &[&str]) -> (Option<i32>, Value, String) {
+    let mut command = cluster.client(ADMIN);
     let Output { status, stdout, stderr } =
-        command.args(["-o", "json"]).args(words).output().expect("the binary starts");
-    let (said, words) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
-    println!("{words}{said}");
-    (status.code(), serde_json::from_str(&said).unwrap_or(Value::Null), words.into_owned())
+        command.args(["-o", "json"]).args(arguments).output().expect("the binary starts");
+    let (printed, arguments) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
+    println!("{arguments}{printed}");
+    (status.code(), serde_json::from_str(&printed).unwrap_or(Value::Null), arguments.into_owned())
 }
 
 #[test]
 fn a_lost_cluster_is_restored_from_an_old_copy_of_a_disk() {
-    let mut made = pair();
-    let client = client(&made);
-    let (state, night) = with_old_copy(&mut made, &client);
+    let mut cluster = pair();
+    let client = client(&cluster);
+    let (state, night) = with_old_copy(&mut cluster, &client);
     let [first, second] = [1, 2].map(ServerId);
-    let status = until_whole(&client);
-    made.cluster.kill_those(|role| role != Role::Meta).expect("running processes");
-    for gone in [&state, &folder(&made, second)] {
-        fs::remove_dir_all(gone).expect("the folder can be removed");
+    let status = until_healthy(&client);
+    cluster.kill_those(|role| role != Role::Meta).expect("the processes run");
+    for gone in [&state, &directory(&cluster, second)] {
+        fs::remove_dir_all(gone).expect("the directory can be removed");
     }
-    fs::rename(&night, &state).expect("the folder can be put back");
+    fs::rename(&night, &state).expect("the directory can be put back");
     for server in [first, second] {
-        made.cluster.start_server(server).expect("the binary starts");
+        cluster.start_server(server).expect("the binary starts");
     }
     for it in &status.servers {
         let member = format!("s{}.{}", it.id.0, it.incarnation.0);
-        wait::until("the fencing of a silent server", WHOLE, || {
-            let (code, _, words) = admin(&made, &["admin", "fence", &member]);
-            if code == Some(0) { Ok(()) } else { Err(words) }
+        wait::until("the fencing of a silent server", RECOVERY_TIMEOUT, || {
+            let (code, _, message) = admin(&cluster, &["admin", "fence", &member]);
+            if code == Some(0) { Ok(()) } else { Err(message) }
         });
     }
     let recover = ["admin", "recover", "--all", "--from", "1"];
     let sets = status.sets.len();
-    wait::until("the old copy of every key set", WHOLE, || {
-        let (code, said, words) = admin(&made, &recover);
-        let known = said["sets"].as_array().map_or(0, Vec::len);
-        if (code, known) == (Some(5), sets) { Ok(()) } else { Err(format!("{known}: {words}")) }
+    wait::until("the old copy of every key set", RECOVERY_TIMEOUT, || {
+        let (code, printed, message) = admin(&cluster, &recover);
+        let known = printed["sets"].as_array().map_or(0, Vec::len);
+        if (code, known) == (Some(5), sets) { Ok(()) } else { Err(format!("{known}: {message}")) }
     });
     // A restart of the server that holds the old copy changes nothing.
-    made.cluster.kill(Role::Server(first)).expect("a running server");
-    made.cluster.start_server(first).expect("the binary starts");
-    wait::until("the way back", WHOLE, || {
-        let (code, said, words) = admin(&made, &[&recover[..], &["--accept-loss"]].concat());
-        let known = said["sets"].as_array().map_or(0, Vec::len);
-        if (code, known) == (Some(0), sets) { Ok(()) } else { Err(format!("{known}: {words}")) }
+    cluster.kill(Role::Server(first)).expect("a running server");
+    cluster.start_server(first).expect("the binary starts");
+    wait::until("the way back", RECOVERY_TIMEOUT, || {
+        let (code, printed, message) =
+            admin(&cluster, &[&recover[..], &["--accept-loss"]].concat());
+        let known = printed["sets"].as_array().map_or(0, Vec::len);
+        if (code, known) == (Some(0), sets) { Ok(()) } else { Err(format!("{known}: {message}")) }
     });
-    until_whole(&client);
+    until_healthy(&client);
     holds(&client, "old");
     write(&client, "newest");
-    made.cluster.kill(Role::Server(first)).expect("a running server");
+    cluster.kill(Role::Server(first)).expect("a running server");
     holds(&client, "newest");
 }

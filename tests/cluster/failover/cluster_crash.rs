@@ -1,32 +1,31 @@
-//! The whole durable cluster dies at once and restarts.
+//! All processes crash at once and restart.
 //!
-//! Goal: every process gets `kill -9` under load, with spawned servers and without, also with many
-//! checkpoints. Afterwards every acknowledged write is there, no key set is lost, and no copy was
-//! made again: the members are the same servers. A server with a damaged log is not a recovered
-//! server, and copies everything from its peers.
-//! Method: as in `loopback`, with durable servers and a load that records every answer.
+//! Goal: no acknowledged write or key set is lost, nothing is copied, and the members stay the
+//! same, with and without spawned servers, and with frequent checkpoints. A server with a corrupt
+//! log does not count as recovered, and resyncs from its peers.
+//! Method: send SIGKILL to every process under a load whose ledger checks every read.
 
 use tandem_local::{Load, Plan, Role};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{TestCluster, client, until_progress, until_whole};
+use crate::cluster::harness::{TestCluster, client, until_healthy, until_progress};
 
-fn all_come_back(plan: &Plan) {
-    let mut made = TestCluster::start(plan);
+fn check_crash_and_restart(plan: &Plan) {
+    let mut cluster = TestCluster::start(plan);
     for round in 0..2 {
-        let client = client(&made);
+        let client = client(&cluster);
         let mut load = Load::new();
-        until_whole(&client);
+        until_healthy(&client);
         load.join(&client, &format!("round-{round}"), 4);
         until_progress(&load, 200);
-        made.cluster.kill_all().expect("running processes");
-        made.cluster.start_all().expect("the binary starts");
+        cluster.kill_all().expect("the processes run");
+        cluster.start_all().expect("the binary starts");
         until_progress(&load, 100);
-        until_whole(&client);
+        until_healthy(&client);
         // Requests in flight may have an unknown outcome; acknowledged writes are read back.
-        load.finish(&client).expect("no promise is broken");
+        load.finish(&client).expect("no guarantee is violated");
         // A key set pauses while its primary role returns to the preferred server.
-        let status = until_whole(&client);
+        let status = until_healthy(&client);
         assert!(
             status
                 .sets
@@ -38,26 +37,32 @@ fn all_come_back(plan: &Plan) {
 }
 
 #[test]
-fn a_cluster_with_spawned_servers_survives_a_power_cut() {
-    all_come_back(&Plan { durable: true, ..Plan::default() });
+fn a_cluster_with_spawned_servers_survives_a_crash_of_all_processes() {
+    check_crash_and_restart(&Plan { durable: true, ..Plan::default() });
 }
 
 #[test]
-fn a_cluster_without_spawned_servers_survives_a_power_cut() {
+fn a_cluster_without_spawned_servers_survives_a_crash_of_all_processes() {
     let settings = vec!["checkpoint_log = \"16KiB\"".to_owned()];
-    all_come_back(&Plan { durable: true, spawn: false, workers: 2, settings, ..Plan::default() });
+    check_crash_and_restart(&Plan {
+        durable: true,
+        spawn: false,
+        workers: 2,
+        settings,
+        ..Plan::default()
+    });
 }
 
 #[test]
-fn a_server_with_a_damaged_log_is_copied_again() {
-    let mut made = TestCluster::start(&Plan { durable: true, spawn: false, ..Plan::default() });
-    let client = client(&made);
+fn a_server_with_a_corrupt_log_resyncs() {
+    let mut cluster = TestCluster::start(&Plan { durable: true, spawn: false, ..Plan::default() });
+    let client = client(&cluster);
     let mut load = Load::new();
-    until_whole(&client);
+    until_healthy(&client);
     load.join(&client, "a", 4);
     until_progress(&load, 200);
-    made.cluster.kill(Role::Server(ServerId(1))).expect("a running server");
-    let log = made.cluster.directory().join("state/server-1/worker-0/log");
+    cluster.kill(Role::Server(ServerId(1))).expect("a running server");
+    let log = cluster.directory().join("state/server-1/worker-0/log");
     let mut files: Vec<_> = std::fs::read_dir(&log).expect("its log").flatten().collect();
     files.retain(|entry| entry.path().extension().is_some_and(|it| it == "log"));
     files.sort_by_key(|entry| entry.path());
@@ -66,10 +71,10 @@ fn a_server_with_a_damaged_log_is_copied_again() {
     let mut bytes = std::fs::read(&last).expect("a file of the log");
     bytes[60] ^= 1;
     std::fs::write(&last, bytes).expect("a file of the log");
-    made.cluster.start_server(ServerId(1)).expect("the binary starts");
+    cluster.start_server(ServerId(1)).expect("the binary starts");
     until_progress(&load, 200);
-    until_whole(&client);
-    let aside = made.cluster.directory().join("state/server-1/worker-0.aside");
+    until_healthy(&client);
+    let aside = cluster.directory().join("state/server-1/worker-0.aside");
     assert!(aside.exists(), "what is damaged is put aside");
-    load.finish(&client).expect("no promise is broken");
+    load.finish(&client).expect("no guarantee is violated");
 }

@@ -1,16 +1,17 @@
-//! The metaserver dies in each of the four steps of a recovery, and finishes the recovery after its
-//! restart.
+//! A metaserver crash in each of the four steps of a recovery.
 //!
-//! Goal: no step of a recovery is only in the metaserver's memory.
-//! Method: a server is killed under load. At a hook in the step the metaserver ends itself, as by
-//! SIGKILL. A new metaserver starts, and the recovery continues to its end.
+//! Goal: every step is durable, so the restarted metaserver completes the recovery.
+//! Method: kill a server under load. A test hook makes the metaserver exit abruptly in the chosen
+//! step, and a new metaserver takes over.
 
 use tandem::client::block_on;
 use tandem_local::{Load, Plan, Role, status};
 use tandem_protocol::records::Step;
 use tandem_protocol::types::Member;
 
-use crate::cluster::harness::{TestCluster, WHOLE, busiest, client, until_progress, until_whole, wait};
+use crate::cluster::harness::{
+    RECOVERY_TIMEOUT, TestCluster, busiest, client, until_healthy, until_progress, wait,
+};
 
 fn survives_death_in(step: &str) {
     if !cfg!(feature = "hooks") {
@@ -18,30 +19,30 @@ fn survives_death_in(step: &str) {
             "the metaserver has no hooks in this build: run tools/test, or use --features hooks"
         );
     }
-    let mut made = TestCluster::create(&Plan::default());
-    made.cluster.start_meta_to_die_at(step).expect("the binary starts");
-    let client = client(&made);
-    let status = until_whole(&client);
+    let mut cluster = TestCluster::create(&Plan::default());
+    cluster.start_meta_to_die_at(step).expect("the binary starts");
+    let client = client(&cluster);
+    let status = until_healthy(&client);
     let server = busiest(&status);
     let victim = status.servers.iter().find(|it| it.id == server).expect("it is listed");
     let victim = Member { server, incarnation: victim.incarnation };
     let mut load = Load::new();
     load.join(&client, "a", 4);
     until_progress(&load, 100);
-    made.cluster.doom_meta().expect("a mark for the metaserver");
-    made.cluster.kill(Role::Server(server)).expect("a running server");
-    wait::until("the metaserver's death", WHOLE, || {
-        if made.cluster.has_ended(Role::Meta) { Ok(()) } else { Err("it still runs".to_owned()) }
+    cluster.doom_meta().expect("a mark for the metaserver");
+    cluster.kill(Role::Server(server)).expect("a running server");
+    wait::until("the metaserver's death", RECOVERY_TIMEOUT, || {
+        if cluster.has_ended(Role::Meta) { Ok(()) } else { Err("it still runs".to_owned()) }
     });
-    made.cluster.start_meta().expect("the binary starts");
-    wait::until("the end of the recovery", WHOLE, || {
+    cluster.start_meta().expect("the binary starts");
+    wait::until("the end of the recovery", RECOVERY_TIMEOUT, || {
         let status = block_on(status::ask(&client)).map_err(|error| format!("{error:#}"))?;
         let recovery = status.recoveries.iter().find(|it| it.failed == victim);
         let over = recovery.is_some_and(|it| it.step == Step::Done);
         if over && status::is_whole(&status) { Ok(()) } else { Err(format!("{status:?}")) }
     });
     until_progress(&load, 100);
-    let tally = load.finish(&client).expect("no promise is broken");
+    let tally = load.finish(&client).expect("no guarantee is violated");
     assert_eq!(tally.failed(), 0, "a request failed: {tally:?}");
 }
 

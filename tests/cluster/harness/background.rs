@@ -10,9 +10,9 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::wait;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Killed when it is dropped.
+/// A child process that is killed on drop.
 pub struct Background {
     child: Child,
     pub stdout: Stream,
@@ -49,7 +49,7 @@ impl Background {
 
     /// Waits for the exit code; none if a signal killed the process.
     pub fn exit_code(&mut self) -> Option<i32> {
-        wait::until("the exit", PATIENCE, || {
+        wait::until("the exit", TIMEOUT, || {
             self.child.try_wait().expect("it is a child").ok_or_else(|| self.stderr.text())
         })
         .code()
@@ -83,7 +83,7 @@ impl Stream {
 
     /// Waits for `expected`, and returns the text between the last match and this one.
     pub fn until(&mut self, expected: &str) -> String {
-        let before = wait::until(expected, PATIENCE, || {
+        let before = wait::until(expected, TIMEOUT, || {
             let new = self.text().split_off(self.seen);
             new.split_once(expected).map(|(before, _)| before.to_owned()).ok_or(new.clone())
         });

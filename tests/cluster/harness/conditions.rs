@@ -3,27 +3,27 @@
 use std::time::Duration;
 
 use tandem::client::{Client, ClientOptions, block_on};
+use tandem_local::{CLIENT, Load, status};
 use tandem_protocol::status::Status;
 use tandem_protocol::types::ServerId;
-use tandem_local::{CLIENT, Load, status};
 
 use super::{TestCluster, wait};
 
-/// Time until every key set has all its copies, after a start or a failure.
-pub const WHOLE: Duration = Duration::from_secs(30);
+/// The timeout for a cluster to become healthy after a start or a failure.
+pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Time until a load has some more writes acknowledged.
-const PROGRESS: Duration = Duration::from_secs(20);
+/// The timeout for a load to complete more writes.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn client(cluster: &TestCluster) -> Client {
-    let options = ClientOptions::from_config(cluster.cluster.config(), CLIENT)
+    let options = ClientOptions::from_config(cluster.config(), CLIENT)
         .expect("every planned cluster lists this client");
     Client::connect(options).unwrap_or_else(|error| panic!("no client: {error}"))
 }
 
-/// Waits until every key set is served with all its copies, and no recovery is under way.
-pub fn until_whole(client: &Client) -> Status {
-    wait::until("all copies of all key sets", WHOLE, || {
+/// Waits until every key set is available with all its replicas, and no recovery is in progress.
+pub fn until_healthy(client: &Client) -> Status {
+    wait::until("all replicas of all key sets", RECOVERY_TIMEOUT, || {
         let status = block_on(status::ask(client)).map_err(|error| format!("{error:#}"))?;
         if status::is_whole(&status) { Ok(status) } else { Err(format!("{:?}", status.sets)) }
     })
@@ -32,7 +32,7 @@ pub fn until_whole(client: &Client) -> Status {
 /// Waits until `load` has at least `more` further writes acknowledged.
 pub fn until_progress(load: &Load, more: u64) {
     let before = load.acknowledged();
-    wait::until("acknowledged writes", PROGRESS, || {
+    wait::until("acknowledged writes", PROGRESS_TIMEOUT, || {
         let count = load.acknowledged() - before;
         if count >= more { Ok(()) } else { Err(format!("{count} of {more}")) }
     });
@@ -42,4 +42,3 @@ pub fn until_progress(load: &Load, more: u64) {
 pub fn busiest(status: &Status) -> ServerId {
     status.servers.iter().max_by_key(|it| it.primary_of).expect("a server").id
 }
-

@@ -5,17 +5,18 @@ use std::net::{Ipv4Addr, TcpStream};
 
 use tandem_local::{Plan, ports};
 
-use super::{TestCluster, WHOLE};
+use super::{RECOVERY_TIMEOUT, TestCluster};
 
-/// A cluster with metrics, and the metaserver's port for them. Server N has it N ports further.
+/// Starts a cluster with metrics, and returns the metaserver's HTTP port. Server N listens on that
+/// port plus N.
 pub fn start(plan: Plan) -> (TestCluster, u16) {
     let meta = ports::row(plan.servers + 1).expect("free ports");
     let section = format!("\n[metrics]\nlisten = \"127.0.0.1:{meta}\"");
     (TestCluster::start(&Plan { settings: vec![section], ..plan }), meta)
 }
 
-/// The status and the body.
-pub fn ask(port: u16, method: &str, path: &str) -> Result<(u16, String), String> {
+/// Sends an HTTP request, and returns the status code and the body.
+pub fn http(port: u16, method: &str, path: &str) -> Result<(u16, String), String> {
     let answer = || {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
         let head = format!("{method} {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");
@@ -30,18 +31,18 @@ pub fn ask(port: u16, method: &str, path: &str) -> Result<(u16, String), String>
     Ok((status, body.to_owned()))
 }
 
-/// The figure of a line that begins with `name`.
-pub fn figure(port: u16, name: &str) -> Result<f64, String> {
-    let (status, text) = ask(port, "GET", "/metrics")?;
+/// The value of the time series `name`.
+pub fn metric(port: u16, name: &str) -> Result<f64, String> {
+    let (status, text) = http(port, "GET", "/metrics")?;
     assert_eq!(status, 200, "{text}");
     let line = text.lines().find_map(|it| it.strip_prefix(name)?.strip_prefix(' '));
     line.and_then(|it| it.parse().ok()).ok_or_else(|| format!("no {name} in\n{text}"))
 }
 
-/// Opens the stream of the page's events, and returns what comes up to `end`.
+/// Opens the status page's event stream, and reads until it contains `end`.
 pub fn events(port: u16, end: &str) -> (TcpStream, String) {
     let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).expect("it listens");
-    stream.set_read_timeout(Some(WHOLE)).expect("the stream is open");
+    stream.set_read_timeout(Some(RECOVERY_TIMEOUT)).expect("the stream is open");
     stream.write_all(b"GET /events HTTP/1.1\r\nHost: test\r\n\r\n").expect("it reads");
     let (mut text, mut more) = (String::new(), [0; 4_096]);
     while !text.contains(end) {

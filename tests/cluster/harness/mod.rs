@@ -10,8 +10,9 @@ pub mod etcd;
 pub mod metrics;
 pub mod network;
 pub mod preload;
+pub mod sidecar;
 mod test_cluster;
 pub mod wait;
 
-pub use conditions::{WHOLE, busiest, client, until_progress, until_whole};
+pub use conditions::{RECOVERY_TIMEOUT, busiest, client, until_healthy, until_progress};
 pub use test_cluster::{BINARY, TestCluster};

@@ -21,10 +21,10 @@ use std::process::Command;
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-/// Set in the run inside the namespaces.
+/// Set in the process that runs inside the namespaces.
 const INSIDE: &str = "TANDEM_TEST_NETWORK";
 
-/// The remedy where namespaces are refused.
+/// The remedy if namespaces are not permitted.
 const REMEDY: &str = "cut-link tests need `ip` (apt install iproute2), `unshare` (apt install \
     util-linux) and user namespaces: run as root, or sysctl kernel.unprivileged_userns_clone=1 \
     and kernel.apparmor_restrict_unprivileged_userns=0";
@@ -37,10 +37,10 @@ pub struct Network {
     nodes: Node,
 }
 
-/// Runs `test` inside namespaces of its own, in a second process of this test binary.
+/// Runs `test` in new namespaces, in a second process of this test binary.
 ///
 /// # Panics
-/// If namespaces are refused, with the remedy, or if the test fails inside.
+/// If namespaces are not permitted, or if the test fails.
 pub fn isolated(test: impl FnOnce()) {
     if std::env::var_os(INSIDE).is_some() {
         test();
@@ -56,15 +56,15 @@ pub fn isolated(test: impl FnOnce()) {
         .env(INSIDE, "1")
         .output()
         .unwrap_or_else(|error| panic!("unshare cannot be run ({error}): {REMEDY}"));
-    let said =
+    let printed =
         [run.stdout, run.stderr].map(|it| String::from_utf8_lossy(&it).into_owned()).concat();
     // Indented, so that the inner run's result is not mistaken for the outer one.
-    let said: String = said.lines().map(|line| format!("    | {line}\n")).collect();
+    let printed: String = printed.lines().map(|line| format!("    | {line}\n")).collect();
     // A run without any test would succeed too.
-    let ran = said.contains("1 passed");
+    let ran = printed.contains("1 passed");
     assert!(
         run.status.success() && ran,
-        "inside its namespaces: {}\n{said}(if namespaces were refused: {REMEDY})",
+        "inside its namespaces: {}\n{printed}(if namespaces were refused: {REMEDY})",
         run.status
     );
 }
@@ -87,7 +87,7 @@ impl Network {
             ip(&format!("link set v{node} master bridge up"));
             ip(&format!("-n n{node} link set lo up"));
             ip(&format!("-n n{node} address add {}/24 dev eth0", network.address(node)));
-            ip(&format!("-n n{node} link set eth0 address {} up", hardware(node)));
+            ip(&format!("-n n{node} link set eth0 address {} up", mac_address(node)));
         }
         network.heal();
         network
@@ -105,20 +105,20 @@ impl Network {
         ip(&format!("-n n{node} address flush dev eth0 scope global"));
         ip(&format!("-n n{node} address add {address}/24 dev eth0"));
         for other in (1..=self.nodes).filter(|&other| other != node) {
-            let hardware = hardware(node);
+            let mac_address = mac_address(node);
             ip(&format!(
-                "-n n{other} neighbour replace {address} lladdr {hardware} nud permanent dev eth0"
+                "-n n{other} neighbour replace {address} lladdr {mac_address} nud permanent dev eth0"
             ));
         }
         // The node's entries for the others vanished with its old address.
         for other in (1..=self.nodes).filter(|&other| other != node) {
-            self.teach(node, other, &hardware(other));
+            self.set_neighbour(node, other, &mac_address(other));
         }
     }
 
     /// Drops everything that `from` sends to `to`, until `heal`.
     pub fn cut_one_way(&self, from: Node, to: Node) {
-        self.teach(from, to, &hardware(0));
+        self.set_neighbour(from, to, &mac_address(0));
     }
 
     /// Drops everything between `a` and `b`, until `heal`.
@@ -127,19 +127,19 @@ impl Network {
         self.cut_one_way(b, a);
     }
 
-    /// Ends all cuts.
+    /// Removes all cuts.
     pub fn heal(&self) {
         for from in 1..=self.nodes {
             for to in (1..=self.nodes).filter(|&to| to != from) {
-                self.teach(from, to, &hardware(to));
+                self.set_neighbour(from, to, &mac_address(to));
             }
         }
     }
 
-    fn teach(&self, from: Node, to: Node, hardware: &str) {
+    fn set_neighbour(&self, from: Node, to: Node, mac_address: &str) {
         let address = self.address(to);
         ip(&format!(
-            "-n n{from} neighbour replace {address} lladdr {hardware} nud permanent dev eth0"
+            "-n n{from} neighbour replace {address} lladdr {mac_address} nud permanent dev eth0"
         ));
     }
 
@@ -164,7 +164,7 @@ impl Network {
 }
 
 /// The hardware address of a node; no node has number 0.
-fn hardware(node: Node) -> String {
+fn mac_address(node: Node) -> String {
     format!("02:00:00:00:00:{node:02x}")
 }
 
@@ -177,8 +177,8 @@ pub fn run(program: &str, arguments: &str) {
         .args(arguments.split(' '))
         .output()
         .unwrap_or_else(|error| panic!("{program} cannot be run ({error}): {REMEDY}"));
-    let said = String::from_utf8_lossy(&run.stderr);
-    assert!(run.status.success(), "{program} {arguments}: {said}; {REMEDY}");
+    let printed = String::from_utf8_lossy(&run.stderr);
+    assert!(run.status.success(), "{program} {arguments}: {printed}; {REMEDY}");
 }
 
 #[cfg(test)]
@@ -194,12 +194,12 @@ mod tests {
     const PORT: u16 = 5000;
 
     /// Far longer than a packet takes between two nodes of one machine.
-    const PATIENCE: Duration = Duration::from_millis(300);
+    const TIMEOUT: Duration = Duration::from_millis(300);
 
     fn socket(network: &Network, node: Node) -> UdpSocket {
         let address = SocketAddr::new(network.address(node), PORT);
         let socket = network.on(node, || UdpSocket::bind(address)).expect("a socket in the node");
-        socket.set_read_timeout(Some(PATIENCE)).expect("a read can have a timeout");
+        socket.set_read_timeout(Some(TIMEOUT)).expect("a read can have a timeout");
         socket
     }
 
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_stops_only_the_packets_that_it_names() {
+    fn a_cut_drops_only_the_packets_of_its_link() {
         isolated(|| {
             let network = Network::new(3);
             let sockets = [1, 2, 3].map(|node| socket(&network, node));

@@ -1,9 +1,9 @@
-//! Reads that any copy answers, with real processes.
+//! Follower reads.
 //!
-//! Goal: without an allowed age a read never misses a write that was acknowledged before it, and
-//! servers that are not the primary answer as well, also while one of them is killed.
-//! Method: one session writes ascending numbers; others read at their copies after each write.
-//! The servers' metrics show which of them answered.
+//! Goal: without a staleness allowance, a read sees every write that was acknowledged before it.
+//! Secondaries serve such reads, even while a server is killed.
+//! Method: one session writes increasing numbers, and other sessions read from their replicas after
+//! each write. The servers' metrics show which servers responded.
 
 use std::time::Duration;
 
@@ -11,9 +11,11 @@ use tandem::client::{Client, ReadFrom, Session, block_on};
 use tandem_local::{Plan, Role};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{TestCluster, WHOLE, busiest, client, metrics, until_whole, wait};
+use crate::cluster::harness::{
+    RECOVERY_TIMEOUT, TestCluster, busiest, client, metrics, until_healthy, wait,
+};
 
-/// Enough sessions for every copy to have some.
+/// Enough sessions to reach every replica.
 const READERS: usize = 6;
 
 fn readers(client: &Client, age_max: Duration) -> Vec<Session> {
@@ -21,21 +23,21 @@ fn readers(client: &Client, age_max: Duration) -> Vec<Session> {
 }
 
 fn number(session: &Session, key: &str) -> u32 {
-    let read = block_on(session.get(key.to_owned())).expect("a copy answers, or the primary");
+    let read = block_on(session.get(key.to_owned())).expect("a replica responds");
     let value = read.item.map(|it| it.value).unwrap_or_default();
     String::from_utf8_lossy(&value).parse().expect("a number was stored")
 }
 
 #[test]
-fn reads_at_any_copy_see_every_acknowledged_write() {
-    let mut made = TestCluster::start(&Plan { replicas: 3, ..Plan::default() });
-    let client = client(&made);
-    let victim = busiest(&until_whole(&client));
+fn follower_reads_see_every_acknowledged_write() {
+    let mut cluster = TestCluster::start(&Plan { replicas: 3, ..Plan::default() });
+    let client = client(&cluster);
+    let victim = busiest(&until_healthy(&client));
     let (writer, mut readers) = (client.session(), readers(&client, Duration::ZERO));
     readers.push(client.session().with_reads(ReadFrom::Confirmed));
     for round in 0..200_u32 {
         if round == 100 {
-            made.cluster.kill(Role::Server(victim)).expect("a running server");
+            cluster.kill(Role::Server(victim)).expect("a running server");
         }
         let key = format!("key-{}", round % 20);
         block_on(writer.put(key.clone(), round.to_string())).expect("the others serve");
@@ -46,11 +48,11 @@ fn reads_at_any_copy_see_every_acknowledged_write() {
 }
 
 #[test]
-fn secondaries_answer_reads_before_and_after_a_failover() {
+fn secondaries_serve_reads_before_and_after_a_failover() {
     let plan = Plan { replicas: 3, key_sets: 1, spawn: false, ..Plan::default() };
-    let (mut made, port) = metrics::start(plan);
-    let client = client(&made);
-    let first_primary = busiest(&until_whole(&client));
+    let (mut cluster, port) = metrics::start(plan);
+    let client = client(&cluster);
+    let first_primary = busiest(&until_healthy(&client));
     let writer = client.session();
     let read_at_secondaries = |servers: &[ServerId], value: u32| {
         block_on(writer.put("key", value.to_string())).expect("a primary serves");
@@ -58,10 +60,10 @@ fn secondaries_answer_reads_before_and_after_a_failover() {
         let secondaries = || servers.iter().filter(|it| **it != busiest(&status));
         let answers = |server: &ServerId| {
             let name = "tandem_answers_total{outcome=\"done\"}";
-            metrics::figure(port + server.0, name).expect("a counter")
+            metrics::metric(port + server.0, name).expect("a counter")
         };
         let before: Vec<f64> = secondaries().map(answers).collect();
-        wait::until("answers of every secondary", WHOLE, || {
+        wait::until("answers of every secondary", RECOVERY_TIMEOUT, || {
             for reader in readers(&client, Duration::ZERO) {
                 assert_eq!(number(&reader, "key"), value);
             }
@@ -72,16 +74,16 @@ fn secondaries_answer_reads_before_and_after_a_failover() {
     };
     let mut servers = [1, 2, 3].map(ServerId).to_vec();
     read_at_secondaries(&servers, 1);
-    made.cluster.kill(Role::Server(first_primary)).expect("a running server");
+    cluster.kill(Role::Server(first_primary)).expect("a running server");
     servers.retain(|it| *it != first_primary);
     read_at_secondaries(&servers, 2);
 }
 
 #[test]
-fn a_session_that_allows_old_reads_sees_its_own_writes() {
-    let made = TestCluster::start(&Plan { replicas: 3, ..Plan::default() });
-    let client = client(&made);
-    until_whole(&client);
+fn a_session_with_stale_reads_sees_its_own_writes() {
+    let cluster = TestCluster::start(&Plan { replicas: 3, ..Plan::default() });
+    let client = client(&cluster);
+    until_healthy(&client);
     let sessions = readers(&client, Duration::from_secs(60));
     for round in 0..100_u32 {
         let session = &sessions[round as usize % READERS];

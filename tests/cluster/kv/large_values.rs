@@ -1,10 +1,10 @@
-//! Values as large as `cluster.toml` may allow, in real clusters.
+//! Values of the largest size that `cluster.toml` allows.
 //!
-//! Goal: values of 64 MiB are written, read, scanned, backed up, restored and copied to a new
-//! server, several at a time. Meanwhile no server is suspected or removed as stalled: small writes
-//! continue, and no key set gets a new epoch.
-//! Method: clusters with a limit of 64 MiB, with the engine in memory and on disk; a load of small
-//! writes that counts failed requests; a comparison of the epochs before and after.
+//! Goal: several 64 MiB values at a time are written, read, scanned, backed up, restored and
+//! transferred to a new server. Meanwhile no server is suspected or removed as stalled: small
+//! writes continue, and no key set changes its epoch.
+//! Method: with both engines, run a load of small writes that counts failed requests, and compare
+//! the epochs before and after.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -15,55 +15,55 @@ use tandem::client::{Client, Operation, ScanOptions, block_on};
 use tandem_local::{Load, Plan, Role};
 use tandem_protocol::types::{Epoch, KeySet, ServerId};
 
-use crate::cluster::harness::{TestCluster, busiest, client, until_progress, until_whole};
+use crate::cluster::harness::{TestCluster, busiest, client, until_healthy, until_progress};
 
 const LARGEST: usize = 64 << 20;
 
-/// Deadline of one operation on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The timeout of one operation on a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One of these clusters needs a gigabyte of memory and all processors.
+/// Each of these clusters needs a gigabyte of RAM and all CPUs.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
 /// A cluster under a load of small writes.
-struct Trial {
+struct Harness {
     _alone: MutexGuard<'static, ()>,
-    made: TestCluster,
+    cluster: TestCluster,
     client: Client,
-    /// The load has connections of its own, because requests of one client wait for earlier ones.
+    /// The load uses separate connections, to avoid head-of-line blocking behind the large values.
     others: Client,
     load: Load,
     victim: ServerId,
     epochs: Vec<Option<Epoch>>,
 }
 
-impl Trial {
-    fn begin(durable: bool) -> Trial {
+impl Harness {
+    fn begin(durable: bool) -> Harness {
         let alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
         let limits = "\n[limits]\nvalue_bytes_max = \"64MiB\"".to_owned();
         let plan = Plan { durable, key_sets: 8, settings: vec![limits], ..Plan::default() };
-        let made = TestCluster::start(&plan);
-        let (client, others) = (client(&made), client(&made));
-        let victim = busiest(&until_whole(&client));
+        let cluster = TestCluster::start(&plan);
+        let (client, others) = (client(&cluster), client(&cluster));
+        let victim = busiest(&until_healthy(&client));
         let epochs = epochs(&client);
         let mut load = Load::new();
         load.join(&others, "small", 2);
         until_progress(&load, 50);
-        Trial { _alone: alone, made, client, others, load, victim, epochs }
+        Harness { _alone: alone, cluster, client, others, load, victim, epochs }
     }
 
     /// Writes these values in one batch.
     fn write(&self, numbers: Range<u8>) {
-        let session = self.client.session().with_timeout(PATIENCE);
+        let session = self.client.session().with_timeout(TIMEOUT);
         let put = |number| Operation::Put { key: key(number).into(), value: value(number).into() };
         for answer in block_on(session.batch(numbers.map(put).collect())) {
             answer.unwrap_or_else(|error| panic!("{error}"));
         }
     }
 
-    /// A scan finds exactly these values, unchanged.
+    /// Asserts that a scan returns exactly these values.
     fn check(&self, numbers: Range<u8>) {
-        let session = self.client.session().with_timeout(PATIENCE);
+        let session = self.client.session().with_timeout(TIMEOUT);
         let mut scan = session.scan("large ", ScanOptions::default());
         let mut found = BTreeSet::new();
         while let Some(record) = block_on(scan.next()).expect("a page") {
@@ -75,35 +75,35 @@ impl Trial {
     }
 
     fn run(&self, command: &[&str]) {
-        let output = self.made.cluster.client("ops").args(command).output();
+        let output = self.cluster.client("ops").args(command).output();
         let output = output.expect("the binary runs");
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{command:?}: {errors}");
     }
 
-    /// The load continues, and no key set has a new epoch.
+    /// Asserts that the load continues, and that no key set has a new epoch.
     fn check_epochs(&self) {
         until_progress(&self.load, 50);
         assert_eq!(epochs(&self.client), self.epochs, "a server was taken for dead or stuck");
     }
 
-    /// Kills a server, and waits until it has copied everything again.
+    /// Kills a server, and waits until it has resynced.
     fn kill(&mut self) {
-        self.made.cluster.kill(Role::Server(self.victim)).expect("a running server");
+        self.cluster.kill(Role::Server(self.victim)).expect("a running server");
         until_progress(&self.load, 50);
-        until_whole(&self.client);
+        until_healthy(&self.client);
     }
 
-    /// Ends the load: no write was lost, and no request failed.
-    fn end(self) -> Trial {
-        let tally = self.load.finish(&self.others).expect("no promise is broken");
+    /// Stops the load, and asserts that no write was lost and no request failed.
+    fn end(self) -> Harness {
+        let tally = self.load.finish(&self.others).expect("no guarantee is violated");
         assert_eq!((tally.not_done, tally.unknown), (0, 0), "a request failed: {tally:?}");
-        Trial { load: Load::new(), ..self }
+        Harness { load: Load::new(), ..self }
     }
 }
 
 fn epochs(client: &Client) -> Vec<Option<Epoch>> {
-    let view = block_on(client.view(PATIENCE)).expect("a process sends the view");
+    let view = block_on(client.view(TIMEOUT)).expect("a process sends the view");
     let epoch = |set| Some(view.configuration(KeySet(set))?.epoch);
     (0..view.sets.len() as u16).map(epoch).collect()
 }
@@ -120,31 +120,31 @@ fn value(number: u8) -> Vec<u8> {
 }
 
 #[test]
-fn the_largest_values_survive_copies_and_backups() {
-    let mut trial = Trial::begin(false);
-    trial.write(0..1);
-    trial.write(1..2);
-    trial.write(2..7);
-    let backup = trial.made.folder.join("backup");
-    let backup = backup.to_str().expect("test folders have plain names");
-    trial.run(&["admin", "backup", backup]);
-    trial.check_epochs();
-    trial.kill();
-    trial.check(0..7);
+fn the_largest_values_survive_replica_transfers_and_backups() {
+    let mut harness = Harness::begin(false);
+    harness.write(0..1);
+    harness.write(1..2);
+    harness.write(2..7);
+    let backup = harness.cluster.directory().join("backup");
+    let backup = backup.to_str().expect("test directories have plain names");
+    harness.run(&["admin", "backup", backup]);
+    harness.check_epochs();
+    harness.kill();
+    harness.check(0..7);
     // The load's keys are in the backup too.
-    let trial = trial.end();
-    trial.run(&["admin", "restore", "--over", backup]);
-    trial.check(0..7);
+    let harness = harness.end();
+    harness.run(&["admin", "restore", "--over", backup]);
+    harness.check(0..7);
 }
 
 #[test]
 fn the_largest_values_survive_on_disk() {
-    let mut trial = Trial::begin(true);
-    trial.write(0..1);
-    trial.write(1..3);
-    trial.check(0..3);
-    trial.check_epochs();
-    trial.kill();
-    trial.check(0..3);
-    trial.end();
+    let mut harness = Harness::begin(true);
+    harness.write(0..1);
+    harness.write(1..3);
+    harness.check(0..3);
+    harness.check_epochs();
+    harness.kill();
+    harness.check(0..3);
+    harness.end();
 }

@@ -10,7 +10,9 @@ use tandem::client::{Client, block_on};
 use tandem_local::{Plan, Role};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{TestCluster, WHOLE, client, preload, until_whole, wait};
+use crate::cluster::harness::{
+    RECOVERY_TIMEOUT, TestCluster, client, preload, until_healthy, wait,
+};
 
 const KEYS: usize = 32;
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -39,33 +41,36 @@ fn a_restart_with_a_fast_wall_clock_expires_nothing() {
         settings: vec![r#"grace = "5s""#.to_owned()],
         ..Plan::default()
     };
-    let mut made = TestCluster::start(&plan);
-    let client = client(&made);
-    until_whole(&client);
+    let mut cluster = TestCluster::start(&plan);
+    let client = client(&cluster);
+    until_healthy(&client);
     put_all(&client, "lock/", HOUR);
-    let shift = made.folder.join("shift");
-    std::fs::write(&shift, "7200 7200").expect("it is written");
-    made.cluster.set_environment(vec![
-        ("LD_PRELOAD".to_owned(), preload::library(&made.folder, "clock").into()),
+    let shift = cluster.directory().join("shift");
+    std::fs::write(&shift, "7200 7200").expect("the write succeeds");
+    let library = preload::library(cluster.directory(), "clock");
+    cluster.set_environment(vec![
+        ("LD_PRELOAD".to_owned(), library.into()),
         ("CLOCK_FILE".to_owned(), shift.into()),
     ]);
     let [first, second] = [1, 2].map(|id| Role::Server(ServerId(id)));
     // First only the metaserver survives, then only server 2.
     for victims in [[first, second], [Role::Meta, first]] {
-        made.cluster.kill_those(|role| victims.contains(&role)).expect("running processes");
+        cluster.kill_those(|role| victims.contains(&role)).expect("the processes run");
         for victim in victims {
             match victim {
-                Role::Server(id) => made.cluster.start_server(id),
-                _ => made.cluster.start_meta(),
+                Role::Server(id) => cluster.start_server(id),
+                _ => cluster.start_meta(),
             }
             .expect("the binary starts");
         }
-        until_whole(&client);
+        until_healthy(&client);
         // Once these have expired, every primary has deleted all keys that it considers due.
         put_all(&client, "probe/", Duration::from_millis(1));
-        wait::until("the expiry of the probes", WHOLE, || match count(&client, "probe/") {
-            0 => Ok(()),
-            left => Err(format!("{left} left")),
+        wait::until("the expiry of the probes", RECOVERY_TIMEOUT, || {
+            match count(&client, "probe/") {
+                0 => Ok(()),
+                left => Err(format!("{left} left")),
+            }
         });
         assert_eq!(count(&client, "lock/"), KEYS, "after a restart of {victims:?}");
     }

@@ -1,8 +1,8 @@
-//! Watches: programs that follow the changes of keys.
+//! Watches.
 //!
-//! Goal: a watch tells every change exactly once and in order, also when servers die and key sets
-//! move; one that was away for too long begins with the keys that are there.
-//! Method: writers that count upwards in keys of their own. A watch has to see each number.
+//! Goal: a watch delivers each change exactly once and in order, even when servers crash and key
+//! sets move. A watch whose position is too old restarts with a listing of the current keys.
+//! Method: each writer stores increasing numbers in its own key, and a watch must see each number.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,13 +14,13 @@ use tandem::client::{Client, Session, WatchEvent, WatchFrom, block_on};
 use tandem_local::{ADMIN, CLIENT, Plan, Role};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{TestCluster, busiest, client, until_whole};
+use crate::cluster::harness::{TestCluster, busiest, client, until_healthy};
 
 const WRITERS: usize = 8;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Counts in a key until `stop`; returns the numbers that were surely stored, and the last one that
-/// was tried.
+/// Stores increasing numbers in `key` until `stop`; returns the acknowledged numbers and the last
+/// number attempted.
 fn count(session: Session, key: String, stop: Arc<AtomicBool>) -> JoinHandle<(Vec<u64>, u64)> {
     spawn(move || {
         let (mut stored, mut number) = (Vec::new(), 0);
@@ -34,7 +34,7 @@ fn count(session: Session, key: String, stop: Arc<AtomicBool>) -> JoinHandle<(Ve
     })
 }
 
-/// Follows all counts until each writer's last key `end/N` is seen.
+/// Collects the numbers of all writers, until it has seen each writer's final key `end/N`.
 fn follow(client: &Client) -> JoinHandle<BTreeMap<String, Vec<u64>>> {
     let mut watch = client.session().watch("count/", WatchFrom::Now);
     block_on(watch.ready()).expect("the cluster serves");
@@ -42,11 +42,11 @@ fn follow(client: &Client) -> JoinHandle<BTreeMap<String, Vec<u64>>> {
         let mut seen: BTreeMap<String, Vec<u64>> = BTreeMap::new();
         let mut ended = 0;
         while ended < WRITERS {
-            let event = block_on(watch.next()).expect("the watch goes on");
+            let event = block_on(watch.next()).expect("the watch continues");
             let WatchEvent::Changed { key, value: Some(value), .. } = event else {
                 panic!("only puts are expected: {event:?}");
             };
-            let text = |it: &[u8]| String::from_utf8(it.to_vec()).expect("text");
+            let text = |it: &[u8]| String::from_utf8(it.to_vec()).expect("valid UTF-8");
             match text(&value).as_str() {
                 "end" => ended += 1,
                 number => {
@@ -60,25 +60,25 @@ fn follow(client: &Client) -> JoinHandle<BTreeMap<String, Vec<u64>>> {
 }
 
 #[test]
-fn a_watch_tells_every_change_once_and_in_order() {
-    let mut made = TestCluster::start(&Plan::default());
-    let client = client(&made);
-    until_whole(&client);
-    let session = client.session().with_timeout(PATIENCE);
+fn a_watch_delivers_every_change_once_and_in_order() {
+    let mut cluster = TestCluster::start(&Plan::default());
+    let client = client(&cluster);
+    until_healthy(&client);
+    let session = client.session().with_timeout(TIMEOUT);
     let following = follow(&client);
     let stop = Arc::new(AtomicBool::new(false));
     let key = |writer: usize| format!("count/{writer}");
     let writers: Vec<_> = (0..WRITERS)
-        .map(|writer| count(client.session().with_timeout(PATIENCE), key(writer), stop.clone()))
+        .map(|writer| count(client.session().with_timeout(TIMEOUT), key(writer), stop.clone()))
         .collect();
     for _ in 0..2 {
-        let victim = busiest(&until_whole(&client));
-        made.cluster.kill(Role::Server(victim)).expect("a running server");
+        let victim = busiest(&until_healthy(&client));
+        cluster.kill(Role::Server(victim)).expect("a running server");
     }
-    until_whole(&client);
-    let move_away = |words: [&str; 2]| {
-        let mut command = made.cluster.client(ADMIN);
-        let output = command.arg("admin").args(words).output().expect("it runs");
+    until_healthy(&client);
+    let move_away = |arguments: [&str; 2]| {
+        let mut command = cluster.client(ADMIN);
+        let output = command.arg("admin").args(arguments).output().expect("the process runs");
         assert!(output.status.success(), "{output:?}");
     };
     move_away(["drain", "1"]);
@@ -99,81 +99,82 @@ fn a_watch_tells_every_change_once_and_in_order() {
 }
 
 #[test]
-fn a_watch_goes_on_from_a_position() {
+fn a_watch_resumes_from_a_position() {
     let plan = Plan { servers: 1, replicas: 1, key_sets: 4, durable: true, ..Plan::default() };
-    let mut made = TestCluster::start(&plan);
-    let client = client(&made);
-    until_whole(&client);
+    let mut cluster = TestCluster::start(&plan);
+    let client = client(&cluster);
+    until_healthy(&client);
     let session = client.session();
     let put = |key: &str, value: &str| {
         block_on(session.put(key.to_owned(), value.to_owned())).expect("the cluster serves");
     };
     let watch = |arguments: &[&str]| {
-        let mut command = made.cluster.client(CLIENT);
-        let output = command.arg("watch").args(arguments).output().expect("it runs");
-        let words = String::from_utf8(output.stderr).expect("text");
-        assert!(output.status.success(), "{words}");
-        let (_, position) = words.split_once("--from ").expect("a position");
-        (String::from_utf8(output.stdout).expect("text"), position.trim().to_owned())
+        let mut command = cluster.client(CLIENT);
+        let output = command.arg("watch").args(arguments).output().expect("the process runs");
+        let message = String::from_utf8(output.stderr).expect("valid UTF-8");
+        assert!(output.status.success(), "{message}");
+        let (_, position) = message.split_once("--from ").expect("a position");
+        (String::from_utf8(output.stdout).expect("valid UTF-8"), position.trim().to_owned())
     };
     put("config/a", "1");
     put("other", "x");
-    let (told, position) = watch(&["--prefix", "config/", "--state", "--limit", "1"]);
-    assert_eq!(told, "present\tconfig/a\t1\n");
+    let (reported, position) = watch(&["--prefix", "config/", "--state", "--limit", "1"]);
+    assert_eq!(reported, "present\tconfig/a\t1\n");
     put("config/a", "2");
     put("other", "y");
     block_on(session.delete("config/a")).expect("the cluster serves");
-    let (told, position) = watch(&["--prefix", "config/", "--from", &position, "--limit", "2"]);
-    assert_eq!(told, "put\tconfig/a\t2\ndelete\tconfig/a\n");
+    let (reported, position) = watch(&["--prefix", "config/", "--from", &position, "--limit", "2"]);
+    assert_eq!(reported, "put\tconfig/a\t2\ndelete\tconfig/a\n");
     put("config/b", "3");
-    let (told, _) = watch(&["config/b", "--state", "--limit", "1"]);
-    assert_eq!(told, "present\tconfig/b\t3\n");
-    let (told, _) = watch(&["--prefix", "config/", "--from", &position, "--limit", "1"]);
-    assert_eq!(told, "put\tconfig/b\t3\n");
+    let (reported, _) = watch(&["config/b", "--state", "--limit", "1"]);
+    assert_eq!(reported, "present\tconfig/b\t3\n");
+    let (reported, _) = watch(&["--prefix", "config/", "--from", &position, "--limit", "1"]);
+    assert_eq!(reported, "put\tconfig/b\t3\n");
 
-    // A watch that ends before it has told all of an answer.
+    // This watch is dropped before it has delivered all events of a response.
     put("config/c", "0");
     let (_, mut next) = watch(&["config/c", "--state", "--limit", "1"]);
     (1..=3).for_each(|value| put("config/c", &value.to_string()));
     for value in 1..=3 {
-        let (told, after) = watch(&["config/c", "--from", &next, "--limit", "1"]);
-        assert_eq!(told, format!("put\tconfig/c\t{value}\n"));
+        let (reported, after) = watch(&["config/c", "--from", &next, "--limit", "1"]);
+        assert_eq!(reported, format!("put\tconfig/c\t{value}\n"));
         next = after;
     }
 
-    // Servers that were all away know the last changes no more.
-    made.cluster.kill_all().expect("they run");
-    made.cluster.start_all().expect("they start");
-    until_whole(&client);
-    let mut command = made.cluster.client(CLIENT);
+    // A restart of all servers discards the watch history.
+    cluster.kill_all().expect("the processes run");
+    cluster.start_all().expect("the processes start");
+    until_healthy(&client);
+    let mut command = cluster.client(CLIENT);
     let command = command.args(["watch", "--prefix", "config/", "--limit", "2"]);
-    let output = command.args(["--from", &position]).output().expect("it runs");
-    let told = String::from_utf8(output.stdout).expect("text");
-    assert_eq!(told, "restart\npresent\tconfig/b\t3\n");
+    let output = command.args(["--from", &position]).output().expect("the process runs");
+    let reported = String::from_utf8(output.stdout).expect("valid UTF-8");
+    assert_eq!(reported, "restart\npresent\tconfig/b\t3\n");
 }
 
 #[test]
-fn a_watch_goes_on_after_every_server_has_restarted() {
-    let mut made = TestCluster::start(&Plan { key_sets: 4, ..Plan::default() });
-    let client = client(&made);
-    until_whole(&client);
+fn a_watch_resumes_after_every_server_has_restarted() {
+    let mut cluster = TestCluster::start(&Plan { key_sets: 4, ..Plan::default() });
+    let client = client(&cluster);
+    until_healthy(&client);
     let session = client.session();
-    let put = |value: u64| block_on(session.put("a", value.to_string())).expect("it serves");
+    let put =
+        |value: u64| block_on(session.put("a", value.to_string())).expect("the cluster serves");
     let mut watch = session.watch("", WatchFrom::Now);
-    block_on(watch.ready()).expect("it serves");
+    block_on(watch.ready()).expect("the cluster serves");
     let position = watch.position().clone();
     drop(watch);
     (1..=100).for_each(|value| {
         put(value);
     });
     for server in 1..=3 {
-        made.cluster.terminate(Role::Server(ServerId(server)), PATIENCE).expect("it stops");
-        until_whole(&client);
+        cluster.terminate(Role::Server(ServerId(server)), TIMEOUT).expect("the process stops");
+        until_healthy(&client);
     }
     put(101);
     let mut watch = session.watch("", WatchFrom::Position(position));
     for expected in 1..=101_u64 {
-        let event = block_on(watch.next()).expect("it serves");
+        let event = block_on(watch.next()).expect("the cluster serves");
         let WatchEvent::Changed { value: Some(value), .. } = event else {
             panic!("instead of {expected}: {event:?}");
         };
@@ -182,14 +183,14 @@ fn a_watch_goes_on_after_every_server_has_restarted() {
 }
 
 #[test]
-fn a_limit_ends_neither_a_listing_nor_a_transaction_early() {
-    let made =
+fn a_limit_truncates_neither_a_listing_nor_a_transaction() {
+    let cluster =
         TestCluster::start(&Plan { servers: 1, replicas: 1, key_sets: 1, ..Plan::default() });
-    until_whole(&client(&made));
+    until_healthy(&client(&cluster));
     let run = |arguments: &[&str]| {
-        let output = made.cluster.client(CLIENT).args(arguments).output().expect("it runs");
+        let output = cluster.client(CLIENT).args(arguments).output().expect("the process runs");
         assert!(output.status.success(), "{output:?}");
-        [output.stdout, output.stderr].map(|it| String::from_utf8(it).expect("text"))
+        [output.stdout, output.stderr].map(|it| String::from_utf8(it).expect("valid UTF-8"))
     };
     let watch = |start: &[&str]| {
         let [events, notes] = run(&[&["watch", "--prefix", "", "--limit", "1"], start].concat());
@@ -201,10 +202,10 @@ fn a_limit_ends_neither_a_listing_nor_a_transaction_early() {
     assert_eq!([first, second], ["present\ta\t1\n", "present\tb\t1\n"]);
     run(&["txn", "put a 2", "put b 2"]);
     // An event that cannot be printed does not count as delivered.
-    let mut command = made.cluster.client(CLIENT);
+    let mut command = cluster.client(CLIENT);
     command.args(["watch", "--prefix", "", "--from", &position]);
     let full = std::fs::File::options().write(true).open("/dev/full").expect("Linux has it");
-    let notes = String::from_utf8(command.stdout(full).output().expect("it runs").stderr);
-    assert!(notes.expect("text").contains(&position));
+    let notes = String::from_utf8(command.stdout(full).output().expect("the process runs").stderr);
+    assert!(notes.expect("valid UTF-8").contains(&position));
     assert_eq!(watch(&["--from", &position]).0, "put\ta\t2\nput\tb\t2\n");
 }

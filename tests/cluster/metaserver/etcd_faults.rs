@@ -1,8 +1,8 @@
 //! The etcd client while etcd is slow, overloaded, full, restored or reconfigured.
 //!
 //! Goal: transient faults are retried, each batch is applied once, and a metaserver that cannot
-//! write gives up its term.
-//! Method: `EtcdRows` in this process, on a double that injects the faults.
+//! write steps down.
+//! Method: run `EtcdRows` in this process, against a fake etcd that injects the faults.
 
 use std::net::TcpListener;
 use std::os::unix::net::UnixDatagram;
@@ -16,37 +16,37 @@ use tandem_protocol::records::{DrainRow, MetaRecord};
 use tandem_protocol::types::ServerId;
 use tandem_server::etcd::{EtcdRows, News};
 
-use crate::cluster::harness::{TestCluster, WHOLE, wait};
+use crate::cluster::harness::etcd::fake::{Failure, FakeEtcd};
 use crate::cluster::harness::etcd::{PASSWORD, USER};
-use crate::cluster::harness::etcd::fake::{Double, Failure};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, wait};
 
 const OVERLOADED: Failure = Failure { code: 8, message: "etcdserver: too many requests" };
 const FULL: Failure = Failure { code: 8, message: "etcdserver: mvcc: database space exceeded" };
 
-/// A cluster of which no process runs, and its etcd.
+/// A cluster without running processes, and its etcd.
 pub(super) struct Setup {
-    pub made: TestCluster,
-    double: Arc<Mutex<Double>>,
+    pub cluster: TestCluster,
+    fake: Arc<Mutex<FakeEtcd>>,
 }
 
-fn cluster(endpoints: Vec<String>) -> TestCluster {
+fn create_cluster(endpoints: Vec<String>) -> TestCluster {
     let plan = Plan { spawn: false, standbys: 1, etcd: endpoints, ..Plan::default() };
-    let mut made = TestCluster::create(&plan);
-    let text = std::fs::read_to_string(made.cluster.config().path()).expect("the file");
+    let mut cluster = TestCluster::create(&plan);
+    let text = std::fs::read_to_string(cluster.config().path()).expect("the file is readable");
     let user = format!("[etcd]\nuser = \"{USER}\"\npassword_file = \"password\"\n");
-    made.cluster.rewrite(&text.replace("[etcd]\n", &user)).expect("a valid file");
-    std::fs::write(made.folder.join("password"), PASSWORD).expect("a password file");
-    made
+    cluster.rewrite(&text.replace("[etcd]\n", &user)).expect("a valid configuration");
+    std::fs::write(cluster.directory().join("password"), PASSWORD).expect("a password file");
+    cluster
 }
 
 impl Setup {
     pub fn new() -> Setup {
-        let (url, double) = Double::start();
-        Setup { made: cluster(vec![url]), double }
+        let (url, fake) = FakeEtcd::start();
+        Setup { cluster: create_cluster(vec![url]), fake }
     }
 
-    pub fn etcd(&self) -> MutexGuard<'_, Double> {
-        self.double.lock().expect("the double has not panicked")
+    pub fn etcd(&self) -> MutexGuard<'_, FakeEtcd> {
+        self.fake.lock().expect("the fake has not panicked")
     }
 
     pub fn open(&self) -> EtcdRows {
@@ -60,7 +60,7 @@ impl Setup {
             attempts += 1;
             attempts < 300
         };
-        EtcdRows::open(self.made.cluster.config(), "a test", report).expect("a term")
+        EtcdRows::open(self.cluster.config(), "a test", report).expect("a term")
     }
 
     /// Ends the term of `rows`, and returns what the next metaserver reads.
@@ -71,7 +71,7 @@ impl Setup {
 
     fn until_renewed(&self) {
         let before = self.etcd().renewals;
-        wait::until("a lease renewal", WHOLE, || match self.etcd().renewals - before {
+        wait::until("a lease renewal", RECOVERY_TIMEOUT, || match self.etcd().renewals - before {
             0 => Err("none".to_owned()),
             _ => Ok(()),
         });
@@ -120,7 +120,7 @@ fn a_full_etcd_is_waited_for() {
 }
 
 #[test]
-fn a_metaserver_that_cannot_write_gives_up_its_term() {
+fn a_metaserver_that_cannot_write_steps_down() {
     let setup = Setup::new();
     let mut rows = setup.open();
     setup.etcd().rejections = Some((OVERLOADED, usize::MAX));
@@ -172,18 +172,18 @@ fn the_term_outlasts_enabling_authentication_and_token_expiry() {
 fn a_standby_survives_sighup() {
     let mut setup = Setup::new();
     let active = setup.open();
-    let cluster = &mut setup.made.cluster;
-    cluster.start_metaserver(2, None).expect("it starts");
+    let cluster = &mut setup.cluster;
+    cluster.start_metaserver(2, None).expect("the process starts");
     let log = cluster.directory().join("logs/meta-2.log");
-    let until_logged = |words: &str| {
-        wait::until(words, WHOLE, || {
+    let until_logged = |message: &str| {
+        wait::until(message, RECOVERY_TIMEOUT, || {
             let text = std::fs::read_to_string(&log).map_err(|error| error.to_string())?;
-            if text.contains(words) { Ok(()) } else { Err(text) }
+            if text.contains(message) { Ok(()) } else { Err(text) }
         });
     };
     until_logged("standing by");
-    let standby = cluster.process(Role::Standby(2)).expect("it runs");
-    standby.hang_up(cluster.config().path()).expect("it runs");
+    let standby = cluster.process(Role::Standby(2)).expect("the process runs");
+    standby.hang_up(cluster.config().path()).expect("the process runs");
     active.term().resign();
     until_logged("metaserver starts");
 }
@@ -192,36 +192,36 @@ fn a_standby_survives_sighup() {
 fn a_standby_feeds_the_watchdog_while_etcd_is_silent() {
     let silent = [(); 5].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
     let url = |it: &TcpListener| format!("http://{}", it.local_addr().expect("an address"));
-    let mut made = cluster(silent.iter().map(url).collect());
-    let folder = tempfile::tempdir().expect("a folder");
-    let socket = folder.path().join("notify");
+    let mut cluster = create_cluster(silent.iter().map(url).collect());
+    let directory = tempfile::tempdir().expect("a directory");
+    let socket = directory.path().join("notify");
     let manager = UnixDatagram::bind(&socket).expect("a socket");
-    manager.set_read_timeout(Some(WHOLE)).expect("a timeout");
-    made.cluster.set_environment(vec![("NOTIFY_SOCKET".to_owned(), socket.into())]);
-    made.cluster.start_metaserver(2, None).expect("it starts");
+    manager.set_read_timeout(Some(RECOVERY_TIMEOUT)).expect("a timeout");
+    cluster.set_environment(vec![("NOTIFY_SOCKET".to_owned(), socket.into())]);
+    cluster.start_metaserver(2, None).expect("the process starts");
     for _ in 0..2 {
         let mut message = [0; 64];
         let length = manager.recv(&mut message).expect("a message");
         assert_eq!(&message[..length], b"WATCHDOG=1");
     }
-    let log = std::fs::read_to_string(made.cluster.directory().join("logs/meta-2.log"));
+    let log = std::fs::read_to_string(cluster.directory().join("logs/meta-2.log"));
     assert!(!log.expect("a log").contains("retrying"), "it was fed only between calls");
 }
 
 #[test]
 fn a_metaserver_that_steps_down_retries_while_its_password_is_unusable() {
     let mut setup = Setup::new();
-    let log = setup.made.cluster.directory().join("logs/meta.log");
-    let until_logged = |words: &str, times: usize| {
-        wait::until(words, WHOLE, || {
+    let log = setup.cluster.directory().join("logs/meta.log");
+    let until_logged = |message: &str, times: usize| {
+        wait::until(message, RECOVERY_TIMEOUT, || {
             let text = std::fs::read_to_string(&log).map_err(|error| error.to_string())?;
-            if text.matches(words).count() >= times { Ok(()) } else { Err(text) }
+            if text.matches(message).count() >= times { Ok(()) } else { Err(text) }
         });
     };
-    setup.made.cluster.start_metaserver(1, None).expect("it starts");
+    setup.cluster.start_metaserver(1, None).expect("the process starts");
     until_logged("metaserver starts", 1);
     // The running process has a token, but the restarted one has to authenticate.
-    let password = setup.made.folder.join("password");
+    let password = setup.cluster.directory().join("password");
     std::fs::remove_file(&password).expect("a password file");
     setup.etcd().end_leases();
     until_logged("cannot use etcd yet", 1);
@@ -231,9 +231,9 @@ fn a_metaserver_that_steps_down_retries_while_its_password_is_unusable() {
 
 #[test]
 fn a_member_without_the_gateway_is_skipped() {
-    let ((refusing, first), (url, double)) = (Double::start(), Double::start());
+    let ((refusing, first), (url, fake)) = (FakeEtcd::start(), FakeEtcd::start());
     first.lock().expect("no panic").has_no_gateway = true;
-    let setup = Setup { made: cluster(vec![url, refusing]), double };
+    let setup = Setup { cluster: create_cluster(vec![url, refusing]), fake };
     // One member is overloaded and the other refuses, which together is a transient error.
     setup.etcd().rejections = Some((OVERLOADED, 2));
     let mut rows = setup.open();
@@ -242,7 +242,7 @@ fn a_member_without_the_gateway_is_skipped() {
     assert_eq!(setup.stored(&rows), [row(1)]);
 
     setup.etcd().has_no_gateway = true;
-    let opened = EtcdRows::open(setup.made.cluster.config(), "a test", |_| false);
+    let opened = EtcdRows::open(setup.cluster.config(), "a test", |_| false);
     let error = opened.expect_err("every member refuses").to_string();
     assert!(error.contains("gateway enabled"), "{error}");
 }
@@ -256,7 +256,7 @@ fn an_idle_term_ends_when_its_key_is_deleted() {
     let revision = setup.etcd().revision();
     setup.until_renewed();
     setup.etcd().delete("/active");
-    let reason = ended.recv_timeout(WHOLE).expect("the term ends");
+    let reason = ended.recv_timeout(RECOVERY_TIMEOUT).expect("the term ends");
     assert!(reason.contains("deleted"), "{reason}");
     assert_eq!(setup.etcd().revision(), revision + 1, "only the deletion is a write");
 }
@@ -264,28 +264,28 @@ fn an_idle_term_ends_when_its_key_is_deleted() {
 #[test]
 fn a_metaserver_that_steps_down_waits_for_a_valid_file() {
     let mut setup = Setup::new();
-    let log = setup.made.cluster.directory().join("logs/meta.log");
+    let log = setup.cluster.directory().join("logs/meta.log");
     let until_logged = |words: &str, times: usize| {
-        wait::until(words, WHOLE, || {
+        wait::until(words, RECOVERY_TIMEOUT, || {
             let text = std::fs::read_to_string(&log).map_err(|error| error.to_string())?;
             if text.matches(words).count() == times { Ok(()) } else { Err(text) }
         });
     };
-    let folder = tempfile::tempdir().expect("a folder");
-    let socket = folder.path().join("notify");
+    let directory = tempfile::tempdir().expect("a directory");
+    let socket = directory.path().join("notify");
     let environment = vec![("NOTIFY_SOCKET".to_owned(), socket.clone().into())];
-    setup.made.cluster.set_environment(environment);
-    setup.made.cluster.start_metaserver(1, None).expect("it starts");
+    setup.cluster.set_environment(environment);
+    setup.cluster.start_metaserver(1, None).expect("the process starts");
     until_logged("metaserver starts", 1);
-    let path = setup.made.cluster.config().path().to_owned();
-    let valid = std::fs::read_to_string(&path).expect("the file");
+    let path = setup.cluster.config().path().to_owned();
+    let valid = std::fs::read_to_string(&path).expect("the file is readable");
     let error = format!("waiting for a valid configuration: {}", path.display());
-    std::fs::write(&path, format!("{valid}\n[acces]\n")).expect("the file");
+    std::fs::write(&path, format!("{valid}\n[acces]\n")).expect("the file is readable");
     setup.etcd().end_leases();
     until_logged(&error, 1);
 
     let manager = UnixDatagram::bind(&socket).expect("a socket");
-    manager.set_read_timeout(Some(WHOLE)).expect("a timeout");
+    manager.set_read_timeout(Some(RECOVERY_TIMEOUT)).expect("a timeout");
     let mut message = [0; 64];
     loop {
         let length = manager.recv(&mut message).expect("a message");
@@ -295,12 +295,14 @@ fn a_metaserver_that_steps_down_waits_for_a_valid_file() {
     }
     until_logged(&error, 1);
     // The file is repaired while a certificate renewal is half done.
-    let config = setup.made.cluster.config();
+    let config = setup.cluster.config();
     let key = config.credential_files(&config.meta_identity()).key;
     let valid_key = std::fs::read(&key).expect("the key");
     std::fs::write(&key, "").expect("the key");
     let next = path.with_extension("next");
-    std::fs::write(&next, valid).and_then(|()| std::fs::rename(next, &path)).expect("the file");
+    std::fs::write(&next, valid)
+        .and_then(|()| std::fs::rename(next, &path))
+        .expect("the file is readable");
     until_logged("waiting for a valid configuration", 2);
     std::fs::write(&key, valid_key).expect("the key");
     until_logged("metaserver starts", 2);

@@ -1,11 +1,10 @@
-//! A metaserver whose own disk is full.
+//! A metaserver with a full disk.
 //!
-//! Goal: on a full disk the metaserver still replaces a dead server, from space that it reserved.
-//! Without any space, healthy key sets continue, the metaserver announces no decision that is not
-//! durable, the log and `status` name the problem, and the recovery continues by itself once there
-//! is space.
-//! Method: the metaserver's state is on a small tmpfs, in a mount namespace of the test, and a
-//! foreign file fills it. One of the real servers is killed under load.
+//! Goal: the metaserver still replaces a dead server, using its reserved space. Without any space,
+//! healthy key sets keep serving, the metaserver announces no decision that is not durable, the log
+//! and `status` name the problem, and the recovery resumes once there is space.
+//! Method: the metaserver's state is on a small tmpfs in a private mount namespace, which a filler
+//! file fills. A server is killed under load.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -23,18 +22,18 @@ use tandem_protocol::records::MetaRecord;
 use tandem_protocol::status::Status;
 use tandem_protocol::types::{Epoch, ServerId};
 
-use crate::cluster::harness::{TestCluster, busiest, client, until_progress, wait};
 use crate::cluster::harness::disk::Disk;
 use crate::cluster::harness::network::isolated;
+use crate::cluster::harness::{TestCluster, busiest, client, until_progress, wait};
 
-/// So many that a decision on a server's key sets needs more pages than the journal can reuse.
+/// Enough key sets that a failover needs more pages than the journal can reuse.
 const KEY_SETS: u16 = 1024;
 
 /// With so many key sets, a busy machine misses the default deadlines. Each false suspicion causes
 /// a large transaction, whose pages the journal can reuse later.
 const TIMING: [&str; 3] = ["lease = \"1s\"", "grace = \"1500ms\"", "suspect = \"2s\""];
 
-/// The timeout of every wait: on a busy machine, copying all key sets takes about half a minute.
+/// The timeout of every wait: on a busy machine, transferring all key sets takes about 30 s.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Attempts to leave the journal without space. Most succeed.
@@ -50,18 +49,18 @@ fn start() -> (TestCluster, Disk, Client) {
     let settings = TIMING.map(str::to_owned).to_vec();
     let plan =
         Plan { durable: true, spawn: false, key_sets: KEY_SETS, settings, ..Plan::default() };
-    let mut made = TestCluster::create(&plan);
-    let disk = Disk::mount(&made.cluster.config().meta().state, "16m");
-    made.cluster.start_all().expect("the binary starts");
-    let client = client(&made);
-    until_whole(&client);
-    (made, disk, client)
+    let mut cluster = TestCluster::create(&plan);
+    let disk = Disk::mount(&cluster.config().meta().state, "16m");
+    cluster.start_all().expect("the binary starts");
+    let client = client(&cluster);
+    until_healthy(&client);
+    (cluster, disk, client)
 }
 
 /// Compacts the journal of a metaserver that is not running.
 fn compact(state: &Path) {
     let mut journal = redb::Database::open(state.join("meta.redb")).expect("no process has it");
-    while journal.compact().expect("there is room yet") {}
+    while journal.compact().expect("there is still free space") {}
 }
 
 /// Turns the journal's unused pages into holes, so that its preallocated space is gone. A
@@ -69,7 +68,7 @@ fn compact(state: &Path) {
 fn dig_holes(state: &Path) {
     const PAGE: usize = 4096;
     let path = state.join("meta.redb");
-    let file = File::options().write(true).open(&path).expect("the journal is there");
+    let file = File::options().write(true).open(&path).expect("the journal exists");
     let bytes = std::fs::read(&path).expect("it can be read");
     let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
     for (page, content) in bytes.chunks_exact(PAGE).enumerate() {
@@ -80,31 +79,31 @@ fn dig_holes(state: &Path) {
     }
 }
 
-/// Fills the disk with a foreign file, so that no byte is free.
-fn fill(made: &TestCluster, disk: &mut Disk) {
+/// Fills the disk completely.
+fn fill(cluster: &TestCluster, disk: &mut Disk) {
     disk.take(100);
-    let state = &made.cluster.config().meta().state;
+    let state = &cluster.config().meta().state;
     let probe = File::create(state.join("probe")).and_then(|it| it.write_all_at(&[1], 0));
     assert!(probe.is_err(), "the disk is not full");
 }
 
-fn run(made: &TestCluster, name: &str, arguments: &[&str]) -> Output {
-    let output = made.cluster.client(name).args(["--timeout", "1m"]).args(arguments).output();
+fn run(cluster: &TestCluster, name: &str, arguments: &[&str]) -> Output {
+    let output = cluster.client(name).args(["--timeout", "1m"]).args(arguments).output();
     output.expect("the binary runs")
 }
 
-fn shown(made: &TestCluster) -> Value {
-    let run = run(made, CLIENT, &["-o", "json", "status"]);
+fn shown(cluster: &TestCluster) -> Value {
+    let run = run(cluster, CLIENT, &["-o", "json", "status"]);
     assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
     serde_json::from_slice(&run.stdout).expect("a document")
 }
 
-fn log_of_meta(made: &TestCluster) -> String {
-    let path = made.cluster.directory().join("logs/meta.log");
+fn log_of_meta(cluster: &TestCluster) -> String {
+    let path = cluster.directory().join("logs/meta.log");
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
-/// A key of a key set that has no copy on `server`.
+/// A key whose key set has no replica on `server`.
 fn healthy_key(status: &Status, server: ServerId) -> String {
     let count = u16::try_from(status.sets.len()).expect("few key sets");
     let healthy = |key: &String| {
@@ -112,7 +111,7 @@ fn healthy_key(status: &Status, server: ServerId) -> String {
         let configuration = status.sets[set].configuration.as_ref();
         configuration.is_some_and(|it| it.members().all(|member| member.server != server))
     };
-    (0..).map(|it: u32| it.to_string()).find(healthy).expect("three servers, two copies")
+    (0..).map(|it: u32| it.to_string()).find(healthy).expect("three servers, two replicas")
 }
 
 fn status_of(client: &Client) -> Status {
@@ -121,7 +120,7 @@ fn status_of(client: &Client) -> Status {
     })
 }
 
-fn until_whole(client: &Client) -> Status {
+fn until_healthy(client: &Client) -> Status {
     wait::until("all replicas of all key sets", TIMEOUT, || {
         let status = status_of(client);
         let lacking = status.sets.iter().filter(|it| !(it.open && it.redundant)).count();
@@ -135,20 +134,21 @@ fn has_replicas(status: &Status, server: ServerId) -> bool {
 }
 
 /// Runs `work` while the metaserver is paused.
-fn while_paused<T>(made: &TestCluster, work: impl FnOnce() -> T) -> T {
-    let meta = made.cluster.process(Role::Meta).expect("it runs");
-    meta.pause(made.cluster.config().path()).expect("it may be stopped");
+fn while_paused<T>(cluster: &TestCluster, work: impl FnOnce() -> T) -> T {
+    let meta = cluster.process(Role::Meta).expect("the process runs");
+    meta.pause(cluster.config().path()).expect("it may be stopped");
     wait::until_paused(meta.pid, TIMEOUT);
     let result = work();
-    meta.resume(made.cluster.config().path()).expect("it may continue");
+    meta.resume(cluster.config().path()).expect("it may continue");
     result
 }
 
 /// The epochs that the metaserver would find after a crash.
-fn durable_epochs(made: &TestCluster) -> Vec<Epoch> {
+fn durable_epochs(cluster: &TestCluster) -> Vec<Epoch> {
     let copy = tempfile::tempdir().expect("a temporary directory");
-    let journal = made.cluster.config().meta().state.join("meta.redb");
-    while_paused(made, || std::fs::copy(journal, copy.path().join("meta.redb"))).expect("a copy");
+    let journal = cluster.config().meta().state.join("meta.redb");
+    while_paused(cluster, || std::fs::copy(journal, copy.path().join("meta.redb")))
+        .expect("a copy");
     let (_, records) = Journal::open(copy.path()).expect("an intact journal");
     let epoch = |record: &MetaRecord| match record {
         MetaRecord::Set(row) => row.configuration.as_ref().map(|it| it.epoch),
@@ -169,34 +169,34 @@ struct Reports {
 /// Takes all space from the metaserver, kills `victim`, and uses a healthy key set. Returns none
 /// if the journal found unused pages for the recovery, which depends on its earlier transactions.
 fn kill_without_space(
-    made: &mut TestCluster,
+    cluster: &mut TestCluster,
     disk: &mut Disk,
     client: &Client,
     victim: ServerId,
 ) -> Option<Reports> {
-    let state = made.cluster.config().meta().state.clone();
-    made.cluster.kill(Role::Meta).expect("a running metaserver");
+    let state = cluster.config().meta().state.clone();
+    cluster.kill(Role::Meta).expect("a running metaserver");
     compact(&state);
-    made.cluster.start_meta().expect("the binary starts");
-    until_whole(client);
-    let log_start = log_of_meta(made).len();
+    cluster.start_meta().expect("the binary starts");
+    until_healthy(client);
+    let log_start = log_of_meta(cluster).len();
     // A running metaserver would reserve the space again.
-    while_paused(made, || {
+    while_paused(cluster, || {
         std::fs::remove_file(state.join("meta.reserve")).expect("space is reserved");
         dig_holes(&state);
-        fill(made, disk);
+        fill(cluster, disk);
     });
-    made.cluster.kill(Role::Server(victim)).expect("a running server");
-    let waits = |made: &TestCluster| {
-        let log = log_of_meta(made).split_off(log_start);
+    cluster.kill(Role::Server(victim)).expect("a running server");
+    let waits = |cluster: &TestCluster| {
+        let log = log_of_meta(cluster).split_off(log_start);
         log.matches(WAITS).count() > log.matches(CONTINUES).count()
     };
     wait::until("a full journal, or the removal of the dead server", TIMEOUT, || {
-        let is_decided = waits(made) || !has_replicas(&status_of(client), victim);
+        let is_decided = waits(cluster) || !has_replicas(&status_of(client), victim);
         is_decided.then_some(()).ok_or_else(|| "the server still has replicas".to_owned())
     });
-    let resumed = log_of_meta(made).matches(CONTINUES).count();
-    if !waits(made) {
+    let resumed = log_of_meta(cluster).matches(CONTINUES).count();
+    if !waits(cluster) {
         return None;
     }
     let (session, key) = (client.session(), healthy_key(&status_of(client), victim));
@@ -206,25 +206,25 @@ fn kill_without_space(
         assert!(read.item.is_some_and(|it| it.value == number.to_string()));
     }
     let reports = Reports {
-        json: shown(made),
-        table: run(made, CLIENT, &["status"]),
-        fence: run(made, ADMIN, &["admin", "fence", "s1.1"]),
+        json: shown(cluster),
+        table: run(cluster, CLIENT, &["status"]),
+        fence: run(cluster, ADMIN, &["admin", "fence", "s1.1"]),
         status: status_of(client),
-        durable_epochs: durable_epochs(made),
+        durable_epochs: durable_epochs(cluster),
     };
-    (log_of_meta(made).matches(CONTINUES).count() == resumed).then_some(reports)
+    (log_of_meta(cluster).matches(CONTINUES).count() == resumed).then_some(reports)
 }
 
 #[test]
-fn a_full_disk_of_the_metaserver_stops_no_recovery() {
+fn a_full_metaserver_disk_does_not_block_a_recovery() {
     isolated(|| {
-        let (mut made, mut disk, client) = start();
-        let victim = busiest(&until_whole(&client));
+        let (mut cluster, mut disk, client) = start();
+        let victim = busiest(&until_healthy(&client));
         let mut load = Load::new();
         load.join(&client, "a", 4);
         until_progress(&load, 50);
-        fill(&made, &mut disk);
-        made.cluster.kill(Role::Server(victim)).expect("a running server");
+        fill(&cluster, &mut disk);
+        cluster.kill(Role::Server(victim)).expect("a running server");
         wait::until("the removal of the dead server", TIMEOUT, || {
             let status = block_on(status::ask(&client)).map_err(|error| format!("{error:#}"))?;
             let names = status.sets.iter().filter(|it| {
@@ -234,14 +234,14 @@ fn a_full_disk_of_the_metaserver_stops_no_recovery() {
             let left = names.count();
             if left == 0 { Ok(()) } else { Err(format!("{left} key sets name it")) }
         });
-        made.cluster.start_server(victim).expect("the binary starts");
-        until_whole(&client);
-        assert_eq!(shown(&made)["metaserver"]["space"]["level"], "hard");
+        cluster.start_server(victim).expect("the binary starts");
+        until_healthy(&client);
+        assert_eq!(shown(&cluster)["metaserver"]["space"]["level"], "hard");
         // A new process finds the reserved space, and the decisions that were made.
-        made.cluster.kill(Role::Meta).expect("a running metaserver");
-        made.cluster.start_meta().expect("the binary starts");
-        until_whole(&client);
-        let tally = load.finish(&client).expect("no promise is broken");
+        cluster.kill(Role::Meta).expect("a running metaserver");
+        cluster.start_meta().expect("the binary starts");
+        until_healthy(&client);
+        let tally = load.finish(&client).expect("no guarantee is violated");
         assert_eq!(tally.failed(), 0, "a request failed: {tally:?}");
     });
 }
@@ -249,22 +249,22 @@ fn a_full_disk_of_the_metaserver_stops_no_recovery() {
 #[test]
 fn without_any_space_healthy_key_sets_serve_and_recoveries_wait() {
     isolated(|| {
-        let (mut made, mut disk, client) = start();
-        let victim = busiest(&until_whole(&client));
+        let (mut cluster, mut disk, client) = start();
+        let victim = busiest(&until_healthy(&client));
         let mut load = Load::new();
         load.join(&client, "a", 4);
         let reports = (0..ATTEMPTS_MAX).find_map(|_| {
             until_progress(&load, 50);
-            let reports = kill_without_space(&mut made, &mut disk, &client, victim);
+            let reports = kill_without_space(&mut cluster, &mut disk, &client, victim);
             disk.give(u64::MAX);
             until_progress(&load, 50);
-            made.cluster.start_server(victim).expect("the binary starts");
-            until_whole(&client);
+            cluster.start_server(victim).expect("the binary starts");
+            until_healthy(&client);
             reports
         });
         let Reports { status, durable_epochs, json, table, fence } =
             reports.expect("the journal found space in every attempt");
-        let state = made.cluster.config().meta().state.display().to_string();
+        let state = cluster.config().meta().state.display().to_string();
         assert_eq!(json["metaserver"]["waits_for_room"], true, "{json}");
         assert_eq!(json["metaserver"]["directory"], state, "{json}");
         let table = String::from_utf8_lossy(&table.stdout);
@@ -275,8 +275,8 @@ fn without_any_space_healthy_key_sets_serve_and_recoveries_wait() {
         assert_eq!(fence.status.code(), Some(5), "{}", String::from_utf8_lossy(&fence.stderr));
         let announced = status.sets.iter().filter_map(|it| Some(it.configuration.as_ref()?.epoch));
         assert!(announced.eq(durable_epochs), "a decision was announced that is not durable");
-        assert_eq!(shown(&made)["metaserver"]["waits_for_room"], false);
-        assert!(log_of_meta(&made).contains(CONTINUES));
-        load.finish(&client).expect("no promise is broken");
+        assert_eq!(shown(&cluster)["metaserver"]["waits_for_room"], false);
+        assert!(log_of_meta(&cluster).contains(CONTINUES));
+        load.finish(&client).expect("no guarantee is violated");
     });
 }

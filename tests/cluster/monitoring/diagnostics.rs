@@ -1,14 +1,15 @@
-//! What helps people who look for the cause of trouble.
+//! Logs and debug bundles.
 //!
-//! Goal: both ends log a request under one name, and a bundle has what is known of a cluster.
-//! Method: a command and servers that log everything, and metrics over TLS.
+//! Goal: client and server log a request under the same ID, and a bundle has the cluster's logs,
+//! metrics and status, but no keys or values.
+//! Method: enable debug logging for a command and the servers, and serve metrics over TLS.
 
 use tandem::client::block_on;
 use tandem_local::{ADMIN, CLIENT, Plan, ports};
 
-use crate::cluster::harness::{TestCluster, WHOLE, client, until_whole, wait};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
 
-/// What stands after `"request":"`, in lines with `operation`.
+/// The request IDs in the log lines that contain `operation`.
 fn requests(log: &str, operation: &str) -> Vec<String> {
     let named = log.lines().filter(|it| it.contains(operation));
     let names = named.filter_map(|it| it.split_once("\"request\":\"")?.1.split_once('"'));
@@ -16,33 +17,35 @@ fn requests(log: &str, operation: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_request_and_its_cluster_can_be_looked_into() {
+fn a_request_can_be_traced_through_a_debug_bundle() {
     let shown = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a key");
     let port = ports::row(4).expect("free ports");
     let section = format!(
         "\n[metrics]\nlisten = \"127.0.0.1:{port}\"\ncertificate = \"m.pem\"\nkey = \"m.key\""
     );
-    let mut made = TestCluster::create(&Plan { settings: vec![section], ..Plan::default() });
-    let folder = made.cluster.directory().to_owned();
-    let write = |name: &str, text: String| std::fs::write(folder.join(name), text).expect("room");
+    let mut cluster = TestCluster::create(&Plan { settings: vec![section], ..Plan::default() });
+    let directory = cluster.directory().to_owned();
+    let write = |name: &str, text: String| {
+        std::fs::write(directory.join(name), text).expect("the write succeeds")
+    };
     write("m.pem", shown.cert.pem());
     write("m.key", shown.signing_key.serialize_pem());
     let logs = [("TANDEM_LOG", "info,tandem=debug"), ("TANDEM_LOG_FORMAT", "json")];
-    made.cluster.set_environment(logs.map(|(name, it)| (name.to_owned(), it.into())).to_vec());
-    made.cluster.start_all().expect("it starts");
-    until_whole(&client(&made));
+    cluster.set_environment(logs.map(|(name, it)| (name.to_owned(), it.into())).to_vec());
+    cluster.start_all().expect("the process starts");
+    until_healthy(&client(&cluster));
 
-    let mut put = made.cluster.client(CLIENT);
+    let mut put = cluster.client(CLIENT);
     let put = put.args(["put", "secret key", "secret value"]).envs(logs).output();
-    let put = put.expect("it runs");
-    let told = String::from_utf8(put.stderr).expect("text");
-    let sent = requests(&told, "\"operation\":\"put\"");
-    assert_eq!(sent.len(), 1, "{told}");
+    let put = put.expect("the process runs");
+    let reported = String::from_utf8(put.stderr).expect("valid UTF-8");
+    let sent = requests(&reported, "\"operation\":\"put\"");
+    assert_eq!(sent.len(), 1, "{reported}");
 
-    let bundle = folder.join("bundle");
-    let mut command = made.cluster.client(ADMIN);
+    let bundle = directory.join("bundle");
+    let mut command = cluster.client(ADMIN);
     let made_bundle = command.args(["admin", "debug-bundle"]).arg(&bundle).output();
-    let made_bundle = made_bundle.expect("it runs");
+    let made_bundle = made_bundle.expect("the process runs");
     assert!(made_bundle.status.success(), "{made_bundle:?}");
     let read = |name: &str| std::fs::read_to_string(bundle.join(name)).expect(name);
     let heard: Vec<String> = (1..=3)
@@ -53,8 +56,8 @@ fn a_request_and_its_cluster_can_be_looked_into() {
     assert!(read("metrics-server-3.txt").contains("tandem_requests_total"));
     assert!(read("status.json").contains("\"servers\""), "{}", read("status.json"));
     assert!(!bundle.join("missing.txt").exists(), "{}", read("missing.txt"));
-    for part in std::fs::read_dir(&bundle).expect("a folder") {
-        let text = std::fs::read_to_string(part.expect("a file").path()).expect("text");
+    for part in std::fs::read_dir(&bundle).expect("a directory") {
+        let text = std::fs::read_to_string(part.expect("a file").path()).expect("valid UTF-8");
         assert!(!text.contains("secret"), "a key or a value is in {text}");
     }
 }
@@ -62,13 +65,13 @@ fn a_request_and_its_cluster_can_be_looked_into() {
 #[test]
 fn denied_keys_are_in_neither_the_log_nor_the_bundle() {
     let settings = vec![format!("\n[access]\n{CLIENT} = {{}}")];
-    let mut made =
+    let mut cluster =
         TestCluster::start(&Plan { servers: 1, replicas: 1, settings, ..Plan::default() });
-    let client = client(&made);
-    until_whole(&client);
-    let path = made.cluster.config().servers()[0].state.join("server.log");
+    let client = client(&cluster);
+    until_healthy(&client);
+    let path = cluster.config().servers()[0].state.join("server.log");
     let denied = "permission denied by [access]";
-    let log = wait::until("the denied request in the log", WHOLE, || {
+    let log = wait::until("the denied request in the log", RECOVERY_TIMEOUT, || {
         let outcome = block_on(client.session().get("secret"));
         let log = std::fs::read_to_string(&path).expect("the server has a log");
         if log.contains(denied) { Ok(log) } else { Err(format!("{outcome:?}")) }
@@ -76,7 +79,7 @@ fn denied_keys_are_in_neither_the_log_nor_the_bundle() {
     assert!(!log.contains("secret"), "{log}");
 
     // The log of an earlier version, in both formats. The bundle's size limit cuts the first line.
-    made.cluster.kill_all().expect("the processes run");
+    cluster.kill_all().expect("the processes run");
     let denied = "refused: [access] does not allow it";
     let text = format!("WARN {denied} client=\"app\" operation=\"get\"");
     let json = format!("{{\"message\":\"{denied}\",\"client\":\"app\",\"operation\":\"get\"");
@@ -84,10 +87,10 @@ fn denied_keys_are_in_neither_the_log_nor_the_bundle() {
     let old =
         format!("{text} key=\"{long}\"\n{text} key=\"secret\"\n{json},\"key\":\"secret\"}}\nend\n");
     std::fs::write(&path, old).expect("the log is writable");
-    let bundle = made.cluster.directory().join("bundle");
-    let mut command = made.cluster.client(ADMIN);
+    let bundle = cluster.directory().join("bundle");
+    let mut command = cluster.client(ADMIN);
     command.args(["--timeout", "100ms", "admin", "debug-bundle"]).arg(&bundle);
-    let output = command.output().expect("it runs");
+    let output = command.output().expect("the process runs");
     assert!(output.status.success(), "{output:?}");
     let collected = std::fs::read_to_string(bundle.join("server-1.log")).expect("it is collected");
     assert!(collected == format!("{text}\n{json}}}\nend\n"), "{collected:.500}");
@@ -95,15 +98,15 @@ fn denied_keys_are_in_neither_the_log_nor_the_bundle() {
 
 #[test]
 fn a_failover_is_logged_as_one_line_for_all_key_sets() {
-    let mut made = TestCluster::start(&Plan { spawn: false, key_sets: 64, ..Plan::default() });
-    let client = client(&made);
-    let status = until_whole(&client);
+    let mut cluster = TestCluster::start(&Plan { spawn: false, key_sets: 64, ..Plan::default() });
+    let client = client(&cluster);
+    let status = until_healthy(&client);
     let victim = status.servers[0].id;
     let configurations = status.sets.iter().filter_map(|it| it.configuration.as_ref());
     let primaries = configurations.filter(|it| it.primary.server == victim).count();
-    made.cluster.kill(tandem_local::Role::Server(victim)).expect("a running server");
-    let path = made.cluster.directory().join("logs/meta.log");
-    let log = wait::until("summaries of all promotions", WHOLE, || {
+    cluster.kill(tandem_local::Role::Server(victim)).expect("a running server");
+    let path = cluster.directory().join("logs/meta.log");
+    let log = wait::until("summaries of all promotions", RECOVERY_TIMEOUT, || {
         let log = std::fs::read_to_string(&path).expect("the metaserver has a log");
         let words = log.lines().filter(|it| it.contains("promoted")).flat_map(|it| it.split(' '));
         let counts = words.filter_map(|it| it.strip_prefix("count=")?.parse::<usize>().ok());

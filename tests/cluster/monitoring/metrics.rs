@@ -1,52 +1,52 @@
-//! Metrics, health and the metaserver's page over HTTP.
+//! Metrics, health checks and the status page over HTTP.
 //!
-//! Goal: every process tells what it does and whether it is ready, and the metaserver tells of a
-//! server that failed.
-//! Method: real processes, read as Prometheus and load balancers do.
+//! Goal: every process reports its activity and readiness, and the metaserver reports a failed
+//! server.
+//! Method: query the endpoints as Prometheus and load balancers do.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::time::Duration;
 
 use tandem::client::block_on;
-use tandem_local::{Plan, Role, ports};
+use tandem_local::{Plan, Role};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{TestCluster, WHOLE, busiest, client, until_whole, wait};
-use crate::cluster::harness::metrics::{ask, events, figure, start};
+use crate::cluster::harness::metrics::{events, http, metric, start};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, busiest, client, until_healthy, wait};
 
 fn until_ready(port: u16) {
-    wait::until("a ready process", WHOLE, || match ask(port, "GET", "/readyz")? {
+    wait::until("a ready process", RECOVERY_TIMEOUT, || match http(port, "GET", "/readyz")? {
         (200, _) => Ok(()),
         (status, reason) => Err(format!("{status}: {reason}")),
     });
 }
 
 #[test]
-fn processes_tell_what_they_do() {
-    let (mut made, meta) = start(Plan { spawn: false, ..Plan::default() });
-    let client = client(&made);
-    let leader = busiest(&until_whole(&client));
+fn processes_report_metrics_and_readiness() {
+    let (mut cluster, meta) = start(Plan { spawn: false, ..Plan::default() });
+    let client = client(&cluster);
+    let leader = busiest(&until_healthy(&client));
     for port in meta..meta + 4 {
         until_ready(port);
-        assert_eq!(ask(port, "GET", "/livez").expect("an answer").0, 200);
+        assert_eq!(http(port, "GET", "/livez").expect("a response").0, 200);
     }
     let session = client.session();
     for key in 0..32 {
-        block_on(session.put(format!("key {key}"), "value")).expect("it serves");
+        block_on(session.put(format!("key {key}"), "value")).expect("the cluster serves");
     }
     let puts: f64 = (meta + 1..meta + 4)
-        .map(|port| figure(port, "tandem_requests_total{operation=\"put\"}").expect("a count"))
+        .map(|port| metric(port, "tandem_requests_total{operation=\"put\"}").expect("a count"))
         .sum();
     assert!(puts >= 32.0, "{puts}");
-    assert_eq!(figure(meta, "tandem_key_sets{state=\"available\"}"), Ok(16.0));
+    assert_eq!(metric(meta, "tandem_key_sets{state=\"available\"}"), Ok(16.0));
 
-    made.cluster.kill(Role::Server(leader)).expect("a running server");
-    wait::until("the recovery in the metrics", WHOLE, || {
-        let up = figure(meta, &format!("tandem_server_up{{server=\"{}\"}}", leader.0))?;
-        let recoveries = figure(meta, "tandem_recoveries_total")?;
-        // The copies are made later: the server might come back.
-        let invalidated = figure(meta, "tandem_last_recovery_seconds{step=\"invalidate\"}")?;
+    cluster.kill(Role::Server(leader)).expect("a running server");
+    wait::until("the recovery in the metrics", RECOVERY_TIMEOUT, || {
+        let up = metric(meta, &format!("tandem_server_up{{server=\"{}\"}}", leader.0))?;
+        let recoveries = metric(meta, "tandem_recoveries_total")?;
+        // The replicas are rebuilt later, because the server might return.
+        let invalidated = metric(meta, "tandem_last_recovery_seconds{step=\"invalidate\"}")?;
         if (up, recoveries) == (0.0, 1.0) && invalidated > 0.0 {
             Ok(())
         } else {
@@ -55,15 +55,14 @@ fn processes_tell_what_they_do() {
     });
     let survivor = (1..=3).map(ServerId).find(|it| *it != leader).expect("another server");
     until_ready(meta + survivor.0);
-    assert!(ask(meta + leader.0, "GET", "/livez").is_err(), "the process is gone");
+    assert!(http(meta + leader.0, "GET", "/livez").is_err(), "the process is gone");
 }
 
-
 #[test]
-fn the_page_is_kept_up_to_date_for_a_few() {
+fn the_status_page_streams_updates_to_a_limited_number_of_viewers() {
     let (_made, meta) = start(Plan { servers: 1, replicas: 1, ..Plan::default() });
     until_ready(meta);
-    let (status, page) = ask(meta, "GET", "/").expect("an answer");
+    let (status, page) = http(meta, "GET", "/").expect("a response");
     assert_eq!(status, 200, "{page}");
     assert!(page.contains("<title>Tandem</title>"), "{page}");
     let mut viewers = vec![events(meta, "event: heartbeat\n").0];
@@ -71,7 +70,7 @@ fn the_page_is_kept_up_to_date_for_a_few() {
     let (_, refusal) = events(meta, "too many status pages are open");
     assert!(refusal.starts_with("HTTP/1.1 503"), "{refusal}");
     drop(viewers);
-    wait::until("room for a page", WHOLE, || {
+    wait::until("room for a page", RECOVERY_TIMEOUT, || {
         let (_, text) = events(meta, "\r\n\r\n");
         if text.starts_with("HTTP/1.1 200") { Ok(()) } else { Err(text) }
     });
@@ -82,8 +81,8 @@ fn other_paths_and_methods_are_refused() {
     let (_made, meta) = start(Plan { servers: 1, replicas: 1, ..Plan::default() });
     until_ready(meta);
     until_ready(meta + 1);
-    assert_eq!(ask(meta + 1, "GET", "/").expect("an answer").0, 404, "a server has no page");
-    assert_eq!(ask(meta, "POST", "/metrics").expect("an answer").0, 405);
+    assert_eq!(http(meta + 1, "GET", "/").expect("a response").0, 404, "a server has no page");
+    assert_eq!(http(meta, "POST", "/metrics").expect("a response").0, 405);
 }
 
 #[test]
@@ -110,22 +109,26 @@ fn idle_connections_do_not_block_probes() {
 
 #[test]
 fn probes_hold_a_rolling_update_until_the_replicas_are_back() {
-    let (mut made, meta) = start(Plan { servers: 2, spawn: false, ..Plan::default() });
+    let (mut cluster, meta) = start(Plan { servers: 2, spawn: false, ..Plan::default() });
     let until_probe = |expected: u16| {
-        wait::until("the probe's answer", WHOLE, || match ask(meta, "GET", "/safe-to-stop")? {
-            (status, _) if status == expected => Ok(()),
-            other => Err(format!("{other:?}")),
+        wait::until("the probe's answer", RECOVERY_TIMEOUT, || {
+            match http(meta, "GET", "/safe-to-stop")? {
+                (status, _) if status == expected => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
         });
     };
     until_probe(200);
     until_ready(meta + 1);
-    assert_eq!(ask(meta + 1, "GET", "/safe-to-stop").expect("an answer").0, 404);
-    made.cluster.terminate(Role::Server(ServerId(2)), WHOLE).expect("it stops in order");
+    assert_eq!(http(meta + 1, "GET", "/safe-to-stop").expect("a response").0, 404);
+    cluster
+        .terminate(Role::Server(ServerId(2)), RECOVERY_TIMEOUT)
+        .expect("the process stops gracefully");
     until_probe(503);
     until_ready(meta);
     until_ready(meta + 1);
-    made.cluster.start_server(ServerId(2)).expect("the binary starts");
+    cluster.start_server(ServerId(2)).expect("the binary starts");
     until_ready(meta + 2);
-    assert_eq!(figure(meta, "tandem_key_sets_missing_copies"), Ok(0.0));
+    assert_eq!(metric(meta, "tandem_key_sets_missing_copies"), Ok(0.0));
     until_probe(200);
 }

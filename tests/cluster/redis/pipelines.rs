@@ -1,6 +1,6 @@
-//! Goal: pipelined commands take effect once and in order, also after errors, and a pipeline of any
-//! length is answered or ends with a closed connection.
-//! Method: real processes, some of them paused or killed for longer than the sidecar's timeout.
+//! Goal: pipelined commands take effect once and in order, even after errors, and a pipeline of any
+//! length either gets its replies or has its connection closed.
+//! Method: pause or kill servers for longer than the sidecar's timeout.
 
 use std::io::{Read, Write};
 
@@ -8,22 +8,22 @@ use redis_protocol::resp2::types::OwnedFrame::{Integer, Null};
 use tandem_local::{Plan, Role, keys_led_by};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{TestCluster, busiest, client, until_whole, wait};
-use super::{PATIENCE, SideCar, assert_error, ok, small_cluster, text};
+use super::{Sidecar, TIMEOUT, assert_error, ok, small_cluster, text};
+use crate::cluster::harness::{TestCluster, busiest, client, until_healthy, wait};
 
 #[test]
 fn an_increment_with_an_unknown_outcome_is_not_sent_again() {
-    let made = TestCluster::start(&Plan { servers: 2, key_sets: 1, ..Plan::default() });
-    let secondary = ServerId(3 - busiest(&until_whole(&client(&made))).0);
-    let sidecar = SideCar::start(&made, &["--timeout", "1s"]);
+    let cluster = TestCluster::start(&Plan { servers: 2, key_sets: 1, ..Plan::default() });
+    let secondary = ServerId(3 - busiest(&until_healthy(&client(&cluster))).0);
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "1s"]);
     let mut redis = sidecar.connect();
     redis.until_ok("SET counter 0");
-    let config = made.cluster.config().path();
+    let config = cluster.config().path();
     let stalled = [Role::Meta, Role::Server(secondary)];
-    let stalled = stalled.map(|role| made.cluster.process(role).expect("it runs"));
+    let stalled = stalled.map(|role| cluster.process(role).expect("the process runs"));
     for process in stalled {
         process.pause(config).expect("it may be paused");
-        wait::until_paused(process.pid, PATIENCE);
+        wait::until_paused(process.pid, TIMEOUT);
     }
     let replies = redis.pipeline(&["INCR counter", "INCR counter", "SET later 1"]);
     stalled.iter().for_each(|it| it.resume(config).expect("it may continue"));
@@ -37,8 +37,8 @@ fn an_increment_with_an_unknown_outcome_is_not_sent_again() {
 
 #[test]
 fn merged_increments_overflow_where_single_ones_do() {
-    let made = small_cluster(1);
-    let sidecar = SideCar::start(&made, &[]);
+    let cluster = small_cluster(1);
+    let sidecar = Sidecar::start(&cluster, &[]);
     let mut redis = sidecar.connect();
     let almost = format!("SET n {}", i64::MAX - 1);
     for increments in [["INCR n", "INCR n", "DECR n"], ["INCR n", "INCRBY n 5", "INCRBY n -1"]] {
@@ -51,11 +51,11 @@ fn merged_increments_overflow_where_single_ones_do() {
 #[test]
 fn a_reader_sees_pipelined_writes_in_order() {
     const ROUNDS: i64 = 300;
-    let made = TestCluster::start(&Plan::default());
-    let status = until_whole(&client(&made));
+    let cluster = TestCluster::start(&Plan::default());
+    let status = until_healthy(&client(&cluster));
     let key = |server: usize| keys_led_by(&status.servers[server], &status, "k", 1).expect("keys");
     let (first, second) = (key(0).remove(0), key(1).remove(0));
-    let sidecar = SideCar::start(&made, &["--timeout", "30s"]);
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
     let (mut writer, mut reader) = (sidecar.connect(), sidecar.connect());
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -80,15 +80,15 @@ fn a_reader_sees_pipelined_writes_in_order() {
 #[test]
 fn nothing_overtakes_a_failed_write_and_a_partial_write_is_uncertain() {
     let plan = Plan { servers: 2, replicas: 1, key_sets: 2, spawn: false, ..Plan::default() };
-    let mut made = TestCluster::start(&plan);
-    let status = until_whole(&client(&made));
+    let mut cluster = TestCluster::start(&plan);
+    let status = until_healthy(&client(&cluster));
     let key = |server: usize| keys_led_by(&status.servers[server], &status, "k", 1).expect("keys");
     let (live, dead) = (key(0).remove(0), key(1).remove(0));
-    made.cluster.kill(Role::Server(status.servers[1].id)).expect("it runs");
+    cluster.kill(Role::Server(status.servers[1].id)).expect("the process runs");
     let (set_dead, get_dead) = (format!("SET {dead} 1"), format!("GET {dead}"));
     let (set_live, del_live) = (format!("SET {live} 1"), format!("DEL {live}"));
 
-    let sidecar = SideCar::start(&made, &["--timeout", "1s"]);
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "1s"]);
     let mut redis = sidecar.connect();
     redis.until_ok(&set_live);
     let replies = redis.pipeline(&[&set_dead, &del_live, "MULTI", &del_live, "EXEC", "PING"]);
@@ -107,7 +107,7 @@ fn nothing_overtakes_a_failed_write_and_a_partial_write_is_uncertain() {
     assert_eq!(redis.pipeline(&["MULTI", &set_live, "EXEC"])[2], Null);
     drop(sidecar);
 
-    let unordered = SideCar::start(&made, &["--timeout", "1s", "--resp-unordered"]);
+    let unordered = Sidecar::start(&cluster, &["--timeout", "1s", "--resp-unordered"]);
     let mut redis = unordered.connect();
     redis.until_ok(&set_live);
     assert_eq!(redis.pipeline(&[&set_dead, &del_live])[1], Integer(1));
@@ -122,8 +122,8 @@ fn write_long_pipeline(stream: &mut impl Write, count: usize) -> std::io::Result
 #[test]
 fn a_client_may_write_a_long_pipeline_before_it_reads() {
     const COUNT: usize = 10_000;
-    let made = small_cluster(1);
-    let sidecar = SideCar::start(&made, &[]);
+    let cluster = small_cluster(1);
+    let sidecar = Sidecar::start(&cluster, &[]);
     let mut redis = sidecar.connect();
     write_long_pipeline(&mut redis.stream, COUNT).expect("the sidecar keeps reading");
     redis.stream.shutdown(std::net::Shutdown::Write).expect("the stream is open");
@@ -134,8 +134,8 @@ fn a_client_may_write_a_long_pipeline_before_it_reads() {
 
 #[test]
 fn a_client_that_does_not_read_is_disconnected_at_the_limit() {
-    let made = small_cluster(1);
-    let sidecar = SideCar::start(&made, &["--resp-reply-buffer", "64KiB", "--timeout", "1s"]);
+    let cluster = small_cluster(1);
+    let sidecar = Sidecar::start(&cluster, &["--resp-reply-buffer", "64KiB", "--timeout", "1s"]);
     let error = write_long_pipeline(&mut sidecar.connect().stream, 1_000_000).expect_err("limit");
     assert_ne!(error.kind(), std::io::ErrorKind::WouldBlock, "the connection is closed");
     sidecar.until_logged("--resp-reply-buffer");
@@ -148,11 +148,11 @@ fn a_client_that_does_not_read_is_disconnected_at_the_limit() {
 
 #[test]
 fn a_client_without_the_password_gets_no_large_buffer() {
-    let made = small_cluster(1);
-    let file = made.folder.join("password");
-    std::fs::write(&file, "secret").expect("the folder is ours");
+    let cluster = small_cluster(1);
+    let file = cluster.directory().join("password");
+    std::fs::write(&file, "secret").expect("the directory is writable");
     let options = ["--resp-password-file", &file.display().to_string(), "--timeout", "1s"];
-    let sidecar = SideCar::start(&made, &options);
+    let sidecar = Sidecar::start(&cluster, &options);
     let mut stream = sidecar.connect().stream;
     let error = stream.write_all(&b"GET a\r\n".repeat(1_000_000)).expect_err("the limit");
     assert_ne!(error.kind(), std::io::ErrorKind::WouldBlock, "the connection is closed");
@@ -160,8 +160,8 @@ fn a_client_without_the_password_gets_no_large_buffer() {
 
 #[test]
 fn the_body_of_an_http_request_is_not_executed() {
-    let made = small_cluster(1);
-    let sidecar = SideCar::start(&made, &[]);
+    let cluster = small_cluster(1);
+    let sidecar = Sidecar::start(&cluster, &[]);
     assert_eq!(sidecar.connect().ask(&["SET", "k", "before"]), ok());
     for head in ["POST / HTTP/1.0\r\n", "PUT / HTTP/1.1\r\nhost: localhost\r\n"] {
         let mut stream = sidecar.connect().stream;

@@ -4,19 +4,19 @@
 use redis_protocol::resp2::types::OwnedFrame::Error;
 use tandem_local::{ADMIN, CLIENT};
 
+use super::{Sidecar, TIMEOUT, small_cluster};
 use crate::cluster::harness::wait;
-use super::{PATIENCE, SideCar, small_cluster};
 
 #[test]
 fn a_revoked_sidecar_names_its_certificate() {
-    let made = small_cluster(1);
-    let sidecar = SideCar::start(&made, &[]);
+    let cluster = small_cluster(1);
+    let sidecar = Sidecar::start(&cluster, &[]);
     let mut redis = sidecar.connect();
     redis.until_ok("SET key 1");
-    let file = made.cluster.config().certs().join(format!("client-{CLIENT}.pem"));
-    let revoked = made.cluster.client(ADMIN).args(["admin", "revoke"]).arg(file).output();
+    let file = cluster.config().certs().join(format!("client-{CLIENT}.pem"));
+    let revoked = cluster.client(ADMIN).args(["admin", "revoke"]).arg(file).output();
     assert!(revoked.as_ref().is_ok_and(|it| it.status.success()), "{revoked:?}");
-    let message = wait::until("the revocation", PATIENCE, || match redis.ask(&["GET", "key"]) {
+    let message = wait::until("the revocation", TIMEOUT, || match redis.ask(&["GET", "key"]) {
         Error(message) if message.starts_with("NOPERM") => Ok(message),
         other => Err(format!("{other:?}")),
     });

@@ -8,8 +8,8 @@ use redis_protocol::resp2::types::OwnedFrame::{Array, BulkString, Error};
 use redis_protocol::resp2::types::Resp2Frame;
 use tandem_local::CLIENT;
 
+use super::{Redis, Sidecar, TIMEOUT, small_cluster};
 use crate::cluster::harness::wait;
-use super::{PATIENCE, Redis, SideCar, small_cluster};
 
 /// Adds a page to `keys`, and returns the next cursor.
 fn page(redis: &mut Redis, cursor: &str, options: &str, keys: &mut BTreeSet<Vec<u8>>) -> String {
@@ -22,8 +22,8 @@ fn page(redis: &mut Redis, cursor: &str, options: &str, keys: &mut BTreeSet<Vec<
 
 #[test]
 fn a_scan_continues_after_a_restart_and_within_an_allowed_prefix() {
-    let mut made = small_cluster(1);
-    let sidecar = SideCar::start(&made, &[]);
+    let mut cluster = small_cluster(1);
+    let sidecar = Sidecar::start(&cluster, &[]);
     let pairs: String = (0..300).map(|it| format!(" app/{it} 1 other/{it} 1")).collect();
     let (mut redis, mut keys) = (sidecar.connect(), BTreeSet::new());
     redis.until_ok(&format!("MSET{pairs}"));
@@ -31,11 +31,11 @@ fn a_scan_continues_after_a_restart_and_within_an_allowed_prefix() {
     drop(sidecar);
 
     let rules = format!("[access]\n{CLIENT} = {{ read = [\"app/\"] }}");
-    let before = std::fs::read_to_string(made.cluster.config().path()).expect("the file");
-    made.cluster.rewrite(&format!("{before}\n{rules}\n")).expect("a valid file");
-    let sidecar = SideCar::start(&made, &[]);
+    let before = std::fs::read_to_string(cluster.config().path()).expect("the file is readable");
+    cluster.rewrite(&format!("{before}\n{rules}\n")).expect("a valid configuration");
+    let sidecar = Sidecar::start(&cluster, &[]);
     let mut redis = sidecar.connect();
-    wait::until("the access rules", PATIENCE, || match redis.ask(&["SCAN", "0"]) {
+    wait::until("the access rules", TIMEOUT, || match redis.ask(&["SCAN", "0"]) {
         Error(message) if message.starts_with("NOPERM") => Ok(()),
         other => Err(format!("{other:?}")),
     });

@@ -5,8 +5,8 @@
 use redis_protocol::resp2::types::OwnedFrame::{self, Array, Integer, Null};
 use tandem_local::{Plan, Role};
 
-use crate::cluster::harness::{TestCluster, busiest, client, metrics, until_whole};
-use super::{SideCar, assert_error, ok, small_cluster, text};
+use super::{Sidecar, assert_error, ok, small_cluster, text};
+use crate::cluster::harness::{TestCluster, busiest, client, metrics, until_healthy};
 
 fn elements(reply: OwnedFrame) -> Vec<OwnedFrame> {
     let Array(elements) = reply else { panic!("{reply:?}") };
@@ -15,9 +15,9 @@ fn elements(reply: OwnedFrame) -> Vec<OwnedFrame> {
 
 #[test]
 fn multi_key_commands_are_atomic_within_a_key_set() {
-    let made = TestCluster::start(&Plan { key_sets: 1, ..Plan::default() });
-    until_whole(&client(&made));
-    let sidecar = SideCar::start(&made, &["--timeout", "30s"]);
+    let cluster = TestCluster::start(&Plan { key_sets: 1, ..Plan::default() });
+    until_healthy(&client(&cluster));
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
     std::thread::scope(|scope| {
         let writers = ["x", "y"].map(|value| {
             let mut redis = sidecar.connect();
@@ -41,13 +41,13 @@ fn multi_key_commands_are_atomic_within_a_key_set() {
 
 #[test]
 fn multi_key_commands_may_exceed_the_limits_of_a_transaction() {
-    let made = small_cluster(2);
-    let sidecar = SideCar::start(&made, &["--timeout", "30s"]);
+    let cluster = small_cluster(2);
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
     let mut redis = sidecar.connect();
     let keys: Vec<String> = (0..5_000).map(|it| format!("key-{it}")).collect();
     let with = |name, repeats| {
-        let words = keys.iter().flat_map(|it| std::iter::repeat_n(it.as_str(), repeats));
-        std::iter::once(name).chain(words).collect::<Vec<_>>()
+        let arguments = keys.iter().flat_map(|it| std::iter::repeat_n(it.as_str(), repeats));
+        std::iter::once(name).chain(arguments).collect::<Vec<_>>()
     };
     assert_eq!(redis.ask(&with("MSET", 2)), ok());
     assert_eq!(redis.ask(&with("MGET", 1)), Array(keys.iter().map(|it| text(it)).collect()));
@@ -60,8 +60,8 @@ fn multi_key_commands_may_exceed_the_limits_of_a_transaction() {
 
 #[test]
 fn a_large_mget_is_not_starved_by_writes() {
-    let made = small_cluster(1);
-    let sidecar = SideCar::start(&made, &["--timeout", "30s"]);
+    let cluster = small_cluster(1);
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
     let keys: Vec<String> = (0..1_000).map(|it| format!("{it:0200}")).collect();
     let mget: Vec<&str> = std::iter::once("MGET").chain(keys.iter().map(String::as_str)).collect();
     std::thread::scope(|scope| {
@@ -83,8 +83,8 @@ fn a_large_mget_is_not_starved_by_writes() {
 
 #[test]
 fn a_transaction_with_an_oversized_reply_is_not_applied() {
-    let made = small_cluster(1);
-    let sidecar = SideCar::start(&made, &["--resp-reply-buffer", "1MiB"]);
+    let cluster = small_cluster(1);
+    let sidecar = Sidecar::start(&cluster, &["--resp-reply-buffer", "1MiB"]);
     let mut redis = sidecar.connect();
     assert_eq!(redis.ask(&["SET", "k", &"v".repeat(600_000)]), ok());
     let replies = redis.pipeline(&["MULTI", "GET k", "APPEND k x", "GET k", "EXEC", "STRLEN k"]);
@@ -94,14 +94,14 @@ fn a_transaction_with_an_oversized_reply_is_not_applied() {
 
 #[test]
 fn watch_notices_a_key_that_was_created_and_deleted_also_across_a_failover() {
-    let mut made = TestCluster::start(&Plan { key_sets: 1, ..Plan::default() });
-    let primary = busiest(&until_whole(&client(&made)));
-    let sidecar = SideCar::start(&made, &["--timeout", "30s"]);
+    let mut cluster = TestCluster::start(&Plan { key_sets: 1, ..Plan::default() });
+    let primary = busiest(&until_healthy(&client(&cluster)));
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
     let [mut changed, mut unchanged, mut other] = [(); 3].map(|()| sidecar.connect());
     assert_eq!(changed.ask(&["WATCH", "job"]), ok());
     assert_eq!(unchanged.ask(&["WATCH", "idle"]), ok());
     other.pipeline(&["SET job 1", "DEL job", "SET unrelated 1"]);
-    made.cluster.kill(Role::Server(primary)).expect("it runs");
+    cluster.kill(Role::Server(primary)).expect("the process runs");
     other.until_ok("SET unrelated 2");
     let transaction = ["MULTI", "INCR taken", "EXEC"];
     assert_eq!(changed.pipeline(&transaction)[2], Null);
@@ -110,8 +110,8 @@ fn watch_notices_a_key_that_was_created_and_deleted_also_across_a_failover() {
 
 #[test]
 fn only_exec_depends_on_watch() {
-    let made = small_cluster(1);
-    let sidecar = SideCar::start(&made, &[]);
+    let cluster = small_cluster(1);
+    let sidecar = Sidecar::start(&cluster, &[]);
     let mut redis = sidecar.connect();
     let replies = redis.pipeline(&["WATCH a", "SET a 1", "GETSET b 2", "GET b"]);
     assert_eq!(replies[2..], [Null, text("2")]);
@@ -120,9 +120,9 @@ fn only_exec_depends_on_watch() {
 }
 
 #[test]
-fn errors_of_a_transaction_are_those_of_redis() {
-    let made = small_cluster(1);
-    let sidecar = SideCar::start(&made, &[]);
+fn transaction_errors_match_redis() {
+    let cluster = small_cluster(1);
+    let sidecar = Sidecar::start(&cluster, &[]);
     let mut redis = sidecar.connect();
     let unknown_script = format!("EVALSHA {} 0", "0".repeat(40));
     let commands = ["MULTI", "SET a 007", "SET b 1 EX 0", &unknown_script, "INCR a", "EXEC"];
@@ -145,22 +145,22 @@ fn errors_of_a_transaction_are_those_of_redis() {
 
 #[test]
 fn an_absolute_expiry_is_evaluated_at_exec() {
-    let made = small_cluster(1);
-    let sidecar = SideCar::start(&made, &[]);
+    let cluster = small_cluster(1);
+    let sidecar = Sidecar::start(&cluster, &[]);
     let mut redis = sidecar.connect();
     let now_ms = || std::time::UNIX_EPOCH.elapsed().expect("the clock is set").as_millis();
     let expiry = now_ms() + 200;
     redis.pipeline(&["MULTI", &format!("SET k v PXAT {expiry}"), "EXISTS k"]);
     let is_over = || if now_ms() > expiry { Ok(()) } else { Err("not yet".to_owned()) };
-    crate::cluster::harness::wait::until("the expiry time", super::PATIENCE, is_over);
+    crate::cluster::harness::wait::until("the expiry time", super::TIMEOUT, is_over);
     assert_eq!(redis.ask(&["EXEC"]), Array(vec![ok(), Integer(0)]));
 }
 
 #[test]
 fn scripts_on_a_hot_key_do_not_conflict() {
-    let (made, port) = metrics::start(Plan { servers: 1, replicas: 1, ..Plan::default() });
-    until_whole(&client(&made));
-    let sidecar = SideCar::start(&made, &["--timeout", "30s"]);
+    let (cluster, port) = metrics::start(Plan { servers: 1, replicas: 1, ..Plan::default() });
+    until_healthy(&client(&cluster));
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
     std::thread::scope(|scope| {
         for _ in 0..25 {
             let mut redis = sidecar.connect();
@@ -172,5 +172,5 @@ fn scripts_on_a_hot_key_do_not_conflict() {
         }
     });
     assert_eq!(sidecar.connect().ask(&["GET", "hot"]), text("100"));
-    assert_eq!(metrics::figure(port + 1, "tandem_answers_total{outcome=\"mismatch\"}"), Ok(0.0));
+    assert_eq!(metrics::metric(port + 1, "tandem_answers_total{outcome=\"mismatch\"}"), Ok(0.0));
 }

@@ -1,15 +1,15 @@
-//! `[access]`: clients that may do only some things.
+//! Access control with `[access]`.
 //!
-//! Goal: new rules count at every server without a restart, also for what began before them; a
-//! client that lost all its rights can do nothing, and administrators can do everything.
-//! Method: the file of a running cluster gets rules, other rules, and none.
+//! Goal: new rules take effect on every server without a restart, including for operations in
+//! progress. A client without permissions can do nothing, and administrators can do everything.
+//! Method: add, change and remove rules in the file of a running cluster.
 
 use std::time::Duration;
 
 use tandem::client::{Client, Error, Operation, Session, WatchFrom, block_on};
 use tandem_local::{ADMIN, CLIENT, Plan};
 
-use crate::cluster::harness::{TestCluster, client, metrics, until_whole, wait};
+use crate::cluster::harness::{TestCluster, client, metrics, until_healthy, wait};
 
 /// Enough keys to reach every server.
 const KEYS: usize = 100;
@@ -34,17 +34,17 @@ fn until(client: &Client, prefix: &str, is_allowed: bool) {
 }
 
 #[test]
-fn clients_do_what_the_rules_allow() {
-    let mut made = TestCluster::start(&Plan::default());
-    let client = client(&made);
-    until_whole(&client);
+fn clients_can_do_only_what_the_rules_allow() {
+    let mut cluster = TestCluster::start(&Plan::default());
+    let client = client(&cluster);
+    until_healthy(&client);
     let session = client.session();
     put(&session, "other/1".to_owned()).expect("there are no rules");
     let mut watch = session.watch("other/", WatchFrom::Now);
     block_on(watch.ready()).expect("there are no rules");
-    let before = std::fs::read_to_string(made.cluster.config().path()).expect("the file");
+    let before = std::fs::read_to_string(cluster.config().path()).expect("the file is readable");
     let mut change = |rules: &str| {
-        made.cluster.rewrite(&format!("{before}\n{rules}\n")).expect("a good file");
+        cluster.rewrite(&format!("{before}\n{rules}\n")).expect("a valid configuration");
     };
 
     change(&format!("[access]\n{CLIENT} = {{ read = [\"shared/\"], write = [\"app/\"] }}"));
@@ -56,7 +56,7 @@ fn clients_do_what_the_rules_allow() {
     assert!(put(&session, "shared/1".to_owned()).is_err_and(|it| it.is_forbidden()));
     assert!(block_on(session.get("other/1")).is_err_and(|it| it.is_forbidden()));
 
-    // It is revoked.
+    // Revoke all permissions of the client.
     change(&format!("[access]\n{CLIENT} = {{}}\n\"*\" = {{ write = [\"\"] }}"));
     until(&client, "app/", false);
     assert!(block_on(session.get("shared/1")).is_err_and(|it| it.is_forbidden()));
@@ -67,28 +67,28 @@ fn clients_do_what_the_rules_allow() {
     change("[access]");
     until(&client, "other/", false);
     let command = |name: &str| {
-        let output = made.cluster.client(name).args(["get", "other/1"]).output();
-        output.expect("it runs")
+        let output = cluster.client(name).args(["get", "other/1"]).output();
+        output.expect("the process runs")
     };
     assert_eq!(command(ADMIN).stdout, b"1");
     let refused = command(CLIENT);
-    let words = String::from_utf8_lossy(&refused.stderr);
-    assert!(words.contains("under [access] in cluster.toml"), "{words}");
+    let message = String::from_utf8_lossy(&refused.stderr);
+    assert!(message.contains("under [access] in cluster.toml"), "{message}");
     assert!(!refused.status.success());
 }
 
 #[test]
 fn a_client_above_its_rate_is_throttled() {
-    let (mut made, port) = metrics::start(Plan { servers: 1, replicas: 1, ..Plan::default() });
-    let client = client(&made);
-    until_whole(&client);
-    let before = std::fs::read_to_string(made.cluster.config().path()).expect("the file");
+    let (mut cluster, port) = metrics::start(Plan { servers: 1, replicas: 1, ..Plan::default() });
+    let client = client(&cluster);
+    until_healthy(&client);
+    let before = std::fs::read_to_string(cluster.config().path()).expect("the file is readable");
     let rules = format!("[access]\n{CLIENT} = {{ write = [\"app/\"], requests = 10 }}");
-    made.cluster.rewrite(&format!("{before}\n{rules}\n")).expect("a good file");
+    cluster.rewrite(&format!("{before}\n{rules}\n")).expect("a valid configuration");
     until(&client, "other/", false);
     let session = client.session();
     let refusals = || {
-        metrics::figure(port + 1, "tandem_answers_total{outcome=\"refused\"}").expect("a counter")
+        metrics::metric(port + 1, "tandem_answers_total{outcome=\"refused\"}").expect("a counter")
     };
     let before = refusals();
     // One batch of three times the burst. The limiter's unit tests check the exact rate.
@@ -101,10 +101,10 @@ fn a_client_above_its_rate_is_throttled() {
 }
 
 #[test]
-fn a_client_stores_no_more_once_its_quota_is_used() {
-    let mut made = TestCluster::start(&Plan { durable: true, ..Plan::default() });
-    let client = client(&made);
-    until_whole(&client);
+fn a_client_cannot_exceed_its_quota() {
+    let mut cluster = TestCluster::start(&Plan { durable: true, ..Plan::default() });
+    let client = client(&cluster);
+    until_healthy(&client);
     let session = client.session();
     let store = |prefix: &str, numbers: std::ops::Range<usize>| {
         for number in numbers {
@@ -121,13 +121,13 @@ fn a_client_stores_no_more_once_its_quota_is_used() {
             })
         });
     };
-    // What was there before the rule counts. Other prefixes, copies and replaced values do not.
+    // Data from before the rule counts. Other prefixes, replicas and overwritten values do not.
     store("app/large-", 0..6);
     store("other/large-", 0..20);
-    let before = std::fs::read_to_string(made.cluster.config().path()).expect("the file");
+    let before = std::fs::read_to_string(cluster.config().path()).expect("the file is readable");
     let rules =
         format!("[access]\n{CLIENT} = {{ write = [\"app/\", \"app/l\"], stored = \"1MiB\" }}");
-    made.cluster.rewrite(&format!("{before}\n{rules}\n")).expect("a good file");
+    cluster.rewrite(&format!("{before}\n{rules}\n")).expect("a valid configuration");
     until(&client, "other/", false);
     store("app/large-", 0..11);
     until_stores(false);

@@ -1,10 +1,10 @@
-//! The CA and all certificates of a cluster are replaced under load, without a restart.
+//! Rotation of the CA and all certificates under load, without a restart.
 //!
 //! Goal: no request fails and no server is replaced, although retiring the old CA closes all
-//! connections that were opened with its certificates. Old certificates are refused afterwards.
-//! Method: the three steps that `tandem-certs add-ca --help` describes. Each begins once all
-//! processes report the files of the step before. Clients write and read all the time, under a
-//! ledger; one client keeps the old files.
+//! connections that use its certificates. Old certificates are rejected afterwards.
+//! Method: follow the three steps of `tandem-certs add-ca --help`. Each step starts once all
+//! processes report the files of the previous step. A ledger checks the clients' reads throughout,
+//! and one client keeps the old files.
 
 use std::fs;
 use std::path::Path;
@@ -15,18 +15,20 @@ use tandem_local::{CLIENT, Load, Plan, Role};
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest, CredentialFacts};
 use tandem_protocol::types::{Configuration, ServerId};
 
-use crate::cluster::harness::{TestCluster, WHOLE, client, until_progress, until_whole, wait};
+use crate::cluster::harness::{
+    RECOVERY_TIMEOUT, TestCluster, client, until_healthy, until_progress, wait,
+};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Waits until all `count` processes report credentials that are `wanted`; returns the reports.
+/// Waits until all `count` processes report credentials that satisfy `wanted`; returns the reports.
 fn until_all(
     client: &Client,
     count: usize,
     wanted: impl Fn(&CredentialFacts) -> bool,
 ) -> Vec<CredentialFacts> {
-    wait::until("all processes' new certificates", WHOLE, || {
-        let report = match block_on(client.request(ClusterRequest::Credentials, WHOLE)) {
+    wait::until("all processes' new certificates", RECOVERY_TIMEOUT, || {
+        let report = match block_on(client.request(ClusterRequest::Credentials, RECOVERY_TIMEOUT)) {
             Ok(ClusterAnswer::Credentials(report)) => report,
             other => return Err(format!("{other:?}")),
         };
@@ -42,8 +44,8 @@ fn until_all(
 
 /// The members and the epoch of every key set.
 fn configurations(client: &Client) -> Vec<Option<Configuration>> {
-    wait::until("the metaserver's view", WHOLE, || {
-        match block_on(client.request(ClusterRequest::View, WHOLE)) {
+    wait::until("the metaserver's view", RECOVERY_TIMEOUT, || {
+        match block_on(client.request(ClusterRequest::View, RECOVERY_TIMEOUT)) {
             Ok(ClusterAnswer::View(view)) => {
                 Ok(view.sets.iter().map(|it| it.configuration.clone()).collect())
             }
@@ -53,12 +55,12 @@ fn configurations(client: &Client) -> Vec<Option<Configuration>> {
 }
 
 /// The options of a client that keeps copies of its current files.
-fn with_files_of_now(made: &TestCluster, folder: &Path) -> ClientOptions {
-    let mut options = ClientOptions::from_config(made.cluster.config(), CLIENT)
+fn with_frozen_credentials(cluster: &TestCluster, directory: &Path) -> ClientOptions {
+    let mut options = ClientOptions::from_config(cluster.config(), CLIENT)
         .expect("every planned cluster lists this client");
-    fs::create_dir(folder).expect("a folder");
+    fs::create_dir(directory).expect("a directory");
     for file in [&mut options.authority, &mut options.certificate, &mut options.key] {
-        let kept = folder.join(file.file_name().expect("a file"));
+        let kept = directory.join(file.file_name().expect("a file"));
         fs::copy(&*file, &kept).expect("a copy");
         *file = kept;
     }
@@ -71,38 +73,38 @@ fn is_other_ca(error: &str) -> bool {
 }
 
 #[test]
-fn a_new_authority_and_new_certificates_fail_no_request() {
+fn rotating_the_ca_and_all_certificates_fails_no_request() {
     let plan = Plan { durable: true, spawn: false, workers: 2, ..Plan::default() };
-    let mut made = TestCluster::start(&plan);
-    let client = client(&made);
-    until_whole(&client);
+    let mut cluster = TestCluster::start(&plan);
+    let client = client(&cluster);
+    until_healthy(&client);
     let count = usize::from(plan.servers) + 1;
     let first = until_all(&client, count, |it| it.authorities == 1);
-    let processes = made.cluster.processes().expect("a list");
+    let processes = cluster.processes().expect("a list");
     let configured = configurations(&client);
     let mut load = Load::new();
     load.join(&client, "a", 4);
     until_progress(&load, 100);
 
-    made.cluster.add_ca().expect("a new CA");
+    cluster.add_ca().expect("a new CA");
     until_all(&client, count, |it| it.authorities == 2);
-    let old = with_files_of_now(&made, &made.folder.join("old"));
-    let connected = Client::connect(old.clone()).expect("good credentials");
+    let old = with_frozen_credentials(&cluster, &cluster.directory().join("old"));
+    let connected = Client::connect(old.clone()).expect("valid credentials");
     let session = connected.session();
     block_on(session.put("old", "before")).expect("it is trusted yet");
     until_progress(&load, 100);
 
-    made.cluster.renew_all(DAY * 200).expect("new certificates");
-    for process in made.cluster.processes().expect("a list") {
-        process.hang_up(made.cluster.config().path()).expect("it may be signalled");
+    cluster.renew_all(DAY * 200).expect("new certificates");
+    for process in cluster.processes().expect("a list") {
+        process.hang_up(cluster.config().path()).expect("it may be signalled");
     }
     until_all(&client, count, |it| first.iter().all(|before| before.ends != it.ends));
     until_progress(&load, 100);
 
-    made.cluster.retire_ca().expect("no certificate needs it");
+    cluster.retire_ca().expect("no certificate needs it");
     until_all(&client, count, |it| it.authorities == 1);
     until_progress(&load, 100);
-    wait::until("the end of the old CA's connections", WHOLE, || {
+    wait::until("the end of the old CA's connections", RECOVERY_TIMEOUT, || {
         match block_on(session.with_timeout(Duration::from_millis(500)).get("old")) {
             Err(_) if connected.last_failure().is_some_and(|it| is_other_ca(&it)) => Ok(()),
             other => Err(format!("{other:?}")),
@@ -112,19 +114,21 @@ fn a_new_authority_and_new_certificates_fail_no_request() {
     let late = Client::connect(old).expect("its files fit each other");
     let refused = block_on(late.session().with_timeout(Duration::from_secs(2)).get("old"));
     assert!(matches!(refused, Err(Error::NotDone { .. })), "{refused:?}");
-    let words = late.last_failure().expect("a dial failed");
-    assert!(is_other_ca(&words), "{words}");
+    let message = late.last_failure().expect("a dial failed");
+    assert!(is_other_ca(&message), "{message}");
 
-    assert_eq!(made.cluster.processes().expect("a list"), processes, "a process was restarted");
+    assert_eq!(cluster.processes().expect("a list"), processes, "a process was restarted");
     // Restarted processes connect with the new files, and all others accept them.
-    made.cluster.terminate(Role::Server(ServerId(1)), WHOLE).expect("it stops in order");
-    made.cluster.start_server(ServerId(1)).expect("the binary starts");
-    made.cluster.terminate(Role::Meta, WHOLE).expect("it stops in order");
-    made.cluster.start_meta().expect("the binary starts");
+    cluster
+        .terminate(Role::Server(ServerId(1)), RECOVERY_TIMEOUT)
+        .expect("the process stops gracefully");
+    cluster.start_server(ServerId(1)).expect("the binary starts");
+    cluster.terminate(Role::Meta, RECOVERY_TIMEOUT).expect("the process stops gracefully");
+    cluster.start_meta().expect("the binary starts");
     until_all(&client, count, |it| it.authorities == 1);
-    until_whole(&client);
+    until_healthy(&client);
     until_progress(&load, 100);
     let failure = load.first_failure();
-    let tally = load.finish(&client).expect("no promise is broken");
+    let tally = load.finish(&client).expect("no guarantee is violated");
     assert_eq!((tally.not_done, tally.unknown), (0, 0), "{tally:?}; the first: {failure:?}");
 }

@@ -51,7 +51,7 @@ pub const CASES: &[Case] = &[
     ("head -c 2000000 /dev/zero | tandem put large -", 5, "the limit is 1048576 bytes"),
     ("head -c 70000000 /dev/zero | tandem put large -", 5, "the limit is at most 64 MiB"),
     ("tandem put $(printf '%01025d' 0) v", 5, "the limit is 1024 bytes"),
-    // Keys of any bytes, shown so that they can be typed back.
+    // Binary keys, printed in a form that is also valid input.
     ("tandem put 'ключ' 1", 0, "stored"),
     ("tandem get 'ключ'", 0, "=1"),
     ("tandem scan 'кл' --keys-only", 0, "=ключ\n"),
@@ -162,7 +162,7 @@ pub const CASES: &[Case] = &[
     ("tandem manual /dev/null", 2, "cannot write to /dev/null"),
     ("tandem example-config --name shop --servers 5 | grep -c '\\[\\[server'", 0, "=5\n"),
     ("tandem example-config --port 65530 --servers 9", 2, "needs 11 consecutive ports"),
-    // Output that no process reads.
+    // Standard output is a closed pipe.
     ("(tandem scan; echo $? >exit) | true; cat exit", 0, "=0\n"),
     ("(tandem status; echo $? >exit) | true; cat exit", 0, "=0\n"),
     ("(tandem completions bash; echo $? >exit) | true; cat exit", 0, "=0\n"),

@@ -3,7 +3,7 @@
 use super::Case;
 
 pub const CASES: &[Case] = &[
-    // Encodings and line ends.
+    // Encodings and line endings.
     ("sed 's/$/\\r/' $TANDEM_CONFIG >c.toml; read_c", 0, "=hello world"),
     ("tr '\\n' '\\r' <$TANDEM_CONFIG >c.toml; read_c", 0, "=hello world"),
     ("(printf '\\357\\273\\277'; cat $TANDEM_CONFIG) >c.toml; read_c", 0, "=hello world"),

@@ -3,7 +3,7 @@
 use super::Case;
 
 pub const CASES: &[Case] = &[
-    // Line ends, marks and encodings.
+    // Line endings, byte order marks and encodings.
     ("saved 'unix\\t1\\n'; tandem incr unix", 0, "=1 key stored\n2\n"),
     ("saved 'last\\t1'; tandem incr last", 0, "=1 key stored\n2\n"),
     ("saved 'win\\t1\\r\\n'; tandem incr win", 0, "=1 key stored\n2\n"),
@@ -139,7 +139,7 @@ pub const CASES: &[Case] = &[
     ),
     ("tandem get j4 -o json | tandem import - --prefix t/; tandem ttl t/j4", 0, "stored\n2h "),
     ("echo '[{\"key\": \"a\", \"value\": \"1\"}]' | tandem import -", 2, "jq -c '.[]'"),
-    // Other stores.
+    // Dumps of other stores.
     (
         r#"echo '[{"key":"db/port","flags":0,"value":"NTQzMg=="}]' >a; tandem import a"#,
         0,
@@ -171,7 +171,7 @@ pub const CASES: &[Case] = &[
         0,
         "same\n",
     ),
-    // Folders.
+    // Directories.
     (
         "mkdir -p d/sub; echo 1 >d/one; echo 2 >\"d/sub/two words\"; tandem import d --prefix d/; \
          tandem scan d/ --keys-only",

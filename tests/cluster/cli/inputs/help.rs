@@ -8,20 +8,20 @@ use std::fs;
 use tandem_local::Plan;
 
 use super::shell;
-use crate::cluster::harness::{TestCluster, client, until_whole};
+use crate::cluster::harness::{TestCluster, client, until_healthy};
 
 #[test]
 fn the_examples_in_the_help_succeed() {
-    let made =
+    let cluster =
         TestCluster::start(&Plan { servers: 3, key_sets: 8, durable: true, ..Plan::default() });
-    until_whole(&client(&made));
+    until_healthy(&client(&cluster));
     let run = |line: &str| {
-        let (code, output) = shell(&made.cluster, line);
+        let (code, output) = shell(&cluster, line);
         assert_eq!(code, 0, "{line}: {output}");
         output
     };
     run("tandem manual man");
-    let directory = made.cluster.directory().join("man");
+    let directory = cluster.directory().join("man");
     let mut pages: Vec<_> =
         fs::read_dir(directory).expect("the pages").map(|it| it.expect("a page").path()).collect();
     pages.sort();

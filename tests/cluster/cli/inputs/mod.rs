@@ -1,8 +1,8 @@
-//! Input as people really type and save it.
+//! Realistic user input: arguments, import files and configuration files.
 //!
-//! Goal: ordinary input is taken as it is meant, or refused with its cause; nothing is misread in
-//! silence, and no message names a value. Method: tables of shell commands against one cluster,
-//! each with its exit code and what it says.
+//! Goal: ordinary input is either interpreted as intended or rejected with a reason. Nothing is
+//! silently misread, and no error message reveals a value.
+//! Method: run tables of shell commands against one cluster, and check exit codes and output.
 
 mod arguments;
 mod configuration;
@@ -14,10 +14,10 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 use tandem_local::{Cluster, Plan};
 
-use crate::cluster::harness::{BINARY, TestCluster, client, until_whole};
+use crate::cluster::harness::{BINARY, TestCluster, client, until_healthy};
 
-/// A shell command, its exit code, and a part of its output. After an equals sign it is the whole
-/// output, and after an exclamation mark the output must not contain it.
+/// A shell command, its exit code, and a substring of its output. With the prefix `=`, the output
+/// must match exactly; with the prefix `!`, it must not contain the substring.
 type Case = (&'static str, i32, &'static str);
 
 /// The tables have at least this many cases.
@@ -32,50 +32,49 @@ added() { (cat "$TANDEM_CONFIG"; printf '%s\n' "$@") >c.toml; tandem --config c.
 exec 2>&1
 "#;
 
-/// Runs a shell command that finds the binary as `tandem`, and the configuration by its
-/// environment.
+/// Runs a shell command with `tandem` on its `PATH` and `TANDEM_CONFIG` set.
 fn shell(cluster: &Cluster, line: &str) -> (i32, String) {
     let mut command = Command::new("sh");
-    let folder = cluster.directory();
+    let directory = cluster.directory();
     let path = std::env::var("PATH").unwrap_or_default();
-    let binaries = std::path::Path::new(BINARY).parent().expect("a file is in a folder");
+    let binaries = std::path::Path::new(BINARY).parent().expect("a file is in a directory");
     command.env("PATH", format!("{}:{path}", binaries.display()));
     command.env("TANDEM_CONFIG", cluster.config().path()).env("TANDEM_TIMEOUT", "30s");
-    command.current_dir(folder).stdin(Stdio::null());
+    command.current_dir(directory).stdin(Stdio::null());
     let output = command.args(["-c", &format!("{FUNCTIONS}{line}")]).output();
     let output = output.expect("there is a shell");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     (output.status.code().unwrap_or(-1), text)
 }
 
-fn wrong(cluster: &Cluster, &(line, exit, said): &Case) -> Option<String> {
+fn wrong(cluster: &Cluster, &(line, exit, printed): &Case) -> Option<String> {
     let (code, text) = shell(cluster, line);
-    let is_said = match (said.strip_prefix('='), said.strip_prefix('!')) {
+    let is_said = match (printed.strip_prefix('='), printed.strip_prefix('!')) {
         (Some(all), _) => text == all,
         (None, Some(secret)) => !text.contains(secret),
-        (None, None) => text.contains(said),
+        (None, None) => text.contains(printed),
     };
     (code != exit || !is_said).then(|| format!("{line}\n  {code} instead of {exit}: {text:?}"))
 }
 
 #[test]
-fn ordinary_input_is_understood_or_refused_with_its_cause() {
-    let made = TestCluster::start(&Plan { key_sets: 4, ..Plan::default() });
-    until_whole(&client(&made));
+fn ordinary_input_is_accepted_or_rejected_with_a_reason() {
+    let cluster = TestCluster::start(&Plan { key_sets: 4, ..Plan::default() });
+    until_healthy(&client(&cluster));
     let tables = [arguments::CASES, files::CASES, configuration::CASES];
     let count: usize = tables.iter().map(|it| it.len()).sum();
     assert!(count >= CASES_MIN, "{count} cases");
     let cases = tables.into_iter().flatten();
-    let wrong: Vec<String> = cases.filter_map(|case| wrong(&made.cluster, case)).collect();
+    let wrong: Vec<String> = cases.filter_map(|case| wrong(&cluster, case)).collect();
     assert!(wrong.is_empty(), "{} of {count}:\n{}", wrong.len(), wrong.join("\n"));
 }
 
 #[test]
 fn an_import_without_a_cluster_stops_after_one_window() {
-    let made = TestCluster::create(&Plan::default());
+    let cluster = TestCluster::create(&Plan::default());
     let lines = "i=0; while [ $i -lt 500 ]; do i=$((i+1)); printf 'k%s\\tv\\n' $i; done";
     let line = format!("({lines}) | tandem -o json import - --timeout 1s --outstanding 16");
-    let (code, text) = shell(&made.cluster, &line);
+    let (code, text) = shell(&cluster, &line);
     assert_eq!(code, 3, "{text}");
     let mut documents = text.lines().filter_map(|it| serde_json::from_str::<Value>(it).ok());
     let summary = documents.find(|it| it["stopped"].is_string()).expect(&text);

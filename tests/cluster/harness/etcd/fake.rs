@@ -1,5 +1,5 @@
-//! What the metaserver needs of etcd, in this process: keys with revisions, transactions, leases,
-//! a user, and injected faults.
+//! An in-process fake of the etcd features that the metaserver uses: keys with revisions,
+//! transactions, leases and authentication. It also injects faults.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -14,18 +14,18 @@ use serde_json::{Value, json};
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 
-use crate::cluster::harness::wait;
 use super::{PASSWORD, ROOT, USER};
+use crate::cluster::harness::wait;
 
-/// The shortest lease in seconds, so that tests wait for little.
+/// The minimum lease TTL in seconds. It is short, to keep the tests fast.
 const LEASE_SECONDS: u64 = 1;
 
-/// How many calls a token of the metaservers' user is good for.
+/// The number of calls after which a token of the metaservers' user expires.
 const TOKEN_CALLS: usize = 100;
 
 type Keys = BTreeMap<String, Key>;
 
-/// Keys and values stay in base64, whose order is good enough for these names.
+/// Keys and values stay in base64, whose sort order suffices for these keys.
 #[derive(Clone)]
 struct Key {
     value: Value,
@@ -42,12 +42,12 @@ pub struct Failure {
 }
 
 #[derive(Default)]
-pub struct Double {
+pub struct FakeEtcd {
     /// The keys at each revision, from 0 on.
     revisions: Vec<Keys>,
     leases: BTreeMap<String, Time>,
     leases_last: u64,
-    /// How many calls each token is still good for.
+    /// The remaining calls of each token.
     tokens: Vec<usize>,
     /// Requests with a token below this number hang, as they do after a snapshot restore.
     tokens_restored: usize,
@@ -66,19 +66,19 @@ pub struct Double {
     pub renewals: usize,
 }
 
-impl Double {
-    /// Starts it, and returns its URL and state. It runs as long as this process.
-    pub fn start() -> (String, Arc<Mutex<Double>>) {
+impl FakeEtcd {
+    /// Starts the fake, and returns its URL and state. It runs until this process exits.
+    pub fn start() -> (String, Arc<Mutex<FakeEtcd>>) {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let url = format!("http://{}", listener.local_addr().expect("an address"));
         let revisions = vec![Keys::new()];
-        let double = Double { revisions, authentication: true, ..Double::default() };
-        let double = Arc::new(Mutex::new(double));
-        let state = double.clone();
+        let fake = FakeEtcd { revisions, authentication: true, ..FakeEtcd::default() };
+        let fake = Arc::new(Mutex::new(fake));
+        let state = fake.clone();
         thread::spawn(move || {
             for caller in listener.incoming().flatten() {
-                let double = double.clone();
-                thread::spawn(move || serve(&caller, &double));
+                let fake = fake.clone();
+                thread::spawn(move || serve(&caller, &fake));
             }
         });
         (url, state)
@@ -128,8 +128,8 @@ impl Double {
         }
     }
 
-    /// Answers a call, or refuses its token.
-    fn answer(&mut self, token: &str, path: &str, asked: &Value) -> Result<Value, Failure> {
+    /// Handles a call, or rejects its token.
+    fn answer(&mut self, token: &str, path: &str, request: &Value) -> Result<Value, Failure> {
         if path == "/v3/auth/authenticate" {
             if !self.authentication {
                 return Err(Failure {
@@ -137,9 +137,9 @@ impl Double {
                     message: "etcdserver: authentication is not enabled",
                 });
             }
-            let password = asked["password"].as_str();
+            let password = request["password"].as_str();
             assert_eq!(password, Some(PASSWORD));
-            self.tokens.push(match asked["name"].as_str() {
+            self.tokens.push(match request["name"].as_str() {
                 Some(USER) => TOKEN_CALLS,
                 Some(ROOT) => usize::MAX,
                 other => panic!("no user {other:?}"),
@@ -157,27 +157,27 @@ impl Double {
             *calls -= 1;
         }
         if path != "/v3/kv/txn" {
-            return Ok(self.call(path, asked));
+            return Ok(self.call(path, request));
         }
         if let Some((failure, left @ 1..)) = &mut self.rejections {
             *left -= 1;
             return Err(*failure);
         }
-        let response = self.call(path, asked);
+        let response = self.call(path, request);
         self.failure_after_applying.take().map_or(Ok(response), Err)
     }
 
-    fn call(&mut self, path: &str, asked: &Value) -> Value {
+    fn call(&mut self, path: &str, request: &Value) -> Value {
         let now = clock::now();
         let ended: Vec<String> =
             self.leases.iter().filter(|it| *it.1 <= now).map(|it| it.0.clone()).collect();
         ended.iter().for_each(|lease| self.end_lease(lease));
         let length = Span::from_millis(1_000 * LEASE_SECONDS);
-        let lease = asked["ID"].as_str().unwrap_or_default().to_owned();
+        let lease = request["ID"].as_str().unwrap_or_default().to_owned();
         let seconds = LEASE_SECONDS.to_string();
-        let mut told = match path {
-            "/v3/kv/range" => self.range(asked),
-            "/v3/kv/txn" => self.transact(asked),
+        let mut reported = match path {
+            "/v3/kv/range" => self.range(request),
+            "/v3/kv/txn" => self.transact(request),
             "/v3/lease/grant" => {
                 self.leases_last += 1;
                 let lease = self.leases_last.to_string();
@@ -202,17 +202,18 @@ impl Double {
             "/v3/maintenance/status" => json!({}),
             other => panic!("a call of {other}"),
         };
-        told["header"] = json!({ "revision": (self.revisions.len() - 1).to_string() });
-        told
+        reported["header"] = json!({ "revision": (self.revisions.len() - 1).to_string() });
+        reported
     }
 
-    fn range(&self, asked: &Value) -> Value {
+    fn range(&self, request: &Value) -> Value {
         let text = |it: &Value| it.as_str().map(str::to_owned);
-        let revision = text(&asked["revision"]).and_then(|it| it.parse().ok()).filter(|it| *it > 0);
+        let revision =
+            text(&request["revision"]).and_then(|it| it.parse().ok()).filter(|it| *it > 0);
         let keys = revision.map_or(self.now(), |it: usize| &self.revisions[it]);
         let decoded = |it: &str| STANDARD.decode(it).expect("base64");
-        let from = decoded(asked["key"].as_str().expect("a key"));
-        let to = text(&asked["range_end"]).map(|it| decoded(&it));
+        let from = decoded(request["key"].as_str().expect("a key"));
+        let to = text(&request["range_end"]).map(|it| decoded(&it));
         let is_in = |key: &[u8]| match &to {
             Some(to) => key >= &from[..] && key < &to[..],
             None => key == &from[..],
@@ -227,8 +228,8 @@ impl Double {
         json!({ "kvs": shown.collect::<Vec<_>>() })
     }
 
-    fn transact(&mut self, asked: &Value) -> Value {
-        let list = |name: &str| asked[name].as_array().cloned().unwrap_or_default();
+    fn transact(&mut self, request: &Value) -> Value {
+        let list = |name: &str| request[name].as_array().cloned().unwrap_or_default();
         let holds = |it: &Value| {
             let found = it["key"].as_str().and_then(|key| self.now().get(key));
             let (there, wanted) = match it["target"].as_str() {
@@ -257,8 +258,8 @@ impl Double {
     }
 }
 
-/// Answers the requests of one connection.
-fn serve(caller: &TcpStream, double: &Mutex<Double>) {
+/// Serves the requests of one connection.
+fn serve(caller: &TcpStream, fake: &Mutex<FakeEtcd>) {
     let mut reader = BufReader::new(caller);
     let mut line = String::new();
     while reader.read_line(&mut line).is_ok_and(|it| it > 0) {
@@ -281,8 +282,8 @@ fn serve(caller: &TcpStream, double: &Mutex<Double>) {
         line.clear();
         let mut body = vec![0; length];
         reader.read_exact(&mut body).expect("a body");
-        let asked = serde_json::from_slice(&body).expect("JSON");
-        let mut state = double.lock().expect("no test fails with it");
+        let request = serde_json::from_slice(&body).expect("JSON");
+        let mut state = fake.lock().expect("no test fails with it");
         if token.parse().is_ok_and(|it: usize| it < state.tokens_restored) {
             continue;
         }
@@ -293,7 +294,7 @@ fn serve(caller: &TcpStream, double: &Mutex<Double>) {
             let _ = writer.write_all(head.as_bytes());
             continue;
         }
-        let answer = state.answer(&token, &path, &asked);
+        let answer = state.answer(&token, &path, &request);
         let delay = if path == "/v3/kv/txn" { state.transaction_delay } else { Duration::ZERO };
         drop(state);
         let due = clock::now() + Span::from(delay);
@@ -301,15 +302,15 @@ fn serve(caller: &TcpStream, double: &Mutex<Double>) {
             if clock::now() >= due { Ok(()) } else { Err("it lasts".to_owned()) }
         });
         let status = if answer.is_ok() { "200 OK" } else { "400 Bad Request" };
-        let told = answer.unwrap_or_else(|Failure { code, message }| {
+        let reported = answer.unwrap_or_else(|Failure { code, message }| {
             let error = json!({ "code": code, "message": message });
             // The gateway nests the errors of streaming methods.
             if path == "/v3/lease/keepalive" { json!({ "error": error }) } else { error }
         });
-        let told = told.to_string();
-        let head = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n", told.len());
+        let reported = reported.to_string();
+        let head = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n", reported.len());
         let mut writer = caller;
-        if writer.write_all((head + &told).as_bytes()).is_err() {
+        if writer.write_all((head + &reported).as_bytes()).is_err() {
             return;
         }
     }

@@ -1,7 +1,7 @@
-//! An etcd for tests: one in this process, or with `TANDEM_TEST_ETCD` three real ones.
+//! etcd for tests: an in-process fake, or three real members if `TANDEM_TEST_ETCD` is set.
 //!
-//! `tools/metaservers` sets that variable. So the tests run on every machine, and what they assume
-//! of etcd is compared with the real one.
+//! `tools/interop metaservers` sets that variable. The tests therefore run on any machine, and
+//! their assumptions are still checked against the real etcd.
 
 pub mod fake;
 
@@ -16,37 +16,37 @@ use tandem_local::ports;
 use tempfile::TempDir;
 
 use super::wait;
-use fake::Double;
+use fake::FakeEtcd;
 
 /// Members of a real etcd.
 const MEMBERS: usize = 3;
 
 const STARTED: Duration = Duration::from_secs(30);
 
-/// The user of the metaservers, who may use their keys only, and the user who may do everything.
+/// The metaservers' user, who may access only their keys, and the root user.
 pub const USER: &str = "tandem";
 const ROOT: &str = "root";
 
-/// The password of both.
+/// The password of both users.
 pub const PASSWORD: &str = "a \"password\"";
 
-/// An etcd with users that runs until it is dropped.
+/// An etcd cluster with authentication, which runs until it is dropped.
 pub struct Etcd {
     pub endpoints: Vec<String>,
     members: Vec<Child>,
-    /// Their data.
+    /// The members' data directories.
     _data: TempDir,
-    /// Whether it is real.
+    /// False for the fake.
     pub is_real: bool,
 }
 
 impl Etcd {
     pub fn start() -> Etcd {
         let parent = Path::new(env!("CARGO_TARGET_TMPDIR"));
-        let data = TempDir::new_in(parent).expect("a folder");
+        let data = TempDir::new_in(parent).expect("a directory");
         let is_real = std::env::var_os("TANDEM_TEST_ETCD").is_some();
         if !is_real {
-            let endpoints = vec![Double::start().0];
+            let endpoints = vec![FakeEtcd::start().0];
             return Etcd { endpoints, members: Vec::new(), _data: data, is_real };
         }
         let ports = ports::free(2 * MEMBERS).expect("free ports");
@@ -104,27 +104,27 @@ impl Etcd {
     /// Kills a member of a real etcd.
     pub fn kill_one(&mut self) {
         if let Some(mut member) = self.members.pop() {
-            member.kill().and_then(|()| member.wait()).expect("it runs");
+            member.kill().and_then(|()| member.wait()).expect("the process runs");
         }
     }
 
-    /// The value and the revisions of `key` as they were at `revision`; 0 = now. Also the present
+    /// The value and revisions of `key` as of `revision` (0 for the latest), and the current
     /// revision.
     fn read(&self, token: &str, key: &str, revision: i64) -> Result<(i64, Option<Found>), String> {
         let body = json!({ "key": STANDARD.encode(key), "revision": revision.to_string() });
-        let told = self.call(token, "kv/range", &body)?;
+        let reported = self.call(token, "kv/range", &body)?;
         let number = |it: &Value| it.as_str().and_then(|it| it.parse().ok()).unwrap_or(0);
-        let found = told["kvs"].get(0).map(|it| Found {
+        let found = reported["kvs"].get(0).map(|it| Found {
             value: STANDARD.decode(it["value"].as_str().unwrap_or("")).unwrap_or_default(),
             created: number(&it["create_revision"]),
             modified: number(&it["mod_revision"]),
         });
-        Ok((number(&told["header"]["revision"]), found))
+        Ok((number(&reported["header"]["revision"]), found))
     }
 
-    /// Checks that every batch of `cluster` was written by the metaserver that was active then, and
-    /// directly after the batch before it. Returns the numbers of terms and batches.
-    pub fn judge_history(&self, cluster: &str) -> (usize, usize) {
+    /// Checks that every batch of `cluster` was written by the then active metaserver, directly
+    /// after its predecessor. Returns the number of terms and batches.
+    pub fn check_history(&self, cluster: &str) -> (usize, usize) {
         let login = json!({ "name": ROOT, "password": PASSWORD });
         let token = self.call("", "auth/authenticate", &login).expect("the password is right");
         let token = token["token"].as_str().expect("a token");
@@ -166,7 +166,7 @@ struct Found {
 impl Drop for Etcd {
     fn drop(&mut self) {
         for member in &mut self.members {
-            // It may have ended.
+            // The member may have exited already.
             let _ = member.kill().and_then(|()| member.wait());
         }
     }

@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Builds a library to be preloaded from `NAME.c`, with the compiler that every build needs.
-pub fn library(folder: &Path, name: &str) -> PathBuf {
-    let library = folder.join(format!("{name}.so"));
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/cluster/harness/preload/{name}.c"));
+/// Compiles `NAME.c` in this directory into a shared library.
+pub fn library(directory: &Path, name: &str) -> PathBuf {
+    let library = directory.join(format!("{name}.so"));
+    let source = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join(format!("tests/cluster/harness/preload/{name}.c"));
     let mut compile = Command::new("cc");
     compile.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source);
     assert!(compile.status().expect("a C compiler").success(), "the library was not made");
     library
 }
-
