@@ -116,7 +116,7 @@ fn an_in_memory_cluster_rejects_a_changed_key_set_count() {
 
 #[test]
 fn a_durable_server_rejects_a_changed_worker_count_or_engine() {
-    let plan = Plan { durable: true, spawn: false, servers: 2, workers: 2, ..Plan::default() };
+    let plan = Plan { spawn: false, servers: 2, workers: 2, ..Plan::default() };
     let mut cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     until_healthy(&client);

@@ -88,8 +88,7 @@ fn only_a_kill_counts_as_a_failure_not_a_join_drain_or_rolling_restart() {
     // A test machine under load must not make a healthy server look silent.
     let timing = "suspect = \"3s\"".to_owned();
     let settings = vec![timing, format!("\n[metrics]\nlisten = \"127.0.0.1:{metrics_port}\"")];
-    let cluster =
-        TestCluster::start(&Plan { durable: true, key_sets: 8, settings, ..Plan::default() });
+    let cluster = TestCluster::start(&Plan { key_sets: 8, settings, ..Plan::default() });
     until_healthy(&client(&cluster));
     let mut operator = Operator { cluster, metrics_port };
 

@@ -62,12 +62,12 @@ fn check_rolling_restart(plan: &Plan) {
 
 #[test]
 fn a_rolling_restart_fails_no_request() {
-    check_rolling_restart(&Plan { durable: true, spawn: false, ..Plan::default() });
+    check_rolling_restart(&Plan { spawn: false, ..Plan::default() });
 }
 
 #[test]
 fn a_rolling_restart_of_spawned_servers_fails_no_request() {
-    check_rolling_restart(&Plan { durable: true, workers: 2, ..Plan::default() });
+    check_rolling_restart(&Plan { workers: 2, ..Plan::default() });
 }
 
 /// Installs a copy of the binary at `path`, replacing any existing file.
@@ -131,17 +131,17 @@ fn one_command_restarts_all(plan: &Plan) {
 
 #[test]
 fn one_command_restarts_a_cluster_into_a_new_binary() {
-    one_command_restarts_all(&Plan { durable: true, spawn: false, ..Plan::default() });
+    one_command_restarts_all(&Plan { spawn: false, ..Plan::default() });
 }
 
 #[test]
 fn one_command_restarts_spawned_in_memory_servers() {
-    one_command_restarts_all(&Plan::default());
+    one_command_restarts_all(&Plan::in_memory());
 }
 
 #[test]
 fn a_server_keeps_running_if_its_new_binary_is_broken() {
-    let plan = Plan { durable: true, spawn: false, ..Plan::default() };
+    let plan = Plan { spawn: false, ..Plan::default() };
     let mut cluster = TestCluster::create(&plan);
     let program = cluster.directory().join("tandem");
     install(&program);

@@ -65,7 +65,7 @@ fn assert_enforced(cluster: &TestCluster, version: u64) {
 }
 
 fn started() -> TestCluster {
-    let cluster = TestCluster::start(&Plan { spawn: false, durable: true, ..Plan::default() });
+    let cluster = TestCluster::start(&Plan { spawn: false, ..Plan::default() });
     until_healthy(&client(&cluster));
     cluster
 }

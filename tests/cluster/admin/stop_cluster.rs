@@ -132,17 +132,17 @@ fn check_stop_and_restart(plan: &Plan) {
 
 #[test]
 fn a_stopped_cluster_of_spawned_servers_restarts_unchanged() {
-    check_stop_and_restart(&Plan { durable: true, ..Plan::default() });
+    check_stop_and_restart(&Plan::default());
 }
 
 #[test]
 fn a_stopped_cluster_without_spawned_servers_restarts_unchanged() {
-    check_stop_and_restart(&Plan { durable: true, spawn: false, workers: 2, ..Plan::default() });
+    check_stop_and_restart(&Plan { spawn: false, workers: 2, ..Plan::default() });
 }
 
 #[test]
 fn a_cluster_that_would_lose_its_data_is_not_stopped_without_consent() {
-    let cluster = TestCluster::start(&Plan::default());
+    let cluster = TestCluster::start(&Plan::in_memory());
     let client = client(&cluster);
     until_healthy(&client);
     block_on(client.session().put("key", "value")).expect("the cluster serves");
@@ -170,7 +170,7 @@ fn a_cluster_that_would_lose_its_data_is_not_stopped_without_consent() {
 /// A host shuts down: all servers get SIGTERM at once.
 #[test]
 fn servers_that_are_stopped_together_keep_their_data() {
-    let plan = Plan { durable: true, spawn: false, workers: 2, ..Plan::default() };
+    let plan = Plan { spawn: false, workers: 2, ..Plan::default() };
     let mut cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     until_healthy(&client);

@@ -152,7 +152,6 @@ fn any_point_in_time_can_be_restored() {
     let other = TestCluster::start(&Plan {
         servers: 1,
         replicas: 1,
-        durable: false,
         name: "other".to_owned(),
         ..Plan::default()
     });
@@ -168,7 +167,7 @@ fn any_point_in_time_can_be_restored() {
 
 /// A single-server cluster, for tests that need no failover.
 pub fn small_cluster() -> TestCluster {
-    let plan = Plan { servers: 1, replicas: 1, key_sets: 4, durable: false, ..Plan::default() };
+    let plan = Plan { servers: 1, replicas: 1, key_sets: 4, ..Plan::default() };
     let cluster = TestCluster::start(&plan);
     until_healthy(&client(&cluster));
     cluster
@@ -290,7 +289,7 @@ fn a_restarted_archiver_leaves_a_damaged_log_unchanged() {
 #[test]
 fn an_incomplete_stop_and_a_gap_are_reported() {
     let plan = Plan { servers: 1, replicas: 1, key_sets: 4, spawn: false, ..Plan::default() };
-    let mut cluster = TestCluster::start(&Plan { durable: true, ..plan });
+    let mut cluster = TestCluster::start(&plan);
     until_healthy(&client(&cluster));
     let archive = cluster.directory().join("archive");
     let archiver = archiving_until(&cluster, &archive, "000001");

@@ -30,7 +30,7 @@ fn lines(output: &Output) -> Vec<String> {
 #[test]
 fn a_state_directory_is_exported_offline() {
     let settings = vec!["checkpoint_log = \"1MiB\"".to_owned()];
-    let plan = Plan { durable: true, key_sets: 8, settings, ..Plan::default() };
+    let plan = Plan { key_sets: 8, settings, ..Plan::default() };
     let mut cluster = TestCluster::start(&plan);
     until_healthy(&client(&cluster));
     let file = cluster.directory().join("import.tsv");

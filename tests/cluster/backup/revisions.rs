@@ -47,7 +47,7 @@ fn loss_epochs(client: &Client) -> Vec<u32> {
 
 #[test]
 fn a_restore_into_a_cluster_that_was_rolled_back_raises_revisions() {
-    let plan = Plan { key_sets: 1, servers: 1, replicas: 1, durable: true, ..Plan::default() };
+    let plan = Plan { key_sets: 1, servers: 1, replicas: 1, ..Plan::default() };
     let mut cluster = TestCluster::start(&plan);
     until_healthy(&client(&cluster));
     let [state, snapshot, backup] =
@@ -88,7 +88,7 @@ fn a_restore_into_another_cluster_raises_revisions_and_tokens() {
     assert_eq!(loss_epochs(&old_client), [0], "the same cluster is left alone");
     let (old_revision, old_token) = (revision(&old_client, "balance"), token(&old_client));
 
-    let plan = Plan { durable: true, spawn: false, workers: 2, key_sets: 6, ..Plan::default() };
+    let plan = Plan { spawn: false, workers: 2, key_sets: 6, ..Plan::default() };
     let mut new = TestCluster::start(&plan);
     let new_client = client(&new);
     until_healthy(&new_client);
@@ -120,7 +120,7 @@ fn a_restore_into_another_cluster_raises_revisions_and_tokens() {
 
 #[test]
 fn a_rebuild_without_a_server_uses_few_loss_epochs() {
-    let plan = Plan { durable: true, spawn: false, servers: 2, key_sets: 1, ..Plan::default() };
+    let plan = Plan { spawn: false, servers: 2, key_sets: 1, ..Plan::default() };
     let mut cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     until_healthy(&client);

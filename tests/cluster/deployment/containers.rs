@@ -50,7 +50,7 @@ fn restart_in_namespaces(cluster: &mut TestCluster, flags: &str, before: &str) {
 }
 
 fn start() -> (TestCluster, Client) {
-    let plan = Plan { servers: 2, key_sets: 4, ..Plan::default() };
+    let plan = Plan { servers: 2, key_sets: 4, ..Plan::in_memory() };
     let cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     until_healthy(&client);

@@ -64,8 +64,7 @@ fn processes_that_return_at_another_address_are_found() {
     isolated(|| {
         let network = Network::new(CLIENT);
         let names = NAMES.map(str::to_owned).to_vec();
-        let plan =
-            Plan { spawn: false, durable: true, hosts: Hosts::Named(names), ..Plan::default() };
+        let plan = Plan { spawn: false, hosts: Hosts::Named(names), ..Plan::default() };
         let mut cluster = TestCluster::create(&plan);
         let mut directory = HostsFile::new(cluster.directory());
         (1..CLIENT).for_each(|node| start(&mut cluster, &network, node));

@@ -90,7 +90,7 @@ fn assert_client_stops(cluster: &TestCluster) {
 
 fn assert_works(before: &str, launcher: &str, after: &str) {
     for spawn in [true, false] {
-        let plan = Plan { servers: 2, key_sets: 4, durable: true, spawn, ..Plan::default() };
+        let plan = Plan { servers: 2, key_sets: 4, spawn, ..Plan::default() };
         let mut cluster = TestCluster::create(&plan);
         install_wrapper(&mut cluster, before, launcher, after);
         cluster.start_all().expect("the script runs");

@@ -63,7 +63,6 @@ impl Round {
         let plan = Plan {
             servers: 2,
             key_sets: KEY_SETS,
-            durable: true,
             spawn: false,
             settings: vec!["checkpoint_log = \"16KiB\"".to_owned()],
             ..Plan::default()

@@ -20,8 +20,7 @@ const SERVER: ServerId = ServerId(1);
 fn create() -> TestCluster {
     run("ip", "link set lo up");
     let settings = vec!["checkpoint_log = \"1MiB\"".to_owned()];
-    let plan =
-        Plan { servers: 1, replicas: 1, durable: true, spawn: false, settings, ..Plan::default() };
+    let plan = Plan { servers: 1, replicas: 1, spawn: false, settings, ..Plan::default() };
     TestCluster::create(&plan)
 }
 

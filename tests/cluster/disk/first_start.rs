@@ -103,8 +103,7 @@ fn victim(cluster: &TestCluster, role: &[&str], state: &Path, started: &'static 
 fn create() -> TestCluster {
     let settings = vec!["checkpoint_log = \"64KiB\"".to_owned()];
     let servers = SERVERS;
-    let plan =
-        Plan { servers, replicas: 1, durable: true, spawn: false, settings, ..Plan::default() };
+    let plan = Plan { servers, replicas: 1, spawn: false, settings, ..Plan::default() };
     TestCluster::create(&plan)
 }
 

@@ -93,7 +93,7 @@ fn incarnations(client: &Client) -> Vec<(u32, Incarnation)> {
 /// A cluster of two servers, the second on a disk of `size`, with a value under every large key.
 fn filled(size: &str) -> (TestCluster, Disk, Client, Session) {
     run("ip", "link set lo up");
-    let plan = Plan { durable: true, spawn: false, servers: 2, ..Plan::default() };
+    let plan = Plan { spawn: false, servers: 2, ..Plan::default() };
     let mut cluster = TestCluster::create(&plan);
     let disk = Disk::mount(&cluster.config().servers()[1].state, size);
     cluster.start_all().expect("the binary starts");
@@ -256,7 +256,7 @@ fn a_replica_transfer_to_a_full_disk_resumes_once_there_is_space() {
 #[test]
 fn deletes_alone_free_enough_space() {
     let of_servers = vec![(SMALL.0, "disk_capacity = \"64MiB\"".to_owned())];
-    let plan = Plan { durable: true, spawn: false, servers: 2, of_servers, ..Plan::default() };
+    let plan = Plan { spawn: false, servers: 2, of_servers, ..Plan::default() };
     let cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     let before = incarnations(&client);

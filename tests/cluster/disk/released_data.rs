@@ -56,7 +56,7 @@ fn scan(cluster: &TestCluster) -> Vec<Value> {
 /// Starts a cluster on the state of `version`, and checks all its keys and the version's backup.
 fn open_and_verify(version: &str, settings: &[&str]) -> TestCluster {
     let settings = settings.iter().map(|&it| it.to_owned()).collect();
-    let plan = Plan { name: "kept".to_owned(), durable: true, settings, ..Plan::default() };
+    let plan = Plan { name: "kept".to_owned(), settings, ..Plan::default() };
     let mut cluster = TestCluster::create(&plan);
     let directory = cluster.directory().to_owned();
     unpack(version, &directory, &["state", "backup"]);

@@ -18,7 +18,7 @@ use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healt
 const KEYS: u32 = 40;
 
 fn pair() -> TestCluster {
-    TestCluster::start(&Plan { durable: true, spawn: false, servers: 2, ..Plan::default() })
+    TestCluster::start(&Plan { spawn: false, servers: 2, ..Plan::default() })
 }
 
 fn directory(cluster: &TestCluster, server: ServerId) -> PathBuf {

@@ -38,24 +38,18 @@ fn check_crash_and_restart(plan: &Plan) {
 
 #[test]
 fn a_cluster_with_spawned_servers_survives_a_crash_of_all_processes() {
-    check_crash_and_restart(&Plan { durable: true, ..Plan::default() });
+    check_crash_and_restart(&Plan::default());
 }
 
 #[test]
 fn a_cluster_without_spawned_servers_survives_a_crash_of_all_processes() {
     let settings = vec!["checkpoint_log = \"16KiB\"".to_owned()];
-    check_crash_and_restart(&Plan {
-        durable: true,
-        spawn: false,
-        workers: 2,
-        settings,
-        ..Plan::default()
-    });
+    check_crash_and_restart(&Plan { spawn: false, workers: 2, settings, ..Plan::default() });
 }
 
 #[test]
 fn a_server_with_a_corrupt_log_resyncs() {
-    let mut cluster = TestCluster::start(&Plan { durable: true, spawn: false, ..Plan::default() });
+    let mut cluster = TestCluster::start(&Plan { spawn: false, ..Plan::default() });
     let client = client(&cluster);
     let mut load = Load::new();
     until_healthy(&client);

@@ -13,7 +13,16 @@ use crate::cluster::harness::{
 
 #[test]
 fn a_killed_server_loses_no_write_and_rejoins() {
-    let mut cluster = TestCluster::start(&Plan::default());
+    check_failover(&Plan::default());
+}
+
+#[test]
+fn a_killed_in_memory_server_loses_no_write_and_resyncs() {
+    check_failover(&Plan::in_memory());
+}
+
+fn check_failover(plan: &Plan) {
+    let mut cluster = TestCluster::start(plan);
     let client = client(&cluster);
     let victim = busiest(&until_healthy(&client));
     let mut load = Load::new();

@@ -108,7 +108,7 @@ fn miss_writes(
 
 #[test]
 fn a_returning_server_gets_only_what_it_missed() {
-    let plan = Plan { durable: true, spawn: false, ..Plan::default() };
+    let plan = Plan { spawn: false, ..Plan::default() };
     let mut cluster = TestCluster::start(&Plan { logs_each_key_set: true, ..plan });
     let client = client(&cluster);
     until_healthy(&client);
@@ -134,7 +134,7 @@ fn a_returning_server_gets_only_what_it_missed() {
 
 #[test]
 fn a_server_without_data_gets_a_full_resync() {
-    let plan = Plan { durable: true, spawn: false, ..Plan::default() };
+    let plan = Plan { spawn: false, ..Plan::default() };
     let mut cluster = TestCluster::start(&Plan { logs_each_key_set: true, ..plan });
     let client = client(&cluster);
     until_healthy(&client);

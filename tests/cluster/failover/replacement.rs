@@ -17,7 +17,7 @@ use crate::cluster::harness::{
 
 fn plan(settings: &str) -> Plan {
     let settings = vec![settings.to_owned()];
-    Plan { durable: true, spawn: false, servers: 4, settings, ..Plan::default() }
+    Plan { spawn: false, servers: 4, settings, ..Plan::default() }
 }
 
 fn run(cluster: &TestCluster, arguments: &[&str]) -> Output {

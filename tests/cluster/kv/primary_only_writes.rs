@@ -27,7 +27,7 @@ fn write(session: &Session, writer: usize) -> Vec<(String, Position)> {
 
 #[test]
 fn the_status_of_a_primary_only_write_is_known_after_a_failover() {
-    let mut cluster = TestCluster::start(&Plan { durable: false, ..Plan::default() });
+    let mut cluster = TestCluster::start(&Plan::default());
     let client = client(&cluster);
     let victim = busiest(&until_healthy(&client));
     let session = || client.session().with_writes(WriteTo::Primary);

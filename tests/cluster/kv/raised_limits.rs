@@ -16,7 +16,7 @@ const BYTES: usize = 2_000_000;
 
 #[test]
 fn a_raised_limit_takes_effect_once_every_server_has_it() {
-    let plan = Plan { spawn: false, durable: true, key_sets: 4, ..Plan::default() };
+    let plan = Plan { spawn: false, key_sets: 4, ..Plan::default() };
     let mut cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     until_healthy(&client);

@@ -69,7 +69,7 @@ fn until_gone(client: &Client) {
 
 #[test]
 fn keys_expire_despite_server_failures() {
-    let plan = Plan { durable: true, spawn: false, ..Plan::default() };
+    let plan = Plan { spawn: false, ..Plan::default() };
     let mut cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     until_healthy(&client);

@@ -31,7 +31,6 @@ fn put_all(client: &Client, prefix: &str, ttl: Duration) {
 #[test]
 fn a_restart_with_a_fast_wall_clock_expires_nothing() {
     let plan = Plan {
-        durable: true,
         spawn: false,
         servers: 2,
         workers: 2,

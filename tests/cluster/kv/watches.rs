@@ -100,7 +100,7 @@ fn a_watch_delivers_every_change_once_and_in_order() {
 
 #[test]
 fn a_watch_resumes_from_a_position() {
-    let plan = Plan { servers: 1, replicas: 1, key_sets: 4, durable: true, ..Plan::default() };
+    let plan = Plan { servers: 1, replicas: 1, key_sets: 4, ..Plan::default() };
     let mut cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     until_healthy(&client);

@@ -47,8 +47,7 @@ const CONTINUES: &str = "can write its state again";
 fn start() -> (TestCluster, Disk, Client) {
     crate::cluster::harness::network::run("ip", "link set lo up");
     let settings = TIMING.map(str::to_owned).to_vec();
-    let plan =
-        Plan { durable: true, spawn: false, key_sets: KEY_SETS, settings, ..Plan::default() };
+    let plan = Plan { spawn: false, key_sets: KEY_SETS, settings, ..Plan::default() };
     let mut cluster = TestCluster::create(&plan);
     let disk = Disk::mount(&cluster.config().meta().state, "16m");
     cluster.start_all().expect("the binary starts");

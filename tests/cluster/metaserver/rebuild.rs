@@ -146,17 +146,17 @@ fn check_rebuild(plan: &Plan) {
 
 #[test]
 fn a_lost_state_is_rebuilt_with_spawned_servers() {
-    check_rebuild(&Plan { durable: true, ..Plan::default() });
+    check_rebuild(&Plan::default());
 }
 
 #[test]
 fn a_lost_state_is_rebuilt_without_spawned_or_durable_servers() {
-    check_rebuild(&Plan { spawn: false, workers: 2, ..Plan::default() });
+    check_rebuild(&Plan { spawn: false, workers: 2, ..Plan::in_memory() });
 }
 
 #[test]
 fn a_rebuild_writes_nothing_while_a_server_is_missing() {
-    let plan = Plan { durable: true, spawn: false, ..Plan::default() };
+    let plan = Plan { spawn: false, ..Plan::default() };
     let mut cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     until_healthy(&client);
@@ -201,7 +201,7 @@ fn a_rebuild_writes_nothing_while_a_server_is_missing() {
 /// servers that the metaserver would spawn.
 #[test]
 fn a_rebuild_after_a_power_cut_needs_only_the_servers_disks() {
-    let mut cluster = TestCluster::start(&Plan { durable: true, workers: 2, ..Plan::default() });
+    let mut cluster = TestCluster::start(&Plan { workers: 2, ..Plan::default() });
     let client = client(&cluster);
     until_healthy(&client);
     let mut load = Load::new();
@@ -222,7 +222,7 @@ fn a_rebuild_after_a_power_cut_needs_only_the_servers_disks() {
 
 #[test]
 fn a_rebuild_can_exclude_a_server_and_restore_its_replicas() {
-    let plan = Plan { durable: true, spawn: false, servers: 2, ..Plan::default() };
+    let plan = Plan { spawn: false, servers: 2, ..Plan::default() };
     let mut cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     until_healthy(&client);

@@ -36,7 +36,7 @@ fn text(it: &str) -> OwnedFrame {
 fn a_counter_survives_a_killed_server() {
     const CLIENTS: i64 = 8;
     const TIMES: i64 = 400;
-    let mut cluster = TestCluster::start(&Plan { durable: false, ..Plan::default() });
+    let mut cluster = TestCluster::start(&Plan::default());
     let victim = busiest(&until_healthy(&client(&cluster)));
     let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
     std::thread::scope(|scope| {
@@ -61,7 +61,7 @@ fn a_counter_survives_a_killed_server() {
 
 #[test]
 fn transactions_and_scripts_are_atomic() {
-    let plan = Plan { key_sets: 1, durable: false, ..Plan::default() };
+    let plan = Plan { key_sets: 1, ..Plan::default() };
     let cluster = TestCluster::start(&plan);
     until_healthy(&client(&cluster));
     let sidecar = Sidecar::start(&cluster, &[]);
@@ -106,7 +106,7 @@ fn transactions_and_scripts_are_atomic() {
 
 #[test]
 fn the_command_line_has_transactions() {
-    let plan = Plan { key_sets: 1, durable: false, ..Plan::default() };
+    let plan = Plan { key_sets: 1, ..Plan::default() };
     let cluster = TestCluster::start(&plan);
     until_healthy(&client(&cluster));
     let ask = |steps: &[&str]| {
@@ -122,7 +122,7 @@ fn the_command_line_has_transactions() {
 
 #[test]
 fn remote_clients_need_a_password() {
-    let plan = Plan { key_sets: 1, durable: false, ..Plan::default() };
+    let plan = Plan { key_sets: 1, ..Plan::default() };
     let cluster = TestCluster::start(&plan);
     until_healthy(&client(&cluster));
     let open = cluster.client("app").args(["--resp", "0.0.0.0:0"]).output();

@@ -102,7 +102,7 @@ fn a_client_above_its_rate_is_throttled() {
 
 #[test]
 fn a_client_cannot_exceed_its_quota() {
-    let mut cluster = TestCluster::start(&Plan { durable: true, ..Plan::default() });
+    let mut cluster = TestCluster::start(&Plan::default());
     let client = client(&cluster);
     until_healthy(&client);
     let session = client.session();

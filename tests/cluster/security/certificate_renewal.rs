@@ -74,7 +74,7 @@ fn is_other_ca(error: &str) -> bool {
 
 #[test]
 fn rotating_the_ca_and_all_certificates_fails_no_request() {
-    let plan = Plan { durable: true, spawn: false, workers: 2, ..Plan::default() };
+    let plan = Plan { spawn: false, workers: 2, ..Plan::default() };
     let mut cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     until_healthy(&client);

@@ -92,7 +92,7 @@ fn renew(cluster: &TestCluster, identity: &Identity) {
 
 #[test]
 fn revoked_clients_and_admins_stay_locked_out_across_restarts() {
-    let mut cluster = start(&Plan { durable: true, spawn: false, ..Plan::default() });
+    let mut cluster = start(&Plan { spawn: false, ..Plan::default() });
     let (shop, root, app) =
         (connect(&cluster, "shop"), connect(&cluster, "root"), client(&cluster));
     until_writes(&shop, true);
@@ -137,7 +137,7 @@ fn revoked_clients_and_admins_stay_locked_out_across_restarts() {
 
 #[test]
 fn a_revoked_server_or_metaserver_returns_with_a_new_certificate() {
-    let cluster = start(&Plan { durable: true, spawn: false, ..Plan::default() });
+    let cluster = start(&Plan { spawn: false, ..Plan::default() });
     let (client, server) = (client(&cluster), ServerId(2));
     let processes = cluster.processes().expect("a list");
     let until_linked = |expected: &[u16]| {

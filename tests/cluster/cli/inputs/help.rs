@@ -12,8 +12,7 @@ use crate::cluster::harness::{TestCluster, client, until_healthy};
 
 #[test]
 fn the_examples_in_the_help_succeed() {
-    let cluster =
-        TestCluster::start(&Plan { servers: 3, key_sets: 8, durable: true, ..Plan::default() });
+    let cluster = TestCluster::start(&Plan { servers: 3, key_sets: 8, ..Plan::default() });
     until_healthy(&client(&cluster));
     let run = |line: &str| {
         let (code, output) = shell(&cluster, line);

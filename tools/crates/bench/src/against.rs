@@ -39,7 +39,7 @@ impl Options {
 /// # Errors
 /// A cluster does not come up, or an operation failed.
 pub fn run(setup: &Setup, options: &Options) -> Result<()> {
-    let plan = Plan { key_sets: options.key_sets, ..Plan::default() };
+    let plan = Plan { key_sets: options.key_sets, ..Plan::in_memory() };
     let place = Place { binary: options.program.clone(), ..in_turn::other(&setup.place) };
     let other = in_turn::start(&Setup { place, ..setup.clone() }, &plan)?;
     let own = in_turn::start(setup, &plan)?;

@@ -50,7 +50,7 @@ impl Options {
 /// # Errors
 /// Redis is missing, something does not come up, or a write failed.
 pub fn run(setup: &Setup, options: &Options) -> Result<()> {
-    let plan = Plan { name: "bench".to_owned(), key_sets: options.key_sets, ..Plan::default() };
+    let plan = Plan { name: "bench".to_owned(), key_sets: options.key_sets, ..Plan::in_memory() };
     let copies = u64::from(plan.replicas);
     let scene = Scene::start(setup, &plan, options.keys, options.value, Peers::Redis)?;
     let redis = scene.redis.as_ref().context("Redis was started")?;

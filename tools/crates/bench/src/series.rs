@@ -30,6 +30,6 @@ impl Series {
     /// The plan of a cluster; with `spawn` the metaserver starts the servers.
     #[must_use]
     pub fn plan(self, spawn: bool) -> Plan {
-        Plan { name: "bench".to_owned(), key_sets: self.key_sets, spawn, ..Plan::default() }
+        Plan { name: "bench".to_owned(), key_sets: self.key_sets, spawn, ..Plan::in_memory() }
     }
 }

@@ -76,7 +76,7 @@ enum Trouble {
 /// The link does not come up, or ends.
 pub fn run(setup: &Setup, options: &Options) -> Result<()> {
     // Only its certificates are used.
-    let cluster = Cluster::create(&setup.place.binary, &setup.place.folder, &Plan::default())?;
+    let cluster = Cluster::create(&setup.place.binary, &setup.place.folder, &Plan::in_memory())?;
     for (name, trouble) in [("1 % loss", Trouble::Loss), ("blocked key set", Trouble::Blocked)] {
         for streams in [KEY_SETS, 2] {
             let delays = on_this_thread(measure(cluster.config(), options, trouble, streams))?;

@@ -44,10 +44,10 @@ impl Options {
 /// # Errors
 /// A cluster does not come up, or an operation failed.
 pub fn run(setup: &Setup, options: &Options) -> Result<()> {
-    let watched = in_turn::start(setup, &Plan::default())?;
+    let watched = in_turn::start(setup, &Plan::in_memory())?;
     let other = in_turn::start(
         &Setup { place: in_turn::other(&setup.place), ..setup.clone() },
-        &Plan::default(),
+        &Plan::in_memory(),
     )?;
     let client = watched.stage.connect()?;
     let (over, is_over) = oneshot::channel();

@@ -40,7 +40,7 @@ impl Options {
 /// # Errors
 /// A promise was broken, a client cannot connect, or the cluster does not recover afterwards.
 pub fn run(place: &Place, options: &Options) -> Result<Report> {
-    let plan = Plan { key_sets: options.key_sets, ..Plan::default() };
+    let plan = Plan { key_sets: options.key_sets, ..Plan::in_memory() };
     let mut stage = Stage::start(place, &plan)?;
     let mut load = stage.load(usize::from(options.clients))?;
     let servers = servers(&stage)?;

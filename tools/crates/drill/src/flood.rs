@@ -55,7 +55,7 @@ impl Options {
 /// # Errors
 /// The cluster does not come up, or a promise was broken.
 pub fn run(place: &Place, options: &Options) -> Result<Report> {
-    let plan = Plan { key_sets: options.key_sets, ..Plan::default() };
+    let plan = Plan { key_sets: options.key_sets, ..Plan::in_memory() };
     let stage = Stage::start(place, &plan)?;
     let load = stage.load(2)?;
     let before = stage.until_whole()?;

@@ -42,7 +42,7 @@ pub fn run(place: &Place, options: &Options) -> Result<Report> {
     let mut report = Report::default();
     for &servers in &options.servers {
         for &key_sets in &options.key_sets {
-            let mut stage = Stage::start(place, &Plan { servers, key_sets, ..Plan::default() })?;
+            let mut stage = Stage::start(place, &Plan { servers, key_sets, ..Plan::in_memory() })?;
             let (metaserver, server) = at_rest(&stage)?;
             let victim = stage.until_whole()?.servers.swap_remove(0);
             let killed = clock::now();

@@ -39,7 +39,7 @@ impl Options {
 /// A promise was broken, or the cluster does not recover.
 pub fn run(place: &Place, options: &Options) -> Result<Report> {
     let spawn = !options.no_spawn;
-    let plan = Plan { key_sets: options.scale.key_sets, spawn, ..Plan::default() };
+    let plan = Plan { key_sets: options.scale.key_sets, spawn, ..Plan::in_memory() };
     let mut stage = Stage::start(place, &plan)?;
     let load = stage.load(usize::from(options.scale.clients))?;
     let bar = bar("kill", u64::from(options.rounds))?;

@@ -32,7 +32,7 @@ impl Options {
 /// # Errors
 /// A promise was broken, or the cluster does not get all its copies back.
 pub fn run(place: &Place, options: &Options) -> Result<Report> {
-    let plan = Plan { key_sets: options.scale.key_sets, spawn: false, ..Plan::default() };
+    let plan = Plan { key_sets: options.scale.key_sets, spawn: false, ..Plan::in_memory() };
     let mut stage = Stage::start(place, &plan)?;
     let load = stage.load(usize::from(options.scale.clients))?;
     let bar = bar("stop", u64::from(options.rounds))?;

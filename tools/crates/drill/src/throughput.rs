@@ -45,7 +45,7 @@ impl Options {
 /// # Errors
 /// The cluster does not come up.
 pub fn run(place: &Place, options: &Options) -> Result<Report> {
-    let plan = Plan { key_sets: options.key_sets, ..Plan::default() };
+    let plan = Plan { key_sets: options.key_sets, ..Plan::in_memory() };
     let stage = Stage::start(place, &plan)?;
     let clients: Vec<Client> =
         (0..options.clients).map(|_| stage.connect()).collect::<Result<_>>()?;

@@ -49,7 +49,7 @@ struct Sample {
 /// The cluster does not come up, or a request failed.
 pub fn run(place: &Place, options: &Options) -> Result<Report> {
     let settings = vec![ELASTIC.to_owned()];
-    let plan = Plan { servers: SERVERS, key_sets: KEY_SETS, settings, ..Plan::default() };
+    let plan = Plan { servers: SERVERS, key_sets: KEY_SETS, settings, ..Plan::in_memory() };
     let stage = Stage::start(place, &plan)?;
     let session = stage.client.session();
     let (mut report, mut samples, mut sent) = (Report::default(), Vec::new(), 0);

@@ -36,7 +36,7 @@ type Events = Receiver<(tandem_client::Result<WatchEvent>, Time)>;
 /// # Errors
 /// A write failed, or its event was not the next one.
 pub fn run(place: &Place, key_sets: u16, rounds: u16) -> Result<Report> {
-    let mut stage = Stage::start(place, &Plan { key_sets, spawn: false, ..Plan::default() })?;
+    let mut stage = Stage::start(place, &Plan { key_sets, spawn: false, ..Plan::in_memory() })?;
     let (writer, watcher) = (stage.connect()?, stage.connect()?);
     let events = watch(&watcher)?;
     let (mut latencies, mut failovers) = (Vec::new(), Vec::new());

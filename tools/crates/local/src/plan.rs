@@ -64,7 +64,7 @@ impl Default for Plan {
             workers: 1,
             replicas: 2,
             key_sets: 16,
-            durable: false,
+            durable: true,
             spawn: true,
             hosts: Hosts::Loopback,
             standbys: 0,
@@ -77,6 +77,11 @@ impl Default for Plan {
 }
 
 impl Plan {
+    /// The default plan with the memory engine instead of the durable engine.
+    pub fn in_memory() -> Plan {
+        Plan { durable: false, ..Plan::default() }
+    }
+
     /// The text of its `cluster.toml`, with relative paths.
     ///
     /// # Errors

@@ -135,7 +135,7 @@ struct Setting {
 impl Setting {
     fn of(axis: Axis, at: u64) -> Setting {
         let mut setting = Setting {
-            plan: Plan { name: "bench".to_owned(), key_sets: KEY_SETS, ..Plan::default() },
+            plan: Plan { name: "bench".to_owned(), key_sets: KEY_SETS, ..Plan::in_memory() },
             keys: KEYS,
             value_bytes: VALUE_BYTES,
             shape: SHAPE,

@@ -17,7 +17,7 @@ use crate::load::{may_have_ttl, named};
 /// # Errors
 /// The new cluster does not start or cannot be read.
 pub fn restore(place: &Place, archive: &Path, moment: Time) -> Result<Result<State, String>> {
-    let plan = Plan { servers: 1, replicas: 1, key_sets: 3, spawn: false, ..Plan::default() };
+    let plan = Plan { servers: 1, replicas: 1, key_sets: 3, spawn: false, ..Plan::in_memory() };
     let stage = Stage::start(place, &plan).context("starting a cluster for a restore")?;
     let mut command = stage.cluster.client(ADMIN);
     command.args(["--timeout", "1m", "admin", "restore"]).arg(archive);

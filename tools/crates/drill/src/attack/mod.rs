@@ -75,7 +75,7 @@ impl Met {
 /// # Errors
 /// The cluster does not come up, or does not serve afterwards.
 pub fn run(place: &Place, options: &Options) -> Result<Report> {
-    let stage = Stage::start(place, &Plan::default())?;
+    let stage = Stage::start(place, &Plan::in_memory())?;
     let session = stage.client.session();
     block_on(session.put("before", "here"))?;
     let before = stage.until_whole()?;
