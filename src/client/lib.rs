@@ -27,61 +27,36 @@
 //! client retries automatically until the operation's timeout, including across a failover. The
 //! servers deduplicate these retries, so a write is applied at most once.
 
-mod answers;
-mod asks;
-mod batching;
+mod api;
 mod compat;
-mod dials;
-mod error;
-mod failovers;
-mod finder;
-mod handle;
-mod lease;
-mod lock;
-mod mailbox;
-mod options;
-mod pending_replies;
-mod pipeline;
-mod places;
-mod pool;
-mod probe;
-mod quic;
-mod renewals;
-mod restraint;
-mod scan;
-mod shell;
-mod snapshot;
-mod sockets;
-mod start;
+mod connect;
+mod overload;
+mod runtime;
 #[cfg(test)]
 mod tests;
-mod transaction;
-mod transport;
-mod update;
-mod watch;
 
-pub use answers::{CasAnswer, Count, Deleted, Item, Read, Write};
-pub use asks::AskError;
-pub use error::{Error, Result};
-pub use handle::{Client, ReadFrom, Session, WriteTo, block_on};
-pub use lease::Lease;
-pub use lock::Lock;
+pub use api::answers::{CasAnswer, Count, Deleted, Item, Read, Write};
+pub use api::error::{Error, Result};
+pub use api::handle::{Client, ReadFrom, Session, WriteTo, block_on};
+pub use api::lease::Lease;
+pub use api::lock::Lock;
 #[doc(hidden)]
-pub use lock::vacancy;
-pub use options::{CONNECTIONS_MAX, ClientOptions, ConnectError};
-pub use pipeline::{Ended, Pipeline};
+pub use api::lock::vacancy;
+pub use api::options::{CONNECTIONS_MAX, ClientOptions, ConnectError};
+pub use api::pipeline::{Ended, Pipeline};
 #[doc(hidden)]
-pub use scan::HELD_BYTES_MAX;
-pub use scan::{Scan, ScanOptions};
-pub use snapshot::{Piece, Snapshot};
-pub use transaction::{Commit, CommitError, Transaction};
-pub use transport::{Endpoint, Event, Events, Transport};
+pub use api::scan::HELD_BYTES_MAX;
+pub use api::scan::{Scan, ScanOptions};
+pub use api::snapshot::{Piece, Snapshot};
+pub use api::transaction::{Commit, CommitError, Transaction};
 #[doc(hidden)]
-pub use update::{ReadWithTtl as Look, Stat as Measure};
-pub use update::{ReadWithTtl, Stat, UpdateAnswer};
+pub use api::update::{ReadWithTtl as Look, Stat as Measure};
+pub use api::update::{ReadWithTtl, Stat, UpdateAnswer};
 #[doc(hidden)]
-pub use update::{measure, update_answer};
-pub use watch::{Watch, WatchEvent, WatchFrom};
+pub use api::update::{measure, update_answer};
+pub use api::watch::{Watch, WatchEvent, WatchFrom};
+pub use connect::transport::{Endpoint, Event, Events, Transport};
+pub use runtime::cluster_requests::AskError;
 
 #[doc(inline)]
 pub use tandem_protocol::message::{

@@ -21,17 +21,17 @@ use tandem_protocol::time::Span;
 use tandem_protocol::wire::{HelloRefusal, Limits};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use super::admission::{Door, Place};
-use super::backlog;
-use super::connection::Connection;
-use super::handshake::Handshake;
-use super::patience::Patience;
-use super::reason::{CloseReason, HandshakeError};
-use super::renewal::LiveCredentials;
-use super::socket;
-use super::tls::Credentials;
-use super::transport::{self, Path};
-use super::verify::Witness;
+use crate::admission::dial_mode::Patience;
+use crate::admission::queue::{Door, Place};
+use crate::connection::error::{CloseReason, HandshakeError};
+use crate::connection::handle::Connection;
+use crate::connection::handshake::Handshake;
+use crate::connection::quic_config::{self as transport, Path};
+use crate::socket::backlog;
+use crate::socket::udp as socket;
+use crate::tls::credentials::Credentials;
+use crate::tls::reload::LiveCredentials;
+use crate::tls::verifier::Witness;
 
 /// Failed handshakes that are logged in a second; further ones are only counted.
 const REFUSALS_LOGGED_MAX: u32 = 10;

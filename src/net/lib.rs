@@ -11,41 +11,26 @@
 //! `tokio::task::LocalSet`. It moves frames and knows no state machine.
 
 mod admission;
-mod backlog;
-mod certificate;
-mod chains;
 mod connection;
 mod endpoint;
-mod files;
-mod handshake;
-mod lanes;
-#[cfg(feature = "hooks")]
-pub mod memory;
-mod names;
-mod outbox;
-mod outgoing;
-mod patience;
-mod reason;
-mod renewal;
-mod sets;
+mod resolve;
 mod socket;
 #[cfg(test)]
 mod tests;
 mod thread;
 mod tls;
-mod transport;
-mod trust;
-mod verify;
 
-pub use certificate::{CertificateRefusal, Fault, PeerCertificate};
-pub use connection::{Connection, FrameHandler, Lane, SendError};
+pub use admission::dial_mode::Patience;
+pub use connection::error::{CloseReason, HandshakeError};
+pub use connection::handle::{Connection, FrameHandler, Lane, SendError};
+pub use connection::quic_config::SILENCE_MAX;
 pub use endpoint::{Acceptor, BindError, Endpoint, EndpointOptions};
-pub use files::CredentialsError;
-pub use names::dial_names;
-pub use names::look_up;
-pub use patience::Patience;
-pub use reason::{CloseReason, HandshakeError};
-pub use renewal::{LiveCredentials, read_credentials_again};
+pub use resolve::dial_names;
+pub use resolve::look_up;
+#[cfg(feature = "hooks")]
+pub use socket::memory;
 pub use thread::run_on_thread;
-pub use tls::{ALPN, Credentials, provider as crypto_provider};
-pub use transport::SILENCE_MAX;
+pub use tls::certificate::{CertificateRefusal, Fault, PeerCertificate};
+pub use tls::credentials::{ALPN, Credentials, provider as crypto_provider};
+pub use tls::pem_files::CredentialsError;
+pub use tls::reload::{LiveCredentials, read_credentials_again};

@@ -3,11 +3,11 @@
 //! peer does costs unbounded memory.
 //! Method: endpoints on loopback in one thread, with certificates that the tests issue.
 
-mod admission;
+mod admission_queue;
 mod fixture;
+mod handshake;
 mod ip_versions;
-mod lines;
-mod renewal;
+mod key_set_streams;
+mod reload;
 mod revocation;
-mod sets;
 mod traffic;

@@ -1,0 +1,176 @@
+//! What operations return. Every answer has the position at which it was computed, and every value
+//! the revision of the write that stored it.
+
+use tandem_protocol::message::{Answer, Operation};
+use tandem_protocol::session::{NotDone, Outcome, Unknown};
+use tandem_protocol::types::{Position, Revision, Value, Written};
+
+use super::error::{Error, Result, describe};
+
+/// A stored value and its revision.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Item {
+    /// The value, as a slice of a network buffer. Retaining a small value can keep up to 64 KiB
+    /// allocated, so copy long-lived values with `Value::copy_from_slice`.
+    pub value: Value,
+    /// The revision of the write that stored the value.
+    pub revision: Revision,
+}
+
+/// The result of [`Session::get`](crate::Session::get).
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Read {
+    /// The key set's position when the read was served.
+    pub position: Position,
+    /// `None` if the key does not exist.
+    pub item: Option<Item>,
+}
+
+/// The result of [`Session::put`](crate::Session::put).
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Write {
+    /// The position of the write in the key set's history.
+    pub position: Position,
+}
+
+impl Write {
+    /// Returns the key's new revision.
+    #[must_use]
+    pub fn revision(&self) -> Revision {
+        self.position.revision()
+    }
+}
+
+/// The result of [`Session::delete`](crate::Session::delete).
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Deleted {
+    /// The key set's position after the delete.
+    pub position: Position,
+    /// Whether the key existed.
+    pub existed: bool,
+}
+
+/// The result of [`Session::cas`](crate::Session::cas).
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum CasAnswer {
+    /// The comparison succeeded and the write was applied.
+    Swapped { position: Position },
+    /// The comparison failed and nothing was written. `found` is the key's current revision, or
+    /// `None` if the key does not exist.
+    Mismatch { position: Position, found: Option<Revision> },
+}
+
+/// The result of [`Session::incr`](crate::Session::incr).
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Count {
+    /// The position of the write in the key set's history.
+    pub position: Position,
+    /// The value after the increment.
+    pub value: i64,
+}
+
+/// The result of an operation, for callers that want the raw answer. An outcome of `None` means
+/// that the client was closed.
+pub(crate) fn result_of(operation: &Operation, outcome: Option<Outcome>) -> Result<Answer> {
+    match outcome {
+        Some(Outcome::Done(answer)) if !matches!(answer, Answer::Rejected { .. }) => Ok(answer),
+        other => Subject::of(operation).answer(other),
+    }
+}
+
+/// The name in errors for operations on a whole key set.
+static EVERY_KEY: bytes::Bytes = bytes::Bytes::new();
+
+/// An operation in words, for errors: a verb, and the key or prefix.
+#[derive(Clone, Debug)]
+pub(crate) struct Subject {
+    pub(crate) verb: &'static str,
+    pub(crate) name: bytes::Bytes,
+    pub(crate) is_write: bool,
+}
+
+impl Subject {
+    pub(crate) fn of(operation: &Operation) -> Subject {
+        let (verb, name) = match operation {
+            Operation::Get { key } => ("get", key),
+            Operation::Put { key, .. } | Operation::PutFor { key, .. } => ("put", key),
+            Operation::Delete { key } => ("delete", key),
+            Operation::Cas { key, .. } | Operation::CasFor { key, .. } => ("cas", key),
+            Operation::Incr { key, .. } => ("incr", key),
+            Operation::Scan { prefix, .. } => ("scan", prefix),
+            Operation::Changes { .. } => ("read changes under prefix", &EVERY_KEY),
+        };
+        Subject { verb, name: name.clone(), is_write: operation.is_write() }
+    }
+
+    pub(crate) fn what(&self) -> String {
+        describe(self.verb, &self.name)
+    }
+
+    /// The answer of an operation that was done. An outcome of `None` means that the client was
+    /// closed.
+    pub(crate) fn answer(&self, outcome: Option<Outcome>) -> Result<Answer> {
+        let what = || self.what();
+        match outcome {
+            Some(Outcome::Done(Answer::Rejected { position, reason })) => {
+                Err(Error::Rejected { what: what(), position, why: reason })
+            }
+            Some(Outcome::Done(answer)) => Ok(answer),
+            Some(Outcome::NotDone(why)) => Err(Error::NotDone { what: what(), why }),
+            Some(Outcome::Unknown(why)) => Err(Error::Unknown { what: what(), why }),
+            None => Err(Error::Closed { what: what(), sent: self.is_write }),
+        }
+    }
+
+    /// Reached only if the session let an answer of the wrong type through.
+    fn misfit<T>(&self) -> Result<T> {
+        let what = self.what();
+        if self.is_write {
+            Err(Error::Unknown { what, why: Unknown::Misfit })
+        } else {
+            Err(Error::NotDone { what, why: NotDone::Misfit })
+        }
+    }
+
+    pub(crate) fn read(&self, outcome: Option<Outcome>) -> Result<Read> {
+        match self.answer(outcome)? {
+            Answer::Found { position, revision, value } => {
+                Ok(Read { position, item: Some(Item { value, revision }) })
+            }
+            Answer::Absent { position } => Ok(Read { position, item: None }),
+            _ => self.misfit(),
+        }
+    }
+
+    pub(crate) fn write(&self, outcome: Option<Outcome>) -> Result<Write> {
+        match self.answer(outcome)? {
+            Answer::Written { position, .. } => Ok(Write { position }),
+            _ => self.misfit(),
+        }
+    }
+
+    pub(crate) fn deleted(&self, outcome: Option<Outcome>) -> Result<Deleted> {
+        match self.answer(outcome)? {
+            Answer::Written { position, .. } => Ok(Deleted { position, existed: true }),
+            Answer::Absent { position } => Ok(Deleted { position, existed: false }),
+            _ => self.misfit(),
+        }
+    }
+
+    pub(crate) fn cas(&self, outcome: Option<Outcome>) -> Result<CasAnswer> {
+        match self.answer(outcome)? {
+            Answer::Written { position, .. } => Ok(CasAnswer::Swapped { position }),
+            Answer::Mismatch { position, found } => Ok(CasAnswer::Mismatch { position, found }),
+            _ => self.misfit(),
+        }
+    }
+
+    pub(crate) fn count(&self, outcome: Option<Outcome>) -> Result<Count> {
+        match self.answer(outcome)? {
+            Answer::Written { position, written: Written::Counter(value) } => {
+                Ok(Count { position, value })
+            }
+            _ => self.misfit(),
+        }
+    }
+}

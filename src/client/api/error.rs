@@ -1,0 +1,233 @@
+//! Why an operation has no result: it was surely not done, or its outcome is unknown.
+
+use std::fmt;
+
+use tandem_protocol::message::{Refusal, Rejection};
+use tandem_protocol::session::{NotDone, Unknown, Waiting};
+use tandem_protocol::text;
+use tandem_protocol::types::Position;
+
+/// The error of an operation.
+///
+/// An operation either failed with no effect and is safe to retry, or has an unknown outcome: the
+/// write may have been applied, or may still be applied later. [`Error::is_surely_not_done`]
+/// distinguishes the two. In every variant, `what` names the operation and its key for display.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Error {
+    /// The operation failed with no effect.
+    NotDone { what: String, why: NotDone },
+    /// The write may have been applied, or may still be applied later.
+    Unknown { what: String, why: Unknown },
+    /// The primary evaluated the operation at `position`, and the stored data does not allow it.
+    /// The operation had no effect.
+    Rejected { what: String, position: Position, why: Rejection },
+    /// The client was closed. The outcome is unknown if `sent` is true; otherwise the operation had
+    /// no effect.
+    Closed { what: String, sent: bool },
+}
+
+/// The result of an operation.
+pub type Result<T> = std::result::Result<T, Error>;
+
+impl Error {
+    /// Whether the last attempt found its condition unmet, while an earlier one has no answer.
+    pub(crate) fn is_unmet_at_last(&self) -> bool {
+        matches!(self, Error::Unknown { why: Unknown::Earlier(_), .. })
+    }
+
+    /// Returns true if the operation had no effect and cannot take effect later, which makes it
+    /// safe to retry. Returns false if the outcome is unknown.
+    #[must_use]
+    pub fn is_surely_not_done(&self) -> bool {
+        match self {
+            Error::NotDone { .. } | Error::Rejected { .. } => true,
+            Error::Unknown { .. } => false,
+            Error::Closed { sent, .. } => !sent,
+        }
+    }
+
+    /// Returns true if permission was denied: the `[access]` rules do not allow the operation, or
+    /// the client is revoked (see [`Client::revocation`](crate::Client::revocation)).
+    #[must_use]
+    pub fn is_forbidden(&self) -> bool {
+        self.refusal() == Some(&Refusal::FORBIDDEN)
+    }
+
+    /// Returns true if the client has exceeded its storage quota (`stored` under `[access]`).
+    #[must_use]
+    pub fn is_over_quota(&self) -> bool {
+        self.refusal() == Some(&Refusal::OVER_QUOTA)
+    }
+
+    /// Returns true if the write was refused because the previous write to the key is not
+    /// replicated yet. This depends on the `on_pending` setting in `cluster.toml`.
+    #[must_use]
+    pub fn is_pending(&self) -> bool {
+        self.refusal() == Some(&Refusal::PENDING)
+    }
+
+    fn refusal(&self) -> Option<&Refusal> {
+        match self {
+            Error::NotDone { why: NotDone::Refused(refusal), .. }
+            | Error::Unknown { why: Unknown::Refused(refusal), .. } => Some(refusal),
+            _ => None,
+        }
+    }
+}
+
+impl std::error::Error for Error {}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Error::NotDone { what, why } => {
+                write!(f, "{what} failed with no effect: ")?;
+                not_done(f, why)
+            }
+            Error::Unknown { what, why } => {
+                write!(f, "{what} has an unknown outcome: ")?;
+                unknown(f, why)?;
+                f.write_str("; read the key before you retry")
+            }
+            Error::Rejected { what, why, .. } => {
+                write!(f, "{what} failed with no effect: ")?;
+                f.write_str(match why {
+                    Rejection::NotANumber => "the stored value is not a 64-bit decimal integer",
+                    Rejection::Overflow => "the result would overflow a 64-bit integer",
+                    Rejection::ChangesForgotten => {
+                        "the change history no longer reaches back to the requested position; \
+                         read the whole key set again"
+                    }
+                })
+            }
+            Error::Closed { what, sent: true } => {
+                write!(f, "{what} has an unknown outcome: the client was closed")
+            }
+            Error::Closed { what, sent: false } => {
+                write!(f, "{what} failed with no effect: the client was closed")
+            }
+        }
+    }
+}
+
+const UNEXPECTED_RESPONSE: &str = "the server sent an unexpected type of response";
+
+fn not_done(f: &mut fmt::Formatter<'_>, why: &NotDone) -> fmt::Result {
+    match why {
+        NotDone::Refused(refusal) => refused(f, refusal),
+        NotDone::Deadline { waiting, refusal } => {
+            f.write_str(timed_out(*waiting))?;
+            if let Some(refusal) = refusal {
+                f.write_str("; last error: ")?;
+                refused(f, refusal)?;
+            }
+            Ok(())
+        }
+        NotDone::TooMany { outstanding_max } => write!(
+            f,
+            "the session is at its limit of {outstanding_max} operations in flight; wait for some \
+             to complete, or raise `ClientOptions::outstanding_max`"
+        ),
+        NotDone::Misfit => f.write_str(UNEXPECTED_RESPONSE),
+    }
+}
+
+fn unknown(f: &mut fmt::Formatter<'_>, why: &Unknown) -> fmt::Result {
+    match why {
+        Unknown::Deadline { waiting } => {
+            write!(f, "the request was sent, but {}", timed_out(*waiting))
+        }
+        Unknown::Forgotten => f.write_str(
+            "the request got no response, and the servers no longer have the record needed to \
+             deduplicate a retry",
+        ),
+        Unknown::Refused(refusal) => {
+            f.write_str("the request got no response, and a retry was refused: ")?;
+            refused(f, refusal)
+        }
+        Unknown::Earlier(_) => f.write_str(
+            "a retry had no effect, but an earlier attempt got no response and may still be \
+             applied",
+        ),
+        Unknown::Misfit => f.write_str(UNEXPECTED_RESPONSE),
+    }
+}
+
+fn timed_out(waiting: Waiting) -> &'static str {
+    match waiting {
+        Waiting::Primary => "timed out looking for the key set's primary (check `tandem status`)",
+        Waiting::Link => "timed out connecting to the key set's primary",
+        Waiting::Answer => "timed out waiting for a response from the key set's primary",
+        Waiting::Turn => "timed out retrying after a temporary error",
+    }
+}
+
+fn refused(f: &mut fmt::Formatter<'_>, refusal: &Refusal) -> fmt::Result {
+    match refusal {
+        refusal if refusal.is_forbidden() => f.write_str(
+            "permission denied; an administrator can grant this client access under [access] in \
+             cluster.toml, unless the client is revoked",
+        ),
+        refusal if *refusal == Refusal::OVER_QUOTA => f.write_str(
+            "storage quota exceeded; delete keys, or ask an administrator to raise this client's \
+             `stored` quota under [access] in cluster.toml",
+        ),
+        refusal if *refusal == Refusal::PENDING => f.write_str(
+            "the previous write to the key is not replicated yet (see `on_pending` in \
+             cluster.toml); retry the write",
+        ),
+        Refusal::NotPrimary { .. } => f.write_str("the server is not the key set's primary"),
+        Refusal::Busy => f.write_str("the server is busy"),
+        Refusal::BaseNeeded { .. } => {
+            f.write_str("the session is older than the key set's deduplication records")
+        }
+        Refusal::KeyTooLarge { bytes_max } => {
+            write!(f, "the key is too large (the limit is {bytes_max} bytes)")
+        }
+        Refusal::ValueTooLarge { bytes_max } => {
+            write!(f, "the value is too large (the limit is {bytes_max} bytes)")
+        }
+        Refusal::EmptyKey => f.write_str("the key is empty; keys must be at least 1 byte long"),
+        Refusal::TooManyExpire { bytes_max } => write!(
+            f,
+            "the key set has too many keys with a TTL (their index is limited to {bytes_max} \
+             bytes); delete some of them, or use a cluster with more key sets"
+        ),
+        Refusal::BelowWriteFloor { copies, floor } => write!(
+            f,
+            "not enough replicas: the key set has {copies}, and writes require {floor} \
+             (`min_write_copies` in cluster.toml)"
+        ),
+        Refusal::Lost => f.write_str(
+            "all replicas of the key set are lost; an administrator can recover it from an \
+             outdated replica with `tandem admin recover`, or reopen it empty with `tandem admin \
+             revive`",
+        ),
+        Refusal::Unborn => f.write_str(
+            "the cluster is not initialized yet; it is waiting for its servers to register",
+        ),
+        Refusal::UnknownSet => f.write_str("the key set does not exist"),
+        Refusal::Unsupported => {
+            f.write_str("the server does not support this operation; upgrade the servers")
+        }
+        Refusal::Malformed => f.write_str("the server rejected the request as malformed"),
+        Refusal::Full { server } => write!(
+            f,
+            "server {} is full and refuses writes that add data; delete keys or increase its \
+             capacity (`tandem status` shows each server's usage)",
+            server.0
+        ),
+    }
+}
+
+/// An operation and its key in words for a person.
+pub(crate) fn describe(verb: &str, key: &[u8]) -> String {
+    const SHOWN_BYTES_MAX: usize = 64;
+    if key.len() <= SHOWN_BYTES_MAX {
+        return format!("{verb} {}", text::named(key));
+    }
+    // The end must not be within a character.
+    let is_start = |&end: &usize| key[end] & 0xc0 != 0x80;
+    let end = (SHOWN_BYTES_MAX - 3..=SHOWN_BYTES_MAX).rev().find(is_start);
+    format!("{verb} {}...", text::named(&key[..end.unwrap_or(SHOWN_BYTES_MAX)]))
+}

@@ -1,0 +1,595 @@
+//! The handles that programs hold: `Client` and `Session`.
+
+use std::future::Future;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::{self, Thread};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tandem_os::clock;
+use tandem_protocol::limits::KEY_SETS_MAX;
+use tandem_protocol::message::{
+    Answer, CertificateId, ClusterAnswer, ClusterRefusal, ClusterRequest, Expect, MetaAnswer,
+    MetaRequest, Operation, Refusal, WriteStatus,
+};
+use tandem_protocol::placement::Spread;
+use tandem_protocol::session::{NotDone, Outcome, SessionSettings};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{Key, KeySet, Position, SessionId, Value};
+use tandem_protocol::view::View;
+use tokio::sync::{Semaphore, oneshot};
+
+use super::answers::{CasAnswer, Count, Deleted, Read, Subject, Write};
+use super::error::Result;
+use super::pipeline::{Batch, Pipeline};
+use super::scan::{Scan, ScanOptions};
+use super::snapshot::Snapshot;
+use crate::connect::pool::SessionSlot;
+use crate::runtime::cluster_requests::AskError;
+use crate::runtime::event_loop::SLOTS_MAX;
+use crate::runtime::mailbox::{Command, Mailbox, SessionUse, Terms};
+
+/// A handle to a cluster. Run operations on a [`Session`] from [`Client::session`].
+///
+/// Clones are cheap and share the same connections. The client shuts down when the last clone and
+/// the last session are dropped.
+#[derive(Clone)]
+pub struct Client {
+    pub(crate) shared: Arc<Shared>,
+}
+
+/// What all handles of a client share.
+pub(crate) struct Shared {
+    pub(crate) mailbox: Arc<Mailbox>,
+    /// A random number: the upper part of all session ids, so that no two clients share one.
+    pub(crate) origin: u128,
+    pub(crate) sessions: AtomicU32,
+    pub(crate) timeout: Span,
+    pub(crate) outstanding_max: usize,
+    pub(crate) value_bytes_max: u32,
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        self.mailbox.post(Command::Stop { done: None });
+    }
+}
+
+impl Client {
+    /// Opens a new session. This does not contact the cluster.
+    ///
+    /// # Panics
+    /// Panics if the client has opened more than about 16 million sessions in total.
+    #[must_use]
+    pub fn session(&self) -> Session {
+        self.open(SessionUse::Operations)
+    }
+
+    fn open(&self, used_for: SessionUse) -> Session {
+        let slot = self.shared.sessions.fetch_add(1, Ordering::Relaxed);
+        assert!(slot < SLOTS_MAX, "a client opens at most {SLOTS_MAX} sessions in total");
+        let id = SessionId(self.shared.origin | u128::from(slot));
+        let mut settings = SessionSettings::new(id, (id.0 ^ (id.0 >> 64)) as u64);
+        settings.outstanding_max = match used_for {
+            SessionUse::Operations => self.shared.outstanding_max,
+            SessionUse::Watch => KEY_SETS_MAX.into(),
+        };
+        let slot = SessionSlot(slot);
+        self.shared.mailbox.post(Command::Open { slot, settings, used_for });
+        let room = Semaphore::new((self.shared.outstanding_max / 2).max(1));
+        let open = Arc::new(Open { client: self.clone(), slot, room });
+        Session { open, timeout: self.shared.timeout, terms: Terms::default() }
+    }
+
+    /// Returns the latest cluster topology known to the client, and fetches it if none is cached.
+    ///
+    /// # Errors
+    /// No endpoint responded within `timeout`. The message describes the last failure.
+    pub async fn view(&self, timeout: Duration) -> std::result::Result<View, String> {
+        let (reply, answer) = oneshot::channel();
+        self.shared.mailbox.post(Command::View { by: by(timeout.into()), reply });
+        answer.await.unwrap_or_else(|_| Err("the client was closed".to_owned()))
+    }
+
+    /// Sends a status or administrative request to the metaserver. [`Client::request`] supports
+    /// more request types.
+    ///
+    /// # Errors
+    /// The metaserver did not respond within `timeout`. A refusal is returned as `Ok`.
+    pub async fn ask(
+        &self,
+        request: MetaRequest,
+        timeout: Duration,
+    ) -> std::result::Result<MetaAnswer, AskError> {
+        let answer = MetaAnswer::of(self.request(request.into(), timeout).await?);
+        answer.ok_or_else(|| AskError::Unknown { reason: "unexpected type of response".to_owned() })
+    }
+
+    /// Sends any status or administrative request to the metaserver. Later versions add response
+    /// variants, so a `match` needs a wildcard arm.
+    ///
+    /// # Errors
+    /// See [`Client::ask`].
+    pub async fn request(
+        &self,
+        request: ClusterRequest,
+        timeout: Duration,
+    ) -> std::result::Result<ClusterAnswer, AskError> {
+        self.ask_somebody(request, None, timeout).await
+    }
+
+    /// Which keys of a key set expire, and when.
+    #[doc(hidden)]
+    pub async fn lifetimes(
+        &self,
+        set: KeySet,
+        timeout: Duration,
+    ) -> std::result::Result<ClusterAnswer, AskError> {
+        self.ask_somebody(ClusterRequest::Lifetimes { set }, Some(set), timeout).await
+    }
+
+    /// Asks the primary of `set`, or the metaserver.
+    async fn ask_somebody(
+        &self,
+        request: ClusterRequest,
+        set: Option<KeySet>,
+        timeout: Duration,
+    ) -> std::result::Result<ClusterAnswer, AskError> {
+        let (reply, answer) = oneshot::channel();
+        self.shared.mailbox.post(Command::Ask { request, set, by: by(timeout.into()), reply });
+        let closed = || Err(AskError::Unknown { reason: "the client was closed".to_owned() });
+        answer.await.unwrap_or_else(|_| closed())
+    }
+
+    /// Returns the most recent connection error, if any. Use it to diagnose an operation that timed
+    /// out while connecting. If the client has stopped itself, this returns the reason.
+    #[must_use]
+    pub fn last_failure(&self) -> Option<String> {
+        self.shared.mailbox.failure()
+    }
+
+    /// Returns the cluster's message if this client's certificate is revoked or its identity was
+    /// removed. Operations then fail immediately, and
+    /// [`Error::is_forbidden`](crate::Error::is_forbidden) returns true. The next successful
+    /// connection clears the message.
+    #[must_use]
+    pub fn revocation(&self) -> Option<String> {
+        self.shared.mailbox.revocation()
+    }
+
+    /// Returns the ID of the certificate that the metaserver presented on the latest connection.
+    #[must_use]
+    pub fn metaserver_certificate(&self) -> Option<CertificateId> {
+        self.shared.mailbox.metaserver_certificate()
+    }
+
+    /// Waits until the client has stopped, and returns the reason.
+    ///
+    /// A client stops itself only if the cluster was re-created, because revisions, locks and watch
+    /// positions from the old cluster are invalid in the new cluster. All operations then fail with
+    /// [`Error::Closed`](crate::Error::Closed).
+    pub async fn stopped(&self) -> String {
+        self.shared.mailbox.closed().await;
+        self.last_failure().unwrap_or_else(|| "the client was closed".to_owned())
+    }
+
+    /// Whether `stopped` returns at once.
+    #[doc(hidden)]
+    pub fn has_stopped(&self) -> bool {
+        self.shared.mailbox.is_closed()
+    }
+
+    /// Closes the client, its clones and its connections. Operations in flight fail with
+    /// [`Error::Closed`](crate::Error::Closed).
+    pub async fn close(self) {
+        let (done, closed) = oneshot::channel();
+        self.shared.mailbox.post(Command::Stop { done: Some(done) });
+        // An error means the same: the loop has ended.
+        let _ = closed.await;
+    }
+}
+
+/// The deadline of something that may last for `timeout`.
+fn by(timeout: Span) -> Time {
+    clock::now() + timeout
+}
+
+/// A ttl as it is sent: at least a millisecond, because zero has no meaning.
+fn milliseconds(ttl: Duration) -> u64 {
+    u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1)
+}
+
+/// A session that the client's loop knows, until the last handle is dropped.
+struct Open {
+    client: Client,
+    slot: SessionSlot,
+    /// Half of the session's room for operations in flight, for the batches of all its handles. The
+    /// other half is for single operations.
+    room: Semaphore,
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        self.client.shared.mailbox.post(Command::Close { slot: self.slot });
+    }
+}
+
+/// Runs operations on a cluster.
+///
+/// A session numbers its writes so that the servers can deduplicate retries. Clones, and the
+/// handles returned by the `with_*` methods, belong to the same session. Concurrent operations are
+/// not ordered: await an operation before starting another that depends on it.
+///
+/// # Cancellation
+///
+/// Dropping a future stops the retries of its operation. A write that was already sent, or that is
+/// queued for a batch or for the first connection, may still be applied, even after a later write.
+/// To prevent that, write with [`Session::cas`] and the revision that you read.
+#[derive(Clone)]
+pub struct Session {
+    open: Arc<Open>,
+    timeout: Span,
+    terms: Terms,
+}
+
+/// Selects which replicas serve single-key reads. See [`Session::with_reads`].
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum ReadFrom {
+    /// Linearizable reads from the primary. This is the default.
+    #[default]
+    Primary,
+    /// Follower reads: any replica may respond. The value is at most `age_max` stale, measured from
+    /// the start of the call. With an `age_max` of zero, reads are linearizable. A session always
+    /// has monotonic reads and reads its own writes. Scans and writes still go to the primary.
+    Any { age_max: Duration },
+    /// Reads from the primary, which first confirms its role with all other replicas. This costs an
+    /// extra round trip and does not depend on clocks. Older servers refuse these reads.
+    Confirmed,
+}
+
+/// Selects when a write is acknowledged. See [`Session::with_writes`].
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum WriteTo {
+    /// After every replica has the write. This is the default. A `[[keys]]` rule with `ack =
+    /// "primary"` overrides it for unconditional writes.
+    #[default]
+    Every,
+    /// Primary-only acknowledgement: the write is replicated asynchronously, and is lost if the
+    /// primary fails first. [`Session::write_status`] reports whether that happened.
+    ///
+    /// Reads from the primary see the write immediately. Scans and follower reads see it once every
+    /// replica has it. Use this mode only for keys that tolerate loss: other clients' writes to the
+    /// same key may be lost along with the write.
+    Primary,
+}
+
+impl Session {
+    /// The longest value that the client's options allow, in bytes.
+    pub(crate) fn value_bytes_max(&self) -> usize {
+        self.open.client.shared.value_bytes_max as usize
+    }
+
+    /// Returns a handle to the same session with a different operation timeout.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Session {
+        Session { timeout: timeout.into(), ..self.clone() }
+    }
+
+    /// The timeout of this handle's operations.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout.into()
+    }
+
+    /// A number that no other call returns, in any client.
+    pub(crate) fn unique_id(&self) -> u128 {
+        static CALLS: AtomicU64 = AtomicU64::new(0);
+        let calls = CALLS.fetch_add(1, Ordering::Relaxed);
+        self.open.client.shared.origin.wrapping_add(calls.into())
+    }
+
+    /// Waits for `duration`, or until the client is closed. Needs no runtime.
+    pub(crate) async fn sleep(&self, duration: Duration) {
+        let (ring, rung) = oneshot::channel();
+        self.open.client.shared.mailbox.post(Command::Alarm { at: by(duration.into()), ring });
+        // The loop rings by dropping the sender.
+        let _ = rung.await;
+    }
+
+    /// Another session of the same client, for the queries of one watch.
+    pub(crate) fn for_watch(&self) -> Session {
+        self.open.client.open(SessionUse::Watch)
+    }
+
+    /// Returns a handle to the same session that sends single-key reads to the given replicas.
+    #[must_use]
+    pub fn with_reads(&self, from: ReadFrom) -> Session {
+        Session { terms: Terms { reads: from, ..self.terms }, ..self.clone() }
+    }
+
+    /// Returns a handle to the same session with a different acknowledgement mode for writes.
+    #[must_use]
+    pub fn with_writes(&self, to: WriteTo) -> Session {
+        let early = to == WriteTo::Primary;
+        Session { terms: Terms { early, ..self.terms }, ..self.clone() }
+    }
+
+    /// Reports whether a write to `key` that was acknowledged under [`WriteTo::Primary`] has been
+    /// replicated or lost. `write` is the position that the write returned.
+    ///
+    /// # Errors
+    /// The key set had no primary within the timeout, or the server is too old for this request.
+    pub async fn write_status(
+        &self,
+        key: impl Into<Key>,
+        write: Position,
+    ) -> std::result::Result<WriteStatus, AskError> {
+        let (key, client) = (key.into(), &self.open.client);
+        let unanswered = |reason: String| AskError::Unanswered { reason };
+        let deadline = by(self.timeout);
+        loop {
+            // This waits for a primary that serves reads, also after a failure.
+            let left = deadline.since(clock::now()).into();
+            let session = self.with_reads(ReadFrom::Primary).with_timeout(left);
+            session.get(key.clone()).await.map_err(|error| unanswered(error.to_string()))?;
+            let set = client.view(left).await.map_err(unanswered)?.spread().key_set(&key);
+            match client.ask_somebody(ClusterRequest::Fate { set, write }, Some(set), left).await? {
+                ClusterAnswer::Fate(fate) => return Ok(fate),
+                ClusterAnswer::Refused(ClusterRefusal::Busy) => {}
+                _ => {
+                    return Err(unanswered(
+                        "the server is too old to report write status".to_owned(),
+                    ));
+                }
+            }
+        }
+    }
+
+    /// Submits the operation at once. The future waits for the outcome, none if the client was
+    /// closed.
+    fn submit(&self, operation: Operation) -> impl Future<Output = Option<Outcome>> + use<> {
+        self.submit_marked(operation, None)
+    }
+
+    /// The same, for an operation that may mean something else than it says: see
+    /// `Request::expiry_ms`.
+    pub(crate) fn submit_marked(
+        &self,
+        operation: Operation,
+        mark: Option<u64>,
+    ) -> impl Future<Output = Option<Outcome>> + use<> {
+        let (reply, outcome) = oneshot::channel();
+        let by = by(self.timeout);
+        let (slot, terms) = (self.open.slot, Terms { mark, ..self.terms });
+        let command = Command::Submit { slot, operation, terms, by, reply };
+        self.open.client.shared.mailbox.post(command);
+        async { outcome.await.ok() }
+    }
+
+    /// Reads the value of a key. A missing key is not an error.
+    ///
+    /// # Errors
+    /// See [`Error`](crate::Error). A failed read has no effect and is safe to retry.
+    pub async fn get(&self, key: impl Into<Key>) -> Result<Read> {
+        let operation = Operation::Get { key: key.into() };
+        let subject = Subject::of(&operation);
+        subject.read(self.submit(operation).await)
+    }
+
+    /// Sets the value of a key, and removes any TTL.
+    ///
+    /// # Errors
+    /// See [`Error`](crate::Error).
+    pub async fn put(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<Write> {
+        let operation = Operation::Put { key: key.into(), value: value.into() };
+        let subject = Subject::of(&operation);
+        subject.write(self.submit(operation).await)
+    }
+
+    /// Sets the value of a key that expires after `ttl`, as measured by the primary's clock. The
+    /// TTL is rounded down to whole milliseconds, with a minimum of 1 ms. The key may remain
+    /// visible for a few tenths of a second after it expires.
+    ///
+    /// # Errors
+    /// See [`Error`](crate::Error).
+    pub async fn put_with_ttl(
+        &self,
+        key: impl Into<Key>,
+        value: impl Into<Value>,
+        ttl: Duration,
+    ) -> Result<Write> {
+        let (key, value, lifetime_ms) = (key.into(), value.into(), milliseconds(ttl));
+        let operation = Operation::PutFor { key, value, lifetime_ms };
+        let subject = Subject::of(&operation);
+        subject.write(self.submit(operation).await)
+    }
+
+    /// Deletes a key. A missing key is not an error.
+    ///
+    /// # Errors
+    /// See [`Error`](crate::Error).
+    pub async fn delete(&self, key: impl Into<Key>) -> Result<Deleted> {
+        let operation = Operation::Delete { key: key.into() };
+        let subject = Subject::of(&operation);
+        subject.deleted(self.submit(operation).await)
+    }
+
+    /// Compare-and-swap: if the key matches `expect`, atomically sets it to `value`, or deletes it
+    /// if `value` is `None`.
+    ///
+    /// # Errors
+    /// See [`Error`](crate::Error). A failed comparison returns [`CasAnswer::Mismatch`], not an
+    /// error.
+    pub async fn cas(
+        &self,
+        key: impl Into<Key>,
+        expect: Expect,
+        value: Option<Value>,
+    ) -> Result<CasAnswer> {
+        let operation = Operation::Cas { key: key.into(), expect, value };
+        let subject = Subject::of(&operation);
+        subject.cas(self.submit(operation).await)
+    }
+
+    /// Like [`Session::cas`], but the new value expires after `ttl`.
+    ///
+    /// # Errors
+    /// See [`Error`](crate::Error). A failed comparison returns [`CasAnswer::Mismatch`], not an
+    /// error.
+    pub async fn cas_with_ttl(
+        &self,
+        key: impl Into<Key>,
+        expect: Expect,
+        value: impl Into<Value>,
+        ttl: Duration,
+    ) -> Result<CasAnswer> {
+        let (key, value, lifetime_ms) = (key.into(), value.into(), milliseconds(ttl));
+        let operation = Operation::CasFor { key, expect, value, lifetime_ms };
+        let subject = Subject::of(&operation);
+        subject.cas(self.submit(operation).await)
+    }
+
+    /// Atomically adds `by` to a value that is a decimal integer. A missing key counts as 0. The
+    /// key's TTL is preserved.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`](crate::Error::Rejected) if the value is not a 64-bit integer or the
+    /// result would overflow. See also [`Error`](crate::Error).
+    pub async fn incr(&self, key: impl Into<Key>, by: i64) -> Result<Count> {
+        let operation = Operation::Incr { key: key.into(), by };
+        let subject = Subject::of(&operation);
+        subject.count(self.submit(operation).await)
+    }
+
+    /// Runs operations concurrently, and returns their results in the order of `operations`.
+    ///
+    /// A batch is not atomic, and its operations may be applied in any order. It can have any size:
+    /// operations beyond the session's in-flight limit wait for earlier operations, including those
+    /// of other batches in the same session.
+    pub async fn batch(&self, operations: Vec<Operation>) -> Vec<Result<Answer>> {
+        let room = &self.open.room;
+        let mut results: Vec<Option<Result<Answer>>> = operations.iter().map(|_| None).collect();
+        let mut rest = (0..).zip(operations).peekable();
+        let mut pipeline = self.pipeline();
+        let mut ended = Vec::new();
+        // The permits for what this batch has in flight. They are returned even if the future is
+        // dropped.
+        let mut held = room.try_acquire_many(0).expect("it is never closed");
+        loop {
+            while rest.peek().is_some()
+                && let Ok(permit) = room.try_acquire()
+            {
+                held.merge(permit);
+                rest.next().into_iter().for_each(|(tag, it)| pipeline.submit(it, tag));
+            }
+            if pipeline.in_flight() == 0 {
+                let Some((tag, operation)) = rest.next() else { break };
+                held.merge(room.acquire().await.expect("it is never closed"));
+                pipeline.submit(operation, tag);
+            }
+            pipeline.next_batch(&mut ended).await;
+            drop(held.split(ended.len()));
+            for (number, result) in ended.drain(..) {
+                results[number as usize] = Some(result);
+            }
+        }
+        results.into_iter().map(|result| result.expect("every operation ends")).collect()
+    }
+
+    /// Creates a [`Pipeline`], the most efficient way to keep many operations in flight from one
+    /// task.
+    #[must_use]
+    pub fn pipeline(&self) -> Pipeline {
+        Pipeline::new(self.clone())
+    }
+
+    /// Submits a pipeline's operations.
+    pub(crate) fn begin_all(&self, batch: Batch) {
+        let (slot, terms, by) = (self.open.slot, self.terms, by(self.timeout));
+        self.open.client.shared.mailbox.post(Command::Begin { slot, batch, terms, by });
+    }
+
+    /// Starts an operation immediately, without waiting for the returned future to be polled. This
+    /// lets an application keep many operations in flight without spawning tasks.
+    pub fn begin(&self, operation: Operation) -> impl Future<Output = Result<Answer>> + use<> {
+        let subject = Subject::of(&operation);
+        let outcome = self.submit(operation);
+        async move { subject.answer(outcome.await) }
+    }
+
+    /// Iterates over all keys that start with `prefix`, in key order across all key sets.
+    ///
+    /// Each page is a linearizable read of one key set. The scan as a whole is not a snapshot.
+    #[must_use]
+    pub fn scan(&self, prefix: impl Into<Bytes>, options: ScanOptions) -> Scan {
+        Scan::new(self.clone(), prefix.into(), options, false)
+    }
+
+    /// Like [`Session::scan`], but does not transfer values. Each record has an empty value.
+    #[must_use]
+    pub fn scan_keys(&self, prefix: impl Into<Bytes>, options: ScanOptions) -> Scan {
+        Scan::new(self.clone(), prefix.into(), options, true)
+    }
+
+    /// Reads a consistent snapshot of one key set without blocking writes.
+    #[must_use]
+    pub fn snapshot(&self, set: KeySet) -> Snapshot {
+        Snapshot::new(self.clone(), set)
+    }
+
+    /// Returns the number of key sets (shards) in the cluster.
+    ///
+    /// # Errors
+    /// Neither a server nor the metaserver responded within the timeout.
+    pub async fn key_sets(&self) -> Result<u16> {
+        self.spread().await.map(|it| it.count)
+    }
+
+    /// How the cluster spreads its keys.
+    #[doc(hidden)]
+    pub async fn spread(&self) -> Result<Spread> {
+        Ok(self.view("scan").await?.spread())
+    }
+
+    /// The client's view, which the operation `what` needs.
+    pub(crate) async fn view(&self, what: &str) -> Result<View> {
+        let client = &self.open.client;
+        client.view(self.timeout.into()).await.map_err(|_| {
+            let what = what.to_owned();
+            if client.shared.mailbox.is_closed() {
+                return crate::Error::Closed { what, sent: false };
+            }
+            if client.revocation().is_some() {
+                return crate::Error::NotDone { what, why: NotDone::Refused(Refusal::FORBIDDEN) };
+            }
+            let waiting = tandem_protocol::session::Waiting::Primary;
+            crate::Error::NotDone { what, why: NotDone::Deadline { waiting, refusal: None } }
+        })
+    }
+}
+
+/// Runs `future` to completion on the current thread. No async runtime is required.
+pub fn block_on<F: Future>(future: F) -> F::Output {
+    /// Wakes a thread that parked.
+    struct Unpark(Thread);
+
+    impl Wake for Unpark {
+        fn wake(self: Arc<Self>) {
+            self.0.unpark();
+        }
+    }
+
+    let waker = Waker::from(Arc::new(Unpark(thread::current())));
+    let mut context = Context::from_waker(&waker);
+    let mut future = pin!(future);
+    loop {
+        match future.as_mut().poll(&mut context) {
+            Poll::Ready(output) => return output,
+            Poll::Pending => thread::park(),
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! Requests to all keys of a lease: renewals, deletions and checks.
+//!
+//! Every write is conditional on the lease's claim, so it leaves a key alone that was deleted or
+//! overwritten since the lease last wrote it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tandem_protocol::message::{Action, Answer, Only, Refusal, Ttl, Update, When};
+use tandem_protocol::session::NotDone;
+use tandem_protocol::types::{Key, LossEpoch, Op, Revision, Value};
+
+use super::record::{Claim, LeaseRecord};
+use crate::api::error::{Error, Result};
+use crate::api::handle::Session;
+use crate::api::pipeline::Pipeline;
+use crate::api::renewals::{Renewals, expiry, renewal, unanswered};
+use crate::api::update::measure;
+
+/// The most requests in flight for one lease.
+const IN_FLIGHT_MAX: usize = 1_024;
+
+/// The renewals of a lease's keys, and their results until the lease's record has them.
+pub(super) struct KeyRenewals {
+    renewals: Renewals,
+    /// By tag.
+    in_flight: BTreeMap<u64, (Key, Claim)>,
+    next_tag: u64,
+    /// The keys' revisions after their renewals.
+    renewed: BTreeMap<Key, Claim>,
+    /// Claims whose keys were deleted or overwritten.
+    void: BTreeMap<Key, Claim>,
+}
+
+impl KeyRenewals {
+    pub(super) fn new(session: &Session, ttl: Duration) -> KeyRenewals {
+        KeyRenewals {
+            renewals: Renewals::new(session, ttl),
+            in_flight: BTreeMap::new(),
+            next_tag: 0,
+            renewed: BTreeMap::new(),
+            void: BTreeMap::new(),
+        }
+    }
+
+    /// Renews the keys of `record`. A key that fails does not keep the others from being renewed;
+    /// the first error is returned. The future may be dropped at any point.
+    pub(super) async fn renew(&mut self, session: &Session, record: &LeaseRecord) -> Result<()> {
+        let mut record = record.clone();
+        self.apply(&mut record);
+        // A key whose earlier renewal is unanswered has no known revision.
+        let waiting: BTreeSet<Key> = self.in_flight.values().map(|(key, _)| key.clone()).collect();
+        let mut due: Vec<(Key, Claim)> = record
+            .keys()
+            .iter()
+            .filter(|(key, _)| !waiting.contains(*key))
+            .map(|(key, &claim)| (key.clone(), claim))
+            .collect();
+        let first_tag = self.next_tag;
+        let mut failure = None;
+        loop {
+            while self.in_flight.len() < IN_FLIGHT_MAX
+                && let Some((key, claim)) = due.pop()
+            {
+                self.submit(key, claim, record.ttl);
+            }
+            let Some((_, (oldest, _))) = self.in_flight.first_key_value() else {
+                return failure.map_or(Ok(()), Err);
+            };
+            let Some(results) = self.renewals.collect(session).await else {
+                return Err(failure.unwrap_or_else(|| unanswered(oldest)));
+            };
+            for (tag, result) in results {
+                let Some((key, claim)) = self.in_flight.remove(&tag) else { continue };
+                let current = match result {
+                    Ok(renewed) => self.note(&key, claim, renewed),
+                    Err(error) if is_impossible_key(&error) => None,
+                    Err(error) => {
+                        failure = failure.or(Some(error));
+                        None
+                    }
+                };
+                // The renewal of an earlier call does not count for this one.
+                if tag < first_tag {
+                    let recorded = record.keys().get(&key).copied().filter(|&it| it > claim);
+                    due.extend(current.max(recorded).map(|claim| (key, claim)));
+                }
+            }
+        }
+    }
+
+    fn submit(&mut self, key: Key, claim: Claim, ttl: Duration) {
+        let update = match claim {
+            Claim::Revision(revision) => renewal(revision, ttl),
+            // The key may have another owner by now, so its TTL is never shortened.
+            Claim::Legacy => {
+                Update { only: Only::Present, action: Action::Expire(expiry(ttl), When::Later) }
+            }
+        };
+        self.renewals.submit(key.clone(), &update, self.next_tag);
+        self.in_flight.insert(self.next_tag, (key, claim));
+        self.next_tag += 1;
+    }
+
+    /// Notes the result of a renewal, and returns the claim that follows from it.
+    fn note(&mut self, key: &Key, claim: Claim, renewed: Option<Revision>) -> Option<Claim> {
+        match (claim, renewed) {
+            // Earlier versions list a key before they store it, so its absence proves nothing.
+            (Claim::Legacy, _) => Some(claim),
+            (Claim::Revision(_), Some(revision)) => {
+                self.renewed.insert(key.clone(), Claim::Revision(revision));
+                Some(Claim::Revision(revision))
+            }
+            (Claim::Revision(_), None) => {
+                self.void.insert(key.clone(), claim);
+                None
+            }
+        }
+    }
+
+    /// Merges the results into `record`.
+    pub(super) fn apply(&self, record: &mut LeaseRecord) {
+        self.renewed.iter().for_each(|(key, &claim)| record.insert(key.clone(), claim));
+        self.void.iter().for_each(|(key, &claim)| record.remove(key, claim));
+    }
+
+    pub(super) fn has_results(&self) -> bool {
+        !self.renewed.is_empty() || !self.void.is_empty()
+    }
+
+    /// Forgets the results, once the lease's record has them.
+    pub(super) fn clear_results(&mut self) {
+        self.renewed.clear();
+        self.void.clear();
+    }
+}
+
+/// Deletes the keys that still belong to the lease.
+pub(super) async fn delete(session: &Session, claims: &[(Key, Claim)]) -> Result<()> {
+    let results = for_each(session, claims, |pipeline, (key, claim), tag| {
+        let update = match *claim {
+            Claim::Revision(revision) => {
+                Update { only: Only::Revision(revision), action: Action::Delete }
+            }
+            Claim::Legacy => {
+                let action = Action::Expire(Ttl::Milliseconds(0), When::Expiring);
+                Update { only: Only::Present, action }
+            }
+        };
+        pipeline.submit_update(key.clone(), &update, Value::new(), tag);
+    });
+    first_failure(results.await)
+}
+
+/// Fails if this client may not write one of the keys. Changes nothing.
+pub(super) async fn check_writable(session: &Session, keys: &[&Key]) -> Result<()> {
+    // Ops count from 1, so this condition never holds.
+    let only = Only::Revision(Revision { loss_epoch: LossEpoch(0), op: Op(0) });
+    let probe = Update { only, action: Action::Delete };
+    let results = for_each(session, keys, |pipeline, &key, tag| {
+        pipeline.submit_update(key.clone(), &probe, Value::new(), tag);
+    });
+    first_failure(results.await)
+}
+
+/// Removes the keys that are absent or have no TTL, or that this client may not read.
+pub(super) async fn retain_visible(
+    session: &Session,
+    records: &mut [&mut LeaseRecord],
+) -> Result<()> {
+    let mut claims = Vec::new();
+    for (owner, record) in records.iter().enumerate() {
+        claims.extend(record.keys().iter().map(|(key, &claim)| (owner, key.clone(), claim)));
+    }
+    let results = for_each(session, &claims, |pipeline, (_, key, _), tag| {
+        pipeline.submit_measure(key.clone(), tag);
+    });
+    for (index, result) in results.await {
+        let is_visible = match result {
+            Ok(answer) => measure(answer).is_some_and(|it| it.expires_in.is_some()),
+            Err(error) if error.is_forbidden() || is_impossible_key(&error) => false,
+            Err(error) => return Err(error),
+        };
+        if !is_visible {
+            let (owner, key, claim) = &claims[index];
+            records[*owner].remove(key, *claim);
+        }
+    }
+    Ok(())
+}
+
+/// Submits a request for each item, and returns each result with its item's index.
+async fn for_each<T>(
+    session: &Session,
+    items: &[T],
+    submit: impl Fn(&mut Pipeline, &T, u64),
+) -> Vec<(usize, Result<Answer>)> {
+    let mut pipeline = session.pipeline();
+    let mut rest = (0..).zip(items);
+    let mut ended = Vec::with_capacity(items.len());
+    loop {
+        for (tag, item) in rest.by_ref().take(IN_FLIGHT_MAX - pipeline.in_flight()) {
+            submit(&mut pipeline, item, tag);
+        }
+        if pipeline.in_flight() == 0 {
+            return ended.into_iter().map(|(tag, result)| (tag as usize, result)).collect();
+        }
+        pipeline.next_batch(&mut ended).await;
+    }
+}
+
+fn first_failure(results: Vec<(usize, Result<Answer>)>) -> Result<()> {
+    let mut errors = results.into_iter().filter_map(|(_, result)| result.err());
+    errors.find(|it| !it.is_unmet_at_last() && !is_impossible_key(it)).map_or(Ok(()), Err)
+}
+
+/// Whether no such key can exist. Earlier versions listed a key even if its put was refused.
+fn is_impossible_key(error: &Error) -> bool {
+    let Error::NotDone { why: NotDone::Refused(refusal), .. } = error else { return false };
+    // `Refusal::FORBIDDEN` is a `KeyTooLarge` too.
+    matches!(refusal, Refusal::KeyTooLarge { .. } | Refusal::EmptyKey) && !refusal.is_forbidden()
+}

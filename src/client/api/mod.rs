@@ -1,0 +1,17 @@
+//! The types and methods that applications use. They run on the caller's thread, and send commands
+//! to the event loop in `runtime`.
+
+pub(crate) mod answers;
+pub(crate) mod error;
+pub(crate) mod handle;
+pub(crate) mod lease;
+pub(crate) mod lock;
+pub(crate) mod options;
+pub(crate) mod pipeline;
+pub(crate) mod renewals;
+pub(crate) mod scan;
+pub(crate) mod snapshot;
+pub(crate) mod start;
+pub(crate) mod transaction;
+pub(crate) mod update;
+pub(crate) mod watch;

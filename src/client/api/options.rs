@@ -1,0 +1,129 @@
+//! Where a client finds its cluster, and which credentials and limits it uses.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tandem_config::{AddressBook, ClusterConfig, Party};
+use tandem_protocol::identity::Identity;
+use tandem_protocol::wire;
+
+use crate::connect::addresses as places;
+use crate::connect::transport::Endpoint;
+
+/// The upper limit for [`ClientOptions::connections`].
+pub const CONNECTIONS_MAX: u16 = 1_024;
+
+/// Addresses, credentials and limits for a [`Client`](crate::Client).
+///
+/// Create the options with [`ClientOptions::from_config`], then change fields as needed.
+#[derive(Clone, Debug)]
+pub struct ClientOptions {
+    /// The cluster name. It must match the name in the certificates.
+    pub cluster: String,
+    /// The metaserver's client endpoint.
+    pub metaserver: Endpoint,
+    /// The endpoints from which the client discovers the cluster topology: the servers, followed by
+    /// the metaserver.
+    pub endpoints: Vec<Endpoint>,
+    /// The path of the CA certificate (PEM).
+    pub authority: PathBuf,
+    /// The path of the client's certificate (PEM).
+    pub certificate: PathBuf,
+    /// The path of the client's private key (PEM).
+    pub key: PathBuf,
+    /// The cluster's maximum key and value sizes.
+    pub limits: wire::Limits,
+    /// The timeout of each operation, including retries. Default: 5 s.
+    /// [`Session::with_timeout`](crate::Session::with_timeout) overrides it.
+    pub timeout: Duration,
+    /// The maximum number of operations in flight per session. Default: 4,096.
+    pub outstanding_max: usize,
+    /// The number of connections to each server worker, from 1 to [`CONNECTIONS_MAX`]. Default: 1.
+    ///
+    /// Sessions are assigned to connections round-robin, and each connection is opened on first
+    /// use. One connection suits most applications, because requests from all sessions then share
+    /// packets. More connections avoid head-of-line blocking between sessions, and limit how many
+    /// sessions a lost connection affects. Topology and metaserver requests need no dedicated
+    /// connections.
+    pub connections: u16,
+}
+
+/// The error returned when a client cannot be created.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum ConnectError {
+    /// The configuration has no client or admin named `name`. `known` lists the defined names.
+    UnknownName { name: String, known: Vec<String> },
+    /// [`ClientOptions::connections`] is 0 or greater than [`CONNECTIONS_MAX`].
+    Connections { asked: u16 },
+    /// The credentials are unusable, or the operating system denied a resource such as a thread or
+    /// a socket.
+    NotStarted { reason: String },
+}
+
+impl std::error::Error for ConnectError {}
+
+impl fmt::Display for ConnectError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ConnectError::UnknownName { known, .. } if known.is_empty() => write!(
+                f,
+                "the configuration defines no clients; add a [[client]] section with a name, then \
+                 run `tandem-certs init`"
+            ),
+            ConnectError::UnknownName { name, known } => write!(
+                f,
+                "the configuration has no client or admin named \"{name}\" (defined: {}); use one \
+                 of these names, or add a [[client]] section and run `tandem-certs init`",
+                known.join(", ")
+            ),
+            ConnectError::Connections { asked } => write!(
+                f,
+                "invalid number of connections per worker: {asked}; `ClientOptions::connections` \
+                 must be between 1 and {CONNECTIONS_MAX}"
+            ),
+            ConnectError::NotStarted { reason } => write!(f, "cannot start the client: {reason}"),
+        }
+    }
+}
+
+impl ClientOptions {
+    /// Builds the options for the client or admin named `name` in `config`.
+    ///
+    /// # Errors
+    /// [`ConnectError::UnknownName`] if the configuration does not define `name`.
+    pub fn from_config(config: &ClusterConfig, name: &str) -> Result<ClientOptions, ConnectError> {
+        let identity: Identity = config.client_or_admin(name).ok_or_else(|| {
+            let known = config.clients().iter().chain(config.admins()).cloned().collect();
+            ConnectError::UnknownName { name: name.to_owned(), known }
+        })?;
+        let files = config.credential_files(&identity);
+        let book = Arc::new(AddressBook::new(config));
+        let metaserver =
+            Endpoint { identity: config.meta_identity(), address: config.meta().client_advertise };
+        places::note(&metaserver, Party::MetaForClients, &book);
+        let servers = config.servers().iter().filter_map(|server| {
+            let &address = server.advertise.first()?;
+            let endpoint = Endpoint { identity: config.server_identity(server.id), address };
+            places::note(&endpoint, Party::Server(server.id), &book);
+            Some(endpoint)
+        });
+        let limits = config.limits();
+        Ok(ClientOptions {
+            cluster: config.name().to_owned(),
+            endpoints: servers.chain([metaserver.clone()]).collect(),
+            metaserver,
+            authority: config.ca_file(),
+            certificate: files.certificate,
+            key: files.key,
+            limits: wire::Limits {
+                key_bytes_max: limits.key_bytes_max,
+                value_bytes_max: limits.value_bytes_max,
+            },
+            timeout: Duration::from_secs(5),
+            outstanding_max: 4_096,
+            connections: 1,
+        })
+    }
+}

@@ -1,0 +1,98 @@
+//! Reads a whole key set as it is at one revision, while writes to it continue.
+//!
+//! `progress` decides what to read; this file sends the requests.
+
+mod progress;
+#[cfg(test)]
+mod tests;
+
+use std::ops::ControlFlow;
+
+use tandem_protocol::message::{Answer, Operation, watch};
+use tandem_protocol::types::{Key, KeySet, Position, Record, Revision};
+
+use self::progress::{Progress, Read};
+use super::error::Result;
+use super::handle::Session;
+
+/// The most records and the most bytes of a page. The server's limits may be lower.
+const ITEMS_MAX: u32 = 4_096;
+const BYTES_MAX: u32 = 256 << 10;
+
+/// One part of a [`Snapshot`]. Apply the pieces in order: a later piece overrides earlier pieces
+/// for the same key.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Piece {
+    /// The next records, in key order.
+    Records(Vec<Record>),
+    /// Keys that were written or deleted while the snapshot was being read. Each key appears once.
+    Changes { records: Vec<Record>, deleted: Vec<Key> },
+    /// The snapshot has restarted. Discard all earlier pieces.
+    Again,
+    /// The snapshot is complete, and consistent as of this revision.
+    End(Revision),
+}
+
+/// A consistent read of one whole key set. See [`Session::snapshot`].
+pub struct Snapshot {
+    session: Session,
+    set: KeySet,
+    progress: Progress,
+}
+
+impl Snapshot {
+    pub(crate) fn new(session: Session, set: KeySet) -> Snapshot {
+        Snapshot { session, set, progress: Progress::new() }
+    }
+
+    /// Returns the next piece. The last piece is [`Piece::End`].
+    ///
+    /// # Errors
+    /// The piece could not be read. Calling `next` again resumes the snapshot.
+    pub async fn next(&mut self) -> Result<Piece> {
+        loop {
+            let read = match self.progress.next() {
+                ControlFlow::Break(piece) => return Ok(piece),
+                ControlFlow::Continue(read) => read,
+            };
+            let result = self.read(read).await;
+            if let Some(piece) = self.progress.on_result(result)? {
+                return Ok(piece);
+            }
+        }
+    }
+
+    /// Continues after `Piece::End`, to a later revision that the primary has committed. The first
+    /// call may end after `revision`; later calls end exactly there, unless `Piece::Again` comes.
+    #[doc(hidden)]
+    pub fn advance_to(&mut self, revision: Revision) {
+        self.progress.advance_to(revision);
+    }
+
+    async fn read(&self, read: Read) -> Result<Answer> {
+        let (set, items_max, bytes_max) = (self.set, ITEMS_MAX, BYTES_MAX);
+        let scan = |after, items_max| Operation::Scan {
+            set,
+            prefix: Key::new(),
+            after,
+            items_max,
+            bytes_max,
+        };
+        let operation = match read {
+            Read::Page { after } => scan(after, items_max),
+            Read::Position { after } => scan(after, 1),
+            Read::Trail { after } => Operation::Changes { set, after, items_max, bytes_max },
+            Read::OpenLog => return self.read_log(None).await,
+            Read::Log { after } => return self.read_log(Some(after)).await,
+        };
+        self.session.begin(operation).await
+    }
+
+    async fn read_log(&self, after: Option<Position>) -> Result<Answer> {
+        let mut pipeline = self.session.pipeline();
+        pipeline.submit_watch(watch(self.set, Key::new(), after, BYTES_MAX), 0);
+        let mut results = Vec::new();
+        pipeline.next_batch(&mut results).await;
+        results.pop().expect("a batch has at least one result").1
+    }
+}

@@ -1,0 +1,264 @@
+//! The algorithm of a snapshot, without I/O: a fuzzy scan, made consistent by redoing changes.
+//!
+//! Each page is read at a position of its own. Writes during the scan come from two sources:
+//!
+//! - The *trail* (`Operation::Changes`) gives the *current* values of the keys that changed. It
+//!   costs the server nothing, but gives a consistent state only once writes pause.
+//! - The *log* (a watch) gives every write as it was committed, so it can stop at any revision. The
+//!   replicas record it only on request.
+//!
+//! ```text
+//!   Scan <-> CatchUp --> Settle --nothing was written since the last answer----> Done
+//!                          |                                                      ^
+//!                       OpenLog --> Drain the trail --> Bound --> Replay the log -+
+//! ```
+//!
+//! Each phase reads up to a revision that is fixed when the phase begins, so a snapshot terminates
+//! under constant writes. If a source has dropped changes that were not read yet, the snapshot
+//! starts again with the other source: the trail is small, and the log also holds the values.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow::{self, Break, Continue};
+
+use tandem_protocol::message::{Answer, Refusal, Rejection, ToldChange};
+use tandem_protocol::session::NotDone;
+use tandem_protocol::types::{Key, Op, Position, Record, Revision};
+
+use super::Piece;
+use crate::api::error::{Error, Result, describe};
+
+/// How often a key set is read from the start because changes were dropped.
+const ATTEMPTS_MAX: u32 = 10;
+
+/// A request to the key set's primary.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) enum Read {
+    Page {
+        after: Option<Key>,
+    },
+    /// A short page, of which only the position is used.
+    Position {
+        after: Option<Key>,
+    },
+    Trail {
+        after: Revision,
+    },
+    OpenLog,
+    Log {
+        after: Position,
+    },
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Phase {
+    Scan,
+    /// Reads the changes up to the position of the last page.
+    CatchUp {
+        to: Op,
+    },
+    /// Reads the trail after the last page.
+    Settle,
+    OpenLog,
+    /// Reads the trail up to the start of the log.
+    Drain {
+        log: Position,
+    },
+    /// Finds a position after everything that was read. The position of a page does not serve: a
+    /// server may take several turns to read a page, and names the position at which it began.
+    Bound,
+    Replay {
+        to: Op,
+    },
+    Done,
+    Restart,
+}
+
+/// The source of changes, and how far it has been read.
+#[derive(Clone, Copy, Debug)]
+enum Cursor {
+    Trail(Revision),
+    Log(Position),
+}
+
+impl Cursor {
+    fn revision(self) -> Revision {
+        match self {
+            Cursor::Trail(revision) => revision,
+            Cursor::Log(position) => position.revision(),
+        }
+    }
+}
+
+pub(super) struct Progress {
+    phase: Phase,
+    /// None before the first answer.
+    cursor: Option<Cursor>,
+    /// The last key of the last page.
+    after: Option<Key>,
+    /// The last page was read.
+    scanned: bool,
+    /// False once a server has refused a watch because it predates watches.
+    has_log: bool,
+    attempts: u32,
+}
+
+impl Progress {
+    pub(super) fn new() -> Progress {
+        let phase = Phase::Scan;
+        Progress { phase, cursor: None, after: None, scanned: false, has_log: true, attempts: 1 }
+    }
+
+    /// The next request, or a piece that needs none.
+    pub(super) fn next(&mut self) -> ControlFlow<Piece, Read> {
+        loop {
+            let Some(cursor) = self.cursor else {
+                return Continue(match self.phase {
+                    Phase::OpenLog => Read::OpenLog,
+                    _ => Read::Page { after: None },
+                });
+            };
+            let op = cursor.revision().op;
+            self.phase = match (self.phase, cursor) {
+                (Phase::CatchUp { to }, _) if op >= to && !self.scanned => Phase::Scan,
+                (Phase::CatchUp { to }, Cursor::Trail(_)) if op >= to => Phase::Settle,
+                (Phase::CatchUp { to }, Cursor::Log(_)) if op >= to => Phase::Bound,
+                (Phase::Drain { log }, _) if op >= log.op => {
+                    self.cursor = Some(Cursor::Log(log));
+                    Phase::Bound
+                }
+                (Phase::Replay { to }, _) if op >= to => Phase::Done,
+                (Phase::Done, _) => return Break(Piece::End(cursor.revision())),
+                (Phase::Restart, _) => return Break(self.restart(Phase::Scan)),
+                (Phase::Scan, _) => return Continue(Read::Page { after: self.after.clone() }),
+                (Phase::Bound, _) => return Continue(Read::Position { after: self.after.clone() }),
+                (Phase::OpenLog, _) => return Continue(Read::OpenLog),
+                (_, Cursor::Trail(after)) => return Continue(Read::Trail { after }),
+                (_, Cursor::Log(after)) => return Continue(Read::Log { after }),
+            };
+        }
+    }
+
+    /// See `Snapshot::advance_to`.
+    pub(super) fn advance_to(&mut self, revision: Revision) {
+        assert!(matches!(self.phase, Phase::Done), "only a complete snapshot advances");
+        self.phase = match self.cursor {
+            Some(cursor) if cursor.revision().loss_epoch != revision.loss_epoch => Phase::Restart,
+            Some(Cursor::Log(_)) => Phase::Replay { to: revision.op },
+            Some(Cursor::Trail(_)) | None => Phase::OpenLog,
+        };
+    }
+
+    /// Takes the result of the request that `next` returned. An error changes nothing.
+    pub(super) fn on_result(&mut self, result: Result<Answer>) -> Result<Option<Piece>> {
+        let answer = match result {
+            Ok(answer) => answer,
+            Err(error) => return self.on_error(error),
+        };
+        let position = answer.position().ok_or_else(misfit)?;
+        // After a loss of data, revisions belong to another history.
+        if self.cursor.is_some_and(|it| it.revision().loss_epoch != position.loss_epoch) {
+            return Ok(Some(self.restart(Phase::Scan)));
+        }
+        match (self.phase, self.cursor, answer) {
+            (Phase::Scan, _, Answer::Page { records, more, .. }) => {
+                self.cursor.get_or_insert(Cursor::Trail(position.revision()));
+                self.phase = Phase::CatchUp { to: position.op };
+                // An empty page that announces more would be requested again indefinitely.
+                self.scanned = !more || records.is_empty();
+                if let Some(last) = records.last() {
+                    self.after = Some(last.key.clone());
+                }
+                return Ok(Some(Piece::Records(records)));
+            }
+            (Phase::OpenLog, None, _) => {
+                (self.cursor, self.phase) = (Some(Cursor::Log(position)), Phase::Scan);
+            }
+            (Phase::OpenLog, Some(_), _) => self.phase = Phase::Drain { log: position },
+            (Phase::Bound, _, _) => self.phase = Phase::Replay { to: position.op },
+            (phase, Some(Cursor::Trail(after)), Answer::Changes { ends, records, deleted, .. }) => {
+                self.cursor = Some(Cursor::Trail(Revision { op: ends, ..position.revision() }));
+                match phase {
+                    Phase::Settle if after.op == position.op => self.phase = Phase::Done,
+                    // Values that wait for the disk may be newer than the answer's position.
+                    Phase::Settle if self.has_log => self.phase = Phase::OpenLog,
+                    Phase::Settle if ends == position.op => self.phase = Phase::Done,
+                    _ => {}
+                }
+                return Ok(Some(Piece::Changes { records, deleted }));
+            }
+            (_, Some(Cursor::Log(after)), Answer::Page { records, .. }) => {
+                return self.on_log(after, position, records);
+            }
+            _ => return Err(misfit()),
+        }
+        Ok(None)
+    }
+
+    fn on_error(&mut self, error: Error) -> Result<Option<Piece>> {
+        match error {
+            Error::NotDone { why: NotDone::Refused(Refusal::Unsupported), .. }
+                if matches!(self.phase, Phase::OpenLog) && self.has_log =>
+            {
+                self.has_log = false;
+                self.phase = if self.scanned { Phase::Settle } else { Phase::Scan };
+                Ok(None)
+            }
+            Error::Rejected { why: Rejection::ChangesForgotten, .. }
+                if self.attempts < ATTEMPTS_MAX =>
+            {
+                self.attempts += 1;
+                let was_trail = matches!(self.cursor, Some(Cursor::Trail(_)));
+                let phase = if was_trail && self.has_log { Phase::OpenLog } else { Phase::Scan };
+                Ok(Some(self.restart(phase)))
+            }
+            error => Err(error),
+        }
+    }
+
+    /// Takes a page of the log, which has the writes above `after` and up to `position`.
+    fn on_log(
+        &mut self,
+        after: Position,
+        position: Position,
+        records: Vec<Record>,
+    ) -> Result<Option<Piece>> {
+        let changes: Option<Vec<_>> = records.into_iter().map(ToldChange::of).collect();
+        let changes = changes.ok_or_else(misfit)?;
+        // A server of an earlier version may skip ops that it has dropped. The no-op entries of a
+        // new primary look the same; they cost one restart.
+        let ops = changes.chunk_by(|one, next| one.revision == next.revision).count() as u64;
+        if after.op.0 + ops != position.op.0 {
+            let (what, why) = (what(), Rejection::ChangesForgotten);
+            return self.on_error(Error::Rejected { what, position, why });
+        }
+        let through = match self.phase {
+            Phase::Replay { to } => to.min(position.op),
+            _ => position.op,
+        };
+        self.cursor = Some(Cursor::Log(Position { op: through, ..position }));
+        let changes = changes.into_iter().take_while(|it| it.revision.op <= through);
+        let newest: BTreeMap<Key, ToldChange> = changes.map(|it| (it.key.clone(), it)).collect();
+        let (mut records, mut deleted) = (Vec::new(), Vec::new());
+        for ToldChange { key, value, revision, .. } in newest.into_values() {
+            match value {
+                Some(value) => records.push(Record { key, value, revision }),
+                None => deleted.push(key),
+            }
+        }
+        Ok(Some(Piece::Changes { records, deleted }))
+    }
+
+    fn restart(&mut self, phase: Phase) -> Piece {
+        let Progress { has_log, attempts, .. } = *self;
+        *self = Progress { phase, has_log, attempts, ..Progress::new() };
+        Piece::Again
+    }
+}
+
+fn what() -> String {
+    describe("read changes under prefix", b"")
+}
+
+fn misfit() -> Error {
+    Error::NotDone { what: what(), why: NotDone::Misfit }
+}

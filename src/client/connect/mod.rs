@@ -1,0 +1,9 @@
+//! Connections to servers: the `Transport` interface, its QUIC implementation, and the pool.
+
+pub(crate) mod addresses;
+pub(crate) mod dialer;
+pub(crate) mod keepalive;
+pub(crate) mod pool;
+pub(crate) mod quic;
+pub(crate) mod sockets;
+pub(crate) mod transport;

@@ -1,0 +1,340 @@
+//! The client's transport over the network: one connection for each link, and one stream for all
+//! its requests.
+//!
+//! The requests of one turn of the client's loop gather in their connection's buffer, and leave in
+//! one write when the loop waits again.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tandem_net::{
+    self as net, CloseReason, Connection, EndpointOptions, FrameHandler, Lane, LiveCredentials,
+    SendError,
+};
+use tandem_os::clock;
+use tandem_protocol::identity::PartyRole;
+use tandem_protocol::message::{
+    Answer, ClusterAnswer, ClusterRefusal, ClusterRequest, HelloAck, MetaRequest, Refusal, Request,
+};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{ClusterId, LinkId, Member};
+use tandem_protocol::wire::{self, Frame, HelloRefusal, Kind, Limits};
+
+use super::sockets::Sockets;
+use super::transport::{Endpoint, Event, Events, Transport};
+use crate::connect::addresses as places;
+use crate::connect::dialer::Dials;
+use crate::connect::keepalive::{PROBE, Traffic};
+use crate::runtime::failover_polls::FAILOVER_POLL;
+
+/// If a connection has more unsent bytes than this, further requests are refused as busy and
+/// retried.
+const QUEUE_BYTES_MAX: usize = 16 << 20;
+
+/// If one of several metaservers leaves a question unanswered for this long, another may be active.
+const SILENCE: Span = Span::from_millis(2_000);
+
+/// How long a client that ends waits for the other sides to learn of it.
+const FAREWELL_MAX: Duration = Duration::from_millis(100);
+
+/// The connections that are up, by link. They are few, and change rarely.
+type Links = Rc<RefCell<Vec<(LinkId, OpenLink)>>>;
+
+struct OpenLink {
+    connection: Connection,
+    traffic: Rc<Traffic>,
+}
+
+/// Since when a question waits on a link.
+type Questions = Rc<RefCell<BTreeMap<LinkId, Time>>>;
+
+/// Connections over QUIC.
+pub(crate) struct QuicTransport {
+    sockets: Rc<Sockets>,
+    limits: Limits,
+    events: Events,
+    dials: Dials,
+    links: Links,
+    questions: Questions,
+}
+
+impl QuicTransport {
+    pub(crate) fn new(
+        credentials: LiveCredentials,
+        limits: Limits,
+        brief: bool,
+        random: u64,
+        events: Events,
+    ) -> QuicTransport {
+        let dials = Dials::new(random, events.restraint.clone());
+        // Twice this side's limit, plus the request that exceeded it: so this side never closes a
+        // connection for being slow.
+        let usual = EndpointOptions::default();
+        let options = EndpointOptions {
+            packet_bytes_max: if brief { usual.mtu } else { usual.packet_bytes_max },
+            limits,
+            queue_bytes_max: 2 * QUEUE_BYTES_MAX + limits.body_bytes_max(Kind::Request),
+            ..usual
+        };
+        let sockets = Rc::new(Sockets::new(credentials, options));
+        let (links, questions) = (Links::default(), Questions::default());
+        QuicTransport { sockets, limits, events, dials, links, questions }
+    }
+}
+
+fn find(links: &[(LinkId, OpenLink)], link: LinkId) -> Option<&OpenLink> {
+    let index = links.binary_search_by_key(&link, |(link, _)| *link).ok()?;
+    Some(&links[index].1)
+}
+
+fn note(links: &mut Vec<(LinkId, OpenLink)>, link: LinkId, open: OpenLink) {
+    let index = links.partition_point(|(known, _)| *known < link);
+    links.insert(index, (link, open));
+}
+
+impl Transport for QuicTransport {
+    fn dial(&mut self, link: LinkId, endpoint: &Endpoint, peer: Option<Member>) {
+        let addresses = places::find(endpoint);
+        let sockets = self.sockets.clone();
+        let (events, links, endpoint) = (self.events.clone(), self.links.clone(), endpoint.clone());
+        let (dials, questions) = (self.dials.clone(), self.questions.clone());
+        let names: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+        tokio::task::spawn_local(async move {
+            let (identity, door) = (&endpoint.identity, endpoint.address);
+            let dial = async |patience| {
+                let dial_address = async |to| {
+                    // The hello names no incarnation. The answer names the one that was reached.
+                    let hello = wire::client_hello(None);
+                    sockets.towards(to)?.dial_with(to, identity, hello, patience).await
+                };
+                match addresses.as_slice() {
+                    [address] if let Some(ip) = address.ip() => dial_address(ip).await,
+                    _ => net::dial_names(&names, dial_address).await,
+                }
+            };
+            let say = |error: &dyn Display| {
+                let names = names.join(" and ");
+                format!("{identity} at {names}: {error}")
+            };
+            let shown = sockets.certificate();
+            let dialled =
+                dials.dial(door, peer.is_none(), dial, |error| events.delay(say(error))).await;
+            let reason = match dialled {
+                // This server has an earlier version, and is not registered yet.
+                Ok(connection) if peer.is_some() && connection.ack().from.is_none() => {
+                    connection.close(CloseReason::Done);
+                    say(&HelloRefusal::NotReady)
+                }
+                // Its incarnations and positions only look like those of the client's cluster.
+                Ok(connection) if is_of_other_cluster(connection.ack(), events.cluster.get()) => {
+                    connection.close(CloseReason::Done);
+                    say(&format_args!(
+                        "the peer belongs to another cluster (ID {})",
+                        connection.ack().cluster
+                    ))
+                }
+                Ok(connection) => {
+                    if identity.role == PartyRole::Meta {
+                        events.metaserver_certificate.set(connection.certificate().map(|it| it.id));
+                    }
+                    let ack = connection.ack();
+                    let (from, bases) = (ack.from, ack.bases.clone());
+                    let traffic = Rc::new(Traffic::default());
+                    let open =
+                        OpenLink { connection: connection.clone(), traffic: traffic.clone() };
+                    note(&mut links.borrow_mut(), link, open);
+                    events.push(Event::Up { link, peer: from, bases });
+                    let handler = Handler {
+                        link,
+                        events: events.clone(),
+                        questions: questions.clone(),
+                        traffic: traffic.clone(),
+                        connection: connection.clone(),
+                    };
+                    // The link to a server that has not moved is kept through a cut, which saves
+                    // all clients a handshake after it.
+                    let on_silence = || {
+                        events.on_silence();
+                        from.is_some() && places::is_still_at(&endpoint, &addresses)
+                    };
+                    let reason = tokio::select! {
+                        biased;
+                        reason = connection.clone().run(handler) => reason,
+                        () = until_silent(link, &questions), if names.len() > 1 => {
+                            CloseReason::TimedOut
+                        }
+                        () = traffic.until_dead(&connection, &on_silence) => CloseReason::TimedOut,
+                    };
+                    connection.close(CloseReason::Done);
+                    reason.to_string()
+                }
+                Err(error) => {
+                    // If the certificate was renewed during the dial, the next dial may succeed.
+                    if let Some(reason) = error.revocation()
+                        && shown == sockets.certificate()
+                    {
+                        events.on_revoked(reason);
+                    }
+                    say(&error)
+                }
+            };
+            questions.borrow_mut().remove(&link);
+            links.borrow_mut().retain(|(known, _)| *known != link);
+            events.push(Event::Down { link, reason });
+        });
+    }
+
+    fn send(&mut self, link: LinkId, id: u64, request: &Request) {
+        let links = self.links.borrow();
+        let Some(OpenLink { connection, traffic }) = find(&links, link) else { return };
+        let refused = |refusal| Event::Answer { link, id, answer: Answer::Refused(refusal) };
+        tracing::debug!(request = connection.request_name(id),
+            operation = request.operation.name(), to = %connection.party(), "sent");
+        if connection.queued_bytes() > QUEUE_BYTES_MAX {
+            self.events.push(refused(Refusal::Busy));
+            return;
+        }
+        let request = &*wire::update_for(connection.ack().features, request);
+        let sent = if wire::is_large_request(request) {
+            let encode = |limits: &Limits| wire::request_pieces(limits, id, request);
+            connection.send_pieces(Lane::Control, encode)
+        } else {
+            connection.send(Lane::Control, |buffer, limits| {
+                wire::encode_request(buffer, limits, id, request)
+            })
+        };
+        match sent {
+            // The task of a closed connection reports its end.
+            Ok(()) | Err(SendError::Closed(_)) => traffic.on_sent(),
+            Err(SendError::Frame(_) | SendError::DatagramTooLarge { .. }) => {
+                self.events.push(refused(too_large(request, &self.limits)));
+            }
+        }
+    }
+
+    fn ask(&mut self, link: LinkId, id: u64, request: &MetaRequest) {
+        self.request(link, id, &request.clone().into());
+    }
+
+    fn request(&mut self, link: LinkId, id: u64, request: &ClusterRequest) {
+        let links = self.links.borrow();
+        let Some(OpenLink { connection, traffic }) = find(&links, link) else { return };
+        let refused = |refusal| self.events.answer(link, id, ClusterAnswer::Refused(refusal));
+        let Some(request) = wire::request_for(connection.ack().features, request) else {
+            return refused(ClusterRefusal::Older);
+        };
+        // A long poll is not expected to be answered soon.
+        let is_awaited = id != FAILOVER_POLL;
+        if is_awaited {
+            self.questions.borrow_mut().entry(link).or_insert_with(clock::now);
+        }
+        let sent = connection.send(Lane::Control, |buffer, limits| {
+            wire::encode_cluster_request(buffer, limits, id, &request)
+        });
+        match sent {
+            Ok(()) | Err(SendError::Closed(_)) if is_awaited => traffic.on_sent(),
+            Ok(()) | Err(SendError::Closed(_)) => {}
+            Err(SendError::Frame(_) | SendError::DatagramTooLarge { .. }) => {
+                // Only a request with absurdly many key sets is that large.
+                refused(ClusterRefusal::NotMetaserver);
+            }
+        }
+    }
+
+    async fn shutdown(&mut self) {
+        for socket in self.sockets.bound() {
+            // A server that has not heard of it by then learns it from the silence.
+            let _ = tokio::time::timeout(FAREWELL_MAX, socket.shutdown()).await;
+        }
+    }
+}
+
+/// Whether a registered server of another cluster than `known` has answered a dial.
+fn is_of_other_cluster(ack: &HelloAck, known: Option<ClusterId>) -> bool {
+    ack.from.is_some() && known.is_some_and(|known| known != ack.cluster)
+}
+
+/// The refusal that a server would give to a request that does not fit into a frame.
+fn too_large(request: &Request, limits: &Limits) -> Refusal {
+    let bytes_max = limits.key_bytes_max;
+    match request.operation.key() {
+        Some(key) if key.len() > bytes_max as usize => Refusal::KeyTooLarge { bytes_max },
+        Some(_) => Refusal::ValueTooLarge { bytes_max: limits.value_bytes_max },
+        None => Refusal::KeyTooLarge { bytes_max },
+    }
+}
+
+/// Waits until a question on `link` was left unanswered for too long.
+async fn until_silent(link: LinkId, questions: &Questions) {
+    let is_late = || {
+        let asked = questions.borrow().get(&link).copied();
+        asked.is_some_and(|it| clock::now().since(it) > SILENCE)
+    };
+    while !is_late() {
+        tokio::time::sleep(SILENCE.scaled(1, 4).into()).await;
+    }
+}
+
+/// Reports what arrives on a link.
+struct Handler {
+    link: LinkId,
+    events: Events,
+    questions: Questions,
+    traffic: Rc<Traffic>,
+    connection: Connection,
+}
+
+impl FrameHandler for Handler {
+    fn on_frame(&mut self, _: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
+        let (link, id) = (self.link, frame.request);
+        if id == PROBE {
+            return Ok(());
+        }
+        if id != FAILOVER_POLL {
+            self.traffic.on_answer();
+        }
+        match frame.kind {
+            Kind::Answer => {
+                let answer = wire::decode_answer(frame).map_err(CloseReason::Wire)?;
+                tracing::debug!(
+                    request = self.connection.request_name(id),
+                    outcome = answer.name(),
+                    "answered"
+                );
+                self.events.push(Event::Answer { link, id, answer });
+            }
+            Kind::ClusterAnswer => {
+                let answer = wire::decode_cluster_answer(frame).map_err(CloseReason::Wire)?;
+                self.questions.borrow_mut().remove(&link);
+                self.events.answer(link, id, answer);
+            }
+            Kind::Hello
+            | Kind::HelloAck
+            | Kind::HelloRefused
+            | Kind::Lane
+            | Kind::Peer
+            | Kind::ToMeta
+            | Kind::ToServer
+            | Kind::Request
+            | Kind::ClusterRequest => {
+                return Err(CloseReason::Misbehaved(
+                    "the server sent a message that is not a response",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn on_datagram(&mut self, _: Frame<'_>) -> Result<(), CloseReason> {
+        Err(CloseReason::Misbehaved("the server sent an unexpected datagram"))
+    }
+
+    fn on_batch_end(&mut self) {
+        if let Some(from) = self.connection.ack().from {
+            self.events.restraint.on_queueing(from.server, self.connection.queueing());
+        }
+    }
+}

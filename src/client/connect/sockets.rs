@@ -1,0 +1,49 @@
+//! The client's UDP sockets: one for each IP version, bound on first use.
+//!
+//! The socket is chosen after name resolution, because a name may have addresses of either version.
+
+use std::cell::OnceCell;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use tandem_net::{Endpoint, EndpointOptions, HandshakeError, LiveCredentials};
+use tandem_protocol::message::CertificateId;
+
+pub(crate) struct Sockets {
+    credentials: LiveCredentials,
+    options: EndpointOptions,
+    v4: OnceCell<Endpoint>,
+    v6: OnceCell<Endpoint>,
+}
+
+impl Sockets {
+    pub(crate) fn new(credentials: LiveCredentials, options: EndpointOptions) -> Sockets {
+        Sockets { credentials, options, v4: OnceCell::new(), v6: OnceCell::new() }
+    }
+
+    /// The socket from which `to` can be reached.
+    ///
+    /// # Errors
+    /// The socket cannot be bound, for example because the host has no IPv6.
+    pub(crate) fn towards(&self, to: SocketAddr) -> Result<&Endpoint, HandshakeError> {
+        let (socket, any) = match to {
+            SocketAddr::V4(_) => (&self.v4, SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))),
+            SocketAddr::V6(_) => (&self.v6, SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0))),
+        };
+        if let Some(socket) = socket.get() {
+            return Ok(socket);
+        }
+        let bound = Endpoint::bind(any, self.credentials.clone(), self.options.clone())
+            .map_err(|error| HandshakeError::NotStarted(error.to_string()))?;
+        Ok(socket.get_or_init(|| bound))
+    }
+
+    /// The ID of the certificate that a dial would show now.
+    pub(crate) fn certificate(&self) -> CertificateId {
+        self.credentials.now().certificate().id
+    }
+
+    /// The sockets that have been bound.
+    pub(crate) fn bound(&self) -> impl Iterator<Item = &Endpoint> {
+        self.v4.get().into_iter().chain(self.v6.get())
+    }
+}

@@ -1,0 +1,155 @@
+//! What the client library needs of the network: dial, send, and events that come back.
+//!
+//! One thread owns a transport. Its tasks report into `Events`, and the client's loop takes all
+//! events since its last turn, so that one wake-up serves many answers.
+
+use std::cell::{Cell, RefCell};
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use tandem_protocol::identity::{Identity, PartyRole};
+use tandem_protocol::message::{
+    Answer, CertificateId, ClusterAnswer, ClusterRequest, MetaAnswer, MetaRequest, Request,
+};
+use tandem_protocol::types::{ClusterId, KeySet, LinkId, Member, Revision, ServerId};
+use tokio::sync::Notify;
+
+use crate::overload::detector::Restraint;
+
+/// A network address, and the identity that the peer at that address must present.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Endpoint {
+    /// The identity expected in the peer's certificate.
+    pub identity: Identity,
+    /// The UDP address.
+    pub address: SocketAddr,
+}
+
+impl Endpoint {
+    /// Returns the endpoint of a worker of server `id` in the cluster named `cluster`.
+    #[must_use]
+    pub fn server(cluster: &str, id: ServerId, address: SocketAddr) -> Endpoint {
+        let id = id.0.to_string();
+        let identity = Identity { cluster: cluster.to_owned(), role: PartyRole::Server, id };
+        Endpoint { identity, address }
+    }
+}
+
+/// The client's network layer. Implement this only to replace QUIC, for example in tests; see
+/// [`Client::start`](crate::Client::start). No method may block.
+pub trait Transport {
+    /// Starts connecting to `endpoint`, and reports [`Event::Up`] or [`Event::Down`] within a
+    /// bounded time. `peer` is the expected server, if any. If a different incarnation of that
+    /// server responds, `Event::Up` names that incarnation.
+    fn dial(&mut self, link: LinkId, endpoint: &Endpoint, peer: Option<Member>);
+
+    /// Sends a request. The response is reported as [`Event::Answer`] with the same `id`. Requests
+    /// from one iteration of the event loop are sent together. If the link is not up, this does
+    /// nothing, and [`Event::Down`] reports the failure.
+    fn send(&mut self, link: LinkId, id: u64, request: &Request);
+
+    /// Like [`Transport::send`], for a request to the metaserver or a topology request to any
+    /// server.
+    fn ask(&mut self, link: LinkId, id: u64, request: &MetaRequest);
+
+    /// Like [`Transport::ask`], for any request type. The default implementation drops requests
+    /// that `ask` cannot represent.
+    fn request(&mut self, link: LinkId, id: u64, request: &ClusterRequest) {
+        if let Some(request) = MetaRequest::of(request.clone()) {
+            self.ask(link, id, &request);
+        }
+    }
+
+    /// Closes all links, and waits briefly so that the peers are notified.
+    fn shutdown(&mut self) -> impl Future<Output = ()>;
+}
+
+/// An event that a [`Transport`] reports to the client.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Event {
+    /// The connection was established. `peer` identifies the server, if the peer is a server.
+    /// `bases` are the key set revisions from its handshake.
+    Up { link: LinkId, peer: Option<Member>, bases: Vec<(KeySet, Revision)> },
+    /// The connection attempt failed or the connection was lost. This is the last event for the
+    /// link.
+    Down { link: LinkId, reason: String },
+    /// The response to [`Transport::send`].
+    Answer { link: LinkId, id: u64, answer: Answer },
+    /// The response to [`Transport::ask`].
+    MetaAnswer { link: LinkId, id: u64, answer: MetaAnswer },
+}
+
+/// The queue through which a [`Transport`] reports events to the client's event loop.
+#[derive(Clone, Debug, Default)]
+pub struct Events {
+    queue: Rc<(RefCell<Vec<Event>>, Notify)>,
+    delay: Rc<RefCell<Option<String>>>,
+    answers: Rc<RefCell<Vec<(LinkId, u64, ClusterAnswer)>>>,
+    silence: Rc<Cell<bool>>,
+    revocation: Rc<RefCell<Option<String>>>,
+    /// The certificate of the metaserver in a new connection, until the client's loop takes it.
+    pub(crate) metaserver_certificate: Rc<Cell<Option<CertificateId>>>,
+    /// The cluster of the client's first view.
+    pub(crate) cluster: Rc<Cell<Option<ClusterId>>>,
+    pub(crate) restraint: Restraint,
+}
+
+impl Events {
+    /// Queues an event and wakes the event loop.
+    pub fn push(&self, event: Event) {
+        let (queue, notify) = &*self.queue;
+        let mut queue = queue.borrow_mut();
+        if queue.is_empty() {
+            notify.notify_one();
+        }
+        queue.push(event);
+    }
+
+    /// Queues the response to [`Transport::request`] and wakes the event loop.
+    pub fn answer(&self, link: LinkId, id: u64, answer: ClusterAnswer) {
+        self.answers.borrow_mut().push((link, id, answer));
+        self.queue.1.notify_one();
+    }
+
+    pub(crate) fn take_answers(&self) -> Vec<(LinkId, u64, ClusterAnswer)> {
+        self.answers.take()
+    }
+
+    /// Reports why a dial takes longer. `Client::last_failure` shows the reason.
+    pub(crate) fn delay(&self, reason: String) {
+        *self.delay.borrow_mut() = Some(reason);
+        self.queue.1.notify_one();
+    }
+
+    pub(crate) fn take_delay(&self) -> Option<String> {
+        self.delay.borrow_mut().take()
+    }
+
+    /// Reports that a dial was refused because this client is revoked. Its `Event::Down` follows.
+    pub(crate) fn on_revoked(&self, reason: String) {
+        *self.revocation.borrow_mut() = Some(reason);
+    }
+
+    pub(crate) fn take_revocation(&self) -> Option<String> {
+        self.revocation.borrow_mut().take()
+    }
+
+    /// Reports that a link has owed an answer for long, and is silent.
+    pub(crate) fn on_silence(&self) {
+        self.silence.set(true);
+        self.queue.1.notify_one();
+    }
+
+    pub(crate) fn take_silence(&self) -> bool {
+        self.silence.take()
+    }
+
+    /// Takes all events, oldest first, into an empty `into`.
+    pub(crate) fn take(&self, into: &mut Vec<Event>) {
+        std::mem::swap(&mut *self.queue.0.borrow_mut(), into);
+    }
+
+    pub(crate) async fn wait(&self) {
+        self.queue.1.notified().await;
+    }
+}

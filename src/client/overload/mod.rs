@@ -1,0 +1,5 @@
+//! The client's side of overload control. These are state machines without I/O, clock or
+//! randomness.
+
+pub(crate) mod batching;
+pub(crate) mod detector;

@@ -1,0 +1,150 @@
+//! Failover notifications for a client with watches (rule 24).
+//!
+//! A watch request may wait for a long time, so a missing answer does not show that its primary is
+//! gone. The client therefore keeps a long poll (`ClusterRequest::AwaitFailover`) at a few servers,
+//! which answer with their view as soon as a key set has lost its primary. It polls one server more
+//! than a key set has replicas: the view that reports a failover may still name the failed server,
+//! and one of the others survives every further failure that the cluster tolerates.
+
+use std::collections::BTreeMap;
+
+use tandem_protocol::message::ClusterRequest;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{LinkId, Member, ServerId};
+use tandem_protocol::view::View;
+
+use crate::connect::pool::{Pool, Wish};
+use crate::connect::transport::{Endpoint, Transport};
+
+/// The request id of the long polls. No other request has it.
+pub(crate) const FAILOVER_POLL: u64 = u64::MAX - 1;
+
+/// Polls start this long after a watch, so that a short one opens no connections for them.
+const START_DELAY: Span = Span::from_millis(100);
+
+/// A server whose link failed is polled again after this time.
+const RETRY_DELAY: Span = Span::from_millis(2_000);
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Poll {
+    Dialling(LinkId),
+    Sent(LinkId),
+    /// The server is of an older version. Another link may reach a newer one.
+    Unsupported(LinkId),
+    RetryAt(Time),
+}
+
+/// The long polls of one client.
+#[derive(Debug)]
+pub(crate) struct FailoverPolls {
+    /// Spreads the polls of many clients over the servers.
+    offset: usize,
+    /// The number of open sessions that belong to watches.
+    watches: usize,
+    /// By incarnation, because a link to a killed process looks alive for seconds.
+    polls: BTreeMap<Member, Poll>,
+    due: Option<Time>,
+}
+
+impl FailoverPolls {
+    pub(crate) fn new(offset: usize) -> FailoverPolls {
+        FailoverPolls { offset, watches: 0, polls: BTreeMap::new(), due: None }
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        self.due
+    }
+
+    pub(crate) fn on_watch_opened(&mut self, now: Time) {
+        self.watches += 1;
+        self.schedule(now + START_DELAY);
+    }
+
+    pub(crate) fn on_watch_closed(&mut self) {
+        self.watches -= 1;
+    }
+
+    fn schedule(&mut self, at: Time) {
+        if self.watches > 0 {
+            self.due = Some(self.due.map_or(at, |due| due.min(at)));
+        }
+    }
+
+    /// A newer view may have other servers.
+    pub(crate) fn on_view(&mut self, now: Time) {
+        self.schedule(now + START_DELAY);
+    }
+
+    pub(crate) fn on_up(&mut self, now: Time, link: LinkId) {
+        if self.polls.values().any(|it| *it == Poll::Dialling(link)) {
+            self.schedule(now);
+        }
+    }
+
+    pub(crate) fn on_down(&mut self, now: Time, link: LinkId) {
+        let polls = [Poll::Dialling(link), Poll::Sent(link), Poll::Unsupported(link)];
+        if let Some(poll) = self.polls.values_mut().find(|it| polls.contains(it)) {
+            *poll = Poll::RetryAt(now + RETRY_DELAY);
+            self.schedule(now + RETRY_DELAY);
+        }
+    }
+
+    /// A poll was answered with a view, or refused.
+    pub(crate) fn on_answer(&mut self, now: Time, link: LinkId, is_view: bool) {
+        if let Some(poll) = self.polls.values_mut().find(|it| **it == Poll::Sent(link)) {
+            *poll = if is_view { Poll::RetryAt(now) } else { Poll::Unsupported(link) };
+            self.schedule(now);
+        }
+    }
+
+    /// Sends the polls that are due.
+    pub(crate) fn step(
+        &mut self,
+        now: Time,
+        cluster: &str,
+        view: &View,
+        pool: &mut Pool,
+        transport: &mut impl Transport,
+    ) {
+        if self.due.take_if(|due| *due <= now).is_none() || self.watches == 0 {
+            return;
+        }
+        self.polls.retain(|it, _| view.server(it.server).is_some_and(|now| now.member() == *it));
+        for entry in self.choose(view).into_iter().filter_map(|it| view.server(it)) {
+            let member = entry.member();
+            match self.polls.get(&member) {
+                Some(Poll::Sent(_) | Poll::Unsupported(_)) => continue,
+                Some(&Poll::RetryAt(at)) if at > now => {
+                    self.schedule(at);
+                    continue;
+                }
+                Some(Poll::Dialling(_) | Poll::RetryAt(_)) | None => {}
+            }
+            let Some(&address) = entry.workers.first() else { continue };
+            let endpoint = Endpoint::server(cluster, member.server, address);
+            let poll = match pool.want_since(transport, &endpoint, member) {
+                Wish::Dialling(link) => Poll::Dialling(link),
+                Wish::Up(link) => {
+                    let request = ClusterRequest::AwaitFailover { after: view.version };
+                    transport.request(link, FAILOVER_POLL, &request);
+                    Poll::Sent(link)
+                }
+            };
+            self.polls.insert(member, poll);
+        }
+    }
+
+    /// The servers to poll. Only those that hold replicas count, because the others may be down.
+    fn choose(&self, view: &View) -> Vec<ServerId> {
+        let configurations = || view.sets.iter().filter_map(|it| it.configuration.as_ref());
+        let replicas = configurations().map(|it| it.copies()).max().unwrap_or(0);
+        let mut servers: Vec<_> =
+            configurations().flat_map(|it| it.members()).map(|it| it.server).collect();
+        servers.sort_unstable();
+        servers.dedup();
+        let first = self.offset % servers.len().max(1);
+        servers.rotate_left(first);
+        servers.truncate(replicas.max(2) + 1);
+        servers
+    }
+}

@@ -1,0 +1,219 @@
+//! Commands from handles to the client's loop, and the mailbox in which they wait.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tandem_protocol::message::{CertificateId, ClusterRequest, Operation};
+use tandem_protocol::session::{CallId, Outcome, SessionInput, SessionSettings};
+use tandem_protocol::time::Time;
+use tandem_protocol::types::KeySet;
+use tandem_protocol::view::View;
+use tokio::sync::{Notify, oneshot};
+
+use crate::api::handle::ReadFrom;
+use crate::api::pipeline::Batch;
+use crate::connect::pool::SessionSlot;
+use crate::runtime::cluster_requests::AskReply;
+
+/// On what terms a handle's operations are done.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) struct Terms {
+    pub(crate) reads: ReadFrom,
+    /// A write is done once its primary has it.
+    pub(crate) early: bool,
+    /// What the operation means, if not what it says: see `Request::expiry_ms`.
+    pub(crate) mark: Option<u64>,
+}
+
+impl Terms {
+    /// The input for a session that submits `operation`.
+    pub(crate) fn submit(self, call: CallId, operation: Operation, deadline: Time) -> SessionInput {
+        match self {
+            Terms { mark: Some(mark), early, .. } => {
+                SessionInput::SubmitMarked { call, operation, mark, early, deadline }
+            }
+            Terms { early: true, .. } if operation.is_write() => {
+                SessionInput::SubmitEarly { call, operation, deadline }
+            }
+            Terms { reads: ReadFrom::Any { age_max }, .. } => {
+                SessionInput::SubmitNear { call, operation, age_max: age_max.into(), deadline }
+            }
+            Terms { reads: ReadFrom::Confirmed, .. } => {
+                SessionInput::SubmitConfirmed { call, operation, deadline }
+            }
+            Terms { reads: ReadFrom::Primary, .. } => {
+                SessionInput::Submit { call, operation, deadline }
+            }
+        }
+    }
+}
+
+/// What a session is opened for.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum SessionUse {
+    Operations,
+    Watch,
+}
+
+/// A command from a handle to the loop.
+pub(crate) enum Command {
+    Open {
+        slot: SessionSlot,
+        settings: SessionSettings,
+        used_for: SessionUse,
+    },
+    Submit {
+        slot: SessionSlot,
+        operation: Operation,
+        terms: Terms,
+        by: Time,
+        reply: oneshot::Sender<Outcome>,
+    },
+    /// Operations of a pipeline.
+    Begin {
+        slot: SessionSlot,
+        batch: Batch,
+        terms: Terms,
+        by: Time,
+    },
+    Close {
+        slot: SessionSlot,
+    },
+    /// Asks the primary of `set`; without one, the metaserver.
+    Ask {
+        request: ClusterRequest,
+        set: Option<KeySet>,
+        by: Time,
+        reply: AskReply,
+    },
+    /// The newest view that the client knows, as soon as it knows any.
+    View {
+        by: Time,
+        reply: ViewReply,
+    },
+    /// A timer for handles, which have no runtime: the loop drops `ring` at this time.
+    Alarm {
+        at: Time,
+        ring: oneshot::Sender<()>,
+    },
+    Stop {
+        done: Option<oneshot::Sender<()>>,
+    },
+}
+
+impl Command {
+    /// How many operations it begins.
+    pub(crate) fn operations(&self) -> usize {
+        match self {
+            Command::Submit { .. } => 1,
+            Command::Begin { batch, .. } => batch.len(),
+            Command::Open { .. }
+            | Command::Close { .. }
+            | Command::Ask { .. }
+            | Command::View { .. }
+            | Command::Alarm { .. }
+            | Command::Stop { .. } => 0,
+        }
+    }
+}
+
+/// A view, or why none was found.
+pub(crate) type ViewReply = oneshot::Sender<Result<View, String>>;
+
+/// Commands on their way into the loop.
+pub(crate) struct Mailbox {
+    /// None once the loop has ended. Later commands are dropped, and their replies with them.
+    commands: Mutex<Option<Vec<Command>>>,
+    pub(crate) notify: Notify,
+    on_close: Notify,
+    /// Why the last dial failed.
+    failure: Mutex<Option<String>>,
+    /// Why the cluster refuses this client, if a dial was refused and none has succeeded since.
+    revocation: Mutex<Option<String>>,
+    metaserver_certificate: Mutex<Option<CertificateId>>,
+}
+
+impl Default for Mailbox {
+    fn default() -> Mailbox {
+        Mailbox {
+            commands: Mutex::new(Some(Vec::new())),
+            notify: Notify::new(),
+            on_close: Notify::new(),
+            failure: Mutex::default(),
+            revocation: Mutex::default(),
+            metaserver_certificate: Mutex::default(),
+        }
+    }
+}
+
+/// Closes a mailbox when its loop ends, however it ends.
+pub(crate) struct Reader(pub(crate) Arc<Mailbox>);
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        let commands = &self.0.commands;
+        let unread = commands.lock().unwrap_or_else(PoisonError::into_inner).take();
+        // Dropped without the lock, because a command may own the last handle of something.
+        drop(unread);
+        self.0.on_close.notify_waiters();
+    }
+}
+
+impl Mailbox {
+    pub(crate) fn post(&self, command: Command) {
+        let mut commands = self.commands.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(queue) = &mut *commands else {
+            // Dropped without the lock, because the drop wakes the task that waits for the reply.
+            drop(commands);
+            drop(command);
+            return;
+        };
+        if queue.is_empty() {
+            self.notify.notify_one();
+        }
+        queue.push(command);
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.commands.lock().unwrap_or_else(PoisonError::into_inner).is_none()
+    }
+
+    /// Waits until the loop has ended.
+    pub(crate) async fn closed(&self) {
+        let notified = self.on_close.notified();
+        if !self.is_closed() {
+            notified.await;
+        }
+    }
+
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_failure(&self, failure: Option<String>) {
+        *self.failure.lock().unwrap_or_else(PoisonError::into_inner) = failure;
+    }
+
+    pub(crate) fn revocation(&self) -> Option<String> {
+        self.revocation.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_revocation(&self, reason: Option<String>) {
+        *self.revocation.lock().unwrap_or_else(PoisonError::into_inner) = reason;
+    }
+
+    pub(crate) fn metaserver_certificate(&self) -> Option<CertificateId> {
+        *self.metaserver_certificate.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_metaserver_certificate(&self, id: CertificateId) {
+        *self.metaserver_certificate.lock().unwrap_or_else(PoisonError::into_inner) = Some(id);
+    }
+
+    /// Takes all commands, oldest first, into an empty `into`.
+    pub(crate) fn take(&self, into: &mut Vec<Command>) {
+        let mut commands = self.commands.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(commands) = &mut *commands {
+            std::mem::swap(commands, into);
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! The event loop, and the components that it drives besides the session state machines.
+
+pub(crate) mod cluster_requests;
+pub(crate) mod event_loop;
+pub(crate) mod failover_polls;
+pub(crate) mod mailbox;
+pub(crate) mod pending_replies;
+pub(crate) mod view_discovery;

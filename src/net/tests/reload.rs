@@ -1,0 +1,274 @@
+//! Goal: a handshake uses new certificates once they are complete, and the old ones until then;
+//! existing connections stay up unless their CA is retired.
+//! Method: the test changes a party's files as people and programs do, and runs the checks itself,
+//! so that it waits for no thread; then endpoints whose parties change their files.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use super::fixture::*;
+use crate::tls::pem_files::PemFiles;
+use crate::tls::reload::{Followed, Seen};
+use crate::*;
+
+/// The files of one party, which are followed.
+struct Party {
+    scratch: Scratch,
+    live: LiveCredentials,
+    followed: Followed,
+}
+
+impl Party {
+    /// Server 1 with `leaf`, which trusts `authorities`.
+    fn new(authorities: &str, leaf: &Leaf) -> Party {
+        let scratch = Scratch::new();
+        let path = |name| scratch.path(name);
+        let (authority, certificate, key) = (path("ca.pem"), path("leaf.pem"), path("leaf.key"));
+        fs::write(&authority, authorities).expect("a temporary file");
+        fs::write(&certificate, &leaf.certificate).expect("a temporary file");
+        fs::write(&key, &leaf.key).expect("a temporary file");
+        let files = PemFiles { authority, certificate, key };
+        let (live, followed) = Followed::begin(files).expect("good credentials");
+        Party { scratch, live, followed }
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.scratch.path(name), text).expect("a temporary file");
+    }
+
+    fn show(&self, leaf: &Leaf) {
+        self.write("leaf.pem", &leaf.certificate);
+        self.write("leaf.key", &leaf.key);
+    }
+
+    /// Checks until nothing changes; returns whether other credentials are in use than before.
+    fn settles(&mut self) -> bool {
+        let before = self.live.now();
+        while self.followed.look(false) == Seen::Changing {}
+        !Arc::ptr_eq(&before, &self.live.now())
+    }
+}
+
+fn half(text: &str) -> &str {
+    &text[..text.len() / 2]
+}
+
+#[test]
+fn new_files_are_used_once_two_checks_agree() {
+    let authority = Authority::new("demo");
+    let mut party = Party::new(&authority.pem, &authority.leaf(SERVER_1, 2_100));
+    assert!(!party.settles(), "nothing has changed");
+    let renewed = authority.leaf(SERVER_1, 2_101);
+    party.show(&renewed);
+    let before = party.live.now();
+    assert_eq!(party.followed.look(false), Seen::Changing);
+    assert!(Arc::ptr_eq(&before, &party.live.now()), "it may not be complete");
+    assert!(party.settles());
+    assert_ne!(before.facts(), party.live.now().facts());
+    // An explicit request to read the files does not wait for a second check.
+    party.show(&authority.leaf(SERVER_1, 2_102));
+    let before = party.live.now();
+    assert_eq!(party.followed.look(true), Seen::Settled);
+    assert!(!Arc::ptr_eq(&before, &party.live.now()));
+    drop(party.live);
+    assert_eq!(party.followed.look(false), Seen::Unused);
+}
+
+#[test]
+fn incomplete_or_invalid_files_are_never_used() {
+    let (authority, foreign) = (Authority::new("demo"), Authority::new("demo"));
+    let first = authority.leaf(SERVER_1, 2_100);
+    let mut party = Party::new(&authority.pem, &first);
+    let new = authority.leaf(SERVER_1, 2_101);
+    let both = |leaf: Leaf| vec![("leaf.pem", leaf.certificate), ("leaf.key", leaf.key)];
+    let wounds = [
+        ("half a certificate", vec![("leaf.pem", half(&new.certificate).to_owned())]),
+        ("half a key", vec![("leaf.key", half(&new.key).to_owned())]),
+        ("an empty file", vec![("leaf.key", String::new())]),
+        ("a certificate without its key", vec![("leaf.pem", new.certificate.clone())]),
+        ("a key without its certificate", vec![("leaf.key", new.key.clone())]),
+        ("half an authority", vec![("ca.pem", half(&authority.pem).to_owned())]),
+        ("half of two authorities", {
+            let second = half(&foreign.pem);
+            vec![("ca.pem", format!("{}{second}", authority.pem))]
+        }),
+        ("a leaf as authority", vec![("ca.pem", first.certificate.clone())]),
+        ("another authority alone", vec![("ca.pem", foreign.pem.clone())]),
+        ("a foreign authority's leaf", both(foreign.leaf(SERVER_1, 2_101))),
+        ("another party's leaf", both(authority.leaf(SERVER_2, 2_101))),
+        ("an expired leaf", both(authority.leaf(SERVER_1, 2_021))),
+    ];
+    for (wound, files) in wounds {
+        for (name, text) in &files {
+            party.write(name, text);
+        }
+        assert!(!party.settles(), "{wound} is used");
+        party.write("ca.pem", &authority.pem);
+        party.show(&first);
+        assert!(!party.settles(), "it is as before {wound}");
+    }
+    fs::remove_file(party.scratch.path("leaf.key")).expect("it is there");
+    assert!(!party.settles(), "a missing key is used");
+    party.show(&new);
+    assert!(party.settles(), "it is whole");
+}
+
+/// Captures log messages.
+#[derive(Clone, Default)]
+struct Log(Arc<Mutex<Vec<u8>>>);
+
+impl io::Write for Log {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.lock().expect("one thread").extend_from_slice(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[test]
+fn the_reason_for_a_refused_renewal_is_logged_once() {
+    let log = Log::default();
+    let writer = log.clone();
+    let subscriber = tracing_subscriber::fmt().with_writer(move || writer.clone()).finish();
+    // With only one subscriber, the first thread that logs something decides for all threads
+    // whether the message is enabled, and that may be the thread of another test.
+    let _beside = tracing::Dispatch::new(tracing_subscriber::registry());
+    tracing::subscriber::with_default(subscriber, || {
+        let authority = Authority::new("demo");
+        let mut party = Party::new(&authority.pem, &authority.leaf(SERVER_1, 2_100));
+        let new = authority.leaf(SERVER_1, 2_101);
+        party.write("leaf.pem", &new.certificate);
+        for _ in 0..5 {
+            party.settles();
+        }
+        party.write("leaf.key", &new.key);
+        assert!(party.settles());
+    });
+    let log = String::from_utf8(log.0.lock().expect("one thread").clone()).expect("text");
+    assert_eq!(log.matches("leaf.key: does not match the certificate").count(), 1, "{log}");
+    assert_eq!(log.matches("reloaded certificates").count(), 1, "{log}");
+    assert_eq!(log.lines().count(), 2, "{log}");
+}
+
+#[test]
+fn files_behind_a_replaced_symlink_are_read_again() {
+    let authority = Authority::new("demo");
+    let scratch = Scratch::new();
+    let place = |folder: &str, leaf: &Leaf| {
+        fs::create_dir(scratch.path(folder)).expect("a folder");
+        let write = |name: &str, text: &str| {
+            fs::write(scratch.path(folder).join(name), text).expect("a temporary file");
+        };
+        write("ca.crt", &authority.pem);
+        write("tls.crt", &leaf.certificate);
+        write("tls.key", &leaf.key);
+        // As Kubernetes does with secrets: a new link replaces the previous one.
+        symlink(folder, scratch.path("..new")).expect("a link");
+        fs::rename(scratch.path("..new"), scratch.path("..data")).expect("the same folder");
+    };
+    place("..1", &authority.leaf(SERVER_1, 2_100));
+    let file = |name: &str| -> PathBuf {
+        symlink(PathBuf::from("..data").join(name), scratch.path(name)).expect("a link");
+        scratch.path(name)
+    };
+    let files =
+        PemFiles { authority: file("ca.crt"), certificate: file("tls.crt"), key: file("tls.key") };
+    let (live, mut followed) = Followed::begin(files).expect("good credentials");
+    let before = live.now().facts();
+    place("..2", &authority.leaf(SERVER_1, 2_101));
+    while followed.look(false) == Seen::Changing {}
+    assert_ne!(live.now().facts(), before);
+}
+
+#[test]
+fn retiring_a_ca_closes_only_its_connections() {
+    on_one_thread(async {
+        let (old, new) = (Authority::new("demo"), Authority::new("demo"));
+        let mut party = Party::new(&old.pem, &old.leaf(SERVER_1, 2_100));
+        let mut server = listen(party.live.clone(), EndpointOptions::default());
+        let options = EndpointOptions::default;
+        let with_old = dialler(old.credentials(SERVER_2), options());
+        let expected = identity(SERVER_1);
+        let dialled = with_old.dial(server.address, &expected, hello()).await.expect("let in");
+        let accepted = server.connections.recv().await.expect("a connection");
+        let (mut at_server, mut at_dialler) = (tap(accepted), tap(dialled.clone()));
+        // Both authorities, in any order, with comments between them.
+        party.write("ca.pem", &format!("# the next\n{}\n\n# the first\n{}", new.pem, old.pem));
+        assert!(party.settles());
+        let trusting = |leaf: &Leaf| {
+            let both = format!("{}{}", old.pem, new.pem);
+            Party::new(&both, leaf).live
+        };
+        let mut open = Vec::new();
+        for leaf in [old.leaf(SERVER_2, 2_100), new.leaf(SERVER_2, 2_100)] {
+            let dialler = dialler(trusting(&leaf), options());
+            let dialled = dialler.dial(server.address, &expected, hello()).await;
+            let accepted = server.connections.recv().await.expect("a connection");
+            open.push((dialled.expect("both are let in"), tap(accepted)));
+        }
+        party.show(&new.leaf(SERVER_1, 2_100));
+        assert!(party.settles());
+        send_numbered(&dialled, KEY_SET, 7).expect("a renewal closes nothing");
+        assert_eq!(next_frame(&mut at_server).await.0, Lane::Set(KEY_SET));
+        party.write("ca.pem", &new.pem);
+        assert!(party.settles());
+        let dialler = dialler(trusting(&old.leaf(SERVER_2, 2_100)), options());
+        let refused = dialler.dial(server.address, &expected, hello()).await.err();
+        assert!(
+            matches!(refused, Some(HandshakeError::OwnCertificate { alert: 48 | 51, .. })),
+            "{refused:?}"
+        );
+        assert!(end(&mut at_dialler).await.to_string().contains("CA is no longer trusted"));
+        let (dialled, mut events) = open.pop().expect("the connection under the new CA");
+        let _alive = tap(dialled.clone());
+        send_numbered(&dialled, KEY_SET, 7).expect("open");
+        assert_eq!(next_frame(&mut events).await.0, Lane::Set(KEY_SET));
+    });
+}
+
+#[test]
+fn a_dialler_that_retires_a_ca_closes_its_connections_to_servers_of_that_ca() {
+    on_one_thread(async {
+        let (old, new) = (Authority::new("demo"), Authority::new("demo"));
+        let both = format!("{}{}", old.pem, new.pem);
+        let mut party = Party::new(&both, &new.leaf(SERVER_2, 2_100));
+        let endpoint = dialler(party.live.clone(), EndpointOptions::default());
+        let mut open = Vec::new();
+        for authority in [&old, &new] {
+            let live = Party::new(&both, &authority.leaf(SERVER_1, 2_100)).live;
+            let mut server = listen(live, EndpointOptions::default());
+            let dialled = endpoint.dial(server.address, &identity(SERVER_1), hello()).await;
+            let dialled = dialled.expect("accepted");
+            let accepted = server.connections.recv().await.expect("a connection");
+            open.push((dialled.clone(), tap(dialled), tap(accepted)));
+        }
+        party.write("ca.pem", &new.pem);
+        assert!(party.settles());
+        let reason = end(&mut open[0].1).await;
+        assert!(matches!(&reason, CloseReason::Party(it) if it.fault == Fault::RetiredAuthority));
+        send_numbered(&open[1].0, KEY_SET, 7).expect("open");
+        assert_eq!(next_frame(&mut open[1].2).await.0, Lane::Set(KEY_SET));
+    });
+}
+
+const KEY_SET: tandem_protocol::types::KeySet = tandem_protocol::types::KeySet(3);
+
+#[test]
+fn clients_share_credentials_only_while_their_files_are_the_same() {
+    let authority = Authority::new("demo");
+    let party = Party::new(&authority.pem, &authority.leaf(SERVER_1, 2099));
+    let [ca, leaf, key] = ["ca.pem", "leaf.pem", "leaf.key"].map(|it| party.scratch.path(it));
+    let load = || LiveCredentials::load(&ca, &leaf, &key).expect("good credentials");
+    // Credentials that are just being checked are not shared.
+    let mut pairs = (0..1_000).map(|_| (load(), load()));
+    let shared = pairs.find(|(one, other)| Arc::ptr_eq(&one.now(), &other.now()));
+    let (_in_use, _) = shared.expect("they are shared");
+    party.show(&authority.leaf(SERVER_2, 2099));
+    assert_eq!(*load().now().identity(), identity(SERVER_2));
+}

@@ -1,0 +1,9 @@
+//! Mutual TLS: credentials and their reloading, certificate verification, and revocation.
+
+pub(crate) mod certificate;
+pub(crate) mod chain_cache;
+pub(crate) mod credentials;
+pub(crate) mod pem_files;
+pub(crate) mod reload;
+pub(crate) mod trust;
+pub(crate) mod verifier;

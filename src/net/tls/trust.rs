@@ -1,0 +1,86 @@
+//! Whether a peer is still trusted, at its handshake and for as long as its connection is open.
+//!
+//! A peer loses trust when its certificate is revoked, its identity is removed, or its CA leaves
+//! the trusted file. Each connection waits for changes of these, so nothing is checked per frame.
+//! A certificate that expires does not end its connections, because its holder may have renewed it.
+
+use std::sync::Arc;
+
+use rustls::pki_types::UnixTime;
+use tandem_protocol::identity::Identity;
+use tandem_protocol::message::{CertificateId, Revocations};
+
+use super::certificate::Fault;
+use crate::connection::handshake::chain_of;
+use crate::tls::credentials::{Credentials, Side};
+use crate::tls::reload::LiveCredentials;
+
+/// The basis on which one peer was accepted.
+pub(crate) struct Trust {
+    live: LiveCredentials,
+    /// The credentials that verified the peer's chain in the handshake.
+    verified_with: Arc<Credentials>,
+    verified_at: UnixTime,
+    certificate: CertificateId,
+    holder: String,
+}
+
+impl Trust {
+    /// Accepts a peer whose chain `verified_with` has just verified.
+    ///
+    /// # Errors
+    /// Its certificate is revoked, or its identity was removed.
+    pub(crate) fn grant(
+        live: &LiveCredentials,
+        verified_with: &Arc<Credentials>,
+        certificate: CertificateId,
+        party: &Identity,
+    ) -> Result<Trust, Fault> {
+        let trust = Trust {
+            live: live.clone(),
+            verified_with: verified_with.clone(),
+            verified_at: UnixTime::now(),
+            certificate,
+            holder: party.holder(),
+        };
+        trust.check(&live.revocations().borrow())?;
+        Ok(trust)
+    }
+
+    fn check(&self, revocations: &Revocations) -> Result<(), Fault> {
+        if revocations.certificates.contains_key(&self.certificate) {
+            Err(Fault::Revoked)
+        } else if revocations.removed.contains(&self.holder) {
+            Err(Fault::Removed)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Waits until the peer of `quinn`, which is on `side`, is no longer trusted. Changes since the
+    /// start of the handshake count.
+    pub(crate) async fn until_lost(&self, quinn: &quinn::Connection, side: Side) -> Fault {
+        let (mut revocations, mut renewals) = (self.live.revocations(), self.live.renewals());
+        let mut verified_with = self.verified_with.clone();
+        loop {
+            if let Err(fault) = self.check(&revocations.borrow_and_update()) {
+                return fault;
+            }
+            let current = renewals.borrow_and_update().clone();
+            // Signatures are verified again only after a CA was removed.
+            if !current.trusts_all_of(&verified_with) {
+                let chain = chain_of(quinn).unwrap_or_default();
+                if !current.accepts(&chain, side, self.verified_at) {
+                    return Fault::RetiredAuthority;
+                }
+                verified_with = current;
+            }
+            // Neither call fails, because `self.live` holds both senders.
+            tokio::select! {
+                biased;
+                _ = revocations.changed() => {}
+                _ = renewals.changed() => {}
+            }
+        }
+    }
+}
