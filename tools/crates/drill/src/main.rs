@@ -24,6 +24,7 @@ mod shrink;
 mod stop;
 mod throughput;
 mod tide;
+mod transactional_load;
 mod upgrade;
 mod watch;
 mod watch_latency;

@@ -1,7 +1,7 @@
 //! Restarts every process of a durable cluster in turn under load, from an older program to the
 //! current one: servers first, the metaserver last, as an administrator does it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -15,6 +15,7 @@ use tandem_protocol::types::ServerId;
 
 use crate::report::Report;
 use crate::scale::Scale;
+use crate::transactional_load::{self, Cli, TransactionalLoad, Writer};
 
 /// Writes that have to be acknowledged after the last restart.
 const PROGRESS: u64 = 50;
@@ -54,10 +55,13 @@ pub fn run(place: &Place, options: &Options) -> Result<Report> {
     };
     let from = options.from.clone().unwrap_or_else(|| place.binary.clone());
     let from = from.canonicalize().with_context(|| format!("finding {}", from.display()))?;
-    let mut stage = Stage::start(&Place { binary: from, folder: place.folder.clone() }, &plan)?;
+    let old = Place { binary: from.clone(), folder: place.folder.clone() };
+    let mut stage = Stage::start(&old, &plan)?;
     stage.cluster.become_binary(&place.binary);
     fill(&stage)?;
     let load = stage.load(usize::from(options.scale.clients))?;
+    let mut workloads = start_workloads(&stage, &from, &place.binary)?;
+    workloads.iter_mut().try_for_each(TransactionalLoad::wait_for_round)?;
     let bar = bar("upgrade", u64::from(options.servers) + 1)?;
     let roles = (1..=options.servers).map(|id| Role::Server(ServerId(id))).chain([Role::Meta]);
     let mut restarts = Vec::new();
@@ -77,11 +81,33 @@ pub fn run(place: &Place, options: &Options) -> Result<Report> {
                 load.tally().failed()
             );
         });
+        workloads.iter_mut().try_for_each(TransactionalLoad::wait_for_round)?;
         restarts.push(done);
         bar.inc(1);
     }
     bar.finish_and_clear();
-    conclude(place, options, &stage, load, &restarts)
+    let transactions: Result<u64> = workloads.into_iter().map(TransactionalLoad::finish).sum();
+    let mut report = conclude(place, options, &stage, load, &restarts)?;
+    report.figure("transactions_watched", transactions?);
+    Ok(report)
+}
+
+/// Starts transactions and watches through clients of both versions. They run against the old
+/// servers, against every mix of versions, and against the new servers.
+fn start_workloads(stage: &Stage, old: &Path, new: &Path) -> Result<Vec<TransactionalLoad>> {
+    if !transactional_load::is_supported_by(old)? {
+        println!("  {} has no transactions or watches, so none are run", old.display());
+        return Ok(Vec::new());
+    }
+    let start = |name, binary: &Path, writer| {
+        let cli = Cli { binary: binary.into(), config: stage.cluster.config().path().into() };
+        TransactionalLoad::start(name, cli, writer, &stage.connect()?)
+    };
+    Ok(vec![
+        start("old-commands", old, Writer::Commands)?,
+        start("new-commands", new, Writer::Commands)?,
+        start("new-library", new, Writer::Library)?,
+    ])
 }
 
 /// Stores data that every restart has to keep.
