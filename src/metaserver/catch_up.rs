@@ -1,168 +1,168 @@
-//! A metaserver with an old state brings itself up to date from the servers (rule 17).
+//! Catch-up: a metaserver whose state is outdated rebuilds it from the servers (rule 17).
 //!
-//! Until then it decides nothing. It asks the questions of `rebuild` and follows the same rules,
-//! which are explained there. It replaces its rows by those that a rebuild would write as soon as
-//! these conditions hold:
+//! Servers learn of a configuration or an incarnation only after it is durable here. So if a server
+//! knows one that this metaserver never issued, the metaserver was started from an old snapshot of
+//! its state, and its decisions could undo newer ones.
 //!
-//! - All running servers have given the same answers twice.
-//! - All others have reported what is on their disks.
-//! - Every member of the newest configurations is among them, with its copy.
+//! Catch-up polls the servers in rounds, under the rules that `rebuild` explains. It completes when:
 //!
-//! Servers that restart wait until then. If something is missing, the metaserver reports it once
-//! and asks again.
+//! - all running servers have given the same reports in two consecutive rounds,
+//! - all other servers have reported the contents of their disks, and
+//! - every member of the newest configurations is among them, with its replica.
 //!
-//! If the newer state turns up later, it is the older one by then, and is brought up to date
-//! likewise.
+//! Restarting servers wait until then. Anything that is missing is logged once. If the newer state
+//! reappears later, it is outdated by then, and catches up in the same way.
+//!
+//! Invariant: the metaserver makes no decision while a [`CatchUp`] exists.
 
-use tandem_protocol::message::{StateReport, ToServer};
+use std::collections::BTreeSet;
+
+use tandem_protocol::message::{Registration, StateReport, ToServer};
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::{Incarnation, LinkId};
+use tandem_protocol::types::{Epoch, Incarnation, KeySet, LinkId, Member};
 
-use super::disks::Enrollment;
-use super::rebuild::{Gap, Newcomer, Rebuild, RebuildSettings, Rebuilt};
-use super::registration::ControlLink;
-use super::{MetaServer, MetaSettings};
-use crate::effect::{MetaEffect, MetaNote};
+use crate::context::Context;
+use crate::effect::MetaNote;
+use crate::rebuild::{Gap, Newcomer, Rebuild, RebuildSettings, Rebuilt};
+use crate::registry::{ControlLink, PendingRegistration, Registry};
+use crate::state::{Ledger, Outbox};
 
-/// A round lasts at least this long, so that messages between servers arrive.
+/// The minimum duration of a round, which lets messages between servers arrive.
 const ROUND: Span = Span::from_millis(1_000);
 
-/// The servers' reports so far.
+/// A catch-up in progress.
 #[derive(Clone, Debug, Hash)]
-pub(super) struct CatchUp {
-    rebuild: Rebuild,
-    /// The last round in which all servers have answered.
-    earlier: Option<Rebuild>,
+pub(crate) struct CatchUp {
+    current: Rebuild,
+    /// The last round in which all servers reported.
+    previous: Option<Rebuild>,
     round_ends: Time,
-    /// The gaps that were last reported.
-    told: Vec<Gap>,
+    /// The gaps that were last logged.
+    logged_gaps: Vec<Gap>,
 }
 
-impl MetaServer {
-    /// Begins to ask the servers for reports.
-    pub(super) fn begin_catching_up(&mut self, now: Time) {
-        let mut servers: Vec<_> = self.settings.servers.iter().map(|&(id, _)| id).collect();
-        servers.extend(self.ledger.servers().filter(|it| !it.dead).map(|it| it.entry.id));
-        servers.sort_unstable();
-        servers.dedup();
-        let (copies, key_sets) = (self.ledger.cluster().copies, self.ledger.cluster().sets);
-        let (min_write_copies, without) = (self.settings.min_write_copies, Vec::new());
-        let calendar_ms = self.settings.wall_ahead_ms + now.0 / 1_000_000;
-        let rebuild = Rebuild::new(RebuildSettings {
-            servers,
-            key_sets,
-            copies,
-            min_write_copies,
-            without,
-            calendar_ms,
+impl CatchUp {
+    /// Starts the first round.
+    pub(crate) fn start(cx: &mut Context) -> CatchUp {
+        let live = cx.ledger.live_servers().map(|row| row.entry.id);
+        let servers: BTreeSet<_> = cx.registry.listed().chain(live).collect();
+        let current = Rebuild::new(RebuildSettings {
+            servers: servers.into_iter().collect(),
+            key_sets: cx.ledger.cluster().sets,
+            copies: cx.ledger.cluster().copies,
+            min_write_copies: cx.options.min_write_copies,
+            without: Vec::new(),
+            calendar_ms: cx.options.unix_ms(cx.now),
         });
-        let (earlier, round_ends, told) = (None, now + ROUND, Vec::new());
-        self.catching_up = Some(Box::new(CatchUp { rebuild, earlier, round_ends, told }));
-        self.links.keys().copied().collect::<Vec<_>>().into_iter().for_each(|it| self.examine(it));
-        for (link, it) in self.enrolling.clone() {
-            self.hear_newcomer(link, &it);
+        let mut catch_up = CatchUp {
+            current,
+            previous: None,
+            round_ends: cx.now + ROUND,
+            logged_gaps: Vec::new(),
+        };
+        catch_up.request_all_reports(cx);
+        for (link, pending) in cx.registry.pending() {
+            catch_up.on_disk_report(cx.outbox, link, pending);
+        }
+        catch_up
+    }
+
+    /// Requests a report from a worker, if its server has an incarnation.
+    pub(crate) fn request_report(&self, outbox: &mut Outbox, link: LinkId, peer: ControlLink) {
+        if peer.member.incarnation > Incarnation(0) {
+            outbox.send(link, ToServer::ReportState { round: self.current.round() });
         }
     }
 
-    /// Takes in what the disk of a restarted server holds.
-    pub(super) fn hear_newcomer(&mut self, link: LinkId, it: &Enrollment) {
-        let Some(catching_up) = &mut self.catching_up else { return };
+    fn request_all_reports(&self, cx: &mut Context) {
+        cx.registry.links().for_each(|(link, peer)| self.request_report(cx.outbox, link, peer));
+    }
+
+    /// Records the contents of a restarted server's disk.
+    pub(crate) fn on_disk_report(
+        &mut self,
+        outbox: &mut Outbox,
+        link: LinkId,
+        it: &PendingRegistration,
+    ) {
         let memory = Some((it.disk, it.sets.clone()));
         let newcomer = Newcomer { registration: it.registration.clone(), memory };
-        if let Err(reason) = catching_up.rebuild.on_newcomer(newcomer) {
-            self.misbehaved(link, reason);
+        if let Err(reason) = self.current.on_newcomer(newcomer) {
+            outbox.protocol_violation(link, reason);
         }
     }
 
-    /// Asks the worker at `link` for a report, if this metaserver is catching up.
-    pub(super) fn examine(&mut self, link: LinkId) {
-        let Some(catching_up) = &self.catching_up else { return };
-        let round = catching_up.rebuild.round();
-        if self.links.get(&link).is_some_and(|it| it.member.incarnation > Incarnation(0)) {
-            self.send(link, ToServer::ReportState { round });
-        }
-    }
-
-    pub(super) fn on_state_report(&mut self, link: LinkId, state_report: StateReport) -> bool {
-        let Some(ControlLink { member, worker }) = self.links.get(&link).cloned() else {
-            return false;
-        };
-        // Otherwise the answer is late: this metaserver has caught up already.
-        let Some(catching_up) = &mut self.catching_up else { return false };
-        if let Err(reason) = catching_up.rebuild.on_state_report(member, worker, state_report) {
-            self.misbehaved(link, reason);
+    /// Records the report of a running worker. Returns whether the link is still open.
+    pub(crate) fn on_state_report(
+        &mut self,
+        cx: &mut Context,
+        link: LinkId,
+        report: StateReport,
+    ) -> bool {
+        let Some(ControlLink { member, worker }) = cx.registry.peer(link) else { return false };
+        if let Err(reason) = self.current.on_state_report(member, worker, report) {
+            cx.outbox.protocol_violation(link, reason);
         }
         true
     }
 
-    /// Drops the report of a worker that has no link any more.
-    pub(super) fn forget_state_report(&mut self, gone: &ControlLink) {
-        let same = |it: &ControlLink| it.member == gone.member && it.worker == gone.worker;
-        if !self.links.values().any(same)
-            && let Some(catching_up) = &mut self.catching_up
-        {
-            catching_up.rebuild.on_gone(gone.member, gone.worker);
+    /// Discards the report of a worker that has no link left.
+    pub(crate) fn on_link_down(&mut self, registry: &Registry, peer: ControlLink) {
+        if registry.links().all(|(_, other)| other != peer) {
+            self.current.on_gone(peer.member, peer.worker);
         }
     }
 
-    /// Adopts a new state if the reports suffice for it, or asks again.
-    pub(super) fn catch_up(&mut self, now: Time) {
-        if self.stop.is_some() || self.full.is_some() {
-            return;
+    /// At the end of a round, returns the new state if the reports are sufficient. Otherwise starts
+    /// the next round.
+    pub(crate) fn advance(&mut self, cx: &mut Context) -> Option<Rebuilt> {
+        if cx.now < self.round_ends {
+            return None;
         }
-        let cluster = self.cluster();
-        let Some(it) = &mut self.catching_up else { return };
-        if now < it.round_ends {
-            return;
-        }
-        it.round_ends = now + ROUND;
-        let repeated = it.earlier.as_ref().is_some_and(|earlier| it.rebuild.repeats(earlier));
-        let judged = match it.rebuild.judge() {
-            Ok(rebuilt) if !repeated || rebuilt.cluster != cluster => Err(Vec::new()),
-            judged => judged,
+        self.round_ends = cx.now + ROUND;
+        let is_stable = self.previous.as_ref().is_some_and(|it| self.current.repeats(it));
+        let gaps = match self.current.judge() {
+            Ok(rebuilt) if is_stable && rebuilt.cluster == cx.ledger.cluster().cluster => {
+                return Some(rebuilt);
+            }
+            Ok(_) => Vec::new(),
+            Err(gaps) => gaps,
         };
-        match judged {
-            Ok(rebuilt) => self.adopt(now, rebuilt),
-            Err(gaps) => self.ask_on(now, gaps),
-        }
-    }
-
-    fn ask_on(&mut self, now: Time, gaps: Vec<Gap>) {
         // Servers need time to find a metaserver that has just started.
-        let settled = now >= self.settled_at();
-        let Some(it) = &mut self.catching_up else { return };
-        let complete = it.rebuild.silent().is_empty();
-        if settled && !gaps.is_empty() && it.told != gaps {
-            it.told.clone_from(&gaps);
-            self.note(MetaNote::StaysOutdated { gaps });
+        if !cx.state().in_grace_period() && !gaps.is_empty() && self.logged_gaps != gaps {
+            self.logged_gaps.clone_from(&gaps);
+            cx.outbox.log(MetaNote::StaysOutdated { gaps });
         }
-        // A server that has not answered yet was asked when its link came up.
-        let Some(it) = self.catching_up.as_mut().filter(|_| complete) else { return };
-        let next = it.rebuild.again();
-        it.earlier = Some(std::mem::replace(&mut it.rebuild, next));
-        self.links.keys().copied().collect::<Vec<_>>().into_iter().for_each(|it| self.examine(it));
+        // A server that has not reported yet receives the request when it connects.
+        if self.current.silent().is_empty() {
+            let next = self.current.again();
+            self.previous = Some(std::mem::replace(&mut self.current, next));
+            self.request_all_reports(cx);
+        }
+        None
     }
+}
 
-    /// Starts again with these rows, as after a restart. The servers keep their links.
-    fn adopt(&mut self, now: Time, rebuilt: Rebuilt) {
-        let forgotten: Vec<_> = self.ledger.recoveries().map(|it| it.id).collect();
-        let mut records = self.ledger.lasting();
-        records.extend(rebuilt.records);
-        let settings = MetaSettings { servers: self.in_file.clone(), ..self.settings.clone() };
-        let mut renewed = MetaServer::new(settings, records, now);
-        renewed.ledger.write_all(forgotten);
-        renewed.outbox = std::mem::take(&mut self.outbox);
-        renewed.spawning = std::mem::take(&mut self.spawning);
-        renewed.settings_state = std::mem::take(&mut self.settings_state);
-        renewed.nonce = self.nonce;
-        renewed.clock = self.clock;
-        renewed.enrolling = std::mem::take(&mut self.enrolling);
-        let links = std::mem::take(&mut self.links);
-        *self = renewed;
-        self.note(MetaNote::CaughtUp { servers: rebuilt.servers });
-        self.outbox.push(MetaEffect::ViewChanged { view: self.ledger.view() });
-        for (link, ControlLink { member, worker }) in links {
-            self.on_server_up(now, link, member, worker);
-        }
-    }
+/// Evidence that the ledger is outdated: the first of `epochs` that is newer than the ledger's.
+pub(crate) fn evidence_in_epochs(
+    ledger: &Ledger,
+    member: Member,
+    mut epochs: impl Iterator<Item = (KeySet, Epoch)>,
+) -> Option<MetaNote> {
+    let (set, epoch) = epochs.find(|&(set, epoch)| {
+        let known = ledger.set(set).and_then(|row| row.configuration.as_ref());
+        known.is_some_and(|known| known.epoch < epoch) && !planted(Mutant::OldStateDecides)
+    })?;
+    Some(MetaNote::Outdated { member, set, epoch })
+}
+
+/// Evidence that the ledger is outdated: an unknown epoch or incarnation on a server's disk.
+pub(crate) fn evidence_on_disk(ledger: &Ledger, pending: &PendingRegistration) -> Option<MetaNote> {
+    let Registration { server, inherits, .. } = pending.registration;
+    let member = Member { server, incarnation: inherits.unwrap_or_default() };
+    let epochs =
+        pending.sets.iter().filter_map(|it| Some((it.set, it.configuration.as_ref()?.epoch)));
+    evidence_in_epochs(ledger, member, epochs)
+        .or_else(|| ledger.never_issued(member).then_some(MetaNote::NeverIssued { member }))
 }

@@ -1,137 +1,143 @@
-//! Raises the loss epoch of key sets without dropping their data (rule 31).
+//! Raises the revisions of key sets before a restore, by moving them to a higher loss epoch without
+//! dropping their data (rule 31).
 //!
 //! ```text
 //!   reserve the loss epoch --> seal the primary --> seal the secondaries --> install
 //! ```
 //!
-//! A replica that is not sealed drops its data in the new loss epoch, so the last step waits for
-//! all members. An attempt belongs to one epoch: any other configuration ends it. The
-//! administrator's repeated request starts attempts and resends their messages.
+//! An attempt belongs to one epoch, and any other configuration change aborts it. The
+//! administrator's repeated request starts attempts and retransmits their messages.
+//!
+//! Invariant: the loss epoch is installed only after every member is sealed, because an unsealed
+//! replica would drop its data.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, Seal, ToServer};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::records::LossRow;
-use tandem_protocol::time::Time;
+use tandem_protocol::records::{LossRow, SetRow};
 use tandem_protocol::token::fencing_token;
 use tandem_protocol::types::{KeySet, LossEpoch, Member, Op, Revision, ServerId};
 
-use super::MetaServer;
-use super::watch::due;
-use crate::effect::MetaNote;
+use crate::context::{Context, saturating_u16};
+use crate::retry::Throttle;
+use crate::state::Ledger;
 
-/// Key sets that are sealed at a time. They stay unavailable if the metaserver fails meanwhile.
+/// The maximum number of key sets that are sealed concurrently. They stay unavailable if the
+/// metaserver fails during the attempt.
 const ATTEMPTS_MAX: usize = 64;
 
-/// An attempt to raise the loss epoch of one key set.
+#[derive(Clone, Debug, Default, Hash)]
+pub(crate) struct RevisionRaise {
+    attempts: BTreeMap<KeySet, Attempt>,
+}
+
 #[derive(Clone, Debug, Hash)]
-pub(super) struct Raise {
+struct Attempt {
     seal: Seal,
     /// The primary's commit point, once the primary is sealed.
     committed: Option<Op>,
     sealed: BTreeSet<Member>,
-    sent: Option<Time>,
+    resend: Throttle,
 }
 
-impl MetaServer {
-    /// Takes the next steps towards `floor`, and answers how many key sets are still below it.
-    pub(super) fn raise_revisions(&mut self, now: Time, floor: LossEpoch) -> ClusterAnswer {
-        if !self.ledger.cluster().born {
+impl RevisionRaise {
+    /// Advances all key sets toward `floor`, and replies with the number that are still below it.
+    pub(crate) fn on_request(&mut self, cx: &mut Context, floor: LossEpoch) -> ClusterAnswer {
+        if !cx.ledger.cluster().born {
             return ClusterAnswer::Refused(ClusterRefusal::Unborn);
         }
         if fencing_token(Revision { loss_epoch: floor, op: Op(0) }).is_none() {
             return ClusterAnswer::Refused(ClusterRefusal::LossEpochTooHigh(floor));
         }
-        let rows = self.ledger.sets();
-        let below =
-            rows.filter(|it| it.configuration.as_ref().is_some_and(|it| it.loss_epoch < floor));
-        let below: Vec<KeySet> = below.map(|it| it.set).collect();
-        let mut attempts = self.watches.iter().filter(|it| it.round.raise.is_some()).count();
+        self.drop_aborted(cx.ledger);
+        let is_below =
+            |row: &&SetRow| row.configuration.as_ref().is_some_and(|it| it.loss_epoch < floor);
+        let below: Vec<KeySet> = cx.ledger.sets().filter(is_below).map(|row| row.set).collect();
         for &set in &below {
-            if attempts < ATTEMPTS_MAX && self.start_raise(now, set, floor) {
-                attempts += 1;
+            if self.attempts.len() < ATTEMPTS_MAX {
+                self.start(cx, set, floor);
             }
-            self.send_seals(now, set);
+            self.send_seals(cx, set);
         }
-        ClusterAnswer::Moving { left: u16::try_from(below.len()).unwrap_or(u16::MAX) }
+        ClusterAnswer::Moving { left: saturating_u16(below.len()) }
     }
 
-    /// Starts an attempt if the key set is healthy and has none. Returns whether it did.
-    fn start_raise(&mut self, now: Time, set: KeySet, loss_epoch: LossEpoch) -> bool {
-        let Some(configuration) = self.ledger.configuration(set) else { return false };
-        let is_reachable = |member: Member| {
-            self.available(member.server) == Some(member) && self.link_to(member, set).is_some()
-        };
-        let is_healthy = self.is_open(now, set)
-            && configuration.members().all(is_reachable)
-            // A removed member that may be promoted again would drop its data.
-            && self.ledger.set(set).is_some_and(|row| row.ex_member.is_none());
-        if !is_healthy || self.watches[usize::from(set.0)].round.raise.is_some() {
-            return false;
-        }
-        let seal = Seal { set, epoch: configuration.epoch, loss_epoch };
-        // A replica that was sealed in vain must still drop its data if the key set is reopened.
-        let loss = self.ledger.loss(set);
-        if loss.offered.is_none_or(|(_, offered)| offered < loss_epoch) {
-            self.ledger.put_loss(LossRow { offered: Some((ServerId(0), loss_epoch)), ..loss });
-        }
-        let raise = Raise { seal, committed: None, sealed: BTreeSet::new(), sent: None };
-        self.watches[usize::from(set.0)].round.raise = Some(raise);
-        true
-    }
-
-    /// Sends `Seal` to the members whose turn it is, at most once per heartbeat.
-    fn send_seals(&mut self, now: Time, set: KeySet) {
-        let Some(configuration) = self.ledger.configuration(set) else { return };
-        let Some(raise) = &mut self.watches[usize::from(set.0)].round.raise else { return };
-        if !due(&mut raise.sent, now, self.settings.timing.heartbeat) {
-            return;
-        }
-        let (seal, committed) = (raise.seal, raise.committed);
-        let members: Vec<Member> = match committed {
-            None => vec![configuration.primary],
-            Some(_) => configuration.members().filter(|it| !raise.sealed.contains(it)).collect(),
-        };
-        for member in members {
-            if let Some(link) = self.link_to(member, set) {
-                self.send(link, ToServer::Seal { seal, committed });
-            }
-        }
-    }
-
-    /// A member's seal is durable. Returns whether a new configuration was installed.
-    pub(super) fn on_sealed(
+    /// A member's seal is durable. Once all members are sealed, returns the loss epoch to install.
+    pub(crate) fn on_sealed(
         &mut self,
-        now: Time,
+        cx: &mut Context,
         member: Member,
         seal: Seal,
         committed: Op,
-    ) -> bool {
-        let set = seal.set;
-        let Some(configuration) = self.ledger.configuration(set).cloned() else { return false };
-        let Some(raise) = &mut self.watches[usize::from(set.0)].round.raise else { return false };
-        let loss_epoch = raise.seal.loss_epoch;
-        if seal.epoch != raise.seal.epoch || seal.loss_epoch < loss_epoch {
-            return false;
+    ) -> Option<LossEpoch> {
+        self.drop_aborted(cx.ledger);
+        let configuration = cx.ledger.configuration(seal.set)?;
+        let attempt = self.attempts.get_mut(&seal.set)?;
+        if seal.epoch != attempt.seal.epoch || seal.loss_epoch < attempt.seal.loss_epoch {
+            return None;
         }
-        if member == configuration.primary && raise.committed.is_none() {
-            (raise.committed, raise.sent) = (Some(committed), None);
+        if member == configuration.primary && attempt.committed.is_none() {
+            (attempt.committed, attempt.resend) = (Some(committed), Throttle::default());
         }
-        if raise.committed != Some(committed) {
-            return false;
+        if attempt.committed != Some(committed) {
+            return None;
         }
-        raise.sealed.insert(member);
-        let is_complete = configuration.members().all(|it| raise.sealed.contains(&it));
+        attempt.sealed.insert(member);
+        let is_complete = configuration.members().all(|it| attempt.sealed.contains(&it));
         if !is_complete && !planted(Mutant::RaisesUnsealed) {
-            self.send_seals(now, set);
-            return false;
+            self.send_seals(cx, seal.set);
+            return None;
         }
-        if let Some(current) = self.ledger.set_mut(set).and_then(|it| it.configuration.as_mut()) {
-            current.loss_epoch = loss_epoch;
+        self.attempts.remove(&seal.set).map(|it| it.seal.loss_epoch)
+    }
+
+    /// Drops the attempts whose epoch has ended.
+    fn drop_aborted(&mut self, ledger: &Ledger) {
+        self.attempts.retain(|&set, attempt| {
+            ledger.configuration(set).is_some_and(|it| it.epoch == attempt.seal.epoch)
+        });
+    }
+
+    /// Starts an attempt, if the key set is healthy and has none.
+    fn start(&mut self, cx: &mut Context, set: KeySet, loss_epoch: LossEpoch) {
+        let state = cx.state();
+        let Some(configuration) = state.ledger.configuration(set) else { return };
+        let is_reachable = |it: Member| state.is_available(it) && state.link_to(it, set).is_some();
+        let is_healthy = state.is_open(set)
+            && configuration.members().all(is_reachable)
+            // A removed member that may be promoted again would drop its data.
+            && state.ledger.set(set).is_some_and(|row| row.ex_member.is_none());
+        if !is_healthy || self.attempts.contains_key(&set) {
+            return;
         }
-        self.install(set, configuration.primary, configuration.secondaries);
-        self.note(MetaNote::Raised { set, loss_epoch });
-        true
+        let seal = Seal { set, epoch: configuration.epoch, loss_epoch };
+        // If the attempt is aborted, a sealed replica must still drop its data when the key set is
+        // later reopened, so this loss epoch is never used for that.
+        let loss = cx.ledger.loss(set);
+        if loss.offered.is_none_or(|(_, offered)| offered < loss_epoch) {
+            cx.ledger.put_loss(LossRow { offered: Some((ServerId(0), loss_epoch)), ..loss });
+        }
+        let (sealed, resend) = (BTreeSet::new(), Throttle::default());
+        self.attempts.insert(set, Attempt { seal, committed: None, sealed, resend });
+    }
+
+    /// Sends `Seal` to the members that are next, at most once per heartbeat interval.
+    fn send_seals(&mut self, cx: &mut Context, set: KeySet) {
+        let Some(configuration) = cx.ledger.configuration(set) else { return };
+        let Some(attempt) = self.attempts.get_mut(&set) else { return };
+        if !attempt.resend.allow(cx.now, cx.options.timing.heartbeat) {
+            return;
+        }
+        let Attempt { seal, committed, .. } = *attempt;
+        let is_next = |member: &Member| match committed {
+            None => *member == configuration.primary,
+            Some(_) => !attempt.sealed.contains(member),
+        };
+        for member in configuration.members().filter(is_next) {
+            if let Some(link) = cx.state().link_to(member, set) {
+                cx.outbox.send(link, ToServer::Seal { seal, committed });
+            }
+        }
     }
 }

@@ -1,127 +1,153 @@
-//! What `status` shows: every server, every key set, the last recoveries.
+//! The replies to read-only requests: the view, the status, and the sections of the overview.
 //!
-//! It is computed from the ledger and leaves with everything else through the outbox, so that it
-//! never shows a change that is not durable. Liveness (suspicion, an unreachable set) is derived
-//! here and stored nowhere.
+//! Replies pass through the outbox like every other message, so they never show a change that is not
+//! durable. Liveness, such as a suspected server or an unavailable key set, is derived here and stored
+//! nowhere.
 
-use tandem_protocol::message::{Activity, Overview};
+use std::collections::BTreeMap;
+
+use tandem_protocol::message::{
+    Activity, ClusterAnswer, ClusterRequest, Next, Overview, SetReport, Shortage,
+};
+use tandem_protocol::records::SetRow;
 use tandem_protocol::status::{ServerState, ServerStatus, SetStatus, Status};
-use tandem_protocol::time::Time;
-use tandem_protocol::types::{Configuration, Incarnation, KeySet, Member, ServerId};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{Incarnation, KeySet, ServerId};
 use tandem_protocol::view::SetState;
 
-use super::MetaServer;
+use crate::context::{ClusterState, saturating_u16};
+use crate::placement::Placement;
+use crate::repair::Repair;
+use crate::settings::SettingsSync;
 
-impl MetaServer {
-    /// What this metaserver decided for `set`, durable or still on its way to the disk.
-    #[must_use]
-    pub fn decided(&self, set: KeySet) -> Option<&Configuration> {
-        self.ledger.configuration(set)
+/// Read-only access to everything that a status reply shows.
+pub(crate) struct Reporter<'a> {
+    pub(crate) state: ClusterState<'a>,
+    pub(crate) placement: &'a Placement,
+    pub(crate) repair: &'a Repair,
+    pub(crate) settings: &'a SettingsSync,
+}
+
+impl Reporter<'_> {
+    /// The reply to `request`, if it is a query that every client may send.
+    pub(crate) fn answer(&self, request: &ClusterRequest) -> Option<ClusterAnswer> {
+        let state = self.state;
+        Some(match request {
+            ClusterRequest::View => ClusterAnswer::View(state.ledger.view()),
+            ClusterRequest::Status => ClusterAnswer::Status(Box::new(self.status())),
+            ClusterRequest::Overview => ClusterAnswer::Overview(Box::new(self.overview())),
+            ClusterRequest::Space => ClusterAnswer::Space(self.placement.usage().spaces()),
+            ClusterRequest::Losses => ClusterAnswer::Losses(self.repair.losses(state)),
+            ClusterRequest::Shortages => ClusterAnswer::Shortages(self.shortages()),
+            ClusterRequest::Patience => ClusterAnswer::Patience(state.detector.timeouts(state.now)),
+            _ => return None,
+        })
     }
 
-    /// Whether something is under way that could remove `member` from `set` although it is alive: a
-    /// suspicion, a question to its primary, or the search for a successor.
-    #[must_use]
-    pub fn doubts(&self, set: KeySet, member: Member) -> bool {
-        let Some(watch) = self.watches.get(usize::from(set.0)) else { return true };
-        let replaced = watch.round.resigned || watch.round.troubled_since.is_some();
-        let is_primary = self.decided(set).is_some_and(|it| it.primary == member);
-        self.is_suspected(member)
-            || watch.round.removals.contains_key(&member)
-            || (replaced && is_primary)
-    }
-
-    /// The sections that the state machine knows. The process around it adds the others.
-    pub(super) fn overview(&self, now: Time) -> Overview {
+    /// The sections that the state machine knows. The process that drives it adds the others.
+    pub(crate) fn overview(&self) -> Overview {
+        let Reporter { state, placement, repair, settings } = *self;
         Overview {
-            status: self.status(now),
-            losses: self.losses(),
-            lost_writes: self.lost_writes.counts(),
-            shortages: self.shortages(now),
-            spaces: self.spaces(),
-            sizes: self.known_sizes(),
-            patience: self.all_patience(now),
-            elastic: self.elastic_report(now),
-            causes: Some(self.causes_report()),
-            settings: self.confirmed_settings_status(now),
+            status: self.status(),
+            losses: repair.losses(state),
+            lost_writes: repair.lost_writes(),
+            shortages: self.shortages(),
+            spaces: placement.usage().spaces(),
+            sizes: placement.usage().known_sizes(state.ledger),
+            patience: state.detector.timeouts(state.now),
+            elastic: placement.elastic_report(state),
+            causes: Some(crate::repair::causes_report(state)),
+            settings: settings.confirmed_status(state),
             ..Overview::default()
         }
     }
 
-    pub(super) fn status(&self, now: Time) -> Status {
-        let cluster = self.ledger.cluster();
+    fn status(&self) -> Status {
+        let ClusterState { ledger, registry, .. } = self.state;
+        let servers = registry.servers_in_use(ledger).into_iter();
         Status {
-            cluster: cluster.cluster,
-            version: cluster.version,
-            servers: self.servers_in_use().map(|id| self.server_status(id)).collect(),
-            sets: (0..cluster.sets).map(|set| self.set_status(now, KeySet(set))).collect(),
-            recoveries: self.failures().cloned().collect(),
+            cluster: ledger.cluster().cluster,
+            version: ledger.cluster().version,
+            servers: servers.map(|id| server_status(self.state, id)).collect(),
+            sets: ledger.key_sets().map(|set| set_status(self.state, set)).collect(),
+            recoveries: crate::repair::failures(ledger).cloned().collect(),
         }
     }
 
-    /// The servers of `cluster.toml`, and all others that still hold key sets.
-    pub(super) fn servers_in_use(&self) -> impl Iterator<Item = ServerId> {
-        let known = self.ledger.servers().map(|row| row.entry.id);
-        let leaving = known.filter(|&id| !self.is_listed(id) && self.load(id) > 0);
-        let mut found: Vec<_> = self.settings.servers.iter().map(|&(id, _)| id).collect();
-        found.extend(leaving);
-        found.sort_unstable();
-        found.into_iter()
+    /// The target replicas that are missing or down, grouped by server and by what happens next.
+    fn shortages(&self) -> Vec<Shortage> {
+        let mut found: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let is_served =
+            |row: &&SetRow| matches!(row.state, SetState::Available | SetState::Unavailable);
+        for row in self.state.ledger.sets().filter(is_served) {
+            for &server in &row.target {
+                let mut members = row.configuration.iter().flat_map(|it| it.members());
+                if !members.any(|it| it.server == server && self.state.is_up(it)) {
+                    found.entry((server, self.next_action(row, server))).or_default().push(row.set);
+                }
+            }
+        }
+        found.into_iter().map(|((server, next), sets)| Shortage { server, sets, next }).collect()
     }
 
-    fn server_status(&self, id: ServerId) -> ServerStatus {
-        let mut status = ServerStatus {
-            id,
-            incarnation: Incarnation(0),
-            state: ServerState::Expected,
-            primary_of: 0,
-            secondary_of: 0,
-            learner_of: 0,
-            process: 0,
-        };
-        let Some(row) = self.ledger.server(id) else { return status };
-        let member = row.entry.member();
-        status.incarnation = member.incarnation;
-        status.process = row.process;
-        status.state = if row.dead {
-            ServerState::Dead
-        } else if self.is_suspected(member) {
-            ServerState::Suspected
-        } else if row.leaving || !self.may_be_used(id) {
-            ServerState::Leaving
+    fn next_action(&self, row: &SetRow, server: ServerId) -> Next {
+        let state = self.state;
+        if !state.has_member_up(row) {
+            Next::Waited
+        } else if state.available(server).is_some() {
+            Next::Copied
+        } else if self.placement.is_vacating(state, server) {
+            Next::NoRoom
         } else {
-            ServerState::Up
-        };
-        for configuration in self.ledger.sets().filter_map(|row| row.configuration.as_ref()) {
-            status.primary_of += u16::from(configuration.primary == member);
-            status.secondary_of += u16::from(configuration.secondaries.contains(&member));
+            let within =
+                Span(state.options.replace_after.0.saturating_sub(state.downtime(server).0));
+            Next::Replaced { within }
         }
-        if let Some(health) = self.server_health.get(&id) {
-            let learns = |activity| matches!(activity, Activity::Learner { .. });
-            let learning = health.reports().filter(|it| learns(it.report.activity)).count();
-            status.learner_of = u16::try_from(learning).unwrap_or(u16::MAX);
-        }
-        status
     }
+}
 
-    fn set_status(&self, now: Time, set: KeySet) -> SetStatus {
-        let mut status = SetStatus {
-            set,
-            configuration: None,
-            state: SetState::Unborn,
-            redundant: false,
-            open: false,
-        };
-        let Some(row) = self.ledger.set(set) else { return status };
-        let Some(configuration) = &row.configuration else { return status };
-        status.configuration = Some(configuration.clone());
-        status.redundant = self.is_redundant(set);
-        status.open = self.is_open(now, set);
-        status.state = match row.state {
-            SetState::Available if self.is_serving(now, set) => SetState::Available,
-            SetState::Available => SetState::Unavailable,
-            other @ (SetState::Unborn | SetState::Unavailable | SetState::Lost) => other,
-        };
-        status
+fn server_status(state: ClusterState, id: ServerId) -> ServerStatus {
+    let mut status = ServerStatus {
+        id,
+        incarnation: Incarnation(0),
+        state: ServerState::Expected,
+        primary_of: 0,
+        secondary_of: 0,
+        learner_of: 0,
+        process: 0,
+    };
+    let Some(row) = state.ledger.server(id) else { return status };
+    let member = row.entry.member();
+    status.incarnation = member.incarnation;
+    status.process = row.process;
+    status.state = if row.dead {
+        ServerState::Dead
+    } else if state.is_suspected(member) {
+        ServerState::Suspected
+    } else if row.leaving || !state.is_eligible(id) {
+        ServerState::Leaving
+    } else {
+        ServerState::Up
+    };
+    for configuration in state.ledger.sets().filter_map(|row| row.configuration.as_ref()) {
+        status.primary_of += u16::from(configuration.primary == member);
+        status.secondary_of += u16::from(configuration.secondaries.contains(&member));
+    }
+    let is_learner = |it: &SetReport| matches!(it.activity, Activity::Learner { .. });
+    status.learner_of = saturating_u16(state.detector.last_reports(id).filter(is_learner).count());
+    status
+}
+
+fn set_status(state: ClusterState, set: KeySet) -> SetStatus {
+    let row = state.ledger.set(set).filter(|row| row.configuration.is_some());
+    SetStatus {
+        set,
+        configuration: row.and_then(|row| row.configuration.clone()),
+        state: match row.map_or(SetState::Unborn, |row| row.state) {
+            SetState::Available if !state.is_serving(set) => SetState::Unavailable,
+            stored => stored,
+        },
+        redundant: state.is_fully_replicated(set),
+        open: state.is_open(set),
     }
 }

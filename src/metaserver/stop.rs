@@ -1,251 +1,189 @@
-//! A planned stop of the whole cluster: every server ends as it is, and the metaserver after them.
+//! A planned stop of the whole cluster: every server exits with its roles intact, and the metaserver
+//! exits last.
 //!
 //! ```text
-//!   Quiescing: servers admit nothing, and finish      --- all quiet, or QUIESCE_MAX -->
-//!   Ending:    servers sync what they have, and end   --- all ended, or END_MAX -->
-//!   Over:      the metaserver reports the outcome for a while, and ends
+//!   Quiescing: servers reject new requests and finish the rest -- all quiet, or timeout -->
+//!   Ending:    servers sync their data and exit                -- all exited, or timeout -->
+//!   Over:      the metaserver reports the outcome for a moment, then exits
 //! ```
 //!
-//! From the request on the metaserver takes no step: it asks no question, installs no change and
-//! starts no process. So the configurations still name every server when it comes back, and it
-//! recovers its roles. At the end the metaserver writes down which servers are dead, so that their
-//! roles are kept for them. The stop itself is not durable: a metaserver that crashes during the
-//! stop and starts again does not know of it, and lets its servers run.
+//! At the end, the metaserver records which servers are dead, so that their roles are reserved for
+//! them after the restart. The stop itself is not durable: a metaserver that crashes during the stop
+//! forgets it, and lets the servers run.
+//!
+//! Invariant: during a stop, the metaserver sends no probe, installs no configuration and spawns no
+//! process. So every server is still a member of its key sets when it restarts.
 
 use std::collections::BTreeSet;
 
-use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, StopPhase, StopReport, StopState, ToMeta, ToServer,
-};
+use tandem_protocol::message::{StopPhase, StopReport, StopState, ToServer};
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::{LinkId, ServerId, WorkerId};
+use tandem_protocol::types::{LinkId, Member, ServerId, WorkerId};
 
-use super::MetaServer;
-use crate::effect::{MetaEffect, MetaInput, MetaNote};
+use crate::context::{ClusterState, Context, saturating_u16};
+use crate::effect::{MetaEffect, MetaNote};
+use crate::registry::ControlLink;
+use crate::spawner::Spawner;
+use crate::state::{Ledger, Outbox};
 
-/// How long requests that are under way may take to finish.
-const QUIESCE_MAX: Span = Span::from_millis(5_000);
+/// How long requests in flight may take to finish.
+const QUIESCE_TIMEOUT: Span = Span::from_millis(5_000);
 
-/// How long the metaserver waits for servers that were told to end.
-const END_MAX: Span = Span::from_millis(30_000);
+/// How long servers may take to exit.
+const EXIT_TIMEOUT: Span = Span::from_millis(30_000);
 
-/// How long the metaserver reports the outcome before it ends, and how much longer it waits for its
-/// last rows to be durable.
+/// How long the metaserver reports the outcome before it exits.
 const LINGER: Span = Span::from_millis(1_000);
-const DISK_MAX: Span = Span::from_millis(5_000);
 
-/// A stop of the whole cluster under way.
+/// How much longer the metaserver waits for its last rows to become durable.
+const PERSIST_TIMEOUT: Span = Span::from_millis(5_000);
+
+/// A stop in progress.
 #[derive(Clone, Debug, Hash)]
-pub(super) struct Stop {
-    /// When the stop began, or when a link last went down.
-    link_lost: Time,
+pub(crate) struct ClusterStop {
     phase: StopPhase,
-    /// When this phase began.
-    since: Time,
-    /// Links of workers where nothing is under way.
+    phase_started: Time,
+    /// When the stop started, or when a link last closed.
+    last_disconnect: Time,
+    /// The links of the workers that have no request in flight.
     quiet: BTreeSet<LinkId>,
-    /// Workers that reported that they end.
+    /// The workers that have announced their exit.
     halted: BTreeSet<(ServerId, WorkerId)>,
-    over: bool,
+    has_allowed_exit: bool,
 }
 
-impl MetaServer {
-    /// Whether the whole cluster is being stopped.
-    #[must_use]
-    pub fn is_stopping(&self) -> bool {
-        self.stop.is_some()
+/// A server that has exited during the stop.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ExitedServer {
+    pub(crate) member: Member,
+    /// Every worker announced its exit.
+    pub(crate) is_graceful: bool,
+}
+
+impl ClusterStop {
+    pub(crate) fn start(cx: &mut Context) -> ClusterStop {
+        let mut stop = ClusterStop {
+            phase: StopPhase::Quiescing,
+            phase_started: cx.now,
+            last_disconnect: cx.now,
+            quiet: BTreeSet::new(),
+            halted: BTreeSet::new(),
+            has_allowed_exit: false,
+        };
+        stop.enter(cx, StopPhase::Quiescing);
+        stop.send_command_to_all(cx);
+        stop
     }
 
-    /// An administrator asks to stop the whole cluster, or how far that is.
-    pub(super) fn stop_cluster(&mut self, now: Time, accept_loss: bool) -> ClusterAnswer {
-        if !self.settings.durable && !accept_loss {
-            return ClusterAnswer::Refused(ClusterRefusal::WouldLoseAll);
-        }
-        if self.stop.is_none() {
-            self.stop = Some(Stop {
-                link_lost: now,
-                phase: StopPhase::Quiescing,
-                since: now,
-                quiet: BTreeSet::new(),
-                halted: BTreeSet::new(),
-                over: false,
-            });
-            let note = MetaNote::StopEntered { phase: StopPhase::Quiescing };
-            self.outbox.push_urgent(MetaEffect::Note { note });
-            self.tell_all_to_stop();
-        }
-        ClusterAnswer::Stopping(self.stop_report())
+    /// Sends the current phase's command. It reveals no durable state, so it does not wait.
+    pub(crate) fn send_command(&self, outbox: &mut Outbox, link: LinkId) {
+        let message = match self.phase {
+            StopPhase::Quiescing => ToServer::Quiesce,
+            StopPhase::Ending | StopPhase::Over => ToServer::Halt,
+        };
+        outbox.push_urgent(MetaEffect::Send { link, message });
     }
 
-    /// Takes in one input while the cluster stops: only the ages of disks change the ledger.
-    pub(super) fn take_in_stopping(&mut self, now: Time, input: MetaInput) -> bool {
-        match input {
-            MetaInput::Tick => {}
-            MetaInput::ServerUp { link, member, worker } => {
-                self.links.insert(link, super::registration::ControlLink { member, worker });
-                self.tell_to_stop(link);
+    pub(crate) fn on_link_down(&mut self, now: Time) {
+        self.last_disconnect = now;
+    }
+
+    pub(crate) fn on_quiet(&mut self, link: LinkId) {
+        self.quiet.insert(link);
+    }
+
+    pub(crate) fn on_halted(&mut self, peer: ControlLink) {
+        self.halted.insert((peer.member.server, peer.worker));
+    }
+
+    /// Enters the next phase if it is due. On entering the last phase, returns the servers that the
+    /// caller has to record as dead.
+    pub(crate) fn advance(&mut self, cx: &mut Context, spawner: &Spawner) -> Vec<ExitedServer> {
+        let elapsed = cx.now.since(self.phase_started);
+        let servers = self.report(cx.state(), spawner).servers;
+        let any_is = |wanted| servers.iter().any(|&(.., state)| state == wanted);
+        match self.phase {
+            StopPhase::Quiescing if !any_is(StopState::Busy) || elapsed >= QUIESCE_TIMEOUT => {
+                self.enter(cx, StopPhase::Ending);
+                self.send_command_to_all(cx);
             }
-            MetaInput::ServerDown { link } => {
-                self.on_server_down(link);
-                if let Some(stop) = &mut self.stop {
-                    stop.link_lost = now;
+            StopPhase::Ending => {
+                let any_runs = any_is(StopState::Busy)
+                    || any_is(StopState::Quiet)
+                    || (any_is(StopState::Unreached) && self.awaits_reconnect(cx.state()));
+                if !any_runs || elapsed >= EXIT_TIMEOUT {
+                    cx.ledger.release_ages();
+                    self.enter(cx, StopPhase::Over);
+                    let ended = servers.iter().filter(|it| it.2 == StopState::Ended);
+                    let exited = |member: Member| ExitedServer {
+                        member,
+                        is_graceful: self.has_halted(cx.ledger, member.server),
+                    };
+                    return ended
+                        .filter_map(|it| cx.ledger.live_member(it.0))
+                        .map(exited)
+                        .collect();
                 }
             }
-            MetaInput::FromServer { link, message } => self.on_word_of_stop(link, &message),
-            MetaInput::Request { ticket, request, admin } => {
-                self.on_request(now, ticket, request, admin);
-            }
-            MetaInput::Persisted { number } => self.outbox.on_persisted(number),
-            MetaInput::DiskFull { durable } => self.on_disk_full(durable),
-            MetaInput::DiskRoomy => self.on_disk_roomy(),
-            MetaInput::Refused { .. } | MetaInput::SettingsFile(_) => {}
-            MetaInput::ProcessExited { server, process } => {
-                self.note_exit(now, server, process);
-            }
-            MetaInput::ProcessStarted { server, process } => self.on_started(now, server, process),
-        }
-        true
-    }
-
-    fn on_word_of_stop(&mut self, link: LinkId, message: &ToMeta) {
-        let Some((member, worker)) = self.links.get(&link).map(|it| (it.member, it.worker)) else {
-            return;
-        };
-        let is_current = self.speaker(link).is_some() && !self.outdated;
-        let Some(stop) = &mut self.stop else { return };
-        match message {
-            ToMeta::Quiet => {
-                stop.quiet.insert(link);
-            }
-            ToMeta::Halted => {
-                stop.halted.insert((member.server, worker));
-            }
-            ToMeta::Aged { age } if is_current => {
-                self.ledger.raise_age(member.server, *age);
-            }
-            // During a stop the metaserver does nothing that other messages would lead to.
-            _ => {}
-        }
-    }
-
-    /// The next step of the stop, if it is due.
-    pub(super) fn tend_stop(&mut self, now: Time) {
-        let Some(Stop { phase, since, over, .. }) = &self.stop else { return };
-        let (phase, waited, over) = (*phase, now.since(*since), *over);
-        match phase {
-            StopPhase::Quiescing if self.all_quiet() || waited >= QUIESCE_MAX => {
-                self.enter_stop(now, StopPhase::Ending);
-                self.tell_all_to_stop();
-            }
-            StopPhase::Ending if self.all_ended(now) || waited >= END_MAX => {
-                self.note_deaths();
-                self.ledger.release_ages();
-                self.enter_stop(now, StopPhase::Over);
-            }
-            StopPhase::Over if !over && self.may_end(waited) => {
-                let servers = self.stop_report().servers.into_iter();
-                let left = servers.filter(|it| it.2 != StopState::Ended).map(|it| it.0).collect();
-                self.outbox.push_urgent(MetaEffect::MayExit { left });
-                if let Some(stop) = &mut self.stop {
-                    stop.over = true;
+            StopPhase::Over if !self.has_allowed_exit && elapsed >= LINGER => {
+                if cx.outbox.is_durable() || elapsed >= LINGER + PERSIST_TIMEOUT {
+                    let running = servers.iter().filter(|it| it.2 != StopState::Ended);
+                    let left = running.map(|it| it.0).collect();
+                    cx.outbox.push_urgent(MetaEffect::MayExit { left });
+                    self.has_allowed_exit = true;
                 }
             }
-            StopPhase::Quiescing | StopPhase::Ending | StopPhase::Over => {}
+            StopPhase::Quiescing | StopPhase::Over => {}
         }
+        Vec::new()
     }
 
-    /// Whether the outcome was reported for long enough, and is durable or was waited for too long.
-    fn may_end(&self, waited: Span) -> bool {
-        waited >= LINGER && (self.outbox.is_durable() || waited >= LINGER + DISK_MAX)
-    }
-
-    /// Marks the servers as dead that reported their end, or whose end the kernel reported. When
-    /// this metaserver starts again, it keeps the roles of these servers for their recovered
-    /// servers.
-    fn note_deaths(&mut self) {
-        let servers = self.stop_report().servers.into_iter();
-        let ended = servers.filter(|(_, _, state)| *state == StopState::Ended);
-        let members: Vec<_> = ended.filter_map(|(id, ..)| self.ledger.live_member(id)).collect();
-        for member in members {
-            if self.has_halted(member.server) {
-                self.record_stop(member);
-            }
-            self.mark_dead(member, false);
-        }
-    }
-
-    /// Whether every worker of `server` has reported its end, or the server is known to be dead.
-    fn has_halted(&self, server: ServerId) -> bool {
-        let Some(stop) = &self.stop else { return false };
-        self.ledger.server(server).filter(|row| !row.dead).is_none_or(|row| {
-            let workers = 0..u16::try_from(row.entry.workers.len()).unwrap_or(u16::MAX);
-            workers.map(WorkerId).all(|worker| stop.halted.contains(&(server, worker)))
-        })
-    }
-
-    fn enter_stop(&mut self, now: Time, phase: StopPhase) {
-        if let Some(stop) = &mut self.stop {
-            (stop.phase, stop.since) = (phase, now);
-        }
-        self.outbox.push_urgent(MetaEffect::Note { note: MetaNote::StopEntered { phase } });
-    }
-
-    fn tell_all_to_stop(&mut self) {
-        let links: Vec<LinkId> = self.links.keys().copied().collect();
-        links.into_iter().for_each(|link| self.tell_to_stop(link));
-    }
-
-    /// The message contains nothing of the durable state, so it does not wait for the disk.
-    fn tell_to_stop(&mut self, link: LinkId) {
-        let message = match self.stop.as_ref().map(|stop| stop.phase) {
-            None => return,
-            Some(StopPhase::Quiescing) => ToServer::Quiesce,
-            Some(StopPhase::Ending | StopPhase::Over) => ToServer::Halt,
-        };
-        self.outbox.push_urgent(MetaEffect::Send { link, message });
-    }
-
-    /// Whether no server that is known to run has requests under way.
-    fn all_quiet(&self) -> bool {
-        let quiet = |it: &(ServerId, u32, StopState)| it.2 != StopState::Busy;
-        self.stop_report().servers.iter().all(quiet)
-    }
-
-    /// Whether no server runs any more. A server without a link gets time to find a metaserver that
-    /// has just started, or to dial again.
-    fn all_ended(&self, now: Time) -> bool {
-        let lost = self.stop.as_ref().map_or(now, |stop| stop.link_lost);
-        let timing = self.settings.timing;
-        let patience = lost.max(self.settled_at()) + timing.suspect + timing.reconnect;
-        self.stop_report().servers.iter().all(|(_, _, state)| match state {
-            StopState::Ended => true,
-            StopState::Unreached => now >= patience,
-            StopState::Busy | StopState::Quiet => false,
-        })
-    }
-
-    fn stop_report(&self) -> StopReport {
-        let phase = self.stop.as_ref().map_or(StopPhase::Quiescing, |stop| stop.phase);
+    pub(crate) fn report(&self, state: ClusterState, spawner: &Spawner) -> StopReport {
         let server = |id: ServerId| {
-            let process = self.ledger.server(id).map_or(0, |row| row.process);
-            (id, self.running_process(id).unwrap_or(process), self.stop_state(id))
+            let registered = state.ledger.server(id).map_or(0, |row| row.process);
+            let process = spawner.running_process(id).unwrap_or(registered);
+            (id, process, self.server_state(state, spawner, id))
         };
-        StopReport { phase, servers: self.servers_in_use().map(server).collect() }
+        let servers = state.registry.servers_in_use(state.ledger).into_iter().map(server).collect();
+        StopReport { phase: self.phase, servers }
     }
 
-    fn stop_state(&self, server: ServerId) -> StopState {
-        let Some(stop) = &self.stop else { return StopState::Busy };
-        let mut links = self.links.iter().filter(|(_, it)| it.member.server == server).peekable();
+    fn enter(&mut self, cx: &mut Context, phase: StopPhase) {
+        (self.phase, self.phase_started) = (phase, cx.now);
+        cx.outbox.push_urgent(MetaEffect::Note { note: MetaNote::StopEntered { phase } });
+    }
+
+    fn send_command_to_all(&self, cx: &mut Context) {
+        cx.registry.links().for_each(|(link, _)| self.send_command(cx.outbox, link));
+    }
+
+    /// Whether a server without a link may still find this metaserver, or reconnect to it.
+    fn awaits_reconnect(&self, state: ClusterState) -> bool {
+        let timing = &state.options.timing;
+        let since = self.last_disconnect.max(state.detector.grace_ends());
+        state.now < since + timing.suspect + timing.reconnect
+    }
+
+    /// Whether every worker of `server` has announced its exit, or the server is known to be dead.
+    fn has_halted(&self, ledger: &Ledger, server: ServerId) -> bool {
+        ledger.server(server).filter(|row| !row.dead).is_none_or(|row| {
+            let mut workers = (0..saturating_u16(row.entry.workers.len())).map(WorkerId);
+            workers.all(|worker| self.halted.contains(&(server, worker)))
+        })
+    }
+
+    fn server_state(&self, state: ClusterState, spawner: &Spawner, server: ServerId) -> StopState {
+        let mut links = state.registry.links().filter(|it| it.1.member.server == server).peekable();
         if links.peek().is_some() {
-            let quiet = links.all(|(link, _)| stop.quiet.contains(link));
-            return if quiet { StopState::Quiet } else { StopState::Busy };
+            let is_quiet = links.all(|(link, _)| self.quiet.contains(&link));
+            if is_quiet { StopState::Quiet } else { StopState::Busy }
+        } else if spawner.has_process(server) {
+            StopState::Busy
+        } else if spawner.has_exited(state.ledger, server) || self.has_halted(state.ledger, server)
+        {
+            StopState::Ended
+        } else {
+            StopState::Unreached
         }
-        if self.is_spawned(server) {
-            return StopState::Busy;
-        }
-        if self.has_exited(server) {
-            return StopState::Ended;
-        }
-        if self.has_halted(server) { StopState::Ended } else { StopState::Unreached }
     }
 }

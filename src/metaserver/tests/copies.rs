@@ -116,6 +116,6 @@ fn handovers_wait_for_the_copies_and_are_bounded() {
         most = most.max(ordered);
         cluster.step();
     }
-    assert_eq!(most, super::super::handover::HANDOVERS_MAX);
+    assert_eq!(most, crate::repair::HANDOVERS_MAX);
     assert!(all_done(&mut cluster));
 }

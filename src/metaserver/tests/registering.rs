@@ -45,7 +45,7 @@ fn birth_names_live_incarnations_once_all_have_registered() {
 fn birth_goes_on_without_a_missing_server_after_a_while() {
     let mut cluster = Cluster::empty(settings(3, 6, 2));
     cluster.start(ServerId(1));
-    cluster.run(super::super::creation::BIRTH_WAIT + Span::from_millis(1_000));
+    cluster.run(crate::placement::CREATION_WAIT + Span::from_millis(1_000));
     assert!(cluster.status().sets[0].configuration.is_none(), "one server is too few");
     cluster.start(ServerId(3));
     assert_eq!(cluster.configuration(0).copies(), 2);

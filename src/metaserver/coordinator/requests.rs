@@ -1,0 +1,215 @@
+//! Routes the requests of clients and administrators.
+//!
+//! Replies pass through the outbox, so they never show a decision that a restart could undo. While the
+//! disk is full, earlier decisions wait in the outbox, queries are answered from the rows on the disk,
+//! and every other request is refused without effect.
+
+use tandem_protocol::message::{
+    ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, SettingsRequest,
+};
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{Incarnation, Member, ServerId, Ticket};
+
+use super::MetaServer;
+use crate::context::ClusterState;
+use crate::effect::MetaEffect;
+use crate::status::Reporter;
+use crate::stop::ClusterStop;
+use crate::{placement, repair};
+
+impl MetaServer {
+    /// Replies to a request. Returns whether it needs a pass.
+    pub(super) fn on_request(
+        &mut self,
+        now: Time,
+        ticket: Ticket,
+        request: ClusterRequest,
+        is_admin: bool,
+    ) -> bool {
+        if is_admin && let ClusterRequest::StopCluster { accept_loss } = request {
+            // The reply reveals no durable state, and must not wait for the disk.
+            let answer = self.stop_cluster(now, accept_loss);
+            self.outbox.push_urgent(MetaEffect::Reply { ticket, answer });
+            return true;
+        }
+        if let Some(effect) = self.reply_if_degraded(now, ticket, &request, is_admin) {
+            self.outbox.push_urgent(effect);
+            return false;
+        }
+        let (answer, needs_pass) = match self.reporter(self.state(now)).answer(&request) {
+            Some(answer) => (answer, false),
+            None => self.execute(now, request, is_admin),
+        };
+        self.outbox.push(MetaEffect::Reply { ticket, answer });
+        needs_pass
+    }
+
+    /// The immediate response if the disk is full or stalled, or the ledger is outdated.
+    fn reply_if_degraded(
+        &self,
+        now: Time,
+        ticket: Ticket,
+        request: &ClusterRequest,
+        is_admin: bool,
+    ) -> Option<MetaEffect> {
+        let answer = if let Some(ledger) = self.ledger.rows_on_full_disk() {
+            if is_admin && *request == ClusterRequest::Settings(SettingsRequest::Show) {
+                self.settings.report(ledger)
+            } else {
+                let answer =
+                    self.reporter(ClusterState { ledger, ..self.state(now) }).answer(request);
+                answer.unwrap_or(ClusterAnswer::Refused(ClusterRefusal::DiskFull))
+            }
+        } else if self.outbox.is_backlogged() {
+            let reason = "the metaserver cannot write its state: try again later";
+            return Some(MetaEffect::CloseLink { link: ticket.link, reason });
+        } else if self.catch_up.is_some() && *request != ClusterRequest::View {
+            ClusterAnswer::Refused(ClusterRefusal::Outdated)
+        } else {
+            return None;
+        };
+        Some(MetaEffect::Reply { ticket, answer })
+    }
+
+    /// Executes a request that the `Reporter` does not answer. Returns the reply, and whether the
+    /// request needs a pass.
+    fn execute(
+        &mut self,
+        now: Time,
+        request: ClusterRequest,
+        is_admin: bool,
+    ) -> (ClusterAnswer, bool) {
+        let refuse = |refusal| (ClusterAnswer::Refused(refusal), false);
+        let cx = &mut context!(self, now);
+        match request {
+            ClusterRequest::View
+            | ClusterRequest::Status
+            | ClusterRequest::Overview
+            | ClusterRequest::Space
+            | ClusterRequest::Losses
+            | ClusterRequest::Shortages
+            | ClusterRequest::Patience => unreachable!("the reporter answers queries"),
+            ClusterRequest::Elastic(
+                request @ (ElasticRequest::Report | ElasticRequest::LostWrites),
+            ) => (self.on_elastic(now, request), false),
+            // The driver knows its disk, its certificates and its child processes. Servers know their
+            // keys.
+            ClusterRequest::OwnSpace
+            | ClusterRequest::Credentials
+            | ClusterRequest::Endings
+            | ClusterRequest::Restart { .. }
+            | ClusterRequest::RestartSelf { .. }
+            | ClusterRequest::Lifetimes { .. }
+            | ClusterRequest::AwaitFailover { .. }
+            | ClusterRequest::Fate { .. } => refuse(ClusterRefusal::NotMetaserver),
+
+            _ if !is_admin => refuse(ClusterRefusal::NotAdministrator),
+            ClusterRequest::StopCluster { .. } => unreachable!("`on_request` handles a stop"),
+            ClusterRequest::BackedUp { at } => {
+                cx.ledger.record_backup(at);
+                (ClusterAnswer::Noted, false)
+            }
+
+            _ if self.stop.is_some() => refuse(ClusterRefusal::Stopping),
+            ClusterRequest::Settings(request) => {
+                let answer = self.settings.on_request(cx, request);
+                self.apply_changed_settings();
+                (answer, true)
+            }
+            ClusterRequest::Revive { sets } => (self.repair.revive(cx, sets), true),
+            ClusterRequest::TakeBack { set, from } => (self.repair.take_back(cx, set, from), true),
+            ClusterRequest::AcceptLoss { sets } => (repair::accept_loss(cx.ledger, &sets), false),
+            ClusterRequest::RaiseRevisions { floor } => (self.raise.on_request(cx, floor), false),
+            ClusterRequest::Elastic(request) => (self.on_elastic(now, request), true),
+            ClusterRequest::Drain { server, drained } => {
+                (placement::drain(cx, server, drained), true)
+            }
+            ClusterRequest::SetCopies { copies } => (placement::set_replicas(cx, copies), true),
+            ClusterRequest::ChoosePrimary { set, server } => {
+                (self.placement.choose_primary(cx.ledger, set, server), true)
+            }
+            ClusterRequest::Replace { server } => (self.replace(now, server), true),
+            // A mistyped incarnation must not cost a healthy replica.
+            ClusterRequest::Fence { member }
+                if cx.state().is_responsive(member) && cx.ledger.is_member_of_any(member) =>
+            {
+                refuse(ClusterRefusal::Alive(member))
+            }
+            ClusterRequest::Fence { member } | ClusterRequest::FenceAlive { member } => {
+                (self.fence(now, member), true)
+            }
+        }
+    }
+
+    fn on_elastic(&mut self, now: Time, request: ElasticRequest) -> ClusterAnswer {
+        let cx = context!(self, now);
+        match request {
+            ElasticRequest::Report => {
+                ClusterAnswer::Elastic(self.placement.elastic_report(cx.state()))
+            }
+            ElasticRequest::LostWrites => ClusterAnswer::LostWrites(self.repair.lost_writes()),
+            ElasticRequest::Plan(command) => {
+                self.placement.dry_run(cx.state(), &self.repair, command)
+            }
+            ElasticRequest::Rebalance => self.placement.rebalance(cx.state(), &self.repair),
+            ElasticRequest::Cancel => {
+                self.placement.cancel_rebalance();
+                ClusterAnswer::Noted
+            }
+            ElasticRequest::Membership(server, membership) => {
+                match self.registry.set_membership(
+                    &self.options,
+                    &mut self.ledger,
+                    server,
+                    membership,
+                ) {
+                    Ok(left) => {
+                        self.on_server_list_changed();
+                        ClusterAnswer::Moving { left }
+                    }
+                    Err(refusal) => ClusterAnswer::Refused(refusal),
+                }
+            }
+        }
+    }
+
+    /// Reassigns the replicas of a server that is down, without waiting for `replace_after`.
+    fn replace(&mut self, now: Time, server: ServerId) -> ClusterAnswer {
+        let is_placed = self.ledger.sets_placed_on(server).next().is_some();
+        if self.state(now).available(server).is_some() || !is_placed {
+            return ClusterAnswer::Refused(ClusterRefusal::NotAway(server));
+        }
+        self.detector.abandon(now, server);
+        ClusterAnswer::Replaced
+    }
+
+    /// Accepts an administrator's statement that an incarnation is dead.
+    fn fence(&mut self, now: Time, member: Member) -> ClusterAnswer {
+        match self.ledger.server(member.server).map(|row| row.entry.incarnation) {
+            Some(latest) if latest == member.incarnation => self.declare_dead(now, member, true),
+            // A superseded incarnation is already dead.
+            Some(latest) if (Incarnation(1)..latest).contains(&member.incarnation) => {}
+            Some(_) | None => return ClusterAnswer::Refused(ClusterRefusal::UnknownMember(member)),
+        }
+        ClusterAnswer::Fenced
+    }
+
+    /// Starts a stop of the whole cluster, or reports its progress.
+    fn stop_cluster(&mut self, now: Time, accept_loss: bool) -> ClusterAnswer {
+        if !self.options.durable && !accept_loss {
+            return ClusterAnswer::Refused(ClusterRefusal::WouldLoseAll);
+        }
+        let cx = &mut context!(self, now);
+        let stop = self.stop.get_or_insert_with(|| ClusterStop::start(cx));
+        ClusterAnswer::Stopping(stop.report(cx.state(), &self.spawner))
+    }
+
+    pub(super) fn reporter<'a>(&'a self, state: ClusterState<'a>) -> Reporter<'a> {
+        Reporter {
+            state,
+            placement: &self.placement,
+            repair: &self.repair,
+            settings: &self.settings,
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Dry runs: which targets a command would change. The real placement code runs on copies of the
+//! state, which are then discarded.
+
+use tandem_protocol::message::{ClusterAnswer, Move, MoveCommand};
+
+use super::balance::BalanceGoal;
+use super::{Pass, Placement, commands};
+use crate::context::{ClusterState, Context};
+use crate::repair::Repair;
+use crate::scheduler::Agenda;
+use crate::state::Outbox;
+
+impl Placement {
+    /// The moves that `command` would cause, or its refusal.
+    pub(crate) fn dry_run(
+        &self,
+        state: ClusterState,
+        repair: &Repair,
+        command: MoveCommand,
+    ) -> ClusterAnswer {
+        let ClusterState { now, options, detector, .. } = state;
+        let mut placement = self.clone();
+        let (ledger, registry) = (&mut state.ledger.clone(), &mut state.registry.clone());
+        if let MoveCommand::Membership(server, membership) = command {
+            if let Err(refusal) = registry.set_membership(options, ledger, server, membership) {
+                return ClusterAnswer::Refused(refusal);
+            }
+            placement.update_spares(ledger, registry);
+        }
+        let mut cx =
+            Context { now, options, ledger, outbox: &mut Outbox::default(), registry, detector };
+        let answer = match command {
+            MoveCommand::Rebalance | MoveCommand::Membership(..) => ClusterAnswer::Noted,
+            MoveCommand::Drain { server, drained } => commands::drain(&mut cx, server, drained),
+            MoveCommand::SetCopies { copies } => commands::set_replicas(&mut cx, copies),
+            MoveCommand::ChoosePrimary { set, server } => {
+                placement.choose_primary(cx.ledger, set, server)
+            }
+        };
+        if let ClusterAnswer::Refused(_) = answer {
+            return answer;
+        }
+        let goal = match command {
+            MoveCommand::Rebalance => Some(BalanceGoal::CountsAndLoad),
+            _ => self.elastic.is_automatic.then_some(BalanceGoal::Counts),
+        };
+        placement.converge(&mut Pass { cx, agenda: &mut Agenda::default(), repair }, goal);
+        let changed =
+            state.ledger.sets().zip(ledger.sets()).filter(|(old, new)| old.target != new.target);
+        let moves = changed.map(|(old, new)| Move {
+            set: old.set,
+            from: old.target.clone(),
+            to: new.target.clone(),
+        });
+        ClusterAnswer::Plan(moves.collect())
+    }
+
+    /// Makes all target changes at once that real passes would make over time.
+    fn converge(&mut self, pass: &mut Pass, goal: Option<BalanceGoal>) {
+        pass.sweep();
+        // Each call activates at most one spare.
+        let spares = self.scaler.spares().len();
+        for _ in 0..=spares {
+            self.scale(pass);
+        }
+        self.make_required_changes(pass);
+        let Some(goal) = goal.filter(|_| pass.are_targets_available()) else { return };
+        let sets: Vec<_> = pass.agenda.sets().collect();
+        // A key set may move once for each replica, and once more for its primary.
+        for _ in 0..=pass.cx.ledger.cluster().copies {
+            let mut shares = self.shares(pass.state());
+            if self.even_out(pass, sets.clone(), &mut shares, sets.len(), goal) == 0 {
+                break;
+            }
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! Placement: decides the **target** of each key set, the list of servers that should hold it, with
+//! the preferred primary first.
+//!
+//! | file | changes a target when |
+//! |---|---|
+//! | `creation` | the cluster is new |
+//! | `targets` | the replication factor changes, or a server is down, drained, unlisted or a spare |
+//! | `offload` | a server is nearly full |
+//! | `zones` | two replicas are in the same zone |
+//! | `balance` | servers differ in their number of replicas or in their load |
+//! | `scaling` | the cluster needs more or fewer active servers |
+//! | `commands`, `dry_run` | an administrator requests it, or asks what a request would change |
+//!
+//! Its inputs are the servers' reports on space (`usage`) and on load (`load`), which `shares`
+//! projects onto the targets. Only the targets are durable. After a restart, usage and load are
+//! reported again, and the targets show which servers are spares.
+//!
+//! Invariant: apart from epoch 1, placement never changes a configuration and never sends a message.
+//! Repair moves the data wherever a target differs from the configuration.
+
+mod balance;
+mod commands;
+mod creation;
+mod dry_run;
+mod load;
+mod offload;
+mod scaling;
+mod shares;
+mod targets;
+mod usage;
+mod zones;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use tandem_protocol::message::{Decision, ElasticReport, Load};
+use tandem_protocol::records::SetRow;
+use tandem_protocol::settings::Elastic;
+use tandem_protocol::space::Level;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{Configuration, KeySet, Member, ServerId};
+
+use crate::MetaSettings;
+use crate::context::{ClusterState, Context};
+use crate::effect::MetaNote;
+use crate::repair::Repair;
+use crate::scheduler::Agenda;
+use balance::Balancer;
+use load::SetLoads;
+use scaling::Scaler;
+use shares::Shares;
+use usage::Usage;
+use zones::Zones;
+
+pub(crate) use commands::{drain, set_replicas};
+#[cfg(test)]
+pub(crate) use creation::CREATION_WAIT;
+
+/// The number of key sets that move concurrently. A large cluster, whose key sets are small, allows
+/// one per `SETS_PER_MOVE` key sets.
+const MOVES_MAX: usize = 4;
+const SETS_PER_MOVE: usize = 64;
+
+/// The number of decisions that are kept for `status`.
+const DECISIONS_MAX: usize = 16;
+
+#[derive(Clone, Debug, Hash)]
+pub(crate) struct Placement {
+    /// The `[elastic]` settings.
+    elastic: Elastic,
+    zones: Zones,
+    usage: Usage,
+    loads: SetLoads,
+    scaler: Scaler,
+    balancer: Balancer,
+    /// The latest decisions of scaling and balancing, oldest first.
+    decisions: VecDeque<(Time, Decision)>,
+}
+
+/// What one placement pass works on.
+struct Pass<'a> {
+    cx: Context<'a>,
+    /// A changed target puts its key set on the agenda, and some changes cause a sweep.
+    agenda: &'a mut Agenda,
+    repair: &'a Repair,
+}
+
+impl Placement {
+    pub(crate) fn new(options: &MetaSettings) -> Placement {
+        Placement {
+            elastic: options.elastic,
+            zones: Zones::new(options.zones.clone()),
+            usage: Usage::default(),
+            loads: SetLoads::default(),
+            scaler: Scaler::default(),
+            balancer: Balancer::default(),
+            decisions: VecDeque::new(),
+        }
+    }
+
+    pub(crate) fn configure(&mut self, zones: BTreeMap<ServerId, u16>, elastic: Elastic) {
+        (self.zones, self.elastic) = (Zones::new(zones), elastic);
+    }
+
+    /// Updates the targets of the key sets on the agenda, and starts further moves if few are running.
+    pub(crate) fn run_pass(&mut self, cx: Context, agenda: &mut Agenda, repair: &Repair) {
+        if cx.state().in_grace_period() || cx.state().is_mass_failure() {
+            return;
+        }
+        let pass = &mut Pass { cx, agenda, repair };
+        self.loads.expire(pass.cx.now);
+        self.scale(pass);
+        self.make_required_changes(pass);
+        pass.agenda.add_changed(pass.cx.ledger);
+        self.separate_zones(pass);
+        pass.agenda.add_changed(pass.cx.ledger);
+        self.balance(pass);
+    }
+
+    /// The target changes that do not wait for other moves to finish.
+    fn make_required_changes(&self, pass: &mut Pass) {
+        if pass.cx.options.everywhere {
+            self.match_replicas_to_servers(pass);
+        }
+        self.grow_targets(pass);
+        self.shrink_targets(pass);
+        self.cancel_stuck_moves(pass);
+        self.offload_full_servers(pass);
+        self.reassign_replicas(pass);
+    }
+
+    /// The servers' reports on space and on the sizes of key sets.
+    pub(crate) fn usage(&self) -> &Usage {
+        &self.usage
+    }
+
+    /// Where the coordinator delivers those reports.
+    pub(crate) fn usage_mut(&mut self) -> &mut Usage {
+        &mut self.usage
+    }
+
+    pub(crate) fn on_load(
+        &mut self,
+        state: ClusterState,
+        member: Member,
+        loads: &[(KeySet, Load)],
+    ) {
+        self.loads.on_report(state, member, loads);
+    }
+
+    /// Whether the replicas of `server` should be reassigned to other servers.
+    pub(crate) fn is_vacating(&self, state: ClusterState, server: ServerId) -> bool {
+        let downtime = state.downtime(server);
+        downtime >= state.options.replace_after
+            || (state.detector.is_abandoned(server) && downtime > Span::ZERO)
+            || !self.is_active(state, server)
+    }
+
+    /// A server outside the target that can hold `set` while all of its members shut down.
+    pub(crate) fn substitute(
+        &self,
+        state: ClusterState,
+        set: KeySet,
+        configuration: &Configuration,
+    ) -> Option<Member> {
+        let is_new = |it: &Member| configuration.members().all(|member| member.server != it.server);
+        self.receivers(state).filter(is_new).min_by_key(|it| {
+            let is_too_large = self.usage.is_too_large(state, set, it.server);
+            (is_too_large, state.ledger.replica_count(it.server), it.server)
+        })
+    }
+
+    pub(crate) fn elastic_report(&self, state: ClusterState) -> ElasticReport {
+        let decisions = self.decisions.iter();
+        ElasticReport {
+            loads: self.loads.by_server(state.ledger).iter().collect(),
+            spares: self.scaler.spares().collect(),
+            decisions: decisions.map(|&(at, decision)| (state.now.since(at), decision)).collect(),
+        }
+    }
+
+    /// Whether `server` is eligible and not a spare.
+    fn is_active(&self, state: ClusterState, server: ServerId) -> bool {
+        state.is_eligible(server) && !self.scaler.is_spare(server)
+    }
+
+    /// The available, active servers that have space for new replicas.
+    fn receivers(&self, state: ClusterState) -> impl Iterator<Item = Member> {
+        let accepts =
+            move |&id: &ServerId| self.is_active(state, id) && self.usage.level(id) < Level::High;
+        state.ledger.server_ids().filter(accepts).filter_map(move |id| state.available(id))
+    }
+
+    fn shares(&self, state: ClusterState) -> Shares {
+        Shares::new(state, &self.usage, self.receivers(state).map(|it| it.server))
+    }
+
+    /// Logs a decision, and keeps it for `status`. A repeated dry-run decision is skipped.
+    fn record_decision(&mut self, cx: &mut Context, decision: Decision) {
+        if decision.is_dry && self.decisions.back().is_some_and(|it| it.1 == decision) {
+            return;
+        }
+        if self.decisions.len() == DECISIONS_MAX {
+            self.decisions.pop_front();
+        }
+        self.decisions.push_back((cx.now, decision));
+        cx.outbox.log(MetaNote::Decided { decision });
+    }
+}
+
+impl Pass<'_> {
+    fn state(&self) -> ClusterState<'_> {
+        self.cx.state()
+    }
+
+    /// The rows of the key sets on the agenda.
+    fn rows(&self) -> impl Iterator<Item = &SetRow> {
+        self.agenda.sets().filter_map(|set| self.cx.ledger.set(set))
+    }
+
+    /// Puts all key sets on the agenda of this pass.
+    fn sweep(&mut self) {
+        self.agenda.sweep(self.cx.state());
+    }
+
+    fn is_settled(&self, set: KeySet) -> bool {
+        self.repair.is_settled(self.state(), set)
+    }
+
+    /// The key sets with a repair or a move in progress, in ascending order.
+    fn unsettled(&self) -> impl Iterator<Item = KeySet> {
+        self.rows().map(|row| row.set).filter(|&set| !self.is_settled(set))
+    }
+
+    fn moves_max(&self) -> usize {
+        MOVES_MAX.max(usize::from(self.cx.ledger.cluster().sets) / SETS_PER_MOVE)
+    }
+
+    /// Whether it is worth looking for optional moves: few are in progress, and this pass is a sweep or
+    /// includes a key set that has just settled.
+    fn may_start_moves(&self) -> bool {
+        let in_progress = self.unsettled().take(self.moves_max()).count();
+        in_progress < self.moves_max() && self.rows().nth(in_progress).is_some()
+    }
+
+    /// Whether every target server of the key sets on the agenda is available.
+    fn are_targets_available(&self) -> bool {
+        self.rows().flat_map(|row| &row.target).all(|&it| self.state().available(it).is_some())
+    }
+
+    /// Replaces `from` with `to` in the target of `set`.
+    fn move_replica(&mut self, set: KeySet, from: ServerId, to: ServerId) {
+        let Some(row) = self.cx.ledger.set_mut(set) else { return };
+        row.target.iter_mut().filter(|it| **it == from).for_each(|it| *it = to);
+        self.cx.outbox.log(MetaNote::Moving { set, from, to });
+    }
+}

@@ -1,0 +1,91 @@
+//! Offloading: a nearly full server gives up key sets, a few at a time, until it has space again
+//! (rule 16).
+//!
+//! A key set moves only to a server that will not become nearly full, even with all replicas that are
+//! in transit to it. Otherwise the key set would have to move again. A released replica counts as
+//! freed before the server reports the space, so that the server gives up no more than necessary.
+
+use std::cmp::Reverse;
+
+use tandem_protocol::records::SetRow;
+use tandem_protocol::space::Level;
+use tandem_protocol::types::{KeySet, ServerId};
+
+use super::shares::Share;
+use super::targets::without;
+use super::usage::saturating_sum;
+use super::{MOVES_MAX, Pass, Placement};
+
+impl Placement {
+    pub(super) fn offload_full_servers(&self, pass: &mut Pass) {
+        let is_full = |&id: &ServerId| self.usage.level(id) >= Level::High;
+        let full: Vec<_> = pass.cx.ledger.server_ids().filter(is_full).collect();
+        for server in full {
+            for _ in 0..MOVES_MAX {
+                let Some((set, to)) = self.next_offload(pass, server) else { break };
+                pass.move_replica(set, server, to);
+            }
+        }
+    }
+
+    /// The next key set that `from` should give up, and its receiver.
+    fn next_offload(&self, pass: &Pass, from: ServerId) -> Option<(KeySet, ServerId)> {
+        let (state, ledger) = (pass.state(), &*pass.cx.ledger);
+        let (member, space) = (state.available(from)?, self.usage.space(from)?);
+        let is_held =
+            |row: &&SetRow| row.configuration.as_ref().is_some_and(|it| it.contains(member));
+        let held: Vec<_> = ledger.sets().filter(is_held).map(|row| row.set).collect();
+        let shares = self.shares(state);
+        let estimate = space.used / (held.len().max(1) as u64);
+        let footprint = |set| shares.footprints().known(set).unwrap_or(estimate);
+        let (mut staying, mut leaving): (Vec<_>, Vec<_>) =
+            held.into_iter().partition(|&set| ledger.target(set).contains(&from));
+        leaving.extend(self.usage.unfreed_releases(state.now, from));
+        let remaining =
+            space.used.saturating_sub(saturating_sum(leaving.iter().copied().map(footprint)));
+        let level = state.options.thresholds.level(remaining, space.capacity, Level::High);
+        if leaving.len() >= MOVES_MAX || level < Level::High {
+            return None;
+        }
+        let is_primary = |set| ledger.configuration(set).is_some_and(|it| it.primary == member);
+        // Sizes within a factor of two count as equal, so that a secondary moves before a primary.
+        staying.sort_by_key(|&set| (Reverse(footprint(set).checked_ilog2()), is_primary(set), set));
+        let mut receivers: Vec<&Share> = shares.all().iter().collect();
+        receivers.sort_by_cached_key(|it| (ledger.replica_count(it.server), it.server));
+        [Level::Soft, Level::High].into_iter().find_map(|below| {
+            staying.iter().find_map(|&set| {
+                let others = without(ledger.target(set), from);
+                let fitting = receivers.iter().filter(|it| shares.fits(it, set, below));
+                let mut new = fitting.map(|it| it.server).filter(|&to| state.is_outsider(set, to));
+                let first = new.clone().next();
+                let to = new.find(|&to| !self.zones.conflicts(to, &others)).or(first);
+                to.filter(|_| pass.repair.is_healthy(state, set)).map(|to| (set, to))
+            })
+        })
+    }
+
+    /// Cancels the moves whose receiver has become full or stays down. The target returns to a member
+    /// that still holds the key set.
+    pub(super) fn cancel_stuck_moves(&self, pass: &mut Pass) {
+        let state = pass.state();
+        let is_stuck = |server: ServerId| {
+            self.usage.level(server) >= Level::Hard
+                || state.downtime(server) >= state.options.replace_after
+        };
+        let cancellation = |row: &SetRow| {
+            let configuration = row.configuration.as_ref()?;
+            let is_member = |server| configuration.members().any(|it| it.server == server);
+            let receiver = row.target.iter().copied().find(|&it| !is_member(it) && is_stuck(it))?;
+            let source = configuration.members().find(|&it| {
+                !row.target.contains(&it.server)
+                    && self.is_active(state, it.server)
+                    && state.is_available(it)
+            })?;
+            Some((row.set, receiver, source.server))
+        };
+        let cancellations: Vec<_> = pass.rows().filter_map(cancellation).collect();
+        for (set, receiver, source) in cancellations {
+            pass.move_replica(set, receiver, source);
+        }
+    }
+}

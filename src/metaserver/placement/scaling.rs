@@ -1,0 +1,184 @@
+//! Autoscaling: the number of active servers follows the load and the used space (rule 26).
+//!
+//! The other servers are **spares**: they run but hold nothing, like drained servers. One server is
+//! activated or retired at a time. The hold time until the next step starts when all moves have ended.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use tandem_protocol::message::{Choice, Decision, Pressure};
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::space::Level;
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{KeySet, ServerId};
+
+use super::balance::BalanceGoal;
+use super::load::HoldTimer;
+use super::shares::Share;
+use super::usage::saturating_sum;
+use super::{Pass, Placement};
+use crate::context::{ClusterState, saturating_u16};
+use crate::registry::Registry;
+use crate::state::Ledger;
+
+/// How long replicas may remain unassigned before a spare is activated. If any active server has
+/// space, they are reassigned within one pass.
+const NO_SPACE_HOLD: Span = Span::from_millis(1_000);
+
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Scaler {
+    spares: BTreeSet<ServerId>,
+    no_space_timer: HoldTimer,
+    high_load_timer: HoldTimer,
+    low_load_timer: HoldTimer,
+}
+
+impl Scaler {
+    /// The spares, in ascending order.
+    pub(super) fn spares(&self) -> impl ExactSizeIterator<Item = ServerId> {
+        self.spares.iter().copied()
+    }
+
+    pub(super) fn is_spare(&self, server: ServerId) -> bool {
+        self.spares.contains(&server)
+    }
+}
+
+impl Placement {
+    /// The minimum number of active servers. `None` without autoscaling.
+    pub(super) fn active_servers_min(&self, ledger: &Ledger) -> Option<usize> {
+        Some(self.elastic.scaling?.min.max(ledger.cluster().copies).into())
+    }
+
+    /// Derives the spares from the targets: with autoscaling, every eligible server that is in no
+    /// target is a spare. Call this whenever the server list changes.
+    pub(crate) fn update_spares(&mut self, ledger: &Ledger, registry: &Registry) {
+        let has_spares = self.elastic.scaling.is_some() && ledger.cluster().born;
+        let placed: BTreeSet<_> = ledger.sets().flat_map(|row| &row.target).collect();
+        let is_spare =
+            |id: &ServerId| has_spares && !placed.contains(id) && !ledger.is_drained(*id);
+        self.scaler.spares = registry.listed().filter(is_spare).collect();
+    }
+
+    /// Activates or retires one server, if that is due.
+    pub(super) fn scale(&mut self, pass: &mut Pass) {
+        let Some(choice) = self.next_scaling_step(pass) else { return };
+        // Replicas may be missing for lack of this server, so dry-run mode does not hold it back.
+        let is_required = matches!(choice, Choice::Activate(_, Pressure::Count(_)));
+        let is_dry = self.elastic.is_dry && !is_required;
+        self.record_decision(&mut pass.cx, Decision { choice, is_dry });
+        match choice {
+            Choice::Activate(server, _) if !is_dry => self.scaler.spares.remove(&server),
+            Choice::Retire(server, _) if !is_dry => self.scaler.spares.insert(server),
+            Choice::Activate(..) | Choice::Retire(..) | Choice::Relieve { .. } => return,
+        };
+        let goal =
+            if self.elastic.is_dry { BalanceGoal::Counts } else { BalanceGoal::CountsAndLoad };
+        self.balancer.request(Some(goal));
+        pass.sweep();
+    }
+
+    fn next_scaling_step(&mut self, pass: &Pass) -> Option<Choice> {
+        let (state, now) = (pass.state(), pass.cx.now);
+        let (scaling, min) = (self.elastic.scaling?, self.active_servers_min(state.ledger)?);
+        let max = usize::from(scaling.max).max(min);
+        let active: Vec<_> =
+            state.registry.listed().filter(|&id| !self.is_vacating(state, id)).collect();
+        let count = Pressure::Count(saturating_u16(active.len()));
+        if active.len() < min {
+            return Some(Choice::Activate(self.best_spare(state, &active)?, count));
+        }
+        let lacks_space = active.len() < max && self.has_unassigned_replicas(pass);
+        if self.scaler.no_space_timer.update(now, lacks_space, NO_SPACE_HOLD) {
+            return Some(Choice::Activate(self.best_spare(state, &active)?, Pressure::Space));
+        }
+        let is_settled = pass.unsettled().next().is_none();
+        if active.len() > max && is_settled {
+            return Some(Choice::Retire(self.server_to_retire(state, &active)?, count));
+        }
+        let load = self.loads.by_server(state.ledger).mean(active.len());
+        let is_high = load > scaling.high || self.exceeds_soft_limit(state, &active, None);
+        let hold = if planted(Mutant::ScalesAtOnce) { Span::ZERO } else { self.elastic.hold };
+        let scales_out = self.scaler.high_load_timer.update(now, is_settled && is_high, hold);
+        let scales_in =
+            self.scaler.low_load_timer.update(now, is_settled && load < scaling.low, hold);
+        if scales_out && active.len() < max {
+            let pressure = if load > scaling.high { Pressure::Load(load) } else { Pressure::Space };
+            Some(Choice::Activate(self.best_spare(state, &active)?, pressure))
+        } else if scales_in && active.len() > min {
+            Some(Choice::Retire(self.server_to_retire(state, &active)?, Pressure::Load(load)))
+        } else {
+            None
+        }
+    }
+
+    /// Whether a key set that could be copied still has a vacating server in its target.
+    fn has_unassigned_replicas(&self, pass: &Pass) -> bool {
+        let state = pass.state();
+        let is_vacating = |&id: &ServerId| self.is_vacating(state, id);
+        pass.rows().any(|row| row.target.iter().any(is_vacating) && state.has_member_up(row))
+    }
+
+    /// An available spare with space, preferably in an unused zone.
+    fn best_spare(&self, state: ClusterState, active: &[ServerId]) -> Option<ServerId> {
+        let is_usable = |&id: &ServerId| {
+            state.available(id).is_some()
+                && state.is_eligible(id)
+                && self.usage.level(id) == Level::Ok
+        };
+        self.scaler
+            .spares()
+            .filter(is_usable)
+            .min_by_key(|&id| (self.zones.conflicts(id, active), id))
+    }
+
+    /// The last server whose replicas fit on the others, and that is not the only one in its zone.
+    fn server_to_retire(&self, state: ClusterState, active: &[ServerId]) -> Option<ServerId> {
+        active.iter().copied().rfind(|&id| {
+            !self.zones.is_only_in_zone(id, active)
+                && !self.exceeds_soft_limit(state, active, Some(id))
+                && self.has_receivers(state, id)
+        })
+    }
+
+    /// Whether each replica of `server` with a known size fits on another server. Enough total space is
+    /// not sufficient for a large key set, and the server would only be activated again.
+    fn has_receivers(&self, state: ClusterState, server: ServerId) -> bool {
+        let mut shares = self.shares(state);
+        let has_size = |&set: &KeySet| self.usage.size_of(state.ledger, set).is_some();
+        let mut sets: Vec<_> = state.ledger.sets_placed_on(server).filter(has_size).collect();
+        sets.sort_by_key(|&set| Reverse(shares.footprints().of(set)));
+        sets.into_iter().all(|set| {
+            let is_new = |it: &Share| !state.ledger.target(set).contains(&it.server);
+            let to = shares.receiver(set, Level::High, is_new, |_| false);
+            to.inspect(|&to| shares.move_replica(set, server, to, true)).is_some()
+        })
+    }
+
+    /// The footprint of the target replicas of `server`. `None` unless all of their sizes are known.
+    fn data_on(&self, ledger: &Ledger, server: ServerId) -> Option<u64> {
+        ledger.sets_placed_on(server).try_fold(0, |sum: u64, set| {
+            Some(sum.saturating_add(self.usage.size_of(ledger, set)?.footprint()))
+        })
+    }
+
+    /// Whether the data of the `active` servers exceeds `space_soft` of their total capacity, after
+    /// `retired` has left.
+    fn exceeds_soft_limit(
+        &self,
+        state: ClusterState,
+        active: &[ServerId],
+        retired: Option<ServerId>,
+    ) -> bool {
+        let spaces = || active.iter().filter_map(|&id| Some((id, self.usage.space(id)?)));
+        // The other files of a retired server do not move with its replicas.
+        let moved =
+            |id| retired.filter(|&it| it == id).and_then(|it| self.data_on(state.ledger, it));
+        let used = saturating_sum(spaces().map(|(id, space)| moved(id).unwrap_or(space.used)));
+        let remaining = spaces().filter(|it| Some(it.0) != retired);
+        let capacity = saturating_sum(remaining.map(|it| it.1.capacity));
+        // Levels have hysteresis. Its margin keeps a retired server from being activated again.
+        let previous = if retired.is_some() { Level::Soft } else { Level::Ok };
+        capacity > 0 && state.options.thresholds.level(used, capacity, previous) > Level::Ok
+    }
+}

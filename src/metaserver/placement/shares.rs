@@ -1,0 +1,219 @@
+//! Shares: a projection of each server's replicas, primaries and space once all targets are reached.
+//!
+//! Replicas in transit count as if they had arrived, and a pass updates the projection with each of
+//! its decisions. So many simultaneous decisions cannot overfill one disk.
+
+use std::collections::BTreeMap;
+
+use tandem_protocol::space::{Level, Space, Thresholds};
+use tandem_protocol::types::{KeySet, ServerId};
+
+use super::usage::{Footprints, Usage, saturating_sum};
+use super::zones::Zones;
+use crate::context::ClusterState;
+use crate::state::{ByServer, Ledger};
+
+/// The projected share of one server.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Share {
+    pub(super) server: ServerId,
+    /// The number of targets that include the server.
+    pub(super) replicas: usize,
+    /// The number of targets in which the server is the preferred primary.
+    pub(super) primaries: usize,
+    /// The replicas that the server gave up would only fill it again.
+    was_recently_full: bool,
+    /// A replica is in transit to the server, or is too new to be in its reported space.
+    is_receiving: bool,
+    space: Option<Space>,
+}
+
+/// The shares of the servers that can receive replicas.
+#[derive(Clone, Debug)]
+pub(super) struct Shares {
+    /// Sorted by server.
+    servers: Vec<Share>,
+    footprints: Footprints,
+    thresholds: Thresholds,
+}
+
+/// One server's totals over all targets.
+#[derive(Clone, Copy, Default)]
+struct Totals {
+    replicas: usize,
+    primaries: usize,
+    /// The footprint of the target replicas that the server does not hold yet, if there are any.
+    in_transit: Option<u64>,
+}
+
+impl Shares {
+    /// Projects the shares of `servers`, which must be in ascending order.
+    pub(super) fn new(
+        state: ClusterState,
+        usage: &Usage,
+        servers: impl Iterator<Item = ServerId>,
+    ) -> Shares {
+        let footprints = usage.footprints(state.ledger);
+        let totals = totals(state.ledger, &footprints);
+        let share = |server: ServerId| {
+            let Totals { replicas, primaries, in_transit } =
+                totals.get(&server).copied().unwrap_or_default();
+            let arrivals =
+                usage.unmeasured_arrivals(state.now, server).map(|set| footprints.of(set));
+            let incoming: Vec<_> = arrivals.chain(in_transit).collect();
+            Share {
+                server,
+                replicas,
+                primaries,
+                was_recently_full: usage.was_recently_full(state.now, server),
+                is_receiving: !incoming.is_empty(),
+                space: usage.space(server).map(|space| Space {
+                    used: space.used.saturating_add(saturating_sum(incoming.into_iter())),
+                    ..space
+                }),
+            }
+        };
+        let servers = servers.map(share).collect();
+        Shares { servers, footprints, thresholds: state.options.thresholds }
+    }
+
+    pub(super) fn all(&self) -> &[Share] {
+        &self.servers
+    }
+
+    pub(super) fn of(&self, server: ServerId) -> Option<&Share> {
+        self.servers.get(self.servers.binary_search_by_key(&server, |it| it.server).ok()?)
+    }
+
+    pub(super) fn footprints(&self) -> &Footprints {
+        &self.footprints
+    }
+
+    /// Whether a server stays below a level with a replica of `set`.
+    pub(super) fn fits(&self, share: &Share, set: KeySet, below: Level) -> bool {
+        self.has_space(share, self.footprints.of(set), below)
+    }
+
+    /// Whether a server has space for an optional move of `set`.
+    pub(super) fn accepts(&self, share: &Share, set: KeySet) -> bool {
+        !share.was_recently_full && self.fits(share, set, Level::Soft)
+    }
+
+    /// Whether `accepts` holds for every key set.
+    pub(super) fn accepts_any(&self, share: &Share) -> bool {
+        !share.was_recently_full && self.has_space(share, self.footprints.largest(), Level::Soft)
+    }
+
+    fn has_space(&self, share: &Share, bytes: u64, below: Level) -> bool {
+        share.space.is_none_or(|space| {
+            let used = space.used.saturating_add(bytes);
+            self.thresholds.level(used, space.capacity, below) < below
+        })
+    }
+
+    /// The candidate with the fewest replicas that stays below a level with a replica of `set`. A
+    /// current member is preferred, and needs no space.
+    pub(super) fn receiver(
+        &self,
+        set: KeySet,
+        below: Level,
+        is_candidate: impl Fn(&Share) -> bool,
+        is_member: impl Fn(&Share) -> bool,
+    ) -> Option<ServerId> {
+        let fits = |it: &&Share| is_member(it) || self.fits(it, set, below);
+        let candidates = self.servers.iter().filter(|it| is_candidate(it)).filter(fits);
+        let best =
+            candidates.min_by_key(|it| (!is_member(it), it.replicas, it.primaries, it.server));
+        best.map(|it| it.server)
+    }
+
+    /// Whether a server may receive a missing replica of `set`. An estimated size may be far too high,
+    /// and must not prevent a repair. So a server below all thresholds receives one such replica at a
+    /// time, and its measured space decides about the next.
+    pub(super) fn may_repair(&self, share: &Share, set: KeySet) -> bool {
+        let is_estimate = self.footprints.known(set).is_none();
+        let is_free = !share.is_receiving && share.space.is_none_or(|it| it.level == Level::Ok);
+        self.fits(share, set, Level::High) || (is_estimate && is_free)
+    }
+
+    /// The candidate with the most free space that `may_repair` allows.
+    pub(super) fn last_resort(
+        &self,
+        set: KeySet,
+        is_candidate: impl Fn(&Share) -> bool,
+    ) -> Option<ServerId> {
+        let free =
+            |it: &&Share| it.space.map_or(u64::MAX, |it| it.capacity.saturating_sub(it.used));
+        let allowed = self.servers.iter().filter(|it| is_candidate(it) && self.may_repair(it, set));
+        allowed.max_by_key(free).map(|it| it.server)
+    }
+
+    /// Accounts for the move of a replica of `set`.
+    pub(super) fn move_replica(
+        &mut self,
+        set: KeySet,
+        from: ServerId,
+        to: ServerId,
+        needs_copy: bool,
+    ) {
+        if let Some(share) = self.servers.iter_mut().find(|it| it.server == from) {
+            share.replicas = share.replicas.saturating_sub(1);
+        }
+        self.add_replica(set, to, needs_copy);
+    }
+
+    /// Accounts for an additional replica of `set`.
+    pub(super) fn add_replica(&mut self, set: KeySet, to: ServerId, needs_copy: bool) {
+        let Some(share) = self.servers.iter_mut().find(|it| it.server == to) else { return };
+        share.replicas += 1;
+        share.is_receiving |= needs_copy;
+        if let Some(space) = share.space.as_mut().filter(|_| needs_copy) {
+            space.used = space.used.saturating_add(self.footprints.of(set));
+        }
+    }
+
+    /// Accounts for a change of a preferred primary.
+    pub(super) fn move_primary(&mut self, from: ServerId, to: ServerId) {
+        for share in &mut self.servers {
+            if share.server == from {
+                share.primaries = share.primaries.saturating_sub(1);
+            }
+            share.primaries += usize::from(share.server == to);
+        }
+    }
+
+    /// The difference between the highest and the lowest `count` of a server.
+    pub(super) fn spread(&self, count: fn(&Share) -> usize) -> usize {
+        let counts = || self.servers.iter().map(count);
+        counts().max().unwrap_or(0) - counts().min().unwrap_or(0)
+    }
+
+    /// The spread of the replica counts that the same servers would have in a new cluster.
+    pub(super) fn initial_spread(&self, ledger: &Ledger, zones: &Zones) -> usize {
+        let servers: Vec<_> = self.servers.iter().map(|it| it.server).collect();
+        let mut counts: BTreeMap<ServerId, usize> = servers.iter().map(|&it| (it, 0)).collect();
+        for set in ledger.key_sets() {
+            for server in zones.initial_target(set, &servers, ledger.cluster().copies.into()) {
+                *counts.entry(server).or_default() += 1;
+            }
+        }
+        counts.values().max().unwrap_or(&0) - counts.values().min().unwrap_or(&0)
+    }
+}
+
+fn totals(ledger: &Ledger, footprints: &Footprints) -> ByServer<Totals> {
+    let mut all = ByServer::default();
+    for row in ledger.sets() {
+        let members = || row.configuration.iter().flat_map(|it| it.members());
+        for (index, &server) in row.target.iter().enumerate() {
+            let totals = all.entry_or(server, Totals::default);
+            totals.replicas += 1;
+            totals.primaries += usize::from(index == 0);
+            if members().all(|it| it.server != server) {
+                let before = totals.in_transit.unwrap_or(0);
+                totals.in_transit = Some(before.saturating_add(footprints.of(row.set)));
+            }
+        }
+    }
+    all
+}

@@ -1,0 +1,174 @@
+//! Keeps every target at the replication factor, and free of servers that should hold nothing.
+//!
+//! The replicas of a server are spread evenly over the others when it has been down for
+//! `replace_after`, when an administrator replaces or drains it, when it is unlisted, and when it
+//! becomes a spare. A key set whose members are all down keeps its target, because it can only return
+//! with one of them.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use tandem_protocol::records::SetRow;
+use tandem_protocol::space::Level;
+use tandem_protocol::types::{KeySet, ServerId};
+
+use super::shares::{Share, Shares};
+use super::{Pass, Placement};
+use crate::context::{Context, saturating_u16};
+use crate::effect::MetaNote;
+
+impl Placement {
+    /// With `everywhere`, sets the replication factor to the number of servers that hold replicas.
+    pub(super) fn match_replicas_to_servers(&self, pass: &mut Pass) {
+        let state = pass.state();
+        let known = state.registry.listed().filter(|&id| state.ledger.server(id).is_some());
+        let servers = known.filter(|&id| !self.is_vacating(state, id)).count();
+        let replicas = saturating_u16(servers).max(state.options.min_write_copies.max(1));
+        if state.ledger.cluster().copies != replicas {
+            pass.cx.ledger.cluster_mut().copies = replicas;
+            pass.sweep();
+        }
+    }
+
+    /// Extends short targets with the servers that have the fewest replicas and enough space.
+    pub(super) fn grow_targets(&self, pass: &mut Pass) {
+        let replicas = usize::from(pass.cx.ledger.cluster().copies);
+        let short = pass.rows().filter(|row| row.target.len() < replicas);
+        let mut short: Vec<_> = short.map(|row| row.set).collect();
+        let mut shares = if short.is_empty() { return } else { self.shares(pass.state()) };
+        short.sort_by_key(|&set| Reverse(shares.footprints().of(set)));
+        let ledger = &mut *pass.cx.ledger;
+        for set in short {
+            while ledger.target(set).len() < replicas {
+                let target = ledger.target(set);
+                let members = || ledger.configuration(set).into_iter().flat_map(|it| it.members());
+                let is_member = |it: &Share| members().any(|member| member.server == it.server);
+                let candidates = shares.all().iter().filter(|it| !target.contains(&it.server));
+                let best = candidates
+                    .filter(|it| is_member(it) || shares.may_repair(it, set))
+                    .min_by_key(|it| (self.zones.conflicts(it.server, target), it.replicas));
+                let Some(&share) = best else { break };
+                shares.add_replica(set, share.server, !is_member(&share));
+                let Some(row) = ledger.set_mut(set) else { break };
+                row.target.push(share.server);
+            }
+        }
+    }
+
+    /// Shortens the long targets of settled key sets. It drops a server whose zone has another replica,
+    /// or else the one with the most replicas.
+    pub(super) fn shrink_targets(&self, pass: &mut Pass) {
+        let replicas = usize::from(pass.cx.ledger.cluster().copies);
+        let long = pass.rows().filter(|row| row.target.len() > replicas).map(|row| row.set);
+        let long: Vec<_> = long.filter(|&set| pass.is_settled(set)).collect();
+        if long.is_empty() {
+            return;
+        }
+        let ledger = &mut *pass.cx.ledger;
+        let mut counts: BTreeMap<ServerId, usize> = BTreeMap::new();
+        for &server in ledger.sets().flat_map(|row| &row.target) {
+            *counts.entry(server).or_default() += 1;
+        }
+        for set in long {
+            let Some(SetRow { target, .. }) = ledger.set_mut(set) else { continue };
+            while target.len() > replicas {
+                let weight = |&index: &usize| {
+                    (
+                        self.zones.conflicts(target[index], target),
+                        counts.get(&target[index]).copied(),
+                    )
+                };
+                let Some(index) = (1..target.len()).max_by_key(weight) else { break };
+                counts.entry(target.remove(index)).and_modify(|count| *count -= 1);
+            }
+        }
+    }
+
+    /// Reassigns the replicas of the servers that are being vacated.
+    pub(super) fn reassign_replicas(&self, pass: &mut Pass) {
+        let state = pass.state();
+        let vacating: BTreeSet<_> =
+            state.ledger.server_ids().filter(|&id| self.is_vacating(state, id)).collect();
+        if vacating.is_empty() {
+            return;
+        }
+        let affected = pass.rows().filter(|row| row.target.iter().any(|it| vacating.contains(it)));
+        let mut sets: Vec<_> =
+            affected.filter(|row| state.has_member_up(row)).map(|row| row.set).collect();
+        let mut shares = if sets.is_empty() { return } else { self.shares(state) };
+        // Largest first, so that small key sets do not use up the only space for a large one.
+        sets.sort_by_key(|&set| Reverse(shares.footprints().of(set)));
+        let mut reassigned: BTreeMap<ServerId, u16> = BTreeMap::new();
+        for set in sets {
+            for server in self.reassign_in(&mut pass.cx, set, &vacating, &mut shares) {
+                *reassigned.entry(server).or_default() += 1;
+            }
+        }
+        for (server, sets) in reassigned {
+            let note = match self.is_active(pass.state(), server) {
+                true => MetaNote::Replaced { server, sets },
+                false => MetaNote::Vacated { server, sets },
+            };
+            pass.cx.outbox.log(note);
+        }
+    }
+
+    /// Replaces the `vacating` servers in the target of `set`. Returns those that it could replace.
+    fn reassign_in(
+        &self,
+        cx: &mut Context,
+        set: KeySet,
+        vacating: &BTreeSet<ServerId>,
+        shares: &mut Shares,
+    ) -> Vec<ServerId> {
+        let Some(row) = cx.ledger.set(set) else { return Vec::new() };
+        let members = row.configuration.iter().flat_map(|it| it.members());
+        let members: Vec<_> = members.map(|it| it.server).collect();
+        let mut target = row.target.clone();
+        let mut replaced = Vec::new();
+        if cx.options.everywhere {
+            // All other servers already have replicas.
+            replaced.extend(target.extract_if(.., |it| vacating.contains(it)));
+        }
+        for index in 0..target.len() {
+            let from = target[index];
+            if !vacating.contains(&from) {
+                continue;
+            }
+            let others = without(&target, from);
+            let is_new = |it: &Share| !target.contains(&it.server);
+            let is_apart = |it: &Share| is_new(it) && !self.zones.conflicts(it.server, &others);
+            let is_member = |it: &Share| members.contains(&it.server);
+            let to = shares
+                .receiver(set, Level::High, is_apart, is_member)
+                .or_else(|| shares.receiver(set, Level::High, is_new, is_member))
+                .or_else(|| shares.last_resort(set, is_apart))
+                .or_else(|| shares.last_resort(set, is_new));
+            let Some(to) = to else { continue };
+            shares.move_replica(set, from, to, !members.contains(&to));
+            target[index] = to;
+            replaced.push(from);
+        }
+        if let Some(old_primary) = row.target.first().copied().filter(|it| replaced.contains(it)) {
+            // The server with the fewest primaries gets this one, preferably a current member.
+            let weight = |&index: &usize| {
+                let primaries = shares.of(target[index]).map_or(usize::MAX, |it| it.primaries);
+                (primaries, !members.contains(&target[index]))
+            };
+            let index = (0..target.len()).min_by_key(weight).unwrap_or(0);
+            target.swap(0, index);
+            shares.move_primary(old_primary, target[0]);
+        }
+        if !replaced.is_empty()
+            && let Some(row) = cx.ledger.set_mut(set)
+        {
+            row.target = target;
+        }
+        replaced
+    }
+}
+
+/// The servers of `target` other than `server`.
+pub(super) fn without(target: &[ServerId], server: ServerId) -> Vec<ServerId> {
+    target.iter().copied().filter(|&it| it != server).collect()
+}

@@ -1,0 +1,80 @@
+//! Zone awareness: the replicas of a key set are in different zones wherever possible (rule 19).
+//!
+//! A zone is a failure domain, such as a rack or a building. A server without a zone shares it with no
+//! other server.
+
+use std::collections::BTreeMap;
+
+use tandem_protocol::placement::target_apart;
+use tandem_protocol::records::SetRow;
+use tandem_protocol::space::Level;
+use tandem_protocol::types::{KeySet, ServerId};
+
+use super::shares::Share;
+use super::targets::without;
+use super::{Pass, Placement};
+
+/// The zone of each server that has one.
+#[derive(Clone, Debug, Hash)]
+pub(super) struct Zones(BTreeMap<ServerId, u16>);
+
+impl Zones {
+    pub(super) fn new(zones: BTreeMap<ServerId, u16>) -> Zones {
+        Zones(zones)
+    }
+
+    /// Whether another one of `servers` is in the zone of `server`.
+    pub(super) fn conflicts(&self, server: ServerId, servers: &[ServerId]) -> bool {
+        let zone = self.0.get(&server);
+        zone.is_some() && servers.iter().any(|it| *it != server && self.0.get(it) == zone)
+    }
+
+    /// Whether `server` has a zone, and no other one of `servers` is in it.
+    pub(super) fn is_only_in_zone(&self, server: ServerId, servers: &[ServerId]) -> bool {
+        self.0.contains_key(&server) && !self.conflicts(server, servers)
+    }
+
+    /// The target of `set` in a new cluster of `servers`.
+    pub(super) fn initial_target(
+        &self,
+        set: KeySet,
+        servers: &[ServerId],
+        replicas: usize,
+    ) -> Vec<ServerId> {
+        target_apart(set, servers, replicas, &self.0)
+    }
+}
+
+impl Placement {
+    /// Where two replicas share a zone, moves one to an unused zone with space, a few at a time.
+    pub(super) fn separate_zones(&self, pass: &mut Pass) {
+        let zones = &self.zones;
+        if zones.0.is_empty() || !pass.may_start_moves() {
+            return;
+        }
+        // The search starts at the end, because a secondary moves without a handover.
+        let conflict = |row: &SetRow| {
+            let from = row.target.iter().rfind(|&&it| zones.conflicts(it, &row.target))?;
+            Some((row.set, *from))
+        };
+        let mut conflicts: Vec<_> = pass.cx.ledger.sets().filter_map(conflict).collect();
+        if conflicts.is_empty() {
+            return;
+        }
+        conflicts.retain(|&(set, _)| pass.is_settled(set));
+        conflicts.truncate(pass.moves_max().saturating_sub(pass.unsettled().count()));
+        let mut shares = self.shares(pass.state());
+        for (set, from) in conflicts {
+            let target = pass.cx.ledger.target(set);
+            let others = without(target, from);
+            let is_apart =
+                |it: &Share| !target.contains(&it.server) && !zones.conflicts(it.server, &others);
+            let Some(to) = shares.receiver(set, Level::Soft, is_apart, |_| false) else { continue };
+            shares.move_replica(set, from, to, true);
+            if target.first() == Some(&from) {
+                shares.move_primary(from, to);
+            }
+            pass.move_replica(set, from, to);
+        }
+    }
+}

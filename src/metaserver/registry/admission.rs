@@ -1,0 +1,217 @@
+//! Admission of a server with a disk: whether it has its predecessor's data, and whether the
+//! predecessor is dead (rules 10 and 11).
+//!
+//! ```text
+//!   Enroll --> may the previous process still run? ---- yes --> wait
+//!                     | no
+//!              is this the server's latest disk? ------ yes --> admit in the predecessor's roles
+//!                     | no
+//!              do key sets need the latest disk? ------ yes --> wait
+//!                     | no
+//!                     +--> admit as an empty server
+//! ```
+//!
+//! An incarnation number proves nothing by itself, because a snapshot of the disk has it too. So the
+//! ledger also stores each disk's location, and its age, a counter that grows while the disk is
+//! written to. A process that holds the lock of the same directory on the same running machine
+//! proves its predecessor dead. A process from any other location waits while the predecessor
+//! responds.
+
+use std::collections::BTreeSet;
+
+use tandem_protocol::message::{
+    Delay, Disk, LogEnd, Registration, RegistrationRefusal, StoredSet, ToServer,
+};
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::records::{DiskRow, ServerRow};
+use tandem_protocol::types::{Age, Incarnation, LinkId, Member, Place};
+
+use super::Registry;
+use super::registration::refuse;
+use crate::context::ClusterState;
+use crate::effect::MetaNote;
+use crate::state::{Ledger, Outbox};
+
+/// A registration that has not been answered yet.
+#[derive(Clone, Debug, Hash)]
+pub(crate) struct PendingRegistration {
+    pub(crate) registration: Registration,
+    pub(crate) disk: Disk,
+    /// The key sets on the disk. Older versions report them without configurations.
+    pub(crate) sets: Vec<StoredSet>,
+    /// The last reason to wait that was sent to the process.
+    reported_delay: Option<Delay>,
+}
+
+impl PendingRegistration {
+    pub(crate) fn new(
+        registration: Registration,
+        disk: Disk,
+        sets: Vec<StoredSet>,
+    ) -> PendingRegistration {
+        PendingRegistration { registration, disk, sets, reported_delay: None }
+    }
+
+    /// The registration of an older version, which reports only the ends of its logs.
+    pub(crate) fn from_logs(
+        registration: Registration,
+        disk: Disk,
+        logs: Vec<LogEnd>,
+    ) -> PendingRegistration {
+        let stored = |end: LogEnd| StoredSet { set: end.set, configuration: None, end: Some(end) };
+        PendingRegistration::new(registration, disk, logs.into_iter().map(stored).collect())
+    }
+
+    /// Whether the process reports the configurations on its disk.
+    pub(crate) fn has_configurations(&self) -> bool {
+        self.sets.iter().any(|it| it.configuration.is_some())
+    }
+}
+
+/// The decision on a pending registration.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Admission {
+    /// The process has the data of the server's latest incarnation.
+    WithData,
+    Empty,
+    Delayed(Delay),
+}
+
+impl Registry {
+    pub(crate) fn enqueue(&mut self, link: LinkId, pending: PendingRegistration) {
+        self.pending.insert(link, pending);
+    }
+
+    pub(crate) fn pending(&self) -> impl Iterator<Item = (LinkId, &PendingRegistration)> {
+        self.pending.iter().map(|(&link, pending)| (link, pending))
+    }
+
+    pub(crate) fn has_pending(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
+    /// The live incarnations whose server has no new process waiting to register.
+    pub(crate) fn possible_survivors(&self, ledger: &Ledger) -> impl Iterator<Item = Member> {
+        let has_restarted = |id| self.pending.values().any(|it| it.registration.server == id);
+        let live = ledger.live_servers().map(|row| row.entry.member());
+        live.filter(move |member| !has_restarted(member.server))
+    }
+
+    /// Decides on the pending registrations, and admits at most one process of each server. All
+    /// decisions are made before any takes effect, so that the order in which servers start after a
+    /// power failure does not matter. `may_still_serve` is asked about unproven deaths.
+    pub(crate) fn decide_admissions(
+        &self,
+        state: ClusterState,
+        may_still_serve: impl Fn(Member) -> bool,
+    ) -> Vec<(LinkId, Admission)> {
+        // A surviving server may know that this metaserver's state is outdated (rule 17).
+        let mut survivors = self.possible_survivors(state.ledger);
+        if state.in_grace_period() && survivors.any(|it| !state.is_responsive(it)) {
+            return Vec::new();
+        }
+        let mut decisions: Vec<_> = self
+            .pending()
+            .map(|(link, it)| (link, it.registration.server, decide(state, it, &may_still_serve)))
+            .collect();
+        decisions.sort_by_key(|(.., admission)| match admission {
+            Admission::WithData => 0,
+            Admission::Empty => 1,
+            Admission::Delayed(_) => 2,
+        });
+        let mut admitted = BTreeSet::new();
+        decisions.retain(|&(_, server, admission)| match admission {
+            Admission::WithData | Admission::Empty => admitted.insert(server),
+            Admission::Delayed(_) => !admitted.contains(&server),
+        });
+        decisions.into_iter().map(|(link, _, admission)| (link, admission)).collect()
+    }
+
+    /// Dequeues an admitted registration, and records its disk as the server's latest.
+    pub(crate) fn admit(
+        &mut self,
+        ledger: &mut Ledger,
+        link: LinkId,
+    ) -> Option<PendingRegistration> {
+        let pending = self.pending.remove(&link)?;
+        let Disk { place, age } = pending.disk;
+        ledger.put_disk(DiskRow { server: pending.registration.server, place, age });
+        Some(pending)
+    }
+
+    /// Sends the reason for a delay, unless the process already has it.
+    pub(crate) fn delay(&mut self, outbox: &mut Outbox, link: LinkId, delay: Delay) {
+        let Some(pending) = self.pending.get_mut(&link) else { return };
+        if pending.reported_delay.replace(delay) != Some(delay) {
+            outbox.log(MetaNote::Delayed { server: pending.registration.server, delay });
+            outbox.send(link, ToServer::Delayed(delay));
+        }
+    }
+
+    /// Refuses the pending registrations that cannot help an outdated metaserver to catch up.
+    pub(crate) fn refuse_pending_without_configurations(&mut self, outbox: &mut Outbox) {
+        self.pending.retain(|&link, pending| {
+            if !pending.has_configurations() {
+                let refusal = RegistrationRefusal::MetaserverOutdated;
+                outbox.send(link, ToServer::RegistrationRefused(refusal));
+            }
+            pending.has_configurations()
+        });
+    }
+}
+
+fn decide(
+    state: ClusterState,
+    pending: &PendingRegistration,
+    may_still_serve: impl Fn(Member) -> bool,
+) -> Admission {
+    let Registration { server, inherits, .. } = pending.registration;
+    let Some(latest) = state.ledger.server(server) else { return Admission::Empty };
+    let member = latest.entry.member();
+    let known_disk = state.ledger.disk(server);
+    let is_same_location = known_disk.is_some_and(|known| known.place == pending.disk.place);
+    let is_proven_dead = latest.dead || is_same_location || planted(Mutant::NumberProvesDeath);
+    if !is_proven_dead && may_still_serve(member) {
+        return Admission::Delayed(Delay::Alive { member });
+    }
+    let is_rolled_back = known_disk.is_some_and(|known| pending.disk.age < known.age);
+    if has_latest_data(latest, inherits) && (!is_rolled_back || planted(Mutant::OldDiskCounts)) {
+        return Admission::WithData;
+    }
+    // The server's own directory is empty, so its data cannot return.
+    let is_wiped = is_same_location && inherits.is_none();
+    let may_return = state.options.durable && !latest.fenced && !is_wiped;
+    if may_return && state.ledger.is_member_of_any(member) {
+        return Admission::Delayed(Delay::Needed { member });
+    }
+    Admission::Empty
+}
+
+/// Whether a process with the data of `inherits` has every write that the latest incarnation
+/// acknowledged. That also holds for the data that the latest incarnation started with: a process
+/// stores its incarnation before it acknowledges anything, so the latest one acknowledged nothing.
+pub(crate) fn has_latest_data(latest: &ServerRow, inherits: Option<Incarnation>) -> bool {
+    let is_equivalent = |it| latest.entry.incarnation == it || latest.inherits.contains(&it);
+    inherits.is_some_and(is_equivalent) && !latest.fenced
+}
+
+/// Records the reported age of a server's disk. If the age has decreased, the machine was rolled
+/// back while it ran and would serve stale data, so the server is refused.
+pub(crate) fn check_disk_age(
+    ledger: &mut Ledger,
+    outbox: &mut Outbox,
+    link: LinkId,
+    member: Member,
+    age: Age,
+) {
+    let server = member.server;
+    match ledger.disk(server) {
+        // After a rebuild, the location of a running server's disk is unknown.
+        None => ledger.put_disk(DiskRow { server, place: Place::default(), age }),
+        Some(known) if age < known.age => {
+            refuse(outbox, link, server, RegistrationRefusal::Superseded);
+            outbox.log(MetaNote::WentBack { member });
+        }
+        Some(_) => ledger.raise_age(server, age),
+    }
+}

@@ -1,0 +1,173 @@
+//! Learners: the copy mechanism that copy-primary and copy-secondary share.
+//!
+//! ```text
+//!   a target server is not a member --> queued --> `Copy` to the primary, retried with backoff
+//!     --> the learner catches up --> the primary requests `Add` --> the learner is a member
+//! ```
+//!
+//! A key set has at most one learner, and a learner receives at most `copies_max` key sets at a time.
+//! The two steps decide which queued copies start. A learner that makes no progress costs messages,
+//! but never an epoch.
+
+use std::collections::BTreeMap;
+
+use tandem_protocol::message::Activity;
+use tandem_protocol::space::Level;
+use tandem_protocol::types::{KeySet, Member, RecoveryId, ServerId};
+
+use super::batch::{Header, MessageBatch};
+use super::{Repair, copy_secondary, recovery};
+use crate::context::{ClusterState, Context};
+use crate::placement::Placement;
+use crate::retry::RetriedCommand;
+use crate::scheduler::Agenda;
+use crate::state::Ledger;
+
+/// The copies that wait to start in the current pass.
+#[derive(Debug, Default)]
+pub(super) struct CopyQueue {
+    /// Each key set with its learner, in ascending order.
+    waiting: Vec<(KeySet, Member)>,
+    /// The number of copies in progress to each learner.
+    active: BTreeMap<Member, usize>,
+}
+
+impl CopyQueue {
+    /// Dequeues the `selected` key sets, and returns those whose learner has a free slot.
+    pub(super) fn take(
+        &mut self,
+        limit: usize,
+        selected: impl Fn(KeySet) -> bool,
+    ) -> Vec<(KeySet, Member)> {
+        let mut copies: Vec<_> = self.waiting.extract_if(.., |it| selected(it.0)).collect();
+        copies.retain(|&(_, learner)| {
+            let active = self.active.entry(learner).or_default();
+            let has_slot = *active < limit;
+            *active += usize::from(has_slot);
+            has_slot
+        });
+        copies
+    }
+}
+
+impl Repair {
+    /// Cancels obsolete copies, retries the others, and queues the missing ones.
+    pub(super) fn review_learners(
+        &mut self,
+        cx: &mut Context,
+        agenda: &Agenda,
+        placement: &Placement,
+        batch: &mut MessageBatch,
+    ) -> CopyQueue {
+        let mut queue = CopyQueue::default();
+        let (now, timing) = (cx.now, &cx.options.timing);
+        for set in agenda.sets() {
+            let learner = self.choose_learner(cx.state(), placement, set);
+            self.cancel_obsolete_copy(cx.state(), set, learner, batch);
+            let Some(learner) = learner else { continue };
+            let Some(command) = &mut self.epoch_mut(set).copy else {
+                queue.waiting.push((set, learner));
+                continue;
+            };
+            // A copy that does not get going must not block the learner's other copies.
+            let is_active =
+                is_learning(cx.state(), learner, set) || now.since(command.issued) < timing.resign;
+            *queue.active.entry(learner).or_default() += usize::from(is_active);
+            if command.retry(now, timing) {
+                copy_secondary::ensure_recovery(cx, set, learner);
+                send_copy(cx.state(), set, learner, batch);
+            }
+        }
+        queue
+    }
+
+    /// Commands the primary of `set` to copy it to `learner`.
+    pub(super) fn start_copy(
+        &mut self,
+        state: ClusterState,
+        set: KeySet,
+        learner: Member,
+        batch: &mut MessageBatch,
+    ) {
+        let command = RetriedCommand::new(state.now, learner, &state.options.timing);
+        self.epoch_mut(set).copy = Some(command);
+        send_copy(state, set, learner, batch);
+    }
+
+    /// The learner that `set` should have now.
+    fn choose_learner(
+        &self,
+        state: ClusterState,
+        placement: &Placement,
+        set: KeySet,
+    ) -> Option<Member> {
+        let configuration = state.ledger.configuration(set)?;
+        if !state.is_serving(set) || self.epoch(set).has_resigned {
+            return None;
+        }
+        let is_missing = |server: &ServerId| configuration.members().all(|it| it.server != *server);
+        // A nearly full server still receives its target replicas. A full one could only wait.
+        let has_space = |server: &ServerId| placement.usage().level(*server) < Level::Hard;
+        let mut missing =
+            state.ledger.target(set).iter().copied().filter(is_missing).filter(has_space);
+        missing.find_map(|server| state.available(server)).or_else(|| {
+            // If all members are shutting down, another server has to hold the key set meanwhile.
+            let needs_substitute = state.ledger.is_leaving(configuration.primary.server)
+                && !configuration.members().any(|it| state.is_available(it));
+            needs_substitute.then(|| placement.substitute(state, set, configuration)).flatten()
+        })
+    }
+
+    /// Cancels a copy to a learner other than `wanted`. A learner that is only suspected keeps its
+    /// copy, because its primary decides about that.
+    fn cancel_obsolete_copy(
+        &mut self,
+        state: ClusterState,
+        set: KeySet,
+        wanted: Option<Member>,
+        batch: &mut MessageBatch,
+    ) {
+        let copy = &mut self.epoch_mut(set).copy;
+        let Some(learner) = copy.map(|it| it.subject).filter(|&it| Some(it) != wanted) else {
+            return;
+        };
+        let may_resume = state.ledger.is_live(learner) && !state.ledger.is_leaving(learner.server);
+        if wanted.is_some() || !may_resume {
+            *copy = None;
+            batch.add_for_primary(state, set, |link| Header::CancelCopy { link, learner });
+        }
+    }
+
+    /// Whether a primary's request to add `learner` matches an open recovery and a wanted replica.
+    pub(super) fn wants_learner(
+        &self,
+        ledger: &Ledger,
+        set: KeySet,
+        learner: Member,
+        recovery: RecoveryId,
+    ) -> bool {
+        let planned = copy_secondary::placeholder(learner.server);
+        let is_wanted = self.epoch(set).copy.is_some_and(|it| it.subject == learner)
+            || recovery::invalidated_in(ledger, set).next().is_some_and(|it| it.failed == planned)
+            || ledger.target(set).contains(&learner.server);
+        is_wanted && recovery::invalidated_in(ledger, set).any(|it| it.id == recovery)
+    }
+
+    /// Whether `set` needs no further copy: it is lost, or it has all target replicas and no
+    /// substitute is pending.
+    pub(super) fn is_copied(&self, state: ClusterState, set: KeySet) -> bool {
+        state.ledger.configuration(set).is_none()
+            || (state.is_fully_replicated(set) && self.epoch(set).copy.is_none())
+    }
+}
+
+/// Whether `member` reports that it is a learner of `set`.
+pub(super) fn is_learning(state: ClusterState, member: Member, set: KeySet) -> bool {
+    state.report(member, set).is_some_and(|it| matches!(it.activity, Activity::Learner { .. }))
+}
+
+fn send_copy(state: ClusterState, set: KeySet, learner: Member, batch: &mut MessageBatch) {
+    if let Some(recovery) = recovery::invalidated_in(state.ledger, set).next().map(|it| it.id) {
+        batch.add_for_primary(state, set, |link| Header::Copy { link, recovery, learner });
+    }
+}

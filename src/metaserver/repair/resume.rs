@@ -1,0 +1,98 @@
+//! Step 4, resume: hands the primary role back to the preferred primary (rule 9). The same handover
+//! moves the role away from a server that shuts down.
+//!
+//! The command is only a request: the primary drains its queue, requests the configuration change
+//! itself, and continues to serve if it gets no reply. A key set is paused from the command until its
+//! new primary has opened. Changes that become durable together are announced together, so only a few
+//! handovers run at a time.
+
+use tandem_protocol::message::Activity;
+use tandem_protocol::records::Recovery;
+use tandem_protocol::types::{KeySet, Member};
+
+use super::batch::{Header, MessageBatch};
+use super::{Repair, recovery};
+use crate::context::ClusterState;
+use crate::retry::RetriedCommand;
+use crate::scheduler::Agenda;
+
+/// The number of concurrent handovers, whose messages wait for each other. A large cluster allows
+/// one per `SETS_PER_HANDOVER` key sets.
+pub(crate) const HANDOVERS_MAX: usize = 2;
+const SETS_PER_HANDOVER: usize = 128;
+
+impl Repair {
+    /// Cancels obsolete handovers, retries the others, and starts new ones up to the limit.
+    pub(super) fn resume(
+        &mut self,
+        state: ClusterState,
+        agenda: &Agenda,
+        batch: &mut MessageBatch,
+    ) {
+        let (now, timing) = (state.now, &state.options.timing);
+        let is_mass_failure = state.is_mass_failure();
+        let (mut active, mut waiting) = (0, Vec::new());
+        for set in agenda.sets() {
+            let successor = self.next_primary(state, set, is_mass_failure);
+            let handover = &mut self.epoch_mut(set).handover;
+            handover.take_if(|command| Some(command.subject) != successor);
+            let Some(to) = successor else { continue };
+            let Some(command) = handover else {
+                waiting.push((set, to));
+                continue;
+            };
+            active += usize::from(now.since(command.issued) < timing.resign);
+            if command.retry(now, timing) {
+                batch.add_for_primary(state, set, |link| Header::HandOver { link, to });
+            }
+        }
+        let limit = HANDOVERS_MAX.max(usize::from(state.ledger.cluster().sets) / SETS_PER_HANDOVER);
+        for (set, to) in waiting.into_iter().take(limit.saturating_sub(active)) {
+            self.epoch_mut(set).handover = Some(RetriedCommand::new(now, to, timing));
+            batch.add_for_primary(state, set, |link| Header::HandOver { link, to });
+        }
+    }
+
+    /// The secondary that should take over `set` now, if any.
+    fn next_primary(
+        &self,
+        state: ClusterState,
+        set: KeySet,
+        is_mass_failure: bool,
+    ) -> Option<Member> {
+        let configuration = state.ledger.configuration(set)?;
+        if !state.is_open(set) || self.epoch(set).has_resigned {
+            return None;
+        }
+        let is_ready = |&member: &Member| {
+            state.is_available(member)
+                && state.report(member, set).is_some_and(|report| {
+                    report.epoch == configuration.epoch && report.activity == Activity::Secondary
+                })
+        };
+        let target = state.ledger.target(set);
+        let mut ready = configuration.secondaries.iter().copied().filter(is_ready);
+        if state.ledger.is_leaving(configuration.primary.server) {
+            let position = |member: &Member| target.iter().position(|&it| it == member.server);
+            return ready.min_by_key(|member| position(member).unwrap_or(target.len()));
+        }
+        let must_wait = is_mass_failure
+            || state.now < self.set(set).resume_after
+            || !state.is_fully_replicated(set)
+            || recovery::awaits_copies(state.ledger, set);
+        if must_wait || target.first() == Some(&configuration.primary.server) {
+            return None;
+        }
+        ready.find(|it| target.first() == Some(&it.server))
+    }
+}
+
+/// Whether the preferred primary of every key set of `recovery` has its role, or is unavailable.
+pub(super) fn is_complete(state: ClusterState, recovery: &Recovery) -> bool {
+    recovery::sets_of(recovery).all(|set| {
+        let Some(configuration) = state.ledger.configuration(set) else { return true };
+        state.ledger.target(set).first().is_none_or(|&preferred| {
+            configuration.primary.server == preferred || state.available(preferred).is_none()
+        })
+    })
+}
