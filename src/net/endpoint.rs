@@ -26,12 +26,12 @@ use crate::admission::queue::{Door, Place};
 use crate::connection::error::{CloseReason, HandshakeError};
 use crate::connection::handle::Connection;
 use crate::connection::handshake::Handshake;
-use crate::connection::quic_config::{self as transport, Path};
+use crate::connection::quic_config::{self as transport, ConnectionProfile};
 use crate::socket::backlog;
 use crate::socket::udp as socket;
 use crate::tls::credentials::Credentials;
 use crate::tls::reload::LiveCredentials;
-use crate::tls::verifier::Witness;
+use crate::tls::verifier::RejectionRecorder;
 
 /// Failed handshakes that are logged in a second; further ones are only counted.
 const REFUSALS_LOGGED_MAX: u32 = 10;
@@ -221,7 +221,7 @@ impl Endpoint {
         patience: Patience,
     ) -> Result<Connection, HandshakeError> {
         let credentials = self.credentials.now();
-        let witness = Witness::new(expected.to_string());
+        let rejections = RejectionRecorder::new(expected.to_string());
         let not_started = |words: String| HandshakeError::NotStarted(words);
         let own = self.address().map_err(|error| not_started(error.to_string()))?;
         if !can_reach(own, address) {
@@ -231,14 +231,14 @@ impl Endpoint {
             )));
         }
         let tls = credentials
-            .dialling(witness.clone())
+            .client_config(rejections.clone())
             .map_err(|error| not_started(error.to_string()))?;
         let tls = QuicClientConfig::try_from(tls).map_err(|e| not_started(e.to_string()))?;
         let mut config = quinn::ClientConfig::new(Arc::new(tls));
         let client = hello.purpose == Purpose::Client;
         // A client asks the metaserver now and then. That is not worth a lasting connection.
-        let lasting = !(client && expected.role == PartyRole::Meta);
-        let path = Path { remote: address, client, patience, streams: 0, lasting };
+        let keep_alive = !(client && expected.role == PartyRole::Meta);
+        let path = ConnectionProfile { remote: address, client, patience, streams: 0, keep_alive };
         config.transport_config(path.settings(&self.options));
         patience.tell(&mut config);
         let connecting = self
@@ -246,7 +246,7 @@ impl Endpoint {
             .connect_with(config, address, NODE_NAME)
             .map_err(|error| not_started(error.to_string()))?;
         let (live, options) = (&self.credentials, &*self.options);
-        let handshake = Handshake { live, credentials: &credentials, options, witness };
+        let handshake = Handshake { live, credentials: &credentials, options, rejections };
         // The wait in the other side's line must not use up the time of the handshake itself.
         let in_line =
             if patience == Patience::Brief { Duration::ZERO } else { patience.answer_max() };
@@ -317,10 +317,11 @@ impl Endpoint {
         let (remote, patience) = (remote_of(&incoming), Patience::of(&incoming));
         let credentials = self.credentials.now();
         let cluster = &credentials.identity().cluster;
-        let witness =
-            Witness::new(format!("an identity in cluster {cluster} (tandem://{cluster}/...)"));
+        let rejections = RejectionRecorder::new(format!(
+            "an identity in cluster {cluster} (tandem://{cluster}/...)"
+        ));
         let started = credentials
-            .accepting(witness.clone())
+            .server_config(rejections.clone())
             .map_err(|error| error.to_string())
             .and_then(|tls| QuicServerConfig::try_from(tls).map_err(|error| error.to_string()))
             .and_then(|tls| {
@@ -333,7 +334,8 @@ impl Endpoint {
                     patience
                 };
                 // Of a client's connection, only the client knows whether it should last.
-                let path = Path { remote, client, patience, streams: 1, lasting: !client };
+                let path =
+                    ConnectionProfile { remote, client, patience, streams: 1, keep_alive: !client };
                 config.transport_config(path.settings(&self.options));
                 incoming.accept_with(Arc::new(config)).map_err(|error| error.to_string())
             });
@@ -344,7 +346,7 @@ impl Endpoint {
         let (live, options) = (self.credentials.clone(), self.options.clone());
         tokio::task::spawn_local(async move {
             let handshake =
-                Handshake { live: &live, credentials: &credentials, options: &options, witness };
+                Handshake { live: &live, credentials: &credentials, options: &options, rejections };
             let judge = |party: &Identity, hello: &Hello| acceptor.judge(party, hello);
             let accepted =
                 timeout(options.handshake_time_max, handshake.accept(connecting, judge)).await;
@@ -372,8 +374,8 @@ fn server_config(
     credentials: &Credentials,
     options: &EndpointOptions,
 ) -> io::Result<quinn::ServerConfig> {
-    let witness = Witness::new(String::new());
-    let tls = credentials.accepting(witness).map_err(io::Error::other)?;
+    let rejections = RejectionRecorder::new(String::new());
+    let tls = credentials.server_config(rejections).map_err(io::Error::other)?;
     let tls = QuicServerConfig::try_from(tls).map_err(io::Error::other)?;
     let mut config = quinn::ServerConfig::with_crypto(Arc::new(tls));
     let mut tokens = ValidationTokenConfig::default();

@@ -1,14 +1,21 @@
-//! The network: QUIC with mutual TLS. No other module names quinn or rustls.
+//! The network layer: QUIC with mutual TLS.
 //!
 //! ```text
-//!   Endpoint --dial--------> handshake ---> Connection --run--> FrameHandler
-//!            --serve: Acceptor::judge, on_connection --^
+//!   Endpoint::dial  ----------------> handshake --> Connection::run --> FrameHandler
+//!   Endpoint::serve --> admission --> handshake --> Acceptor::on_connection
 //! ```
 //!
-//! A connection is up once TLS is done on both sides, the certificate names the right party, and
-//! the `Hello` was answered by `HelloAck`. Before that, nothing that the peer sends is passed on.
-//! After that, the sender of every frame is known. An endpoint runs on one thread, in a
-//! `tokio::task::LocalSet`. It moves frames and knows no state machine.
+//! A connection is established once TLS has completed on both sides, the peer's certificate has the
+//! expected identity, and the `Hello` has been answered with `HelloAck`. No data from the peer is
+//! delivered before that, so the sender of every frame is authenticated. An endpoint and its
+//! connections run on one thread. This crate transports frames, and knows no state machine.
+//!
+//! | Directory | Subject |
+//! |---|---|
+//! | `admission` | The queue of incoming handshakes (docs/overload.md) |
+//! | `connection` | The handshake, streams, send queues and QUIC parameters |
+//! | `socket` | UDP with send batching, and an in-memory network for tests |
+//! | `tls` | Credentials, their reloading, verification and revocation |
 
 mod admission;
 mod connection;

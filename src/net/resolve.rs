@@ -18,7 +18,7 @@ use super::{Connection, Endpoint, HandshakeError, Patience};
 /// The "Connection Attempt Delay" that RFC 8305 recommends.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// The addresses of `host:port`, where `host` is an IP address or a name.
+/// Resolves `host:port`, where `host` is an IP address or a name.
 ///
 /// # Errors
 /// The name cannot be resolved.
@@ -78,7 +78,8 @@ async fn race<T>(
     }
 }
 
-/// A reply says more than a timeout. `TurnedAway` ranks highest, because the caller retries it.
+/// Ranks errors: a reply is more informative than a timeout. `TurnedAway` ranks highest, because
+/// the caller retries it.
 fn relevance(error: &HandshakeError) -> u8 {
     match error {
         HandshakeError::NotStarted(_) => 0,
@@ -93,11 +94,11 @@ fn relevance(error: &HandshakeError) -> u8 {
 }
 
 impl Endpoint {
-    /// Connects to `expected`, of which one of `addresses` has the active process: dials all of
-    /// them at once, and keeps the first connection.
+    /// Dials all `addresses` concurrently, and returns the first connection to `expected`. This
+    /// finds the active process among standbys.
     ///
     /// # Errors
-    /// As for `dial_name`; the last error counts.
+    /// As for `dial_name`. The error is that of the address that failed last.
     pub async fn dial_any(
         &self,
         addresses: &[String],

@@ -1,4 +1,4 @@
-//! The runtime of a thread that serves connections.
+//! The single-threaded runtime on which endpoints run.
 
 use std::future::Future;
 use std::io;
@@ -7,14 +7,14 @@ use std::panic;
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::task::spawn_local;
 
-/// Runs `work` on this thread until it ends, beside the tasks that it starts. None of them needs to
-/// be `Send`.
+/// Runs `work` to completion on this thread. Neither `work` nor the tasks that it spawns need to be
+/// `Send`.
 ///
-/// All are tasks of the runtime itself. A task of a `LocalSet`, or the future that `block_on` runs,
-/// costs a system call each time that the network or a timer wakes it.
+/// `work` is spawned as a task of the runtime. Waking a `LocalSet` task, or the future passed to
+/// `block_on`, would cost a system call for every network or timer event.
 ///
 /// # Errors
-/// The system refuses what a runtime needs.
+/// The runtime cannot be created.
 pub fn run_on_thread<F>(work: F) -> io::Result<F::Output>
 where
     F: Future + 'static,

@@ -277,8 +277,8 @@ mod tests {
         };
         let door = Door::new(Rc::new(options));
         let judge = |line, open| door.judge(true, line, open);
-        for (line, room) in [(Line::Brief, 126), (Line::Patient, 126), (Line::Known, 128)] {
-            let judged = (judge(line, room - 1), judge(line, room));
+        for (line, writable) in [(Line::Brief, 126), (Line::Patient, 126), (Line::Known, 128)] {
+            let judged = (judge(line, writable - 1), judge(line, writable));
             assert_eq!(judged, (Reception::Wait, Reception::TurnAway), "{line:?}");
         }
     }

@@ -1,45 +1,45 @@
-//! Why connections end, and why handshakes fail.
+//! The reasons for a closed connection and for a failed handshake.
 
 use std::fmt;
 
 use quinn::{ConnectionError, VarInt};
 use tandem_protocol::wire::{HelloRefusal, WireError};
 
-use crate::tls::certificate::{CertificateRefusal, Fault, Moment, PeerCertificate};
+use crate::tls::certificate::{CertificateRefusal, Fault, PeerCertificate, UtcTime};
 
-/// Longest text that is kept of the other side's reason for closing, in characters.
+/// The peer's close reason is truncated to this many characters.
 const TEXT_CHARS_MAX: usize = 300;
 
 /// The close code for a revoked certificate or a removed identity. Older versions show the text
 /// that comes with it, as for any other code.
 const CODE_REVOKED: u32 = 9;
 
-/// Why a connection ended.
+/// The reason why a connection was closed.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum CloseReason {
-    /// This side does not need the connection.
+    /// This side no longer needs the connection.
     Done,
-    /// This process stops.
+    /// This process is shutting down.
     Shutdown,
-    /// The other side broke the protocol.
+    /// The peer violated the protocol.
     Misbehaved(&'static str),
-    /// The other side sent bytes that are not a valid message.
+    /// The peer sent a malformed message.
     Wire(WireError),
-    /// The other side does not read, and too much is queued for it.
+    /// The peer reads too slowly, and the send queue has exceeded its limit.
     SlowPeer { queued_bytes: usize },
     /// This side refused the `Hello`.
     Refused(HelloRefusal),
     /// This side refused the certificate after the TLS handshake.
     Party(Box<CertificateRefusal>),
-    /// The other side ended a stream that has to last as long as the connection.
+    /// The peer closed a stream that must stay open as long as the connection.
     StreamEnded,
-    /// The other side closed the connection with this text.
+    /// The peer closed the connection with this code and reason.
     ByPeer { code: u64, text: String },
-    /// The other side was silent for the idle timeout.
+    /// The idle timeout expired.
     TimedOut,
-    /// The other side restarted and does not know the connection.
+    /// The peer has restarted, and sent a stateless reset.
     Restarted,
-    /// QUIC failed, with its library's message.
+    /// A QUIC error, with quinn's message.
     Transport(String),
 }
 
@@ -67,8 +67,7 @@ impl CloseReason {
             }
             CloseReason::Party(_) => 6,
             CloseReason::StreamEnded => 7,
-            // These come from the other side or from QUIC. This side does not close connections
-            // with them.
+            // These reasons originate at the peer or in QUIC, and are never sent.
             CloseReason::ByPeer { .. }
             | CloseReason::TimedOut
             | CloseReason::Restarted
@@ -123,7 +122,7 @@ impl fmt::Display for CloseReason {
             }
             CloseReason::TimedOut => f.write_str("the connection timed out"),
             CloseReason::Restarted => f.write_str("the peer restarted"),
-            CloseReason::Transport(words) => write!(f, "QUIC error: {words}"),
+            CloseReason::Transport(message) => write!(f, "QUIC error: {message}"),
         }
     }
 }
@@ -133,27 +132,27 @@ impl std::error::Error for CloseReason {}
 /// Why a handshake failed, on either side.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum HandshakeError {
-    /// This side refused the other's certificate.
+    /// This side rejected the peer's certificate.
     Certificate(Box<CertificateRefusal>),
-    /// The other side refused our certificate: its alert, our certificate, our clock.
+    /// The peer rejected this side's certificate with a TLS alert. `clock` is the local time.
     OwnCertificate { alert: u8, own: PeerCertificate, clock: i64 },
     /// The accepting side refused the `Hello`.
     Refused(HelloRefusal),
-    /// The bytes received are neither a `Hello` nor an answer to one.
+    /// The peer sent neither a `Hello` nor a reply to one.
     Wire(WireError),
-    /// The handshake was not done in time.
+    /// The handshake timed out.
     TimedOut,
-    /// The other side has no capacity for another handshake or connection.
+    /// The peer's admission control rejected the attempt (QUIC's `CONNECTION_REFUSED`).
     TurnedAway,
-    /// The connection ended before the handshake did.
+    /// The connection was closed during the handshake.
     Ended(CloseReason),
-    /// The handshake could not begin: the address or the configuration is unusable.
+    /// The handshake could not start, because of the address or the configuration.
     NotStarted(String),
 }
 
 impl HandshakeError {
-    /// The other side's explanation, if it refused this side's certificate as revoked or this
-    /// side's identity as removed. A retry with the same certificate is pointless.
+    /// The peer's explanation, if this side's certificate is revoked or its identity was removed.
+    /// Retrying with the same certificate is pointless.
     #[must_use]
     pub fn revocation(&self) -> Option<String> {
         let HandshakeError::Ended(CloseReason::ByPeer { code, text }) = self else { return None };
@@ -169,8 +168,8 @@ impl fmt::Display for HandshakeError {
                 f,
                 "the peer rejected this process's certificate ({own}): {}; the local time is {}; \
                  see the peer's log for details",
-                alert_words(*alert),
-                Moment(*clock)
+                explain_alert(*alert),
+                UtcTime(*clock)
             ),
             HandshakeError::Refused(refusal) => write!(f, "refused: {refusal}"),
             HandshakeError::Wire(error) => write!(f, "received {error}"),
@@ -183,7 +182,7 @@ impl fmt::Display for HandshakeError {
                  overloaded",
             ),
             HandshakeError::Ended(reason) => fmt::Display::fmt(reason, f),
-            HandshakeError::NotStarted(words) => write!(f, "cannot connect: {words}"),
+            HandshakeError::NotStarted(message) => write!(f, "cannot connect: {message}"),
         }
     }
 }
@@ -191,9 +190,9 @@ impl fmt::Display for HandshakeError {
 impl std::error::Error for HandshakeError {}
 
 /// Explains a TLS alert (RFC 8446, section 6) as advice about the certificate that caused it.
-fn alert_words(alert: u8) -> String {
+fn explain_alert(alert: u8) -> String {
     match alert {
-        // The same alert stands for both (RFC 8446, section 6.2).
+        // One alert covers both cases (RFC 8446, section 6.2).
         45 => "the certificate has expired or is not valid yet according to the peer's clock; \
                check the clocks of both machines, and renew an expired certificate with \
                `tandem-certs issue`"

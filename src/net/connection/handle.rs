@@ -1,13 +1,13 @@
-//! A connection after its handshake: lanes to send on, and a loop that passes on what arrives.
+//! An established connection: its send queues, and the handle that applications hold.
 //!
 //! ```text
-//!   send(lane, ..) -> the lane's queue -> its writer: one write of everything queued
-//!   its reader: bytes as they come -> whole frames -> FrameHandler::on_frame, up to a turn's worth
+//!   send(lane, ..) --> the lane's send queue --> writer task: one write for the whole queue
+//!   reader task: bytes --> complete frames --> FrameHandler::on_frame, a bounded number per turn
 //! ```
 //!
-//! A connection runs on one thread. Its readers call the handler directly: a frame needs no
-//! channel, no task and no allocation. The queue for a peer that does not read is limited: beyond
-//! the limit the connection is closed.
+//! A connection runs on one thread. Reader tasks call the handler directly, so a frame needs no
+//! channel, task or allocation. The send queues are bounded: a connection whose peer does not read
+//! is closed when they exceed the limit.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -27,50 +27,51 @@ use tandem_protocol::wire::{DATAGRAM_BYTES_MAX, Frame, Limits, WireError};
 
 use super::handshake::certificate_of;
 use crate::connection::error::CloseReason;
-use crate::connection::send_queue::Outgoing;
+use crate::connection::send_queue::SendQueue;
 use crate::tls::certificate::PeerCertificate;
-use crate::tls::credentials::Side;
-use crate::tls::trust::Trust;
-use crate::tls::verifier::Witness;
+use crate::tls::credentials::TlsRole;
+use crate::tls::trust::PeerTrust;
+use crate::tls::verifier::RejectionRecorder;
 
-/// More than this would take too long if it left a little at a time.
-const SLOW_BYTES_MAX: usize = 24 << 20;
+/// Pacing is suspended while more than this is queued, because sending would take too long.
+const PACED_BYTES_MAX: usize = 24 << 20;
 
-/// A stream of a connection.
+/// A logical stream of a connection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub enum Lane {
     /// The stream that carried the `Hello`.
     Control,
-    /// The stream of one key set, or of several, named after one of them. The dialling side opens
-    /// it when it first sends on it.
+    /// The stream of one key set, or of a group of key sets named after one member. The dialling
+    /// side opens the stream on first use.
     Set(KeySet),
 }
 
-/// Receives what arrives. It is called on the connection's thread, and never recursively.
+/// Receives a connection's frames. It is called on the connection's thread, and never reentrantly.
 pub trait FrameHandler {
-    /// Takes one complete frame. An error closes the connection with that reason.
+    /// Handles one frame.
     ///
     /// # Errors
-    /// The peer broke the protocol, or the connection is not wanted.
+    /// The peer violated the protocol, or the connection is unwanted. The connection is closed with
+    /// this reason.
     fn on_frame(&mut self, lane: Lane, frame: Frame<'_>) -> Result<(), CloseReason>;
 
-    /// Takes one datagram, which may have overtaken others.
+    /// Handles one datagram. Datagrams may be reordered.
     ///
     /// # Errors
     /// As for `on_frame`.
     fn on_datagram(&mut self, frame: Frame<'_>) -> Result<(), CloseReason>;
 
-    /// A client's request is too long. A handler that answers it returns true: the request is
-    /// skipped, and the connection continues.
+    /// Called for a client request that exceeds the size limit. If the handler replies to the
+    /// request and returns true, the frame is skipped and the connection stays open.
     fn on_too_long(&mut self, _request: u64) -> bool {
         false
     }
 
-    /// This turn has no more frames: work that was gathered for the whole batch is done here.
+    /// Called after the last frame of a batch, for work that is done once per batch.
     fn on_batch_end(&mut self);
 
-    /// Whether `on_batch_end` left work because all of it would take too long. It is then called
-    /// again, after other tasks had their turn and before more frames arrive.
+    /// Whether `on_batch_end` has deferred work in order to yield. If so, `on_batch_end` is called
+    /// again after other tasks have run, and before further frames are delivered.
     fn is_behind(&self) -> bool {
         false
     }
@@ -81,9 +82,9 @@ pub trait FrameHandler {
 pub enum SendError {
     /// The connection is closed.
     Closed(CloseReason),
-    /// The message is larger than the limits allow; the connection goes on.
+    /// The message exceeds the size limit. The connection stays open.
     Frame(WireError),
-    /// The datagram does not fit a packet; the connection goes on.
+    /// The datagram does not fit into a packet. The connection stays open.
     DatagramTooLarge { bytes: usize, bytes_max: usize },
 }
 
@@ -102,10 +103,10 @@ impl fmt::Display for SendError {
 impl std::error::Error for SendError {}
 
 /// The result of the handshake.
-pub(crate) struct Agreed {
+pub(crate) struct HandshakeResult {
     pub(crate) quinn: quinn::Connection,
     pub(crate) party: Identity,
-    pub(crate) trust: Trust,
+    pub(crate) trust: PeerTrust,
     pub(crate) hello: Hello,
     pub(crate) ack: HelloAck,
     pub(crate) dialled: bool,
@@ -114,47 +115,46 @@ pub(crate) struct Agreed {
     pub(crate) control: LaneStream,
 }
 
-/// A lane's stream, with the bytes received after its first frame.
+/// The QUIC stream of a lane, and the bytes that were received after its first frame.
 pub(crate) struct LaneStream {
     pub(crate) send: quinn::SendStream,
     pub(crate) recv: quinn::RecvStream,
     pub(crate) received: BytesMut,
 }
 
-/// A handle on a connection whose handshake is done. It is cheap to clone, and belongs to one
-/// thread.
+/// A handle to an established connection. It is cheap to clone, and belongs to one thread.
 #[derive(Clone)]
 pub struct Connection {
-    shared: Rc<Shared>,
+    shared: Rc<ConnectionInner>,
 }
 
-pub(crate) struct Shared {
+pub(crate) struct ConnectionInner {
     pub(crate) quinn: quinn::Connection,
     pub(crate) limits: Limits,
     pub(crate) dialled: bool,
     party: Identity,
-    trust: Trust,
+    trust: PeerTrust,
     hello: Hello,
     ack: HelloAck,
     queue_bytes_max: usize,
-    state: RefCell<State>,
+    state: RefCell<SendState>,
 }
 
-struct State {
-    lanes: BTreeMap<Lane, Outgoing>,
-    /// Lanes of key sets that got something to send since the writer last looked.
-    filled: Vec<Lane>,
+struct SendState {
+    lanes: BTreeMap<Lane, SendQueue>,
+    /// The key set lanes that have received data to send since the writer last ran.
+    ready_lanes: Vec<Lane>,
     writer: Option<Waker>,
-    /// Bytes queued on all lanes.
+    /// The bytes queued on all lanes.
     queued_bytes: usize,
-    /// All that is queued has time: see `Connection::take_time`.
-    has_time: bool,
-    /// The task that waits until at most this many bytes are queued.
+    /// All queued data is paced: see `Connection::take_time`.
+    is_paced: bool,
+    /// The task that waits for `queued_bytes` to fall to this threshold.
     drain: Option<(usize, Waker)>,
-    /// Lanes with queued bytes and without a stream. The dialling side opens their streams.
+    /// Lanes that have queued data but no stream yet. The dialling side opens their streams.
     unopened: VecDeque<Lane>,
     opener: Option<Waker>,
-    /// Key sets whose stream the other side opened.
+    /// The key sets whose stream the peer has opened.
     claimed: BTreeSet<KeySet>,
     /// Present until `run` takes it.
     control: Option<LaneStream>,
@@ -163,41 +163,41 @@ struct State {
 }
 
 impl Connection {
-    pub(crate) fn new(agreed: Agreed) -> Connection {
-        let state = State {
-            lanes: BTreeMap::from([(Lane::Control, Outgoing::default())]),
-            filled: Vec::new(),
+    pub(crate) fn new(established: HandshakeResult) -> Connection {
+        let state = SendState {
+            lanes: BTreeMap::from([(Lane::Control, SendQueue::default())]),
+            ready_lanes: Vec::new(),
             writer: None,
             queued_bytes: 0,
-            has_time: false,
+            is_paced: false,
             drain: None,
             unopened: VecDeque::new(),
             opener: None,
             claimed: BTreeSet::new(),
-            control: Some(agreed.control),
+            control: Some(established.control),
             closed: None,
         };
-        let shared = Shared {
-            quinn: agreed.quinn,
-            limits: agreed.limits,
-            dialled: agreed.dialled,
-            party: agreed.party,
-            trust: agreed.trust,
-            hello: agreed.hello,
-            ack: agreed.ack,
-            queue_bytes_max: agreed.queue_bytes_max,
+        let shared = ConnectionInner {
+            quinn: established.quinn,
+            limits: established.limits,
+            dialled: established.dialled,
+            party: established.party,
+            trust: established.trust,
+            hello: established.hello,
+            ack: established.ack,
+            queue_bytes_max: established.queue_bytes_max,
             state: RefCell::new(state),
         };
         Connection { shared: Rc::new(shared) }
     }
 
-    /// The party that the other side's certificate names.
+    /// The identity in the peer's certificate.
     #[must_use]
     pub fn party(&self) -> &Identity {
         &self.shared.party
     }
 
-    /// The certificate that the other side showed in the handshake.
+    /// The certificate that the peer presented in the handshake.
     #[must_use]
     pub fn certificate(&self) -> Option<PeerCertificate> {
         certificate_of(&self.shared.quinn)
@@ -221,59 +221,59 @@ impl Connection {
         self.shared.dialled
     }
 
-    /// Limits the bytes that are sent and not acknowledged; the rest waits in the queue.
+    /// Limits the unacknowledged bytes in flight. Further data stays in the send queue.
     pub fn limit_in_flight(&self, bytes: usize) {
         self.shared.quinn.set_send_window(bytes as u64);
     }
 
-    /// The bare QUIC connection, for tools that measure the layers above it. A caller that uses it
-    /// must not call `run`.
+    /// The underlying QUIC connection, for benchmarks and tests. A caller that uses it must not
+    /// call `run`.
     #[must_use]
     pub fn bare(&self) -> &quinn::Connection {
         &self.shared.quinn
     }
 
-    /// Bytes in all packets that this side has sent.
+    /// The number of UDP bytes sent.
     #[must_use]
     pub fn sent_bytes(&self) -> u64 {
         self.shared.quinn.stats().udp_tx.bytes
     }
 
-    /// Packets that this side has received.
+    /// The number of UDP datagrams received.
     #[must_use]
     pub fn received_packets(&self) -> u64 {
         self.shared.quinn.stats().udp_rx.datagrams
     }
 
-    /// How much longer a round trip takes than the shortest one did. Packets spend that time in the
-    /// queues of the network, and of both sides' sockets.
+    /// The queueing delay: the smoothed round-trip time minus the minimum round-trip time. It
+    /// includes the time in network queues and in the socket buffers of both sides.
     #[must_use]
     pub fn queueing(&self) -> Span {
         self.shared.quinn.rtt().saturating_sub(self.shared.quinn.min_rtt()).into()
     }
 
-    /// The name of a request in the logs of both sides.
+    /// A correlation ID for a request, which is the same in the logs of both sides.
     #[must_use]
     pub fn request_name(&self, request: u64) -> String {
         let mut secret = [0; 4];
-        // Both sides derive the same bytes, without a message. It fails only for absurd lengths.
+        // Both sides derive the same bytes from the TLS session. Only an excessive length can fail.
         let _ = self.shared.quinn.export_keying_material(&mut secret, b"EXPERIMENTAL tandem", b"");
         format!("{:08x}-{request:x}", u32::from_be_bytes(secret))
     }
 
-    /// The other side's address.
+    /// The peer's address.
     #[must_use]
     pub fn remote(&self) -> SocketAddr {
         self.shared.quinn.remote_address()
     }
 
-    /// Whether the other side opened a stream for `set`.
+    /// Whether the peer has opened a stream for `set`.
     #[must_use]
     pub fn has_lane(&self, set: KeySet) -> bool {
         self.shared.state.borrow().claimed.contains(&set)
     }
 
-    /// Bytes queued in this process, without those that QUIC has taken.
+    /// The bytes in the send queues, excluding those that QUIC has accepted.
     #[must_use]
     pub fn queued_bytes(&self) -> usize {
         self.shared.state.borrow().queued_bytes
@@ -293,13 +293,13 @@ impl Connection {
         .await;
     }
 
-    /// Queues on `lane` what `encode` appends. It is sent with everything else in that queue when
-    /// the caller's task yields. On a key set's lane that the other side has not opened yet, it
-    /// waits.
+    /// Queues the bytes that `encode` appends on `lane`. The queue is flushed when the calling task
+    /// yields. On the accepting side, data for a key set's lane waits until the peer opens that
+    /// lane.
     ///
     /// # Errors
-    /// The connection is closed, perhaps by this call because too much is queued; or `encode`
-    /// failed.
+    /// `encode` failed, or the connection is closed. This call closes it if the queue limit is
+    /// exceeded.
     pub fn send(
         &self,
         lane: Lane,
@@ -308,7 +308,7 @@ impl Connection {
         self.queue(lane, |outgoing, limits| outgoing.append(|buffer| encode(buffer, limits)))
     }
 
-    /// As `send`, for a large message in pieces, which are not copied.
+    /// Like `send`, for a large message whose chunks are queued without copying.
     ///
     /// # Errors
     /// As for `send`.
@@ -317,22 +317,22 @@ impl Connection {
         lane: Lane,
         encode: impl FnOnce(&Limits) -> Result<Vec<Bytes>, WireError>,
     ) -> Result<(), SendError> {
-        self.queue(lane, |outgoing, limits| Ok(outgoing.append_pieces(encode(limits)?)))
+        self.queue(lane, |outgoing, limits| Ok(outgoing.append_chunks(encode(limits)?)))
     }
 
-    /// Queues what `send` does, and lets it leave a little at a time, so that this machine and the
-    /// other one stay responsive. Any other message in the queue ends that.
+    /// Paces the messages that `send` queues: they are written in slices, so that both machines
+    /// stay responsive. Any unpaced message in the queue cancels the pacing.
     pub fn take_time<T>(&self, send: impl FnOnce() -> T) -> T {
-        let has_time = self.queued_bytes() == 0 || self.shared.has_time();
+        let is_paced = self.queued_bytes() == 0 || self.shared.is_paced();
         let sent = send();
-        self.shared.state.borrow_mut().has_time = has_time;
+        self.shared.state.borrow_mut().is_paced = is_paced;
         sent
     }
 
     fn queue(
         &self,
         lane: Lane,
-        append: impl FnOnce(&mut Outgoing, &Limits) -> Result<usize, WireError>,
+        append: impl FnOnce(&mut SendQueue, &Limits) -> Result<usize, WireError>,
     ) -> Result<(), SendError> {
         let mut state = self.shared.state.borrow_mut();
         let state = &mut *state;
@@ -357,17 +357,18 @@ impl Connection {
                 state.lanes.entry(lane).or_default()
             }
         };
-        state.has_time = false;
+        state.is_paced = false;
         let was_empty = outgoing.is_empty();
         let queued = append(outgoing, &self.shared.limits);
         state.queued_bytes += queued.map_err(SendError::Frame)?;
         if lane != Lane::Control && was_empty && !outgoing.is_empty() {
-            state.fill(lane);
+            state.mark_ready(lane);
         }
         Ok(())
     }
 
-    /// Sends what `encode` appends as one datagram. It may be lost, and is lost if too many wait.
+    /// Sends the bytes that `encode` appends as one unreliable datagram. Datagrams are dropped when
+    /// their buffer is full.
     ///
     /// # Errors
     /// The datagram is too large, or the connection is closed.
@@ -392,13 +393,13 @@ impl Connection {
         })
     }
 
-    /// Closes the connection at once and drops its queues. The first reason given counts.
+    /// Closes the connection immediately, and drops its queues. Only the first reason is kept.
     pub fn close(&self, reason: CloseReason) {
         self.shared.close(reason);
     }
 
-    /// Passes on what arrives and sends what is queued, until the connection ends; returns the
-    /// reason. This must run where `spawn_local` works, once for each connection.
+    /// Drives the connection until it closes, and returns the reason. Call this once per
+    /// connection, in a context that supports `spawn_local`.
     pub async fn run(self, handler: impl FrameHandler + 'static) -> CloseReason {
         let control = self.shared.state.borrow_mut().control.take();
         match control {
@@ -408,23 +409,23 @@ impl Connection {
     }
 }
 
-impl State {
+impl SendState {
     /// Drops the queues, so that a closed connection holds no memory.
     fn close(&mut self, reason: CloseReason) {
         self.closed.get_or_insert(reason);
-        self.lanes.values_mut().for_each(Outgoing::clear);
+        self.lanes.values_mut().for_each(SendQueue::clear);
         self.unqueue(self.queued_bytes);
     }
 
-    /// Lets the writer of the key sets' lanes look at `lane`.
-    fn fill(&mut self, lane: Lane) {
-        self.filled.push(lane);
+    /// Marks a key set lane as ready, and wakes the writer.
+    fn mark_ready(&mut self, lane: Lane) {
+        self.ready_lanes.push(lane);
         if let Some(writer) = self.writer.take() {
             writer.wake();
         }
     }
 
-    /// Counts bytes that left a lane.
+    /// Accounts for bytes that have left the send queues.
     fn unqueue(&mut self, bytes: usize) {
         self.queued_bytes = self.queued_bytes.saturating_sub(bytes);
         if let Some((_, waker)) = self.drain.take_if(|(most, _)| self.queued_bytes <= *most) {
@@ -433,7 +434,7 @@ impl State {
     }
 }
 
-impl Shared {
+impl ConnectionInner {
     pub(crate) fn close(&self, reason: CloseReason) -> CloseReason {
         self.quinn.close(reason.code(), reason.text().as_bytes());
         let mut state = self.state.borrow_mut();
@@ -443,24 +444,23 @@ impl Shared {
 
     /// Waits until the peer is no longer trusted, and closes the connection.
     pub(crate) async fn close_when_untrusted(&self) -> CloseReason {
-        let side = if self.dialled { Side::Accepter } else { Side::Dialler };
+        let side = if self.dialled { TlsRole::Server } else { TlsRole::Client };
         let fault = self.trust.until_lost(&self.quinn, side).await;
         let remote = self.quinn.remote_address();
         tracing::debug!(%remote, "closing the connection with {}: {fault}", self.party);
-        let refusal =
-            Witness::new(self.party.to_string()).refuse(certificate_of(&self.quinn), fault);
+        let refusal = RejectionRecorder::new(self.party.to_string())
+            .refuse(certificate_of(&self.quinn), fault);
         self.close(CloseReason::Party(Box::new(refusal)))
     }
 
-    /// Why the connection ended: this side's own reason if it closed the connection, otherwise
-    /// QUIC's.
+    /// The reason for the close: this side's reason if it closed the connection, otherwise QUIC's.
     pub(crate) fn reason_of(&self, error: quinn::ConnectionError) -> CloseReason {
         self.state.borrow().closed.clone().unwrap_or_else(|| CloseReason::from(error))
     }
 
-    pub(crate) fn has_time(&self) -> bool {
+    pub(crate) fn is_paced(&self) -> bool {
         let state = self.state.borrow();
-        state.has_time && state.queued_bytes <= SLOW_BYTES_MAX
+        state.is_paced && state.queued_bytes <= PACED_BYTES_MAX
     }
 
     /// The next lane that needs a stream.
@@ -475,46 +475,45 @@ impl Shared {
         }
     }
 
-    /// Waits until the control lane has something to send.
+    /// Ready when the control lane has data to send.
     pub(crate) fn poll_queued(&self, cx: &Context<'_>) -> Poll<()> {
         self.state.borrow_mut().lanes.entry(Lane::Control).or_default().poll(cx)
     }
 
-    /// Waits until lanes of key sets have something to send.
-    pub(crate) fn poll_filled(&self, cx: &Context<'_>) -> Poll<()> {
+    /// Ready when a key set lane has data to send.
+    pub(crate) fn poll_ready_lanes(&self, cx: &Context<'_>) -> Poll<()> {
         let mut state = self.state.borrow_mut();
-        if state.filled.is_empty() {
+        if state.ready_lanes.is_empty() {
             state.writer = Some(cx.waker().clone());
             return Poll::Pending;
         }
         Poll::Ready(())
     }
 
-    /// Moves the list of key sets' lanes with something to send into an empty `into`.
-    pub(crate) fn take_filled(&self, into: &mut Vec<Lane>) {
-        std::mem::swap(&mut self.state.borrow_mut().filled, into);
+    /// Moves the list of ready key set lanes into `into`, which must be empty.
+    pub(crate) fn take_ready_lanes(&self, into: &mut Vec<Lane>) {
+        std::mem::swap(&mut self.state.borrow_mut().ready_lanes, into);
     }
 
-    /// Reports `lane` to the writer again if it has bytes that were queued while it could not be
-    /// written.
-    pub(crate) fn look_again(&self, lane: Lane) {
+    /// Marks `lane` as ready again if data was queued while its stream was blocked.
+    pub(crate) fn mark_ready_if_queued(&self, lane: Lane) {
         let mut state = self.state.borrow_mut();
         if state.lanes.get(&lane).is_some_and(|it| !it.is_empty()) {
-            state.fill(lane);
+            state.mark_ready(lane);
         }
     }
 
-    /// Moves everything queued on `lane` into an empty `into`.
+    /// Moves the data queued on `lane` into `into`, which must be empty.
     pub(crate) fn take_queued(&self, lane: Lane, into: &mut Vec<Bytes>) {
         self.state.borrow_mut().lanes.entry(lane).or_default().take(into);
     }
 
-    /// Assigns the lane of `set` to a stream that the other side opened; false if the lane has one.
+    /// Records that the peer has opened the stream of `set`. Returns false for a duplicate.
     pub(crate) fn claim(&self, set: KeySet) -> bool {
         self.state.borrow_mut().claimed.insert(set)
     }
 
-    /// QUIC took this many of the queued bytes.
+    /// Records that QUIC has accepted this many queued bytes.
     pub(crate) fn on_taken(&self, bytes: usize) {
         self.state.borrow_mut().unqueue(bytes);
     }

@@ -18,16 +18,16 @@ use tandem_protocol::time::Span;
 use tandem_protocol::wire::{self, Decoder, HelloRefusal, Kind, WireError, check_party};
 use tokio::time::{sleep, timeout};
 
-use super::lanes::{FirstError, read_first};
+use super::lanes::{FirstFrameError, read_first_frame};
 use crate::admission::dial_mode::Patience;
 use crate::connection::error::{CloseReason, HandshakeError};
-use crate::connection::handle::{Agreed, Connection, LaneStream};
+use crate::connection::handle::{Connection, HandshakeResult, LaneStream};
 use crate::endpoint::EndpointOptions;
 use crate::tls::certificate::{Fault, PeerCertificate};
 use crate::tls::credentials::Credentials;
 use crate::tls::reload::LiveCredentials;
-use crate::tls::trust::Trust;
-use crate::tls::verifier::{self as verify, Witness};
+use crate::tls::trust::PeerTrust;
+use crate::tls::verifier::{self as verify, RejectionRecorder};
 
 /// QUIC takes a wait in the other side's line for a round trip, and repeats lost packets that much
 /// later. The other side drops a `Hello` that overtakes the last packet of the TLS handshake. So
@@ -45,9 +45,9 @@ const CERTIFICATE_ALERTS: [u8; 9] = [42, 43, 44, 45, 46, 48, 49, 51, 116];
 const LATE: Span = Span::from_millis(20);
 
 /// The other side, after its certificate was accepted.
-struct Peer {
+struct VerifiedPeer {
     party: Identity,
-    trust: Trust,
+    trust: PeerTrust,
 }
 
 /// One handshake, for either side.
@@ -56,7 +56,7 @@ pub(crate) struct Handshake<'a> {
     /// The value of `live` when the handshake began.
     pub(crate) credentials: &'a Arc<Credentials>,
     pub(crate) options: &'a EndpointOptions,
-    pub(crate) witness: Witness,
+    pub(crate) rejections: RejectionRecorder,
 }
 
 impl Handshake<'_> {
@@ -99,7 +99,7 @@ impl Handshake<'_> {
         let mut received = BytesMut::new();
         let kinds = [Kind::HelloAck, Kind::HelloRefused];
         let decoder = Decoder::new(self.options.limits);
-        let answer = read_first(&mut recv, &mut received, &decoder, &kinds)
+        let answer = read_first_frame(&mut recv, &mut received, &decoder, &kinds)
             .await
             .map_err(|error| self.first_failure(&quinn, error))?;
         if answer.kind == Kind::HelloRefused {
@@ -109,7 +109,7 @@ impl Handshake<'_> {
         }
         let ack = wire::decode_hello_ack(&answer).map_err(|error| wrong(&quinn, error))?;
         let control = LaneStream { send, recv, received };
-        Ok(self.agreed(quinn, peer, hello, ack, true, control))
+        Ok(self.established(quinn, peer, hello, ack, true, control))
     }
 
     /// Accepts: waits for the `Hello`, lets `judge` decide, and answers.
@@ -124,7 +124,7 @@ impl Handshake<'_> {
         let (mut send, mut recv) = quinn.accept_bi().await.map_err(|error| self.failure(error))?;
         let mut received = BytesMut::new();
         let decoder = Decoder::new(self.options.limits);
-        let frame = read_first(&mut recv, &mut received, &decoder, &[Kind::Hello])
+        let frame = read_first_frame(&mut recv, &mut received, &decoder, &[Kind::Hello])
             .await
             .map_err(|error| self.first_failure(&quinn, error))?;
         let hello = wire::decode_hello(&frame).map_err(|error| wrong(&quinn, error))?;
@@ -141,7 +141,7 @@ impl Handshake<'_> {
                 written.map_err(|error| ended(CloseReason::Transport(error.to_string())))?;
                 quinn.set_max_concurrent_bi_streams(self.options.streams_of(hello.purpose));
                 let control = LaneStream { send, recv, received };
-                Ok(self.agreed(quinn, peer, hello, ack, false, control))
+                Ok(self.established(quinn, peer, hello, ack, false, control))
             }
             Err(refusal) => {
                 // An immediate close could drop the answer. The other side closes the connection
@@ -160,12 +160,12 @@ impl Handshake<'_> {
         quinn: &quinn::Connection,
         wanted: impl FnOnce(&Identity) -> bool,
         unwanted: Fault,
-    ) -> Result<Peer, HandshakeError> {
+    ) -> Result<VerifiedPeer, HandshakeError> {
         let certificate = certificate_of(quinn);
         let peer = match certificate.as_ref().and_then(|it| Some((it.id, it.identity()?))) {
             Some((id, party)) if wanted(&party) => {
-                Trust::grant(self.live, self.credentials, id, &party)
-                    .map(|trust| Peer { party, trust })
+                PeerTrust::grant(self.live, self.credentials, id, &party)
+                    .map(|trust| VerifiedPeer { party, trust })
             }
             Some(_) => Err(unwanted),
             None => Err(Fault::NoParty),
@@ -173,19 +173,28 @@ impl Handshake<'_> {
         peer.map_err(|fault| self.refuse(quinn, certificate, fault))
     }
 
-    fn agreed(
+    fn established(
         &self,
         quinn: quinn::Connection,
-        Peer { party, trust }: Peer,
+        VerifiedPeer { party, trust }: VerifiedPeer,
         hello: Hello,
         ack: HelloAck,
         dialled: bool,
         control: LaneStream,
     ) -> Connection {
         let (limits, queue_bytes_max) = (self.options.limits, self.options.queue_bytes_max);
-        let agreed =
-            Agreed { quinn, party, trust, hello, ack, dialled, limits, queue_bytes_max, control };
-        Connection::new(agreed)
+        let established = HandshakeResult {
+            quinn,
+            party,
+            trust,
+            hello,
+            ack,
+            dialled,
+            limits,
+            queue_bytes_max,
+            control,
+        };
+        Connection::new(established)
     }
 
     /// Closes a connection because of its certificate.
@@ -195,7 +204,7 @@ impl Handshake<'_> {
         certificate: Option<PeerCertificate>,
         fault: Fault,
     ) -> HandshakeError {
-        let refusal = Box::new(self.witness.refuse(certificate, fault));
+        let refusal = Box::new(self.rejections.refuse(certificate, fault));
         let reason = CloseReason::Party(refusal.clone());
         quinn.close(reason.code(), reason.text().as_bytes());
         HandshakeError::Certificate(refusal)
@@ -203,7 +212,7 @@ impl Handshake<'_> {
 
     /// Explains why a connection failed: what this side refused, or what the other side did.
     fn failure(&self, error: ConnectionError) -> HandshakeError {
-        if let Some(refusal) = self.witness.take() {
+        if let Some(refusal) = self.rejections.take() {
             return HandshakeError::Certificate(Box::new(refusal));
         }
         let alert = match &error {
@@ -233,11 +242,11 @@ impl Handshake<'_> {
         }
     }
 
-    fn first_failure(&self, quinn: &quinn::Connection, error: FirstError) -> HandshakeError {
+    fn first_failure(&self, quinn: &quinn::Connection, error: FirstFrameError) -> HandshakeError {
         match error {
-            FirstError::Wire(error) => wrong(quinn, error),
-            FirstError::Read(ReadError::ConnectionLost(error)) => self.failure(error),
-            FirstError::Read(error) => ended(CloseReason::Transport(error.to_string())),
+            FirstFrameError::Wire(error) => wrong(quinn, error),
+            FirstFrameError::Read(ReadError::ConnectionLost(error)) => self.failure(error),
+            FirstFrameError::Read(error) => ended(CloseReason::Transport(error.to_string())),
         }
     }
 }

@@ -1,14 +1,13 @@
-//! The streams of key sets: one task reads all of a connection's, and another writes them.
+//! The per-key-set streams of a connection: one task reads all of them, and one task writes them.
 //!
 //! ```text
-//!   send(Lane::Set) -> the lane's queue --+                        +--> the lane's stream
-//!                                         +--> writer: all filled -+
-//!                                                                  +--> ... one that is full waits
-//!   a stream's waker -> ready streams ----> reader: whole frames of all -> one batch
+//!   send(Lane::Set) --> send queues --> writer: all ready lanes --> their streams
+//!   ready streams --> reader: the complete frames of all streams --> one batch
 //! ```
 //!
-//! A turn touches many key sets. With a task for each, every one of them would cost a wake-up at
-//! both ends. A stream that is full, or waits for a lost packet, does not hold up the others.
+//! A batch touches many key sets, and a task per stream would cost one wakeup per key set on both
+//! sides. A stream that is blocked by flow control or by a lost packet does not block other
+//! streams.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -23,57 +22,57 @@ use quinn::{RecvStream, SendStream, WriteError};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 
-use super::lanes::{Ended, read, write_reason};
-use crate::connection::handle::{FrameHandler, Lane, LaneStream, Shared};
+use super::lanes::{TaskResult, read, write_reason};
+use crate::connection::handle::{ConnectionInner, FrameHandler, Lane, LaneStream};
 use crate::socket::backlog;
 
-/// State that the readers of a batch share.
+/// The state that all readers of key set streams share.
 #[derive(Default)]
-pub(crate) struct Batch {
-    /// Frames were passed to the handler since the last end of a batch.
-    pub(crate) came: Cell<bool>,
-    /// The handler has not finished the last batch, so no more frames are passed on.
+pub(crate) struct FrameBatch {
+    /// Frames were delivered since the last call of `on_batch_end`.
+    pub(crate) received: Cell<bool>,
+    /// The handler has not finished the last batch, so no further frames are delivered.
     pub(crate) behind: Cell<bool>,
 }
 
-type ToRead = (Lane, RecvStream, BytesMut);
-type ToWrite = (Lane, SendStream);
+type NewRecvStream = (Lane, RecvStream, BytesMut);
+type NewSendStream = (Lane, SendStream);
 
-/// Passes streams to the two tasks.
-pub(crate) struct Sets {
-    incoming: UnboundedSender<ToRead>,
-    outgoing: UnboundedSender<ToWrite>,
+/// Hands new streams to the reader task and the writer task.
+pub(crate) struct KeySetStreams {
+    incoming: UnboundedSender<NewRecvStream>,
+    outgoing: UnboundedSender<NewSendStream>,
 }
 
-impl Sets {
-    /// Starts the tasks, which end with the connection.
+impl KeySetStreams {
+    /// Spawns the two tasks, which run until the connection closes.
     pub(crate) fn start<H: FrameHandler + 'static>(
-        tasks: &mut JoinSet<Ended>,
-        shared: &Rc<Shared>,
+        tasks: &mut JoinSet<TaskResult>,
+        shared: &Rc<ConnectionInner>,
         handler: &Rc<RefCell<H>>,
-    ) -> Sets {
+    ) -> KeySetStreams {
         let (incoming, opened) = unbounded_channel();
         tasks.spawn_local(read_all(shared.clone(), handler.clone(), opened));
         let (outgoing, opened) = unbounded_channel();
         tasks.spawn_local(write_all(shared.clone(), opened));
-        Sets { incoming, outgoing }
+        KeySetStreams { incoming, outgoing }
     }
 
-    /// A lane has its stream. A failed send is ignored, because the end of a task ends the
-    /// connection.
+    /// Adds the stream of a lane. Channel errors are ignored, because the exit of either task
+    /// closes the connection.
     pub(crate) fn add(&self, lane: Lane, stream: LaneStream) {
         let _ = self.incoming.send((lane, stream.recv, stream.received));
         let _ = self.outgoing.send((lane, stream.send));
     }
 }
 
-/// Reads all streams. The frames that arrive on any of them in a turn are one batch.
+/// The reader task. The frames that arrive on all streams in one turn form one batch.
 async fn read_all<H: FrameHandler>(
-    shared: Rc<Shared>,
+    shared: Rc<ConnectionInner>,
     handler: Rc<RefCell<H>>,
-    mut opened: UnboundedReceiver<ToRead>,
-) -> Ended {
-    let batch = Batch::default();
+    mut opened: UnboundedReceiver<NewRecvStream>,
+) -> TaskResult {
+    let batch = FrameBatch::default();
     let mut lanes = FuturesUnordered::new();
     let mut failed = None;
     let reason = poll_fn(|cx| {
@@ -83,93 +82,100 @@ async fn read_all<H: FrameHandler>(
         while let Poll::Ready(Some(Err(reason))) = lanes.poll_next_unpin(cx) {
             failed.get_or_insert(reason);
         }
-        // This includes frames from before the end of a stream, which may be the peer's last
-        // message.
-        if batch.came.take() || batch.behind.get() {
+        // Finish the batch even if a stream has closed: its frames may be the peer's last message.
+        if batch.received.take() || batch.behind.get() {
             let mut handler = handler.borrow_mut();
             handler.on_batch_end();
             batch.behind.set(handler.is_behind());
         }
         if batch.behind.get() {
-            // Other tasks have their turn before the rest of the batch.
+            // Yield to other tasks before the rest of the batch.
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
         failed.take().map_or(Poll::Pending, Poll::Ready)
     });
-    Ended::Failed(reason.await)
+    TaskResult::Failed(reason.await)
 }
 
-/// A stream, with the pieces that it has not taken yet.
-struct Writing {
+/// A send stream, and the chunks that it has not accepted yet.
+struct StreamWriter {
     send: SendStream,
-    pieces: Vec<Bytes>,
-    /// The number of pieces that the stream has taken.
+    chunks: Vec<Bytes>,
+    /// The number of chunks that the stream has accepted.
     taken: usize,
 }
 
-impl Writing {
-    fn is_full(&self) -> bool {
-        !self.pieces.is_empty()
+impl StreamWriter {
+    fn is_blocked(&self) -> bool {
+        !self.chunks.is_empty()
     }
 
-    /// Writes until the stream has taken everything or is full. A full stream wakes the task later.
-    fn poll(&mut self, shared: &Shared, cx: &mut Context<'_>) -> Poll<Result<(), WriteError>> {
-        while self.taken < self.pieces.len() {
-            let write = pin!(self.send.write_chunks(&mut self.pieces[self.taken..]));
+    /// Writes until all chunks are accepted or flow control blocks. A blocked stream wakes the task
+    /// later.
+    fn poll(
+        &mut self,
+        shared: &ConnectionInner,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), WriteError>> {
+        while self.taken < self.chunks.len() {
+            let write = pin!(self.send.write_chunks(&mut self.chunks[self.taken..]));
             let written = ready!(write.poll(cx))?;
             self.taken += written.chunks;
             shared.on_taken(written.bytes);
         }
-        self.pieces.clear();
+        self.chunks.clear();
         self.taken = 0;
         Poll::Ready(Ok(()))
     }
 }
 
-/// Writes what is queued for all streams.
-async fn write_all(shared: Rc<Shared>, mut opened: UnboundedReceiver<ToWrite>) -> Ended {
-    let mut streams: BTreeMap<Lane, Writing> = BTreeMap::new();
-    let (mut full, mut filled) = (Vec::new(), Vec::new());
+/// The writer task.
+async fn write_all(
+    shared: Rc<ConnectionInner>,
+    mut opened: UnboundedReceiver<NewSendStream>,
+) -> TaskResult {
+    let mut streams: BTreeMap<Lane, StreamWriter> = BTreeMap::new();
+    let (mut blocked, mut ready_lanes) = (Vec::new(), Vec::new());
     loop {
         let waited = poll_fn(|cx| {
             while let Poll::Ready(Some((lane, send))) = opened.poll_recv(cx) {
-                streams.insert(lane, Writing { send, pieces: Vec::new(), taken: 0 });
-                shared.look_again(lane);
+                streams.insert(lane, StreamWriter { send, chunks: Vec::new(), taken: 0 });
+                shared.mark_ready_if_queued(lane);
             }
-            for lane in std::mem::take(&mut full) {
+            for lane in std::mem::take(&mut blocked) {
                 let Some(stream) = streams.get_mut(&lane) else { continue };
                 match stream.poll(&shared, cx) {
                     Poll::Ready(written) => {
                         written?;
-                        shared.look_again(lane);
+                        shared.mark_ready_if_queued(lane);
                     }
-                    Poll::Pending => full.push(lane),
+                    Poll::Pending => blocked.push(lane),
                 }
             }
-            shared.poll_filled(cx).map(Ok::<_, WriteError>)
+            shared.poll_ready_lanes(cx).map(Ok::<_, WriteError>)
         });
         if let Err(error) = waited.await {
-            return Ended::Failed(write_reason(&shared, error));
+            return TaskResult::Failed(write_reason(&shared, error));
         }
         backlog::gather().await;
-        shared.take_filled(&mut filled);
+        shared.take_ready_lanes(&mut ready_lanes);
         let written = poll_fn(|cx| {
-            for lane in filled.drain(..) {
-                // A lane without a stream is looked at again once it has one.
-                let Some(stream) = streams.get_mut(&lane).filter(|it| !it.is_full()) else {
+            for lane in ready_lanes.drain(..) {
+                // A lane that is blocked or has no stream yet is marked ready again later.
+                let Some(stream) = streams.get_mut(&lane).filter(|it| !it.is_blocked()) else {
                     continue;
                 };
-                shared.take_queued(lane, &mut stream.pieces);
+                shared.take_queued(lane, &mut stream.chunks);
                 match stream.poll(&shared, cx) {
                     Poll::Ready(written) => written?,
-                    Poll::Pending => full.push(lane),
+                    Poll::Pending => blocked.push(lane),
                 }
             }
             Poll::Ready(Ok::<_, WriteError>(()))
         });
         if let Err(error) = written.await {
-            return Ended::Failed(write_reason(&shared, error));
+            return TaskResult::Failed(write_reason(&shared, error));
         }
     }
 }

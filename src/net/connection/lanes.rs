@@ -1,8 +1,8 @@
-//! The tasks of a connection: a reader and a writer for its control lane, the two for the lanes of
-//! key sets (`sets`), one that waits for a revocation (`trust`), and the loop over them.
+//! The tasks of a connection: a reader and a writer for the control lane, the two tasks of
+//! `key_set_streams`, a task that waits for the loss of trust (`tls::trust`), and their supervisor.
 //!
-//! The connection ends when any of them ends. All reads and writes on streams are in tasks of their
-//! own and are never cancelled half-way, because a lost piece would shift all later frames.
+//! The connection closes when any task fails. Stream reads and writes run in dedicated tasks and
+//! are never cancelled midway, because a lost chunk would corrupt the framing of the stream.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -15,50 +15,50 @@ use tandem_protocol::wire::{self, Decoder, Frame, FrameBuf, Kind, WireError};
 use tokio::task::JoinSet;
 
 use crate::connection::error::CloseReason;
-use crate::connection::handle::{FrameHandler, Lane, LaneStream, Shared};
-use crate::connection::key_set_streams::{Batch, Sets};
+use crate::connection::handle::{ConnectionInner, FrameHandler, Lane, LaneStream};
+use crate::connection::key_set_streams::{FrameBatch, KeySetStreams};
 use crate::socket::backlog;
 
-/// Frames passed on in one turn, before other connections and timers have theirs.
+/// The frames that are delivered before the reader yields to other connections and timers.
 const TURN_FRAMES_MAX: usize = 256;
 
-/// Pieces read from a stream in one turn, and their total size with the largest packets.
-const TURN_PIECES_MAX: usize = 10;
+/// The chunks that are read from a stream at once, and their total size with the largest packets.
+const TURN_CHUNKS_MAX: usize = 10;
 const TURN_BYTES_MAX: usize = 64 << 10;
 
-/// What has time leaves in slices, one at each tick of the runtime's timer: up to 60 MB a second.
+/// Paced data is written in slices, one per tick of the runtime's timer: at most 60 MB/s.
 const SLICE_BYTES: usize = 60_000;
 const SLICE_PAUSE: Duration = Duration::from_micros(100);
 
-/// How a lane's task ended.
-pub(crate) enum Ended {
-    /// The lane has its stream.
+/// The result of one of a connection's tasks.
+pub(crate) enum TaskResult {
+    /// The lane's stream has been opened.
     Opened(Lane, LaneStream),
-    /// The connection has to end.
+    /// The connection must be closed.
     Failed(CloseReason),
 }
 
-/// Runs all tasks of a connection until it ends.
+/// Runs all tasks of a connection until it closes.
 pub(crate) async fn run<H: FrameHandler + 'static>(
-    shared: Rc<Shared>,
+    shared: Rc<ConnectionInner>,
     control: LaneStream,
     handler: H,
 ) -> CloseReason {
     let handler = Rc::new(RefCell::new(handler));
     let mut tasks = JoinSet::new();
     let watched = shared.clone();
-    tasks.spawn_local(async move { Ended::Failed(watched.close_when_untrusted().await) });
+    tasks.spawn_local(async move { TaskResult::Failed(watched.close_when_untrusted().await) });
     start(&mut tasks, &shared, &handler, control);
-    let mut sets: Option<Sets> = None;
+    let mut sets: Option<KeySetStreams> = None;
     let reason = loop {
         tokio::select! {
             biased;
             Some(ended) = tasks.join_next() => match ended {
-                Ok(Ended::Opened(lane, stream)) => {
-                    sets.get_or_insert_with(|| Sets::start(&mut tasks, &shared, &handler))
+                Ok(TaskResult::Opened(lane, stream)) => {
+                    sets.get_or_insert_with(|| KeySetStreams::start(&mut tasks, &shared, &handler))
                         .add(lane, stream);
                 }
-                Ok(Ended::Failed(reason)) => break reason,
+                Ok(TaskResult::Failed(reason)) => break reason,
                 Err(failure) => break CloseReason::Transport(failure.to_string()),
             },
             datagram = shared.quinn.read_datagram() => {
@@ -86,8 +86,8 @@ pub(crate) async fn run<H: FrameHandler + 'static>(
 
 /// Starts the reader and the writer of the control lane.
 fn start<H: FrameHandler + 'static>(
-    tasks: &mut JoinSet<Ended>,
-    shared: &Rc<Shared>,
+    tasks: &mut JoinSet<TaskResult>,
+    shared: &Rc<ConnectionInner>,
     handler: &Rc<RefCell<H>>,
     stream: LaneStream,
 ) {
@@ -96,112 +96,118 @@ fn start<H: FrameHandler + 'static>(
     tasks.spawn_local(async move {
         match read(&shared, &handler, Lane::Control, (stream.recv, stream.received), None).await {
             Ok(never) => match never {},
-            Err(reason) => Ended::Failed(reason),
+            Err(reason) => TaskResult::Failed(reason),
         }
     });
 }
 
-/// Opens a lane's stream and sends the name of the lane.
-async fn open(shared: Rc<Shared>, lane: Lane) -> Ended {
+/// Opens the stream of a lane, and sends the header that names the lane.
+async fn open(shared: Rc<ConnectionInner>, lane: Lane) -> TaskResult {
     let Lane::Set(set) = lane else {
-        return Ended::Failed(CloseReason::Misbehaved("the control stream was opened twice"));
+        return TaskResult::Failed(CloseReason::Misbehaved("the control stream was opened twice"));
     };
     let mut name = BytesMut::new();
     let opened = match shared.quinn.open_bi().await {
         Ok((mut send, recv)) => match wire::encode_lane(&mut name, &shared.limits, &set) {
             Ok(()) => send.write_chunk(name.freeze()).await.map(|()| (send, recv)),
-            Err(error) => return Ended::Failed(CloseReason::Wire(error)),
+            Err(error) => return TaskResult::Failed(CloseReason::Wire(error)),
         },
-        Err(error) => return Ended::Failed(shared.reason_of(error)),
+        Err(error) => return TaskResult::Failed(shared.reason_of(error)),
     };
     match opened {
         Ok((send, recv)) => {
-            Ended::Opened(lane, LaneStream { send, recv, received: BytesMut::new() })
+            TaskResult::Opened(lane, LaneStream { send, recv, received: BytesMut::new() })
         }
-        Err(error) => Ended::Failed(write_reason(&shared, error)),
+        Err(error) => TaskResult::Failed(write_reason(&shared, error)),
     }
 }
 
-/// Reads the name of the lane from a stream that the other side opened.
-async fn name(shared: Rc<Shared>, send: SendStream, mut recv: RecvStream) -> Ended {
+/// Reads the header of a stream that the peer has opened.
+async fn name(shared: Rc<ConnectionInner>, send: SendStream, mut recv: RecvStream) -> TaskResult {
     let mut received = BytesMut::new();
     let decoder = Decoder::new(shared.limits);
-    let named = read_first(&mut recv, &mut received, &decoder, &[Kind::Lane]).await;
+    let named = read_first_frame(&mut recv, &mut received, &decoder, &[Kind::Lane]).await;
     let reason = match named {
         Ok(frame) => match wire::decode_lane(&frame) {
             Ok(set) if shared.claim(set) => {
                 let stream = LaneStream { send, recv, received };
-                return Ended::Opened(Lane::Set(set), stream);
+                return TaskResult::Opened(Lane::Set(set), stream);
             }
             Ok(_) => CloseReason::Misbehaved("a second stream for the same key set"),
             Err(error) => CloseReason::Wire(error),
         },
-        Err(FirstError::Read(error)) => read_reason(&shared, error),
-        Err(FirstError::Wire(error)) => CloseReason::Wire(error),
+        Err(FirstFrameError::Read(error)) => read_reason(&shared, error),
+        Err(FirstFrameError::Wire(error)) => CloseReason::Wire(error),
     };
-    Ended::Failed(reason)
+    TaskResult::Failed(reason)
 }
 
-/// Writes everything queued on the control lane at once, whenever there is something.
-async fn write(shared: Rc<Shared>, mut send: SendStream) -> Ended {
-    let mut pieces = Vec::new();
+/// The writer task of the control lane. Each write takes the whole queue.
+async fn write(shared: Rc<ConnectionInner>, mut send: SendStream) -> TaskResult {
+    let mut chunks = Vec::new();
     loop {
         poll_fn(|cx| shared.poll_queued(cx)).await;
         backlog::gather().await;
-        shared.take_queued(Lane::Control, &mut pieces);
-        let bytes = pieces.iter().map(Bytes::len).sum();
-        if let Err(error) = write_pieces(&shared, &mut send, &mut pieces).await {
-            return Ended::Failed(write_reason(&shared, error));
+        shared.take_queued(Lane::Control, &mut chunks);
+        let bytes = chunks.iter().map(Bytes::len).sum();
+        if let Err(error) = write_chunks(&shared, &mut send, &mut chunks).await {
+            return TaskResult::Failed(write_reason(&shared, error));
         }
-        pieces.clear();
+        chunks.clear();
         shared.on_taken(bytes);
     }
 }
 
-async fn write_pieces(
-    shared: &Shared,
+async fn write_chunks(
+    shared: &ConnectionInner,
     send: &mut SendStream,
-    pieces: &mut [Bytes],
+    chunks: &mut [Bytes],
 ) -> Result<(), WriteError> {
-    if !shared.has_time() {
-        return send.write_all_chunks(pieces).await;
+    if !shared.is_paced() {
+        return send.write_all_chunks(chunks).await;
     }
-    for piece in pieces {
-        while shared.has_time() && piece.len() > SLICE_BYTES {
-            send.write_chunk(piece.split_to(SLICE_BYTES)).await?;
+    for chunk in chunks {
+        while shared.is_paced() && chunk.len() > SLICE_BYTES {
+            send.write_chunk(chunk.split_to(SLICE_BYTES)).await?;
             tokio::time::sleep(SLICE_PAUSE).await;
         }
-        send.write_chunk(std::mem::take(piece)).await?;
+        send.write_chunk(std::mem::take(chunk)).await?;
     }
     Ok(())
 }
 
-/// Reads a lane's frames in turns. The frames of a `batch` are passed on together with other
-/// lanes'.
+/// Reads and delivers a lane's frames, and yields between turns. With a `batch`, the caller
+/// finishes one batch for several lanes.
 pub(crate) async fn read<H: FrameHandler>(
-    shared: &Rc<Shared>,
+    shared: &Rc<ConnectionInner>,
     handler: &RefCell<H>,
     lane: Lane,
     (mut recv, mut received): (RecvStream, BytesMut),
-    batch: Option<&Batch>,
+    batch: Option<&FrameBatch>,
 ) -> Result<std::convert::Infallible, CloseReason> {
     let decoder = Decoder::new(shared.limits);
-    let mut pieces: [Bytes; TURN_PIECES_MAX] = std::array::from_fn(|_| Bytes::new());
-    // Bytes still to come of a frame that is skipped.
-    let mut passed_over = 0;
+    let mut chunks: [Bytes; TURN_CHUNKS_MAX] = std::array::from_fn(|_| Bytes::new());
+    // The remaining bytes of an oversized frame that is being skipped.
+    let mut skip_bytes = 0;
     loop {
         loop {
-            let gone = received.len().min(passed_over);
-            received.advance(gone);
-            passed_over -= gone;
-            if passed_over > 0
-                || !take_turn(&decoder, handler, (lane, batch), &mut received, &mut passed_over)?
+            let skipped = received.len().min(skip_bytes);
+            received.advance(skipped);
+            skip_bytes -= skipped;
+            if skip_bytes > 0
+                || !deliver_frames(
+                    &decoder,
+                    handler,
+                    (lane, batch),
+                    &mut received,
+                    &mut skip_bytes,
+                )?
             {
                 break;
             }
             tokio::task::yield_now().await;
         }
-        let count = match recv.read_chunks(&mut pieces).await {
+        let count = match recv.read_chunks(&mut chunks).await {
             Ok(Some(count)) => count,
             Ok(None) if received.is_empty() => return Err(CloseReason::StreamEnded),
             Ok(None) => {
@@ -210,22 +216,23 @@ pub(crate) async fn read<H: FrameHandler>(
             }
             Err(error) => return Err(read_reason(shared, error)),
         };
-        let came: usize = pieces[..count].iter().map(Bytes::len).sum();
+        let bytes_read: usize = chunks[..count].iter().map(Bytes::len).sum();
         let missing = decoder.missing(&received).map_or(0, |bytes| bytes + TURN_BYTES_MAX);
-        received.reserve(came.max(missing));
-        for piece in &mut pieces[..count] {
-            received.extend_from_slice(&std::mem::take(piece));
+        received.reserve(bytes_read.max(missing));
+        for chunk in &mut chunks[..count] {
+            received.extend_from_slice(&std::mem::take(chunk));
         }
     }
 }
 
-/// Passes on the complete frames in `received`; returns whether some may be left for another turn.
-fn take_turn<H: FrameHandler>(
+/// Delivers the complete frames in `received`, up to the limit of a turn. Returns whether work may
+/// remain.
+fn deliver_frames<H: FrameHandler>(
     decoder: &Decoder,
     handler: &RefCell<H>,
-    (lane, batch): (Lane, Option<&Batch>),
+    (lane, batch): (Lane, Option<&FrameBatch>),
     received: &mut BytesMut,
-    passed_over: &mut usize,
+    skip_bytes: &mut usize,
 ) -> Result<bool, CloseReason> {
     let mut handler = handler.borrow_mut();
     match batch {
@@ -245,10 +252,10 @@ fn take_turn<H: FrameHandler>(
                 let request = wire::request_of(received);
                 match request.filter(|_| kind == Kind::Request) {
                     Some(request) if handler.on_too_long(request) => {
-                        *passed_over = wire::frame_bytes(length);
+                        *skip_bytes = wire::frame_bytes(length);
                         return Ok(true);
                     }
-                    // The request's number has not arrived yet.
+                    // The request ID has not arrived yet.
                     None if kind == Kind::Request => break,
                     Some(_) | None => return Err(too_long),
                 }
@@ -265,7 +272,7 @@ fn take_turn<H: FrameHandler>(
         }
     }
     match batch {
-        Some(batch) => batch.came.set(batch.came.get() || left < TURN_FRAMES_MAX),
+        Some(batch) => batch.received.set(batch.received.get() || left < TURN_FRAMES_MAX),
         None if left < TURN_FRAMES_MAX => handler.on_batch_end(),
         None => {}
     }
@@ -273,7 +280,7 @@ fn take_turn<H: FrameHandler>(
 }
 
 fn on_datagram<H: FrameHandler>(
-    shared: &Shared,
+    shared: &ConnectionInner,
     handler: &RefCell<H>,
     bytes: Bytes,
 ) -> Result<(), CloseReason> {
@@ -285,40 +292,40 @@ fn on_datagram<H: FrameHandler>(
 }
 
 /// Why a stream's first frame could not be read.
-pub(crate) enum FirstError {
+pub(crate) enum FirstFrameError {
     Read(ReadError),
     Wire(WireError),
 }
 
-/// Reads the first frame of a stream, which must be of one of `kinds`. So the other side cannot
-/// make use of the longer limit of another kind. Later bytes stay in `received`.
-pub(crate) async fn read_first(
+/// Reads the first frame of a stream. Its kind is checked against `kinds` first, so that the peer
+/// cannot exploit the larger size limit of another kind. Subsequent bytes stay in `received`.
+pub(crate) async fn read_first_frame(
     recv: &mut RecvStream,
     received: &mut BytesMut,
     decoder: &Decoder,
     kinds: &[Kind],
-) -> Result<FrameBuf, FirstError> {
+) -> Result<FrameBuf, FirstFrameError> {
     loop {
-        if let Some(kind) = decoder.kind(received).map_err(FirstError::Wire)?
+        if let Some(kind) = decoder.kind(received).map_err(FirstFrameError::Wire)?
             && !kinds.contains(&kind)
         {
             let expected = kinds.first().copied().unwrap_or(kind);
-            return Err(FirstError::Wire(WireError::Unexpected { kind, expected }));
+            return Err(FirstFrameError::Wire(WireError::Unexpected { kind, expected }));
         }
-        if let Some(frame) = decoder.next(received).map_err(FirstError::Wire)? {
+        if let Some(frame) = decoder.next(received).map_err(FirstFrameError::Wire)? {
             return Ok(frame);
         }
-        match recv.read_chunk(usize::MAX, true).await.map_err(FirstError::Read)? {
-            Some(piece) => received.extend_from_slice(&piece.bytes),
+        match recv.read_chunk(usize::MAX, true).await.map_err(FirstFrameError::Read)? {
+            Some(chunk) => received.extend_from_slice(&chunk.bytes),
             None => {
                 let received = received.len();
-                return Err(FirstError::Wire(WireError::Truncated { received }));
+                return Err(FirstFrameError::Wire(WireError::Truncated { received }));
             }
         }
     }
 }
 
-fn read_reason(shared: &Shared, error: ReadError) -> CloseReason {
+fn read_reason(shared: &ConnectionInner, error: ReadError) -> CloseReason {
     match error {
         ReadError::ConnectionLost(error) => shared.reason_of(error),
         ReadError::Reset(_) => CloseReason::StreamEnded,
@@ -328,7 +335,7 @@ fn read_reason(shared: &Shared, error: ReadError) -> CloseReason {
     }
 }
 
-pub(crate) fn write_reason(shared: &Shared, error: WriteError) -> CloseReason {
+pub(crate) fn write_reason(shared: &ConnectionInner, error: WriteError) -> CloseReason {
     match error {
         WriteError::ConnectionLost(error) => shared.reason_of(error),
         WriteError::Stopped(_) => CloseReason::StreamEnded,

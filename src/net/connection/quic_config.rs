@@ -1,4 +1,5 @@
-//! QUIC's settings for a local network, and the socket under them.
+//! QUIC transport parameters for a data center network, stateless reset keys, and UDP socket
+//! options.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -20,101 +21,102 @@ use socket2::{Domain, Protocol, Socket, Type};
 use crate::admission::dial_mode::Patience;
 use crate::endpoint::EndpointOptions;
 
-/// The default silence after which a connection counts as dead.
+/// The default idle timeout.
 pub const SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// Interval of keep-alive packets on a quiet connection between servers, or with the metaserver.
+/// The keepalive interval between servers, and between a server and the metaserver.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 
-/// The same between a client and a server. With thousands of clients, frequent ones would be most
-/// of what servers receive. Servers of version 0.1.0 send their own, every second.
+/// The keepalive interval between a client and a server. With thousands of clients, frequent
+/// keepalives would be most of a server's traffic. Servers of version 0.1.0 send their own every
+/// second.
 const KEEP_ALIVE_CLIENT: Duration = Duration::from_secs(20);
 
-/// How many times the silence of others a client's connection survives. A client that waits for an
-/// answer gives up sooner by itself.
-const CLIENT_SILENCES: u32 = 10;
+/// A client connection's idle timeout is this multiple of the normal one. A client that awaits a
+/// response detects a dead peer sooner, with pings.
+const CLIENT_IDLE_TIMEOUT_FACTOR: u32 = 10;
 
-/// Assumed until a path is measured. On a local network, a lost handshake packet costs three of
-/// these.
+/// The RTT estimate before the first sample. A lost handshake packet is retransmitted after three
+/// times this estimate.
 const INITIAL_RTT: Duration = Duration::from_millis(10);
 
 /// As `INITIAL_RTT`, where many dial. Packets that are only late would be repeated otherwise, and
 /// each costs both sides time.
 const INITIAL_RTT_PATIENT: Duration = Duration::from_millis(300);
 
-/// How long an acknowledgement may wait. QUIC's default of 25 ms would delay every retransmission.
+/// The maximum ACK delay. QUIC's default of 25 ms would delay every retransmission.
 const ACK_DELAY_MAX: Duration = Duration::from_millis(2);
 
-/// This many packets are acknowledged together, if none was lost. An acknowledgement that waits a
-/// little is sent with the answers to the packets, instead of in a packet of its own.
+/// Without packet loss, one ACK covers this many packets. A delayed ACK is piggybacked on the
+/// responses instead of needing its own packet.
 const ACK_EVERY: VarInt = VarInt::from_u32(10);
 
-/// The same two for a client. It sends to each server only now and then, so a short delay would
-/// cost a third packet for each request. A lost packet is repeated that much later. Large values do
-/// not wait for the delay while the congestion window has room for `ACK_EVERY_CLIENT` and one more.
+/// The same two parameters for clients. A client sends to each server infrequently, so a short
+/// delay would cost a third packet per request; the price is a later retransmission. Large values
+/// do not stall on the delay as long as the initial congestion window exceeds `ACK_EVERY_CLIENT`
+/// packets.
 const ACK_DELAY_MAX_CLIENT: Duration = Duration::from_millis(25);
 const ACK_EVERY_CLIENT: VarInt = VarInt::from_u32(3);
-const FIRST_WINDOW_BYTES_CLIENT: u64 = 6 * PACKET_BYTES_MAX as u64;
+const INITIAL_WINDOW_BYTES_CLIENT: u64 = 6 * PACKET_BYTES_MAX as u64;
 
-/// Flow control window of a stream: above the product of delay and bandwidth. If every second one
-/// of the smallest packets is missing, a window has `STREAM_SPANS_MAX` separate spans.
-/// `quinn-proto` ends the connection at more than that.
+/// The flow control window of a stream, which exceeds the bandwidth-delay product. If every second
+/// minimum-size packet is lost, a window has `STREAM_SPANS_MAX` separate ranges. `quinn-proto`
+/// closes the connection beyond that number.
 const STREAM_WINDOW_BYTES: u32 = 2 * STREAM_SPANS_MAX * 1_200;
 const STREAM_SPANS_MAX: u32 = 1_024;
 
-/// Flow control window for all streams of a connection together.
+/// The flow control window of a whole connection.
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
-/// Bytes that may be sent and not acknowledged on a connection.
+/// The limit of unacknowledged bytes on a connection.
 const SEND_WINDOW_BYTES: u64 = 8 << 20;
 
 /// Stale heartbeats and beacons are dropped rather than queued.
 const DATAGRAM_BUFFER_BYTES: usize = 64 << 10;
 
-/// Paths are probed for packets up to this size, which jumbo frames and the loopback allow. One
-/// call sends ten of them, and the system would drop them all if they had more than 65,507 bytes
-/// together.
+/// The upper bound of path MTU discovery, which jumbo frames and loopback allow. One segmentation
+/// offload (GSO) call sends ten packets, and the kernel drops the call if it exceeds 65,507 bytes.
 pub(crate) const PACKET_BYTES_MAX: u16 = 6_500;
 
-/// As `PACKET_BYTES_MAX`, for clients across a network. They send little at a time, and every byte
-/// of a probe costs time on both sides. With many clients, probes would be most of the work.
+/// The upper bound for remote clients. They send little data, and with many clients the MTU probes
+/// would be most of the work.
 const CLIENT_PACKET_BYTES_MAX: u16 = 1_452;
 
-/// The least gain for which another probe is sent. It is so large that the first probe, of the
-/// largest size, is the only one.
-const ONE_PROBE_NEAR: u16 = 3_000;
-const ONE_PROBE_FAR: u16 = 200;
+/// The minimum gain for which another MTU probe is sent, on loopback and on a network. It is so
+/// large that only the upper bound is probed.
+const MTU_STEP_LOOPBACK: u16 = 3_000;
+const MTU_STEP_NETWORK: u16 = 200;
 
-/// Packets that `quinn` passes to the system in one call, and the limit of one call.
+/// The number of packets that quinn passes to the kernel in one call.
 const PACKETS_SENT_MAX: usize = 10;
 const _: () = assert!(PACKETS_SENT_MAX * PACKET_BYTES_MAX as usize <= 65_507);
 
-/// Interval between stateless resets. It is zero, so that all peers learn of a restart at once.
-/// Resets cannot be used for amplification or an endless exchange: each is smaller than the packet
-/// that caused it, and only connection ids made with this endpoint's key cause one.
+/// Stateless resets are not rate limited, so that all peers learn of a restart immediately. They
+/// cannot be used for amplification or cause a loop: a reset is smaller than the packet that
+/// triggered it, and only connection IDs made with this endpoint's key trigger one.
 const RESET_INTERVAL: Duration = Duration::ZERO;
 
-/// With the system's default, hundreds of packets a second are lost under load.
+/// With the kernel's default size, hundreds of packets per second are lost under load.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
 /// Smaller buffers cause a warning.
 const SOCKET_BUFFER_BYTES_MIN: usize = 1 << 20;
 
-/// What is known of a connection before it exists.
+/// The properties of a connection that determine its transport parameters.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Path {
+pub(crate) struct ConnectionProfile {
     pub(crate) remote: SocketAddr,
     /// One side is a client, or may be one.
     pub(crate) client: bool,
     pub(crate) patience: Patience,
-    /// Streams that the other side may open at first.
+    /// The number of streams that the peer may open initially.
     pub(crate) streams: u32,
-    /// This side keeps the connection alive while nothing is sent.
-    pub(crate) lasting: bool,
+    /// This side sends keepalives.
+    pub(crate) keep_alive: bool,
 }
 
-impl Path {
-    /// The settings of the connection.
+impl ConnectionProfile {
+    /// The transport parameters.
     pub(crate) fn settings(self, options: &EndpointOptions) -> Arc<TransportConfig> {
         let mut packets = MtuDiscoveryConfig::default();
         // A connection that is made in a crowd keeps the smallest packets, and sends no probe.
@@ -122,17 +124,17 @@ impl Path {
         let packet_bytes_max = match (self.client, self.remote.ip().is_loopback()) {
             (false, _) => options.packet_bytes_max,
             (true, true) => {
-                packets.minimum_change(ONE_PROBE_NEAR);
+                packets.minimum_change(MTU_STEP_LOOPBACK);
                 options.packet_bytes_max
             }
             (true, false) => {
-                packets.minimum_change(ONE_PROBE_FAR);
+                packets.minimum_change(MTU_STEP_NETWORK);
                 options.packet_bytes_max.min(CLIENT_PACKET_BYTES_MAX)
             }
         };
         packets.upper_bound(packet_bytes_max);
         let (keep_alive, silence_max) = match self.client {
-            true => (KEEP_ALIVE_CLIENT, options.silence_max * CLIENT_SILENCES),
+            true => (KEEP_ALIVE_CLIENT, options.silence_max * CLIENT_IDLE_TIMEOUT_FACTOR),
             false => (KEEP_ALIVE, options.silence_max),
         };
         let initial_rtt = match self.patience {
@@ -145,7 +147,7 @@ impl Path {
             acks.max_ack_delay(Some(ACK_DELAY_MAX_CLIENT));
             acks.ack_eliciting_threshold(ACK_EVERY_CLIENT);
             let mut congestion = CubicConfig::default();
-            congestion.initial_window(FIRST_WINDOW_BYTES_CLIENT);
+            congestion.initial_window(INITIAL_WINDOW_BYTES_CLIENT);
             config.congestion_controller_factory(Arc::new(congestion));
         } else {
             acks.max_ack_delay(Some(ACK_DELAY_MAX)).ack_eliciting_threshold(ACK_EVERY);
@@ -154,7 +156,7 @@ impl Path {
             .max_concurrent_bidi_streams(VarInt::from_u32(self.streams))
             .max_concurrent_uni_streams(VarInt::from_u32(0))
             .max_idle_timeout(IdleTimeout::try_from(silence_max).ok())
-            .keep_alive_interval(self.lasting.then_some(keep_alive))
+            .keep_alive_interval(self.keep_alive.then_some(keep_alive))
             .initial_rtt(initial_rtt)
             .ack_frequency_config(Some(acks))
             .initial_mtu(options.mtu)
@@ -168,9 +170,8 @@ impl Path {
     }
 }
 
-/// The settings of the endpoint at `address`. With a `reset_seed` that is stored beside the state,
-/// a restarted process recognises the connections of its predecessor, and tells their other sides
-/// at once.
+/// The configuration of the endpoint at `address`. With a persistent `reset_seed`, a restarted
+/// process recognizes its predecessor's connection IDs, and sends stateless resets to their peers.
 pub(crate) fn endpoint(
     provider: &CryptoProvider,
     options: &EndpointOptions,
@@ -195,8 +196,8 @@ pub(crate) fn endpoint(
     config
 }
 
-/// The HMAC with SHA-384, whatever suite connections prefer: a process must be able to check what
-/// its predecessor signed.
+/// HMAC-SHA-384, independent of the preferred cipher suite: a process must be able to verify the
+/// tokens of a predecessor of any version.
 fn reset_hkdf(provider: &CryptoProvider) -> Option<&'static dyn Hkdf> {
     let suite = CipherSuite::TLS13_AES_256_GCM_SHA384;
     let found = provider.cipher_suites.iter().find(|it| it.suite() == suite);
@@ -210,8 +211,8 @@ struct ResetKey {
 }
 
 impl ResetKey {
-    /// The key of one endpoint of the process. With a shared key, a token of one endpoint would end
-    /// connections of another (RFC 9000, section 10.3.2).
+    /// Derives the key of one endpoint. With a shared key, a token from one endpoint could reset
+    /// the connections of another (RFC 9000, section 10.3.2).
     fn of(&self, address: SocketAddr) -> ResetKey {
         let mut seed = [0; 32];
         self.sign(format!("endpoint {address}").as_bytes(), &mut seed);
@@ -233,7 +234,7 @@ impl HmacKey for ResetKey {
     fn verify(&self, data: &[u8], signature: &[u8]) -> Result<(), CryptoError> {
         let mut expected = [0; 32];
         self.sign(data, &mut expected);
-        // All bytes are compared, so that the time taken reveals nothing.
+        // Constant-time comparison.
         let differ = expected.iter().zip(signature).fold(0, |sum, (a, b)| sum | (a ^ b));
         if differ == 0 && signature.len() == expected.len() { Ok(()) } else { Err(CryptoError) }
     }
@@ -250,7 +251,7 @@ pub(crate) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
         socket.set_only_v6(false)?;
     }
     socket.bind(&address.into())?;
-    // The system reduces these sizes without an error, so the actual sizes are read back.
+    // The kernel silently clamps these sizes, so they are read back.
     socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
     socket.set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
     let bytes = buffer_bytes(&socket)?;
@@ -272,10 +273,10 @@ fn buffer_bytes(socket: &Socket) -> io::Result<usize> {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: each endpoint of a process has its own reset key, which is the same after a restart;
-    //! the size of a socket's buffers is reported as it was requested.
-    //! Method: tokens of the same connection id, by keys that were made separately; a socket with
-    //! small buffers.
+    //! Goal: each endpoint has its own reset key, which survives a restart; socket buffer sizes are
+    //! reported in the requested unit.
+    //! Method: tokens for one connection ID from separately derived keys; a socket with small
+    //! buffers.
 
     use super::*;
 
@@ -288,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn every_endpoint_has_a_reset_key_of_its_own() {
+    fn every_endpoint_has_its_own_reset_key() {
         let provider = rustls::crypto::aws_lc_rs::default_provider();
         let hkdf = reset_hkdf(&provider).expect("TLS 1.3");
         let token = |seed, port| {

@@ -1,50 +1,49 @@
-//! The queue of a lane: bytes in pieces of up to 64 KiB, which are never reallocated.
+//! The send queue of a lane: a list of chunks of up to 64 KiB, which are never reallocated.
 //!
-//! A lane that writes little has a small piece, and one that writes much has large ones. So a
-//! growing queue takes only as much memory as its bytes, and not twice that, and the allocator can
-//! reuse pieces of the same sizes.
+//! The chunk size adapts to the lane's recent traffic. Unlike one buffer that doubles, a growing
+//! queue needs only as much memory as its data, and the allocator can reuse chunks of equal sizes.
 
 use std::task::{Context, Poll, Waker};
 
 use bytes::{Bytes, BytesMut};
 
-/// The sizes of pieces. A message that is too large for them has a piece of its own size.
-const PIECE_BYTES_MIN: usize = 1 << 10;
-const PIECE_BYTES_MAX: usize = 64 << 10;
+/// The range of chunk sizes. A larger message gets a chunk of its own size.
+const CHUNK_BYTES_MIN: usize = 1 << 10;
+const CHUNK_BYTES_MAX: usize = 64 << 10;
 
-/// A piece with less space than this, and with less than an eighth of its size, is complete.
-const ROOM_BYTES_MIN: usize = 512;
+/// A chunk is sealed when its free space falls below this, or below an eighth of its size.
+const FREE_BYTES_MIN: usize = 512;
 
-/// The queue of one lane.
+/// The send queue of one lane.
 #[derive(Default)]
-pub(crate) struct Outgoing {
-    /// Complete pieces.
-    pieces: Vec<Bytes>,
-    filling: BytesMut,
-    /// The initial size of `filling`.
-    piece_bytes: usize,
-    /// Bytes that were taken last time, and bytes queued since.
+pub(crate) struct SendQueue {
+    /// Sealed chunks.
+    chunks: Vec<Bytes>,
+    current: BytesMut,
+    /// The initial size of `current`.
+    chunk_bytes: usize,
+    /// The bytes that the last `take` returned, and the bytes queued since.
     taken: usize,
     queued: usize,
     writer: Option<Waker>,
 }
 
-impl Outgoing {
-    /// Queues what `encode` appends, and wakes the writer; returns the length.
+impl SendQueue {
+    /// Queues the bytes that `encode` appends, wakes the writer, and returns their length.
     ///
     /// # Errors
-    /// Those of `encode`, which must have appended nothing then.
+    /// The error of `encode`, which must not have appended anything.
     pub(crate) fn append<E>(
         &mut self,
         encode: impl FnOnce(&mut BytesMut) -> Result<(), E>,
     ) -> Result<usize, E> {
-        let room = self.filling.capacity() - self.filling.len();
-        if room < ROOM_BYTES_MIN.max(self.piece_bytes / 8) {
-            self.begin_piece();
+        let free = self.current.capacity() - self.current.len();
+        if free < FREE_BYTES_MIN.max(self.chunk_bytes / 8) {
+            self.start_chunk();
         }
-        let before = self.filling.len();
-        encode(&mut self.filling)?;
-        let length = self.filling.len() - before;
+        let before = self.current.len();
+        encode(&mut self.current)?;
+        let length = self.current.len() - before;
         self.queued += length;
         if let Some(writer) = self.writer.take() {
             writer.wake();
@@ -52,11 +51,11 @@ impl Outgoing {
         Ok(length)
     }
 
-    /// Queues `pieces` without a copy; returns their length.
-    pub(crate) fn append_pieces(&mut self, pieces: Vec<Bytes>) -> usize {
-        self.end_piece();
-        let length = pieces.iter().map(Bytes::len).sum();
-        self.pieces.extend(pieces);
+    /// Queues `chunks` without copying, and returns their length.
+    pub(crate) fn append_chunks(&mut self, chunks: Vec<Bytes>) -> usize {
+        self.seal_chunk();
+        let length = chunks.iter().map(Bytes::len).sum();
+        self.chunks.extend(chunks);
         self.queued += length;
         if let Some(writer) = self.writer.take() {
             writer.wake();
@@ -64,17 +63,17 @@ impl Outgoing {
         length
     }
 
-    /// Begins a piece whose size follows from the recent load.
-    fn begin_piece(&mut self) {
-        self.end_piece();
+    /// Starts a chunk whose size depends on the recent traffic.
+    fn start_chunk(&mut self) {
+        self.seal_chunk();
         let expected = self.taken.max(self.queued).next_power_of_two();
-        self.piece_bytes = expected.clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX);
-        self.filling = BytesMut::with_capacity(self.piece_bytes);
+        self.chunk_bytes = expected.clamp(CHUNK_BYTES_MIN, CHUNK_BYTES_MAX);
+        self.current = BytesMut::with_capacity(self.chunk_bytes);
     }
 
-    fn end_piece(&mut self) {
-        if !self.filling.is_empty() {
-            self.pieces.push(self.filling.split().freeze());
+    fn seal_chunk(&mut self) {
+        if !self.current.is_empty() {
+            self.chunks.push(self.current.split().freeze());
         }
     }
 
@@ -82,7 +81,7 @@ impl Outgoing {
         self.queued == 0
     }
 
-    /// Whether something is queued. If not, the task is woken once there is.
+    /// Ready when data is queued.
     pub(crate) fn poll(&mut self, cx: &Context<'_>) -> Poll<()> {
         if self.is_empty() {
             self.writer = Some(cx.waker().clone());
@@ -91,38 +90,39 @@ impl Outgoing {
         Poll::Ready(())
     }
 
-    /// Moves everything queued into an empty `into`.
+    /// Moves all queued data into `into`, which must be empty.
     pub(crate) fn take(&mut self, into: &mut Vec<Bytes>) {
-        self.end_piece();
-        std::mem::swap(&mut self.pieces, into);
+        self.seal_chunk();
+        std::mem::swap(&mut self.chunks, into);
         self.taken = std::mem::take(&mut self.queued);
     }
 
-    /// Drops everything queued; the writer's waker stays.
+    /// Drops all queued data, but keeps the writer's waker.
     pub(crate) fn clear(&mut self) {
-        *self = Outgoing { writer: self.writer.take(), ..Outgoing::default() };
+        *self = SendQueue { writer: self.writer.take(), ..SendQueue::default() };
     }
 }
 
 #[cfg(test)]
 mod tests {
-    //! Goal: queued bytes are taken completely and in order, in pieces whose size follows the load.
-    //! Method: messages of many sizes, one of which fails half-way, taken at intervals.
+    //! Goal: queued bytes are returned completely and in order, in chunks whose size adapts to the
+    //! traffic.
+    //! Method: messages of many sizes, taken at intervals; one message fails to encode.
 
     use std::convert::Infallible;
     use std::task::Waker;
 
     use super::*;
 
-    fn take(outgoing: &mut Outgoing) -> Vec<Bytes> {
-        let mut pieces = Vec::new();
+    fn take(outgoing: &mut SendQueue) -> Vec<Bytes> {
+        let mut chunks = Vec::new();
         let queued = outgoing.poll(&Context::from_waker(Waker::noop()));
-        outgoing.take(&mut pieces);
-        assert_eq!(queued.is_ready(), !pieces.is_empty());
-        pieces
+        outgoing.take(&mut chunks);
+        assert_eq!(queued.is_ready(), !chunks.is_empty());
+        chunks
     }
 
-    fn append(outgoing: &mut Outgoing, message: &[u8]) {
+    fn append(outgoing: &mut SendQueue, message: &[u8]) {
         let encode = |buffer: &mut BytesMut| {
             buffer.extend_from_slice(message);
             Ok::<_, Infallible>(())
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn queued_bytes_are_taken_in_order() {
-        let mut outgoing = Outgoing::default();
+        let mut outgoing = SendQueue::default();
         let (mut queued, mut taken) = (Vec::new(), Vec::new());
         for number in 0..3_000_usize {
             let message = vec![number as u8; number * 7_919 % 700 + number % 300 / 299 * 200_000];
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn a_message_that_fails_to_encode_queues_nothing() {
-        let mut outgoing = Outgoing::default();
+        let mut outgoing = SendQueue::default();
         append(&mut outgoing, b"before");
         assert_eq!(outgoing.append(|_| Err("it is too long")), Err("it is too long"));
         append(&mut outgoing, b"after");
@@ -157,17 +157,17 @@ mod tests {
     }
 
     #[test]
-    fn the_size_of_pieces_follows_the_load() {
-        let mut outgoing = Outgoing::default();
+    fn the_chunk_size_adapts_to_the_traffic() {
+        let mut outgoing = SendQueue::default();
         append(&mut outgoing, &[7; 100]);
-        assert_eq!(outgoing.filling.capacity(), PIECE_BYTES_MIN);
+        assert_eq!(outgoing.current.capacity(), CHUNK_BYTES_MIN);
         for _ in 0..20_000 {
             append(&mut outgoing, &[7; 100]);
         }
-        let pieces = take(&mut outgoing);
-        assert!(pieces.len() < 60 && pieces.iter().all(|it| it.len() <= PIECE_BYTES_MAX));
+        let chunks = take(&mut outgoing);
+        assert!(chunks.len() < 60 && chunks.iter().all(|it| it.len() <= CHUNK_BYTES_MAX));
         outgoing.clear();
         append(&mut outgoing, &[7; 100]);
-        assert_eq!(outgoing.filling.capacity(), PIECE_BYTES_MIN);
+        assert_eq!(outgoing.current.capacity(), CHUNK_BYTES_MIN);
     }
 }

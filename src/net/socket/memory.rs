@@ -1,16 +1,16 @@
-//! Test builds only: QUIC over a network in memory, in virtual time, reproducible from a seed.
+//! An in-memory network for tests: QUIC in virtual time, reproducible from a seed.
 //!
 //! ```text
-//!   endpoint --Port::try_send--> Network::carry   (delays, loses, reorders: the test's own)
+//!   endpoint --Port::try_send--> Network::carry   (the test delays, drops or reorders)
 //!            <--Port::poll_recv-- Port::deliver
 //! ```
 //!
-//! Endpoints that are bound on a thread while `NetworkGuard` exists use its network. The port's
-//! seed determines QUIC's random choices, as far as they affect the sizes or times of packets. Keys
-//! and connection ids stay random: they change only the bytes of packets.
+//! While a `NetworkGuard` exists, endpoints that are bound on its thread use its network. A port's
+//! seed determines the random choices of QUIC that affect packet sizes and timing. Keys and
+//! connection IDs stay random, because they affect only the bytes of packets.
 //!
-//! An endpoint's tasks run in the `LocalSet` that binds it. So a simulated process, which shares
-//! its thread with others, can be dropped at any point, like a process that is killed.
+//! An endpoint's tasks run in the `LocalSet` in which the endpoint was bound. Dropping that
+//! `LocalSet` kills one simulated process, although other processes share the thread.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -31,7 +31,7 @@ use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 
 use crate::socket::udp::BoundSocket;
 
-/// Creates ports, and takes the packets that they send.
+/// Creates ports, and carries their packets.
 pub trait Network: Send + Sync {
     /// Binds `address`; port 0 selects a free one.
     ///
@@ -43,17 +43,17 @@ pub trait Network: Send + Sync {
     fn carry(&self, port: &Port, to: SocketAddr, packet: Bytes);
 }
 
-/// A socket of a network in memory.
+/// A socket on an in-memory network.
 pub struct Port {
     address: SocketAddr,
     seed: [u8; 32],
     network: Arc<dyn Network>,
-    inbox: Mutex<Inbox>,
+    inbox: Mutex<ReceiveBuffer>,
 }
 
-/// Packets that arrived and were not read yet.
+/// The receive buffer of a port.
 #[derive(Default)]
-struct Inbox {
+struct ReceiveBuffer {
     packets: VecDeque<(SocketAddr, Bytes)>,
     reader: Option<Waker>,
 }
@@ -107,7 +107,7 @@ impl AsyncUdpSocket for Port {
         let mut count = 0;
         for (buffer, meta) in bufs.iter_mut().zip(meta) {
             let Some((from, packet)) = inbox.packets.pop_front() else { break };
-            // A packet that is too large for the reader's buffer is cut, as the system does it.
+            // Truncate an oversized packet, as the kernel does.
             let len = packet.len().min(buffer.len());
             buffer[..len].copy_from_slice(&packet[..len]);
             *meta = RecvMeta { addr: from, len, stride: len, ..RecvMeta::default() };
@@ -129,7 +129,7 @@ impl AsyncUdpSocket for Port {
     }
 }
 
-/// A network in memory takes every packet.
+/// An in-memory network never applies backpressure.
 #[derive(Debug)]
 struct AlwaysWritable;
 
@@ -139,7 +139,7 @@ impl UdpPoller for AlwaysWritable {
     }
 }
 
-/// Tokio's timers and clock, which may be paused, and tasks of the current `LocalSet`.
+/// Uses Tokio's clock, which tests can pause, and spawns tasks on the current `LocalSet`.
 #[derive(Debug)]
 pub struct LocalRuntime;
 
@@ -182,7 +182,7 @@ impl Drop for NetworkGuard {
     }
 }
 
-/// Binds on this thread's network; none if the thread has none.
+/// Binds on this thread's in-memory network. Returns `None` if the thread has none.
 pub(crate) fn bind(address: SocketAddr) -> Option<io::Result<BoundSocket>> {
     let network = NETWORK.with_borrow(Clone::clone)?;
     Some(network.bind(address).map(|port| {

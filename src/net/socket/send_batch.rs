@@ -1,12 +1,12 @@
-//! Small packets of many connections, gathered and passed to the system in one call.
+//! Send batching: small packets of many connections leave in one `sendmmsg` call.
 //!
 //! ```text
-//!   connection, connection, ... --add--> outbox --its task, after theirs--> one sendmmsg
+//!   connection, connection, ... --add--> queue --flush task--> one sendmmsg
 //! ```
 //!
-//! A system call for each packet evicts the connections' code from the processor's caches, and may
-//! wake a receiver for one packet. The outbox waits for no timer: its task runs as soon as the
-//! tasks that were ready before it have run.
+//! One system call per packet evicts the connections' code from the CPU caches, and may wake a
+//! receiver for a single packet. Batching needs no timer: the flush task runs right after the tasks
+//! that were already runnable.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -22,74 +22,76 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::task::JoinHandle;
 
-/// Packets that wait at most.
+/// The maximum number of packets in a batch.
 const PACKETS_MAX: usize = 32;
 
-/// QUIC's usual mark for congestion notification. The socket gives it to all packets of the outbox.
-const MARK: EcnCodepoint = EcnCodepoint::Ect0;
+/// The ECN codepoint that QUIC normally uses. It is set on the socket, so it applies to all batched
+/// packets.
+const ECN: EcnCodepoint = EcnCodepoint::Ect0;
 
-/// A socket, and the packets that wait for it.
+/// A socket, and its batch of unsent packets.
 #[derive(Debug)]
-pub(crate) struct Outbox {
-    shared: Arc<Shared>,
-    /// The source of all packets that name none.
+pub(crate) struct SendBatcher {
+    shared: Arc<BatchedSocket>,
+    /// The default source address of the socket.
     source: IpAddr,
     task: JoinHandle<()>,
 }
 
 #[derive(Debug)]
-struct Shared {
-    /// The runtime hears only of packets that arrive. If it also heard of room, each packet that
-    /// leaves would wake it.
+struct BatchedSocket {
+    /// Registered for readability only. With writability, every sent packet would wake the runtime.
     io: AsyncFd<UdpSocket>,
-    queue: Mutex<Queue>,
-    /// A wait for room takes a file descriptor, so connections wait one after the other.
+    queue: Mutex<PacketQueue>,
+    /// Waiting for writability needs a file descriptor, so only one connection waits at a time.
     waiter: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
-struct Queue {
+struct PacketQueue {
     /// The destination and length of each packet.
     packets: Vec<(SocketAddrAny, usize)>,
-    /// The packets, one after the other.
+    /// The concatenated packets.
     bytes: Vec<u8>,
     task: Option<Waker>,
 }
 
-impl Outbox {
-    /// Takes a socket that is bound to `source` and does not block. This needs a running runtime.
+impl SendBatcher {
+    /// Takes a non-blocking socket that is bound to `source`. Must be called inside a runtime.
     ///
     /// # Errors
-    /// The runtime cannot watch the socket.
-    pub(crate) fn new(io: UdpSocket, source: IpAddr) -> io::Result<Outbox> {
-        // A socket takes one or both. Without the mark, QUIC stops asking for it on that path.
-        let _ = sockopt::set_ip_tos(&io, MARK as u8);
-        let _ = sockopt::set_ipv6_tclass(&io, MARK as u32);
-        let io = watch(io, Interest::READABLE)?;
-        let shared = Arc::new(Shared { io, queue: Mutex::default(), waiter: Default::default() });
-        Ok(Outbox { task: tokio::spawn(shared.clone().run()), shared, source })
+    /// The socket cannot be registered with the runtime.
+    pub(crate) fn new(io: UdpSocket, source: IpAddr) -> io::Result<SendBatcher> {
+        // At least one option applies to the socket. If marking fails, QUIC disables ECN on the
+        // path.
+        let _ = sockopt::set_ip_tos(&io, ECN as u8);
+        let _ = sockopt::set_ipv6_tclass(&io, ECN as u32);
+        let io = register(io, Interest::READABLE)?;
+        let shared =
+            Arc::new(BatchedSocket { io, queue: Mutex::default(), waiter: Default::default() });
+        Ok(SendBatcher { task: tokio::spawn(shared.clone().run()), shared, source })
     }
 
     pub(crate) fn io(&self) -> &AsyncFd<UdpSocket> {
         &self.shared.io
     }
 
-    /// Waits until a full socket has room.
-    pub(crate) async fn room(&self) {
-        self.shared.room().await;
+    /// Waits until the socket is writable.
+    pub(crate) async fn writable(&self) {
+        self.shared.writable().await;
     }
 
-    /// Whether `transmit` is one packet that needs no options of its own.
-    pub(crate) fn takes(&self, transmit: &Transmit<'_>) -> bool {
+    /// Whether `transmit` is a single packet that needs no control messages.
+    pub(crate) fn can_batch(&self, transmit: &Transmit<'_>) -> bool {
         transmit.segment_size.is_none()
-            && transmit.ecn == Some(MARK)
+            && transmit.ecn == Some(ECN)
             && transmit.src_ip.is_none_or(|it| it == self.source)
     }
 
-    /// Queues a packet that the outbox `takes`.
+    /// Queues a packet for which `can_batch` is true.
     ///
     /// # Errors
-    /// `WouldBlock`: the outbox and the socket are full.
+    /// `WouldBlock`: the batch and the socket are both full.
     pub(crate) fn add(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let mut queue = self.shared.queue();
         if queue.packets.len() >= PACKETS_MAX {
@@ -103,7 +105,7 @@ impl Outbox {
         Ok(())
     }
 
-    /// Sends all packets that wait.
+    /// Sends all queued packets.
     ///
     /// # Errors
     /// `WouldBlock`: the socket is full.
@@ -112,20 +114,20 @@ impl Outbox {
     }
 }
 
-impl Drop for Outbox {
+impl Drop for SendBatcher {
     fn drop(&mut self) {
-        // What does not fit is lost, as in the network.
+        // Packets that do not fit into the socket count as lost.
         let _ = self.flush();
         self.task.abort();
     }
 }
 
-impl Shared {
-    fn queue(&self) -> MutexGuard<'_, Queue> {
+impl BatchedSocket {
+    fn queue(&self) -> MutexGuard<'_, PacketQueue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends packets whenever some wait.
+    /// The flush task.
     async fn run(self: Arc<Self>) {
         loop {
             let until_full = poll_fn(|cx| {
@@ -137,15 +139,15 @@ impl Shared {
                 Poll::Pending
             });
             until_full.await;
-            self.room().await;
+            self.writable().await;
         }
     }
 
-    async fn room(&self) {
+    async fn writable(&self) {
         let _turn = self.waiter.lock().await;
         let copy = self.io.get_ref().try_clone();
-        match copy.and_then(|it| watch(it, Interest::WRITABLE)) {
-            // After an error the next send finds out whether there is room.
+        match copy.and_then(|it| register(it, Interest::WRITABLE)) {
+            // After an error, the next send detects whether the socket is still full.
             Ok(copy) => drop(copy.writable().await),
             // The process has no file descriptor left.
             Err(_) => tokio::time::sleep(Duration::from_millis(1)).await,
@@ -153,17 +155,17 @@ impl Shared {
     }
 }
 
-impl Queue {
+impl PacketQueue {
     fn flush(&mut self, io: &UdpSocket) -> io::Result<()> {
         while !self.packets.is_empty() {
-            let gone = self.send(io)?;
-            let bytes: usize = self.packets.drain(..gone).map(|(_, length)| length).sum();
+            let count = self.send(io)?;
+            let bytes: usize = self.packets.drain(..count).map(|(_, length)| length).sum();
             self.bytes.drain(..bytes);
         }
         Ok(())
     }
 
-    /// Returns how many of the first packets are gone.
+    /// Returns the number of packets that were sent or dropped, from the front of the queue.
     fn send(&self, io: &UdpSocket) -> io::Result<usize> {
         let mut rest = &self.bytes[..];
         let parts = self.packets.iter().map(|&(_, length)| {
@@ -179,8 +181,7 @@ impl Queue {
             Ok(count) => Ok(count),
             Err(Errno::AGAIN) => Err(io::ErrorKind::WouldBlock.into()),
             Err(Errno::INTR) => Ok(0),
-            // The error concerns the first packet: it is too large, or has no route. It counts as
-            // lost.
+            // The first packet is too large or has no route. It counts as lost.
             Err(_) => Ok(1),
         }
     }
@@ -190,16 +191,17 @@ impl Queue {
     deprecated,
     reason = "its successor is `unsafe`; it is sound for a socket that is owned and never replaced"
 )]
-fn watch(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>> {
+fn register(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>> {
     AsyncFd::with_interest(socket, interest)
 }
 
 #[cfg(test)]
 mod tests {
-    //! Goal: packets arrive whole, in order and without a further call; one that the system refuses
-    //! holds up no other; a full socket loses none; one that needs its own source is not taken.
-    //! Method: two sockets on the loopback. Those are never full, so a pair of local sockets stands
-    //! in for a slow network.
+    //! Goal: packets arrive intact and in order without an explicit flush; an unsendable packet
+    //! does not block others; a full socket loses no packet; packets that need control messages are
+    //! not batched.
+    //! Method: two loopback sockets. Loopback is never full, so a Unix socket pair simulates a slow
+    //! network.
 
     use std::net::SocketAddr;
 
@@ -207,26 +209,26 @@ mod tests {
 
     use super::*;
 
-    fn outbox() -> (Outbox, SocketAddr) {
+    fn batcher() -> (SendBatcher, SocketAddr) {
         let socket = UdpSocket::bind("127.0.0.1:0").expect("a free port");
         let address = socket.local_addr().expect("it is bound");
-        (Outbox::new(socket, address.ip()).expect("a runtime"), address)
+        (SendBatcher::new(socket, address.ip()).expect("a runtime"), address)
     }
 
     fn packet(destination: SocketAddr, contents: &[u8]) -> Transmit<'_> {
-        Transmit { destination, ecn: Some(MARK), contents, segment_size: None, src_ip: None }
+        Transmit { destination, ecn: Some(ECN), contents, segment_size: None, src_ip: None }
     }
 
     #[tokio::test]
-    async fn packets_arrive_in_order_beside_refused_ones() {
+    async fn unsendable_packets_do_not_block_or_reorder_others() {
         let receiver = tokio::net::UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
-        let (outbox, to) = (outbox().0, receiver.local_addr().expect("it is bound"));
-        outbox.room().await;
+        let (batcher, to) = (batcher().0, receiver.local_addr().expect("it is bound"));
+        batcher.writable().await;
         let packets: Vec<Vec<u8>> = (1..=50).map(|it| vec![it; usize::from(it) * 7]).collect();
         for contents in &packets {
-            outbox.add(&packet(to, contents)).expect("there is room");
-            outbox.add(&packet(to, &vec![0; 70_000])).expect("there is room");
-            assert!(outbox.shared.queue().packets.len() <= PACKETS_MAX);
+            batcher.add(&packet(to, contents)).expect("capacity is available");
+            batcher.add(&packet(to, &vec![0; 70_000])).expect("capacity is available");
+            assert!(batcher.shared.queue().packets.len() <= PACKETS_MAX);
         }
         let mut buffer = [0; 1_000];
         for contents in &packets {
@@ -236,18 +238,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn packets_that_wait_for_a_full_socket_leave_when_it_has_room() {
+    async fn queued_packets_are_sent_when_the_socket_becomes_writable() {
         // This kind of socket ignores destinations.
         let pair =
             socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::NONBLOCK, None);
         let (near, far) = pair.expect("a pair of sockets");
         let far = tokio::net::UdpSocket::from_std(far.into()).expect("a runtime");
         let to = SocketAddr::from(([127, 0, 0, 1], 1));
-        let outbox = Outbox::new(near.into(), to.ip()).expect("a runtime");
+        let batcher = SendBatcher::new(near.into(), to.ip()).expect("a runtime");
         let contents = |number: u32| number.to_le_bytes().repeat(250);
-        let taken = (0..).take_while(|&it| outbox.add(&packet(to, &contents(it))).is_ok()).count();
-        assert!(!outbox.shared.queue().packets.is_empty(), "some wait");
-        // The outbox's task finds the socket full.
+        let taken = (0..).take_while(|&it| batcher.add(&packet(to, &contents(it))).is_ok()).count();
+        assert!(!batcher.shared.queue().packets.is_empty(), "packets are queued");
+        // Let the flush task find the socket full.
         tokio::task::yield_now().await;
         let mut buffer = [0; 1_000];
         let receive = async {
@@ -256,16 +258,16 @@ mod tests {
                 assert_eq!(buffer[..], contents(number));
             }
         };
-        tokio::join!(outbox.room(), receive);
+        tokio::join!(batcher.writable(), receive);
     }
 
     #[tokio::test]
-    async fn a_packet_with_options_is_not_taken() {
-        let (outbox, from) = outbox();
+    async fn a_packet_that_needs_control_messages_is_not_batched() {
+        let (batcher, from) = batcher();
         let plain = packet(from, b"packet");
-        assert!(outbox.takes(&Transmit { src_ip: Some(from.ip()), ..plain }));
-        assert!(!outbox.takes(&Transmit { src_ip: Some([127, 0, 0, 2].into()), ..plain }));
-        assert!(!outbox.takes(&Transmit { segment_size: Some(3), ..plain }));
-        assert!(!outbox.takes(&Transmit { ecn: None, ..plain }));
+        assert!(batcher.can_batch(&Transmit { src_ip: Some(from.ip()), ..plain }));
+        assert!(!batcher.can_batch(&Transmit { src_ip: Some([127, 0, 0, 2].into()), ..plain }));
+        assert!(!batcher.can_batch(&Transmit { segment_size: Some(3), ..plain }));
+        assert!(!batcher.can_batch(&Transmit { ecn: None, ..plain }));
     }
 }

@@ -11,7 +11,7 @@ use tandem_protocol::time::Span;
 
 use super::fixture::*;
 use crate::admission::queue::Door;
-use crate::tls::verifier::Witness;
+use crate::tls::verifier::RejectionRecorder;
 use crate::*;
 
 /// A door, and the endpoints on both sides of it.
@@ -25,11 +25,14 @@ struct Lines {
 
 impl Lines {
     fn new(options: EndpointOptions) -> Lines {
-        let (authority, witness) = (Authority::new("demo"), || Witness::new(String::new()));
-        let tls = authority.credentials(SERVER_1).accepting(witness()).expect("a configuration");
+        let (authority, rejections) =
+            (TestCa::new("demo"), || RejectionRecorder::new(String::new()));
+        let tls =
+            authority.credentials(SERVER_1).server_config(rejections()).expect("a configuration");
         let tls = Arc::new(QuicServerConfig::try_from(tls).expect("QUIC's suite"));
         let server = quinn::Endpoint::server(quinn::ServerConfig::with_crypto(tls), loopback());
-        let tls = authority.credentials(CLIENT).dialling(witness()).expect("a configuration");
+        let tls =
+            authority.credentials(CLIENT).client_config(rejections()).expect("a configuration");
         let tls = Arc::new(QuicClientConfig::try_from(tls).expect("QUIC's suite"));
         Lines {
             door: Door::new(Rc::new(options)),
@@ -92,7 +95,7 @@ fn a_dialler_that_waits_proves_its_address_once_handshakes_stall() {
         for seconds in [45, 15] {
             assert!(lines.dial(waited(seconds)).await);
         }
-        let (first, _place) = lines.door.next().expect("there is room");
+        let (first, _place) = lines.door.next().expect("capacity is available");
         assert!(!first.remote_address_validated());
         assert!(lines.door.next().is_none(), "the second is asked for a proof");
         let second = loop {

@@ -1,4 +1,4 @@
-//! The base of the tests: authorities, credentials, endpoints, and handlers that report everything.
+//! Test fixtures: CAs, credentials, endpoints, and handlers that record every call.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -21,7 +21,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::*;
 
-/// A faulty test would otherwise wait for ever.
+/// The timeout of each test.
 const TEST_MAX: Duration = Duration::from_secs(60);
 
 /// Runs a test on one thread, as `net` runs in production.
@@ -33,44 +33,44 @@ pub(super) fn on_one_thread(test: impl Future<Output = ()>) {
 }
 
 /// A directory that is removed after the test.
-pub(super) struct Scratch(TempDir);
+pub(super) struct ScratchDirectory(TempDir);
 
-impl Scratch {
-    pub(super) fn new() -> Scratch {
-        Scratch(tempfile::tempdir().expect("a directory for temporary files"))
+impl ScratchDirectory {
+    pub(super) fn new() -> ScratchDirectory {
+        ScratchDirectory(tempfile::tempdir().expect("a directory for temporary files"))
     }
 
-    /// A file or folder in it.
+    /// A path in the directory.
     pub(super) fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
     }
 }
 
 /// A certificate authority.
-pub(super) struct Authority {
+pub(super) struct TestCa {
     issuer: Issuer<'static, KeyPair>,
     pub(super) pem: String,
 }
 
 /// A leaf in PEM: its certificate and its key.
-pub(super) struct Leaf {
+pub(super) struct TestLeaf {
     pub(super) certificate: String,
     pub(super) key: String,
 }
 
-impl Authority {
-    pub(super) fn new(name: &str) -> Authority {
+impl TestCa {
+    pub(super) fn new(name: &str) -> TestCa {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate().expect("a key");
         let pem = params.self_signed(&key).expect("a certificate").pem();
-        Authority { issuer: Issuer::new(params, key), pem }
+        TestCa { issuer: Issuer::new(params, key), pem }
     }
 
     /// A leaf for `uri`, valid from 2020 to the end of year `until`.
-    pub(super) fn leaf(&self, uri: &str, until: i32) -> Leaf {
+    pub(super) fn leaf(&self, uri: &str, until: i32) -> TestLeaf {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "a test's leaf");
         params.subject_alt_names = vec![
@@ -84,12 +84,12 @@ impl Authority {
         params.not_after = date_time_ymd(until, 12, 31);
         let key = KeyPair::generate().expect("a key");
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate").pem();
-        Leaf { certificate, key: key.serialize_pem() }
+        TestLeaf { certificate, key: key.serialize_pem() }
     }
 
-    /// Credentials that trust this authority and use `leaf`.
-    pub(super) fn try_show(&self, leaf: &Leaf) -> Result<Arc<Credentials>, CredentialsError> {
-        let scratch = Scratch::new();
+    /// Credentials that trust this CA and present `leaf`.
+    pub(super) fn try_load(&self, leaf: &TestLeaf) -> Result<Arc<Credentials>, CredentialsError> {
+        let scratch = ScratchDirectory::new();
         let write = |name: &str, text: &str| {
             let file = scratch.path(name);
             std::fs::write(&file, text).expect("a temporary file");
@@ -99,13 +99,13 @@ impl Authority {
         Credentials::load(&ca, &certificate, &write("leaf.key", &leaf.key)).map(Arc::new)
     }
 
-    pub(super) fn show(&self, leaf: &Leaf) -> Arc<Credentials> {
-        self.try_show(leaf).expect("good credentials")
+    pub(super) fn load(&self, leaf: &TestLeaf) -> Arc<Credentials> {
+        self.try_load(leaf).expect("good credentials")
     }
 
     /// Valid credentials for `uri`.
     pub(super) fn credentials(&self, uri: &str) -> Arc<Credentials> {
-        self.show(&self.leaf(uri, 2_100))
+        self.load(&self.leaf(uri, 2_100))
     }
 }
 
@@ -142,7 +142,7 @@ pub(super) fn client_hello() -> Hello {
 }
 
 /// Server 1, listening. Channels report its connections and failed handshakes.
-pub(super) struct Listening {
+pub(super) struct TestServer {
     pub(super) address: SocketAddr,
     pub(super) endpoint: Rc<Endpoint>,
     pub(super) connections: UnboundedReceiver<Connection>,
@@ -150,13 +150,13 @@ pub(super) struct Listening {
     pub(super) ready: Rc<Cell<bool>>,
 }
 
-struct Server1 {
+struct TestAcceptor {
     connections: UnboundedSender<Connection>,
     failures: UnboundedSender<HandshakeError>,
     ready: Rc<Cell<bool>>,
 }
 
-impl Acceptor for Server1 {
+impl Acceptor for TestAcceptor {
     fn judge(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
         Local { cluster: CLUSTER, member: Some(member(1)) }.admit(hello)
     }
@@ -182,7 +182,7 @@ pub(super) fn loopback() -> SocketAddr {
 pub(super) fn listen(
     credentials: impl Into<LiveCredentials>,
     options: EndpointOptions,
-) -> Listening {
+) -> TestServer {
     listen_at(loopback(), credentials, options)
 }
 
@@ -190,14 +190,14 @@ pub(super) fn listen_at(
     address: SocketAddr,
     credentials: impl Into<LiveCredentials>,
     options: EndpointOptions,
-) -> Listening {
+) -> TestServer {
     let endpoint = Rc::new(Endpoint::bind(address, credentials, options).expect("a free port"));
     let address = endpoint.address().expect("a bound socket");
     let ((accepted, connections), (failed, failures)) = (unbounded_channel(), unbounded_channel());
     let (serving, ready) = (endpoint.clone(), Rc::new(Cell::new(true)));
-    let server = Server1 { connections: accepted, failures: failed, ready: ready.clone() };
+    let server = TestAcceptor { connections: accepted, failures: failed, ready: ready.clone() };
     tokio::task::spawn_local(async move { serving.serve(Rc::new(server)).await });
-    Listening { address, endpoint, connections, failures, ready }
+    TestServer { address, endpoint, connections, failures, ready }
 }
 
 pub(super) fn dialler(
@@ -209,7 +209,7 @@ pub(super) fn dialler(
 
 /// A call of the handler.
 #[derive(Debug, PartialEq)]
-pub(super) enum Event {
+pub(super) enum HandlerEvent {
     Frame(Lane, FrameBuf),
     Datagram(FrameBuf),
     /// A request that was skipped.
@@ -218,61 +218,66 @@ pub(super) enum Event {
     Ended(CloseReason),
 }
 
-struct Tap(UnboundedSender<Event>);
+struct RecordingHandler(UnboundedSender<HandlerEvent>);
 
-impl FrameHandler for Tap {
+impl FrameHandler for RecordingHandler {
     fn on_frame(&mut self, lane: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
-        let _ = self.0.send(Event::Frame(lane, frame.into()));
+        let _ = self.0.send(HandlerEvent::Frame(lane, frame.into()));
         Ok(())
     }
 
     fn on_too_long(&mut self, request: u64) -> bool {
-        self.0.send(Event::TooLong(request)).is_ok()
+        self.0.send(HandlerEvent::TooLong(request)).is_ok()
     }
 
     fn on_datagram(&mut self, frame: Frame<'_>) -> Result<(), CloseReason> {
-        let _ = self.0.send(Event::Datagram(frame.into()));
+        let _ = self.0.send(HandlerEvent::Datagram(frame.into()));
         Ok(())
     }
 
     fn on_batch_end(&mut self) {
-        let _ = self.0.send(Event::BatchEnd);
+        let _ = self.0.send(HandlerEvent::BatchEnd);
     }
 }
 
-/// Runs a connection; the channel reports everything that it passes on.
-pub(super) fn tap(connection: Connection) -> UnboundedReceiver<Event> {
+/// Runs a connection, and reports every call of its handler on the channel.
+pub(super) fn tap(connection: Connection) -> UnboundedReceiver<HandlerEvent> {
     let (events, receiver) = unbounded_channel();
     tokio::task::spawn_local(async move {
-        let reason = connection.run(Tap(events.clone())).await;
-        let _ = events.send(Event::Ended(reason));
+        let reason = connection.run(RecordingHandler(events.clone())).await;
+        let _ = events.send(HandlerEvent::Ended(reason));
     });
     receiver
 }
 
-/// The next frame, without regard to batches.
-pub(super) async fn next_frame(events: &mut UnboundedReceiver<Event>) -> (Lane, FrameBuf) {
+/// The next frame, ignoring batch boundaries.
+pub(super) async fn next_frame(events: &mut UnboundedReceiver<HandlerEvent>) -> (Lane, FrameBuf) {
     loop {
         match events.recv().await {
-            Some(Event::Frame(lane, frame)) => return (lane, frame),
-            Some(Event::BatchEnd) => {}
+            Some(HandlerEvent::Frame(lane, frame)) => return (lane, frame),
+            Some(HandlerEvent::BatchEnd) => {}
             other => panic!("no frame but {other:?}"),
         }
     }
 }
 
-/// Why the connection ended; frames before that are skipped.
-pub(super) async fn end(events: &mut UnboundedReceiver<Event>) -> CloseReason {
+/// Skips frames until the connection closes, and returns the reason.
+pub(super) async fn end(events: &mut UnboundedReceiver<HandlerEvent>) -> CloseReason {
     loop {
         match events.recv().await {
-            Some(Event::Ended(reason)) => return reason,
-            Some(Event::Frame(..) | Event::Datagram(_) | Event::TooLong(_) | Event::BatchEnd) => {}
+            Some(HandlerEvent::Ended(reason)) => return reason,
+            Some(
+                HandlerEvent::Frame(..)
+                | HandlerEvent::Datagram(_)
+                | HandlerEvent::TooLong(_)
+                | HandlerEvent::BatchEnd,
+            ) => {}
             None => panic!("a connection ended without a reason"),
         }
     }
 }
 
-/// A small message with a number, by which it can be recognised.
+/// A small message that is identified by `number`.
 pub(super) fn numbered(set: KeySet, number: u64) -> PeerMessage {
     PeerMessage::RunLost { set, run: RunId(number) }
 }

@@ -1,5 +1,6 @@
-//! Goal: each wrong party is refused with the named error, on both sides if both can know it.
-//! Method: one attempt for each kind of error, beside a correct one.
+//! Goal: every invalid peer is rejected with a specific error, on both sides where both can know
+//! it.
+//! Method: one attempt for each kind of error, and one valid attempt.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -19,12 +20,12 @@ use tokio::task::JoinSet;
 
 use super::fixture::*;
 use crate::admission::queue::Door;
-use crate::tls::verifier::Witness;
+use crate::tls::verifier::RejectionRecorder;
 use crate::*;
 
 /// Dials a valid server 1 with `credentials`; returns the result of each side.
 async fn attempt(
-    authority: &Authority,
+    authority: &TestCa,
     credentials: Arc<Credentials>,
     expected: &str,
     hello: Hello,
@@ -33,10 +34,10 @@ async fn attempt(
     let mut server = listen(authority.credentials(SERVER_1), options.clone());
     let dialler = dialler(credentials, options);
     let dialled = dialler.dial(server.address, &identity(expected), hello).await;
-    let dialler_says = dialled.err().expect("the dialling side is refused");
-    let server_says = server.failures.recv().await.expect("the accepting side says why");
+    let dialler_error = dialled.err().expect("the dialling side is refused");
+    let server_error = server.failures.recv().await.expect("the accepting side reports the reason");
     assert!(server.connections.try_recv().is_err(), "no connection was accepted");
-    (dialler_says, server_says)
+    (dialler_error, server_error)
 }
 
 fn fault(error: &HandshakeError) -> &Fault {
@@ -54,14 +55,14 @@ fn alert(error: &HandshakeError) -> u8 {
 }
 
 #[test]
-fn the_right_party_is_let_in() {
+fn a_valid_peer_is_accepted() {
     on_one_thread(async {
-        let authority = Authority::new("demo");
+        let authority = TestCa::new("demo");
         let options = EndpointOptions::default();
         let mut server = listen(authority.credentials(SERVER_1), options.clone());
         let dialler = dialler(authority.credentials(SERVER_2), options);
         let expected = identity(SERVER_1);
-        let dialled = dialler.dial(server.address, &expected, hello()).await.expect("let in");
+        let dialled = dialler.dial(server.address, &expected, hello()).await.expect("accepted");
         let accepted = server.connections.recv().await.expect("a connection");
         assert_eq!(dialled.party(), &expected);
         assert_eq!(accepted.party(), &identity(SERVER_2));
@@ -71,15 +72,15 @@ fn the_right_party_is_let_in() {
 }
 
 #[test]
-fn the_hybrid_group_is_agreed_on() {
-    let authority = Authority::new("demo");
+fn the_hybrid_key_exchange_is_negotiated() {
+    let authority = TestCa::new("demo");
     let credentials = authority.credentials(SERVER_1);
-    let witness = Witness::new(String::new());
-    let accepting = credentials.accepting(witness.clone()).expect("a configuration");
-    let dialling = credentials.dialling(witness).expect("a configuration");
+    let rejections = RejectionRecorder::new(String::new());
+    let server_config = credentials.server_config(rejections.clone()).expect("a configuration");
+    let client_config = credentials.client_config(rejections).expect("a configuration");
     let name = NODE_NAME.try_into().expect("a DNS name");
-    let mut dialler = ClientConnection::new(Arc::new(dialling), name).expect("a dialler");
-    let mut accepter = ServerConnection::new(Arc::new(accepting)).expect("an accepter");
+    let mut dialler = ClientConnection::new(Arc::new(client_config), name).expect("a dialler");
+    let mut accepter = ServerConnection::new(Arc::new(server_config)).expect("an accepter");
     while dialler.is_handshaking() || accepter.is_handshaking() {
         let mut bytes = Vec::new();
         dialler.write_tls(&mut bytes).expect("vectors take all");
@@ -99,8 +100,8 @@ fn the_hybrid_group_is_agreed_on() {
 fn a_leaf_of_a_foreign_authority_is_refused() {
     on_one_thread(async {
         for name in ["demo", "foreign"] {
-            let (authority, foreign) = (Authority::new("demo"), Authority::new(name));
-            let shown = authority.show(&foreign.leaf(SERVER_2, 2_100));
+            let (authority, foreign) = (TestCa::new("demo"), TestCa::new(name));
+            let shown = authority.load(&foreign.leaf(SERVER_2, 2_100));
             let (dialler, server) = attempt(&authority, shown, SERVER_1, hello()).await;
             assert_eq!(fault(&server), &Fault::ForeignAuthority, "authority {name}");
             assert!(matches!(alert(&dialler), 48 | 51), "{dialler}");
@@ -114,20 +115,20 @@ fn a_leaf_of_a_foreign_authority_is_refused() {
 }
 
 #[test]
-fn an_expired_leaf_is_refused_with_all_that_a_person_needs() {
+fn an_expired_leaf_is_refused_with_its_identity_and_dates() {
     on_one_thread(async {
-        let authority = Authority::new("demo");
-        let expired = authority.show(&authority.leaf(SERVER_2, 2_021));
+        let authority = TestCa::new("demo");
+        let expired = authority.load(&authority.leaf(SERVER_2, 2_021));
         let (dialler, server) = attempt(&authority, expired, SERVER_1, hello()).await;
         assert_eq!(fault(&server), &Fault::Expired);
         assert_eq!(alert(&dialler), 45);
-        let words = server.to_string();
+        let message = server.to_string();
         for part in ["CN=a test's leaf", SERVER_2, "2021-12-31", "expired", "local time is 20"] {
-            assert!(words.contains(part), "{part:?} is missing in: {words}");
+            assert!(message.contains(part), "{part:?} is missing in: {message}");
         }
-        let words = dialler.to_string();
+        let message = dialler.to_string();
         for part in [SERVER_2, "2021-12-31", "expired", "not valid yet", "local time is 20"] {
-            assert!(words.contains(part), "{part:?} is missing in: {words}");
+            assert!(message.contains(part), "{part:?} is missing in: {message}");
         }
     });
 }
@@ -135,14 +136,14 @@ fn an_expired_leaf_is_refused_with_all_that_a_person_needs() {
 #[test]
 fn a_client_cannot_pose_as_a_server() {
     on_one_thread(async {
-        let authority = Authority::new("demo");
+        let authority = TestCa::new("demo");
         for purpose in [Purpose::Replication, Purpose::Bulk, Purpose::Control] {
             let role = "client".to_owned();
             let refused = HandshakeError::Refused(HelloRefusal::Role { role, purpose });
             let hello = Hello { purpose, ..hello() };
             let client = authority.credentials(CLIENT);
-            let says = attempt(&authority, client, SERVER_1, hello).await;
-            assert_eq!(says, (refused.clone(), refused));
+            let errors = attempt(&authority, client, SERVER_1, hello).await;
+            assert_eq!(errors, (refused.clone(), refused));
         }
         let claims = Hello { from: Some(member(2)), ..client_hello() };
         let client = authority.credentials(CLIENT);
@@ -159,7 +160,7 @@ fn a_client_cannot_pose_as_a_server() {
 #[test]
 fn a_server_cannot_pose_as_another_server() {
     on_one_thread(async {
-        let authority = Authority::new("demo");
+        let authority = TestCa::new("demo");
         let server_3 = authority.credentials("tandem://demo/server/3");
         let (dialler, server) = attempt(&authority, server_3, SERVER_1, hello()).await;
         assert_eq!(dialler, server);
@@ -168,9 +169,9 @@ fn a_server_cannot_pose_as_another_server() {
 }
 
 #[test]
-fn a_certificate_of_another_cluster_or_of_no_party_is_refused() {
+fn a_certificate_of_another_cluster_or_without_an_identity_is_refused() {
     on_one_thread(async {
-        let authority = Authority::new("demo");
+        let authority = TestCa::new("demo");
         let other = authority.credentials("tandem://other/server/2");
         let (dialler, server) = attempt(&authority, other, SERVER_1, hello()).await;
         assert_eq!(fault(&server), &Fault::NoParty);
@@ -179,28 +180,28 @@ fn a_certificate_of_another_cluster_or_of_no_party_is_refused() {
             panic!("not closed by the other side, but {dialler}");
         };
         assert!(text.contains("tandem://other/server/2"), "{text}");
-        // A leaf certificate without a party cannot even be loaded.
+        // A certificate without an identity cannot even be loaded.
         let unnamed = authority.leaf("https://demo/server/2", 2_100);
-        let refused = authority.try_show(&unnamed).expect_err("no party");
+        let refused = authority.try_load(&unnamed).expect_err("no party");
         assert!(refused.to_string().contains("leaf.pem"), "{refused}");
     });
 }
 
 #[test]
-fn the_error_for_a_key_that_does_not_fit_names_its_file() {
-    let authority = Authority::new("demo");
+fn the_error_for_a_mismatched_key_names_its_file() {
+    let authority = TestCa::new("demo");
     let (mut leaf, other) = (authority.leaf(SERVER_1, 2_100), authority.leaf(SERVER_1, 2_100));
     leaf.key = other.key;
-    let refused = authority.try_show(&leaf).expect_err("the wrong key");
+    let refused = authority.try_load(&leaf).expect_err("the wrong key");
     assert!(refused.to_string().contains("leaf.key"), "{refused}");
 }
 
 #[test]
 fn a_leaf_is_refused_as_an_authority() {
-    let mut authority = Authority::new("demo");
+    let mut authority = TestCa::new("demo");
     let leaf = authority.leaf(SERVER_1, 2_100);
     authority.pem = leaf.certificate.clone();
-    let refused = authority.try_show(&leaf).expect_err("it can verify no certificate");
+    let refused = authority.try_load(&leaf).expect_err("it can verify no certificate");
     for part in ["ca.pem", SERVER_1, "not a CA certificate", "the certificate of the issuing CA"] {
         assert!(refused.to_string().contains(part), "{part:?} is missing in: {refused}");
     }
@@ -209,13 +210,13 @@ fn a_leaf_is_refused_as_an_authority() {
 #[test]
 fn a_server_other_than_the_dialled_one_is_refused() {
     on_one_thread(async {
-        let authority = Authority::new("demo");
+        let authority = TestCa::new("demo");
         let server_2 = authority.credentials(SERVER_2);
         let meant = "tandem://demo/server/5";
         let (dialler, server) = attempt(&authority, server_2, meant, hello()).await;
         assert_eq!(fault(&dialler), &Fault::WrongParty);
-        let words = dialler.to_string();
-        assert!(words.contains(SERVER_1) && words.contains(meant), "{words}");
+        let message = dialler.to_string();
+        assert!(message.contains(SERVER_1) && message.contains(meant), "{message}");
         assert!(
             matches!(server, HandshakeError::Ended(CloseReason::ByPeer { code: 6, .. })),
             "{server}"
@@ -224,9 +225,9 @@ fn a_server_other_than_the_dialled_one_is_refused() {
 }
 
 #[test]
-fn a_hello_that_does_not_fit_the_server_is_refused() {
+fn an_incompatible_hello_is_refused() {
     on_one_thread(async {
-        let authority = Authority::new("demo");
+        let authority = TestCa::new("demo");
         let (ours, mut meant) = (Some(member(1)), member(1));
         meant.incarnation.0 -= 1;
         let meant = Some(meant);
@@ -245,27 +246,27 @@ fn a_hello_that_does_not_fit_the_server_is_refused() {
         ];
         for (hello, refusal) in cases {
             let server_2 = authority.credentials(SERVER_2);
-            let says = attempt(&authority, server_2, SERVER_1, hello).await;
+            let errors = attempt(&authority, server_2, SERVER_1, hello).await;
             let refused = HandshakeError::Refused(refusal);
-            assert_eq!(says, (refused.clone(), refused));
+            assert_eq!(errors, (refused.clone(), refused));
         }
     });
 }
 
-/// Server 1's error when a party with a valid certificate sends `bytes` in place of a `Hello`.
+/// Server 1's error when a peer with a valid certificate sends `bytes` instead of a `Hello`.
 async fn instead_of_hello(bytes: &[u8]) -> HandshakeError {
-    let authority = Authority::new("demo");
+    let authority = TestCa::new("demo");
     let mut server = listen(authority.credentials(SERVER_1), EndpointOptions::default());
-    let tls = authority.credentials(SERVER_2).dialling(Witness::new(String::new()));
+    let tls = authority.credentials(SERVER_2).client_config(RejectionRecorder::new(String::new()));
     let tls = QuicClientConfig::try_from(tls.expect("a configuration")).expect("QUIC's suite");
     let endpoint = quinn::Endpoint::client(loopback()).expect("a free port");
     let config = quinn::ClientConfig::new(Arc::new(tls));
     let connecting = endpoint.connect_with(config, server.address, NODE_NAME);
     let connection = connecting.expect("a good address").await.expect("TLS is fine");
     let (mut send, _recv) = connection.open_bi().await.expect("one stream");
-    send.write_all(bytes).await.expect("room for a few bytes");
+    send.write_all(bytes).await.expect("capacity for a few bytes");
     send.finish().expect("not finished yet");
-    server.failures.recv().await.expect("the accepting side says why")
+    server.failures.recv().await.expect("the accepting side reports the reason")
 }
 
 #[test]
@@ -297,11 +298,12 @@ fn bytes_that_are_not_a_hello_are_refused_with_the_reason() {
 #[test]
 fn a_dialler_that_sends_no_hello_times_out() {
     on_one_thread(async {
-        let authority = Authority::new("demo");
+        let authority = TestCa::new("demo");
         let handshake_time_max = Duration::from_millis(300);
         let options = EndpointOptions { handshake_time_max, ..EndpointOptions::default() };
         let mut server = listen(authority.credentials(SERVER_1), options);
-        let tls = authority.credentials(SERVER_2).dialling(Witness::new(String::new()));
+        let tls =
+            authority.credentials(SERVER_2).client_config(RejectionRecorder::new(String::new()));
         let tls = QuicClientConfig::try_from(tls.expect("a configuration")).expect("a suite");
         let endpoint = quinn::Endpoint::client(loopback()).expect("a free port");
         let config = quinn::ClientConfig::new(Arc::new(tls));
@@ -315,15 +317,14 @@ fn a_dialler_that_sends_no_hello_times_out() {
 #[test]
 fn a_dial_without_an_answer_fails_before_the_handshake_limit() {
     on_one_thread(async {
-        let authority = Authority::new("demo");
-        let mute = std::net::UdpSocket::bind(loopback()).expect("a free port");
-        let address = mute.local_addr().expect("a bound socket");
+        let authority = TestCa::new("demo");
+        let silent = std::net::UdpSocket::bind(loopback()).expect("a free port");
+        let address = silent.local_addr().expect("a bound socket");
         let handshake_time_max = Duration::from_secs(3_600);
         let options = EndpointOptions { handshake_time_max, ..EndpointOptions::default() };
         let dialler = dialler(authority.credentials(CLIENT), options);
         let dialled = dialler.dial(address, &identity(SERVER_1), client_hello()).await;
-        // Without that limit the attempt would end only by QUIC's own timeout, after ever rarer
-        // packets.
+        // Without that limit, the attempt would last until QUIC's idle timeout.
         assert_eq!(dialled.err(), Some(HandshakeError::TimedOut));
     });
 }
@@ -331,7 +332,7 @@ fn a_dial_without_an_answer_fails_before_the_handshake_limit() {
 #[test]
 fn garbage_datagrams_do_not_disturb_a_server() {
     on_one_thread(async {
-        let authority = Authority::new("demo");
+        let authority = TestCa::new("demo");
         let options = EndpointOptions::default();
         let server = listen(authority.credentials(SERVER_1), options.clone());
         let socket = std::net::UdpSocket::bind(loopback()).expect("a free port");
@@ -346,16 +347,16 @@ fn garbage_datagrams_do_not_disturb_a_server() {
 }
 
 #[test]
-fn no_handshake_begins_beyond_the_limit() {
+fn no_handshake_starts_beyond_the_limit() {
     on_one_thread(async {
-        let authority = Authority::new("demo");
-        // With a limit of one handshake, the address must be proven first.
-        for (handshakes_max, let_in) in [(0, false), (1, true)] {
+        let authority = TestCa::new("demo");
+        // With a limit of one handshake, address validation (QUIC Retry) comes first.
+        for (handshakes_max, is_admitted) in [(0, false), (1, true)] {
             let options = EndpointOptions { handshakes_max, ..EndpointOptions::default() };
             let server = listen(authority.credentials(SERVER_1), options);
             let dialler = dialler(authority.credentials(CLIENT), EndpointOptions::default());
             let dialled = dialler.dial(server.address, &identity(SERVER_1), client_hello()).await;
-            assert_eq!(dialled.is_ok(), let_in, "room for {handshakes_max}");
+            assert_eq!(dialled.is_ok(), is_admitted, "capacity for {handshakes_max}");
         }
     });
 }
@@ -363,34 +364,34 @@ fn no_handshake_begins_beyond_the_limit() {
 #[test]
 fn a_dialler_waits_until_the_acceptor_is_ready() {
     on_one_thread(async {
-        let authority = Authority::new("demo");
+        let authority = TestCa::new("demo");
         let mut server = listen(authority.credentials(SERVER_1), EndpointOptions::default());
         server.ready.set(false);
         let dialler = dialler(authority.credentials(CLIENT), EndpointOptions::default());
         let expected = identity(SERVER_1);
         let mut dialled = pin!(dialler.dial(server.address, &expected, client_hello()));
         let soon = tokio::time::timeout(Duration::from_millis(60), &mut dialled).await;
-        assert!(soon.is_err(), "neither let in nor turned away");
+        assert!(soon.is_err(), "neither accepted nor rejected");
         server.ready.set(true);
-        // If the machine stood still meanwhile, the dialler is refused and dials again.
+        // If the machine stalled meanwhile, the attempt is rejected and has to be retried.
         if let Err(error) = dialled.await {
             assert_eq!(error, HandshakeError::TurnedAway);
-            dialler.dial(server.address, &expected, client_hello()).await.expect("let in");
+            dialler.dial(server.address, &expected, client_hello()).await.expect("accepted");
         }
         server.connections.recv().await.expect("a connection");
     });
 }
 
 /// A bare QUIC endpoint with the certificate of server 1.
-fn bare_server(authority: &Authority) -> quinn::Endpoint {
-    let tls = authority.credentials(SERVER_1).accepting(Witness::new(String::new()));
+fn bare_server(authority: &TestCa) -> quinn::Endpoint {
+    let tls = authority.credentials(SERVER_1).server_config(RejectionRecorder::new(String::new()));
     let tls = QuicServerConfig::try_from(tls.expect("a configuration")).expect("a suite");
     let config = quinn::ServerConfig::with_crypto(Arc::new(tls));
     quinn::Endpoint::server(config, loopback()).expect("a free port")
 }
 
-/// Starts `count` dials that are willing to wait for their turn.
-fn dial_many(authority: &Authority, address: SocketAddr, count: usize) -> JoinSet<bool> {
+/// Starts `count` queued dials.
+fn dial_many(authority: &TestCa, address: SocketAddr, count: usize) -> JoinSet<bool> {
     let dialler = Rc::new(dialler(authority.credentials(CLIENT), EndpointOptions::default()));
     let mut dials = JoinSet::new();
     for _ in 0..count {
@@ -406,37 +407,37 @@ fn dial_many(authority: &Authority, address: SocketAddr, count: usize) -> JoinSe
 #[test]
 fn waiting_diallers_are_admitted_one_at_a_time() {
     on_one_thread(async {
-        let authority = Authority::new("demo");
+        let authority = TestCa::new("demo");
         let server = bare_server(&authority);
         let _dials = dial_many(&authority, server.local_addr().expect("a bound socket"), 6);
         let options = EndpointOptions { handshakes_max: 2, ..EndpointOptions::default() };
-        let mut door = Door::new(Rc::new(options));
+        let mut queue = Door::new(Rc::new(options));
         let mut waiting = 0;
         while waiting < 6 {
             let incoming = server.accept().await.expect("it is open");
             if incoming.remote_address_validated() {
-                assert!(door.receive(incoming, false, 0));
+                assert!(queue.receive(incoming, false, 0));
                 waiting += 1;
             } else {
                 incoming.retry().expect("a first attempt");
             }
         }
-        let mut handshakes: Vec<_> = std::iter::from_fn(|| door.next()).collect();
+        let mut handshakes: Vec<_> = std::iter::from_fn(|| queue.next()).collect();
         assert_eq!(handshakes.len(), 2);
         for _ in 0..4 {
             handshakes.remove(0);
-            handshakes.extend(std::iter::from_fn(|| door.next()));
+            handshakes.extend(std::iter::from_fn(|| queue.next()));
             assert_eq!(handshakes.len(), 2, "each finished handshake admits exactly one more");
         }
         handshakes.clear();
-        assert!(door.next().is_none());
+        assert!(queue.next().is_none());
     });
 }
 
 #[test]
-fn all_waiting_diallers_connect_in_the_end() {
+fn all_queued_diallers_eventually_connect() {
     on_one_thread(async {
-        let authority = Authority::new("demo");
+        let authority = TestCa::new("demo");
         let options = EndpointOptions { handshakes_max: 2, ..EndpointOptions::default() };
         let server = listen(authority.credentials(SERVER_1), options);
         assert_eq!(dial_many(&authority, server.address, 20).join_all().await, [true; 20]);
@@ -444,9 +445,9 @@ fn all_waiting_diallers_connect_in_the_end() {
 }
 
 #[test]
-fn a_patient_dial_ends_when_its_handshake_has_had_its_time() {
+fn a_queued_dial_times_out_once_its_handshake_stalls() {
     on_one_thread(async {
-        let authority = Authority::new("demo");
+        let authority = TestCa::new("demo");
         let server = bare_server(&authority);
         let address = server.local_addr().expect("a bound socket");
         let handshake_time_max = Duration::from_millis(300);

@@ -9,7 +9,7 @@ use crate::*;
 #[test]
 fn an_address_of_the_other_ip_version_fails_with_the_remedy() {
     on_one_thread(async {
-        let credentials = Authority::new("ours").credentials(SERVER_2);
+        let credentials = TestCa::new("ours").credentials(SERVER_2);
         let endpoint = Endpoint::bind(loopback(), credentials, EndpointOptions::default());
         let endpoint = endpoint.expect("a free port");
         let to = SocketAddr::from((Ipv6Addr::LOCALHOST, endpoint.address().expect("bound").port()));

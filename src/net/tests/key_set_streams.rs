@@ -1,5 +1,5 @@
-//! Goal: each key set has its own stream, and none waits for another's.
-//! Method: a peer that reads one stream and not the other.
+//! Goal: each key set has its own stream, without head-of-line blocking between streams.
+//! Method: a peer that reads one stream but not the other.
 
 use bytes::BytesMut;
 use quinn::{RecvStream, SendStream};
@@ -8,33 +8,33 @@ use tandem_protocol::wire::{self, Decoder, FrameBuf, Kind, Limits};
 
 use super::fixture::*;
 use super::traffic::{chunk, pair, run_of};
-use crate::connection::lanes::{FirstError, read_first};
+use crate::connection::lanes::{FirstFrameError, read_first_frame};
 use crate::*;
 
 /// More than the flow control window of a stream.
 const MEBIBYTES: usize = 6;
 
-/// A stream that the other side opened. Its other direction is kept, because its end would end the
+/// A stream that the peer has opened. The send half is kept, because dropping it would close the
 /// connection.
-struct Opened {
+struct AcceptedStream {
     recv: RecvStream,
     received: BytesMut,
     send: SendStream,
 }
 
-async fn next(stream: &mut Opened, kind: Kind) -> FrameBuf {
+async fn next(stream: &mut AcceptedStream, kind: Kind) -> FrameBuf {
     let decoder = Decoder::new(Limits::default());
-    match read_first(&mut stream.recv, &mut stream.received, &decoder, &[kind]).await {
+    match read_first_frame(&mut stream.recv, &mut stream.received, &decoder, &[kind]).await {
         Ok(frame) => frame,
-        Err(FirstError::Read(error)) => panic!("the stream ended: {error}"),
-        Err(FirstError::Wire(error)) => panic!("no {kind:?}: {error}"),
+        Err(FirstFrameError::Read(error)) => panic!("the stream ended: {error}"),
+        Err(FirstFrameError::Wire(error)) => panic!("no {kind:?}: {error}"),
     }
 }
 
-/// The stream that the other side opened for `set`. It is an error if another one arrives first.
-async fn stream(accepted: &Connection, set: KeySet) -> Opened {
+/// Accepts the next stream, which must be the one for `set`.
+async fn stream(accepted: &Connection, set: KeySet) -> AcceptedStream {
     let (send, recv) = accepted.bare().accept_bi().await.expect("a stream");
-    let mut stream = Opened { recv, received: BytesMut::new(), send };
+    let mut stream = AcceptedStream { recv, received: BytesMut::new(), send };
     let name = next(&mut stream, Kind::Lane).await;
     assert_eq!(wire::decode_lane(&name), Ok(set));
     stream
@@ -88,12 +88,12 @@ fn frames_before_the_end_of_a_stream_are_delivered() {
         send_numbered(&pair.dialled, KeySet(1), 1).expect("open");
         let mut stream = stream(&pair.accepted, KeySet(1)).await;
         // The last message and the end of the stream arrive in one packet.
-        let mut words = BytesMut::new();
-        wire::encode_peer(&mut words, &Limits::default(), &numbered(KeySet(1), 2)).expect("short");
-        stream.send.write_chunk(words.freeze()).await.expect("open");
+        let mut bytes = BytesMut::new();
+        wire::encode_peer(&mut bytes, &Limits::default(), &numbered(KeySet(1), 2)).expect("short");
+        stream.send.write_chunk(bytes.freeze()).await.expect("open");
         stream.send.finish().expect("open");
         assert_eq!(run_of(&next_frame(&mut events).await.1), 2);
-        assert_eq!(events.recv().await, Some(Event::BatchEnd), "all of it is acted on");
+        assert_eq!(events.recv().await, Some(HandlerEvent::BatchEnd), "all of it is acted on");
         assert_eq!(end(&mut events).await, CloseReason::StreamEnded);
     });
 }

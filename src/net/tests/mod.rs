@@ -1,7 +1,7 @@
-//! Goal: only the right parties get a connection. Every other party is refused, with an error that
-//! gives the reason on both sides. Messages arrive once and in order on their lane. Nothing that a
-//! peer does costs unbounded memory.
-//! Method: endpoints on loopback in one thread, with certificates that the tests issue.
+//! Goal: only authorized peers get a connection, and others are rejected with a reason on both
+//! sides. Messages arrive exactly once and in order on their lane. No peer can cause unbounded
+//! memory use.
+//! Method: loopback endpoints on one thread, with certificates that the tests issue.
 
 mod admission_queue;
 mod fixture;

@@ -18,7 +18,7 @@ fn revoking(credentials: &Credentials) -> Revocations {
     list
 }
 
-async fn dial(server: &Listening, live: LiveCredentials) -> Result<Connection, HandshakeError> {
+async fn dial(server: &TestServer, live: LiveCredentials) -> Result<Connection, HandshakeError> {
     let hello = if *live.now().identity() == identity(CLIENT) { client_hello() } else { hello() };
     dialler(live, EndpointOptions::default()).dial(server.address, &identity(SERVER_1), hello).await
 }
@@ -26,7 +26,7 @@ async fn dial(server: &Listening, live: LiveCredentials) -> Result<Connection, H
 #[test]
 fn a_revoked_dialler_loses_its_connections_on_every_endpoint() {
     on_one_thread(async {
-        let authority = Authority::new("demo");
+        let authority = TestCa::new("demo");
         let live = LiveCredentials::from(authority.credentials(SERVER_1));
         let (revoked, renewed) = (authority.credentials(SERVER_2), authority.credentials(SERVER_2));
         let mut servers = [(); 2].map(|()| listen(live.clone(), EndpointOptions::default()));
@@ -58,7 +58,7 @@ fn a_revoked_dialler_loses_its_connections_on_every_endpoint() {
 #[test]
 fn a_dialler_refuses_a_revoked_server() {
     on_one_thread(async {
-        let authority = Authority::new("demo");
+        let authority = TestCa::new("demo");
         let revoked = authority.credentials(SERVER_1);
         let mut server = listen(revoked.clone(), EndpointOptions::default());
         let live = LiveCredentials::from(authority.credentials(SERVER_2));
@@ -77,7 +77,7 @@ fn a_dialler_refuses_a_revoked_server() {
 #[test]
 fn a_removed_identity_is_refused_until_it_is_restored() {
     on_one_thread(async {
-        let authority = Authority::new("demo");
+        let authority = TestCa::new("demo");
         let live = LiveCredentials::from(authority.credentials(SERVER_1));
         let server = listen(live.clone(), EndpointOptions::default());
         let removing = |holder: &str| {
@@ -97,7 +97,7 @@ fn a_removed_identity_is_refused_until_it_is_restored() {
 
 #[test]
 fn the_id_of_a_certificate_does_not_depend_on_its_signature() {
-    let authority = Authority::new("demo");
+    let authority = TestCa::new("demo");
     let der = || {
         let pem = authority.leaf(CLIENT, 2_100).certificate;
         CertificateDer::from_pem_slice(pem.as_bytes()).expect("a certificate").to_vec()

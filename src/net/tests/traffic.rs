@@ -1,6 +1,6 @@
-//! Goal: frames arrive once, in order, on their lane; both sides report the same reason for the end
-//! of a connection; a peer that does not read costs a limited amount of memory.
-//! Method: pairs of connections whose handlers report every call.
+//! Goal: frames arrive exactly once and in order on their lane; both sides report the same close
+//! reason; a peer that does not read causes bounded memory use.
+//! Method: pairs of connections whose handlers record every call.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -16,20 +16,20 @@ use super::fixture::*;
 use crate::*;
 
 /// Both ends of a replication link, the dialling one first, with the endpoints that keep it alive.
-pub(super) struct Pair {
+pub(super) struct ConnectedPair {
     pub(super) dialled: Connection,
     pub(super) accepted: Connection,
-    server: Listening,
+    server: TestServer,
     _dialler: Endpoint,
 }
 
-pub(super) async fn pair(options: EndpointOptions) -> Pair {
-    let authority = Authority::new("demo");
+pub(super) async fn pair(options: EndpointOptions) -> ConnectedPair {
+    let authority = TestCa::new("demo");
     let mut server = listen(authority.credentials(SERVER_1), options.clone());
     let dialler = dialler(authority.credentials(SERVER_2), options);
     let dialled = dialler.dial(server.address, &identity(SERVER_1), hello()).await;
     let accepted = server.connections.recv().await.expect("a connection");
-    Pair { dialled: dialled.expect("let in"), accepted, server, _dialler: dialler }
+    ConnectedPair { dialled: dialled.expect("accepted"), accepted, server, _dialler: dialler }
 }
 
 pub(super) fn run_of(frame: &FrameBuf) -> u64 {
@@ -40,7 +40,7 @@ pub(super) fn run_of(frame: &FrameBuf) -> u64 {
 }
 
 /// Receives 0..count on each of `sets`, in order.
-async fn expect_all(events: &mut UnboundedReceiver<Event>, sets: u16, count: u64) {
+async fn expect_all(events: &mut UnboundedReceiver<HandlerEvent>, sets: u16, count: u64) {
     let mut next = vec![0; usize::from(sets)];
     for _ in 0..u64::from(sets) * count {
         let (lane, frame) = next_frame(events).await;
@@ -98,12 +98,12 @@ fn each_lane_keeps_its_order_in_both_directions() {
 }
 
 /// Handles one frame at a time, however many arrive at once.
-struct Slow {
+struct SlowHandler {
     waiting: VecDeque<u64>,
     done: UnboundedSender<u64>,
 }
 
-impl FrameHandler for Slow {
+impl FrameHandler for SlowHandler {
     fn on_frame(&mut self, _: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
         self.waiting.push_back(run_of(&frame.into()));
         Ok(())
@@ -115,7 +115,7 @@ impl FrameHandler for Slow {
 
     fn on_batch_end(&mut self) {
         if let Some(number) = self.waiting.pop_front() {
-            // The receiver that counts exists until all frames have arrived.
+            // The receiver exists until all frames have arrived.
             let _ = self.done.send(number);
         }
     }
@@ -130,7 +130,7 @@ fn a_handler_that_is_behind_finishes_without_new_frames() {
     on_one_thread(async {
         let pair = pair(EndpointOptions::default()).await;
         let (done, mut numbers) = unbounded_channel();
-        let slow = Slow { waiting: VecDeque::new(), done };
+        let slow = SlowHandler { waiting: VecDeque::new(), done };
         tokio::task::spawn_local(pair.accepted.clone().run(slow));
         let _events = tap(pair.dialled.clone());
         for number in 0..9 {
@@ -143,7 +143,7 @@ fn a_handler_that_is_behind_finishes_without_new_frames() {
 }
 
 #[test]
-fn large_frames_and_datagrams_arrive_whole() {
+fn large_frames_and_datagrams_arrive_intact() {
     on_one_thread(async {
         let pair = pair(EndpointOptions::default()).await;
         let mut events = tap(pair.accepted);
@@ -164,21 +164,21 @@ fn large_frames_and_datagrams_arrive_whole() {
             pair.dialled.send_datagram(|out, limits| wire::encode_peer(out, limits, &message))
         };
         send(beacon(100)).expect("fits a packet");
-        let told = loop {
+        let received = loop {
             match events.recv().await {
-                Some(Event::Datagram(frame)) => break wire::decode_peer(&frame),
-                Some(Event::BatchEnd) => {}
+                Some(HandlerEvent::Datagram(frame)) => break wire::decode_peer(&frame),
+                Some(HandlerEvent::BatchEnd) => {}
                 other => panic!("no datagram but {other:?}"),
             }
         };
-        assert_eq!(told, Ok(beacon(100)));
+        assert_eq!(received, Ok(beacon(100)));
         let refused = send(beacon(2_000)).expect_err("beyond any packet");
         assert!(matches!(refused, SendError::DatagramTooLarge { .. }), "{refused}");
     });
 }
 
 #[test]
-fn a_frame_with_an_excessive_length_ends_the_connection() {
+fn a_frame_with_an_excessive_length_closes_the_connection() {
     on_one_thread(async {
         let pair = pair(EndpointOptions::default()).await;
         let mut at_dialler = tap(pair.dialled.clone());
@@ -221,18 +221,18 @@ fn a_request_that_is_too_long_is_skipped() {
         send_mebibytes(&pair.dialled, 1);
         loop {
             match events.recv().await {
-                Some(Event::TooLong(77)) => break,
-                Some(Event::BatchEnd) => {}
+                Some(HandlerEvent::TooLong(77)) => break,
+                Some(HandlerEvent::BatchEnd) => {}
                 other => panic!("no request that is too long but {other:?}"),
             }
         }
         let (_, frame) = next_frame(&mut events).await;
-        assert_eq!(wire::decode_peer(&frame).as_ref(), Ok(&chunk()), "the next one is whole");
+        assert_eq!(wire::decode_peer(&frame).as_ref(), Ok(&chunk()), "the next frame is intact");
     });
 }
 
 #[test]
-fn the_first_close_reason_counts_and_reaches_the_peer() {
+fn the_first_close_reason_is_kept_and_reaches_the_peer() {
     on_one_thread(async {
         let pair = pair(EndpointOptions::default()).await;
         let (mut at_dialler, mut at_accepter) =
@@ -246,7 +246,7 @@ fn the_first_close_reason_counts_and_reaches_the_peer() {
 }
 
 #[test]
-fn shutdown_tells_the_other_side() {
+fn shutdown_notifies_the_peer() {
     on_one_thread(async {
         let pair = pair(EndpointOptions::default()).await;
         let mut at_dialler = tap(pair.dialled);
@@ -265,19 +265,19 @@ fn a_peer_that_does_not_read_is_closed_at_the_limit() {
         let pair = pair(options).await;
         // The accepting side never runs its connection, so nothing is read.
         let mut at_dialler = tap(pair.dialled.clone());
-        let piece = vec![0; 64 << 10];
+        let chunk = vec![0; 64 << 10];
         let mut sent = 0;
         let refused = loop {
             let put = |out: &mut bytes::BytesMut| {
-                out.put_slice(&piece);
+                out.put_slice(&chunk);
                 Ok(())
             };
             match pair.dialled.send(Lane::Control, |out, _| put(out)) {
-                Ok(()) => sent += piece.len(),
+                Ok(()) => sent += chunk.len(),
                 Err(refused) => break refused,
             }
-            assert!(pair.dialled.queued_bytes() <= queue_bytes_max + piece.len());
-            // QUIC takes here whatever it has room for.
+            assert!(pair.dialled.queued_bytes() <= queue_bytes_max + chunk.len());
+            // Let QUIC accept as much as its windows allow.
             let before = pair.dialled.queued_bytes();
             for _ in 0..1_000 {
                 tokio::task::yield_now().await;
@@ -287,7 +287,7 @@ fn a_peer_that_does_not_read_is_closed_at_the_limit() {
             }
         };
         assert!(matches!(refused, SendError::Closed(CloseReason::SlowPeer { .. })), "{refused}");
-        assert!(sent > 2 << 20, "the network's own room was used first: {sent}");
+        assert!(sent > 2 << 20, "the flow control window was filled first: {sent}");
         assert!(matches!(end(&mut at_dialler).await, CloseReason::SlowPeer { .. }));
         assert_eq!(pair.dialled.queued_bytes(), 0, "the queue was dropped");
         drop(pair.accepted);
@@ -322,13 +322,13 @@ fn a_task_that_waits_for_a_drained_queue_is_woken_by_progress_and_by_close() {
     });
 }
 
-/// Runs server 1 on its own thread and runtime, until it is told to vanish without closing
-/// anything.
-fn mortal_server(
+/// Runs server 1 on its own thread and runtime. On request, the server crashes without closing its
+/// connections.
+fn crashable_server(
     address: SocketAddr,
     credentials: std::sync::Arc<Credentials>,
 ) -> (SocketAddr, tokio::sync::oneshot::Sender<()>, std::thread::JoinHandle<()>) {
-    let (vanish, told) = tokio::sync::oneshot::channel();
+    let (crash, received) = tokio::sync::oneshot::channel();
     let (listening, address_of) = mpsc::channel();
     let thread = std::thread::spawn(move || {
         on_one_thread(async move {
@@ -337,7 +337,7 @@ fn mortal_server(
             let mut server = listen_at(address, credentials, options);
             listening.send(server.address).expect("the test waits");
             tokio::select! {
-                _ = told => {}
+                _ = received => {}
                 _ = async {
                     while let Some(connection) = server.connections.recv().await {
                         drop(tap(connection));
@@ -346,24 +346,24 @@ fn mortal_server(
             }
         });
     });
-    (address_of.recv().expect("it listens"), vanish, thread)
+    (address_of.recv().expect("it listens"), crash, thread)
 }
 
 #[test]
 fn a_restart_is_noticed_at_once() {
-    let authority = Authority::new("demo");
+    let authority = TestCa::new("demo");
     let server = authority.credentials(SERVER_1);
-    let (address, vanish, thread) = mortal_server(loopback(), server.clone());
+    let (address, crash, thread) = crashable_server(loopback(), server.clone());
     on_one_thread(async {
         let options = EndpointOptions::default();
         let dialler = dialler(authority.credentials(SERVER_2), options);
-        let dialled = dialler.dial(address, &identity(SERVER_1), hello()).await.expect("let in");
+        let dialled = dialler.dial(address, &identity(SERVER_1), hello()).await.expect("accepted");
         let mut events = tap(dialled);
-        vanish.send(()).expect("it runs");
+        crash.send(()).expect("it runs");
         thread.join().expect("it ends");
-        let (_, vanish, thread) = mortal_server(address, server);
+        let (_, crash, thread) = crashable_server(address, server);
         assert_eq!(end(&mut events).await, CloseReason::Restarted);
-        vanish.send(()).expect("it runs");
+        crash.send(()).expect("it runs");
         thread.join().expect("it ends");
     });
 }
@@ -372,9 +372,9 @@ fn a_restart_is_noticed_at_once() {
 fn a_thousand_connections_notice_a_restart_at_once() {
     const CONNECTIONS: usize = 1_000;
     const AT_A_TIME: usize = 25;
-    let authority = Authority::new("demo");
+    let authority = TestCa::new("demo");
     let server = authority.credentials(SERVER_1);
-    let (address, vanish, thread) = mortal_server(loopback(), server.clone());
+    let (address, crash, thread) = crashable_server(loopback(), server.clone());
     on_one_thread(async {
         let dialler = dialler(authority.credentials(SERVER_2), EndpointOptions::default());
         let dialler = std::rc::Rc::new(dialler);
@@ -384,19 +384,19 @@ fn a_thousand_connections_notice_a_restart_at_once() {
             for _ in 0..AT_A_TIME {
                 let dialler = dialler.clone();
                 dials.spawn_local(async move {
-                    dialler.dial(address, &identity(SERVER_1), hello()).await.expect("let in")
+                    dialler.dial(address, &identity(SERVER_1), hello()).await.expect("accepted")
                 });
             }
             connections.extend(dials.join_all().await.into_iter().map(tap));
         }
-        vanish.send(()).expect("it runs");
+        crash.send(()).expect("it runs");
         thread.join().expect("it ends");
-        let (_, vanish, thread) = mortal_server(address, server);
+        let (_, crash, thread) = crashable_server(address, server);
         for (number, events) in connections.iter_mut().enumerate() {
-            // A side that is not told would notice only the silence, and report a timeout.
+            // Without a stateless reset, the reason would be a timeout.
             assert_eq!(end(events).await, CloseReason::Restarted, "connection {number}");
         }
-        vanish.send(()).expect("it runs");
+        crash.send(()).expect("it runs");
         thread.join().expect("it ends");
     });
 }

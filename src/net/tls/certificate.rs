@@ -1,6 +1,7 @@
-//! The content of a peer's certificate, and why one was refused, in words for people.
+//! Parsed X.509 certificates, and the reasons for rejecting a peer's certificate.
 //!
-//! The peer wrote all of this text, so it is cut to a length and escaped before it reaches a log.
+//! The peer controls the text in its certificate, so that text is truncated and escaped before it
+//! is logged.
 
 use std::fmt;
 
@@ -13,49 +14,49 @@ use time::OffsetDateTime;
 use time::macros::format_description;
 use x509_parser::extensions::GeneralName;
 
-/// Longest subject or URI that is kept, in characters.
+/// Subjects and URIs are truncated to this many characters.
 const TEXT_CHARS_MAX: usize = 200;
 
-/// Most URIs that are kept; a good certificate has one.
+/// Further URIs are ignored. A valid certificate has exactly one.
 const URIS_MAX: usize = 4;
 
-/// What a certificate says about its holder.
+/// The fields of a certificate that Tandem uses.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct PeerCertificate {
     pub id: CertificateId,
     pub subject: String,
     /// The URIs among its subject alternative names.
     pub uris: Vec<String>,
-    /// Seconds since 1970.
+    /// The start of the validity period, in Unix seconds.
     pub valid_from: i64,
-    /// Seconds since 1970.
+    /// The end of the validity period, in Unix seconds.
     pub valid_until: i64,
 }
 
 impl PeerCertificate {
-    /// Reads a certificate in DER; none if it is malformed.
+    /// Parses a DER certificate. Returns `None` if it is malformed.
     #[must_use]
     pub fn parse(der: &[u8]) -> Option<PeerCertificate> {
         let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
         let names = certificate.subject_alternative_name().ok().flatten();
         let uris = names.iter().flat_map(|it| &it.value.general_names).filter_map(|name| {
             match name {
-                GeneralName::URI(uri) => Some(cut(uri)),
-                // Other kinds of names do not identify a party.
+                GeneralName::URI(uri) => Some(truncate(uri)),
+                // Only URIs carry identities.
                 _ => None,
             }
         });
         let hash = digest(&SHA256, certificate.tbs_certificate.as_ref());
         Some(PeerCertificate {
             id: CertificateId(hash.as_ref().try_into().ok()?),
-            subject: cut(&certificate.subject().to_string()),
+            subject: truncate(&certificate.subject().to_string()),
             uris: uris.take(URIS_MAX).collect(),
             valid_from: certificate.validity().not_before.timestamp(),
             valid_until: certificate.validity().not_after.timestamp(),
         })
     }
 
-    /// Reads the first certificate of a PEM file; none if there is no valid one.
+    /// Parses the first certificate of a PEM file.
     #[must_use]
     pub fn from_pem(pem: &[u8]) -> Option<PeerCertificate> {
         PeerCertificate::parse(&CertificateDer::from_pem_slice(pem).ok()?)
@@ -68,7 +69,8 @@ impl PeerCertificate {
         digest(&SHA256, &CertificateDer::from_pem_slice(pem).ok()?).as_ref().try_into().ok()
     }
 
-    /// The party that the certificate names: its only URI, if that is an identity.
+    /// The identity in the certificate. Returns `None` unless the certificate has exactly one URI,
+    /// and that URI is an identity.
     #[must_use]
     pub fn identity(&self) -> Option<Identity> {
         match self.uris.as_slice() {
@@ -78,7 +80,7 @@ impl PeerCertificate {
     }
 }
 
-fn cut(text: &str) -> String {
+fn truncate(text: &str) -> String {
     text.chars().take(TEXT_CHARS_MAX).collect()
 }
 
@@ -89,16 +91,16 @@ impl fmt::Display for PeerCertificate {
             "subject {:?}, URI {:?}, valid from {} until {}",
             self.subject,
             self.uris,
-            Moment(self.valid_from),
-            Moment(self.valid_until)
+            UtcTime(self.valid_from),
+            UtcTime(self.valid_until)
         )
     }
 }
 
-/// A time in seconds since 1970, shown as a date.
-pub(crate) struct Moment(pub(crate) i64);
+/// Displays Unix seconds as a UTC date and time.
+pub(crate) struct UtcTime(pub(crate) i64);
 
-impl fmt::Display for Moment {
+impl fmt::Display for UtcTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let format = format_description!("[year]-[month]-[day] [hour]:[minute]:[second] UTC");
         match OffsetDateTime::from_unix_timestamp(self.0).map(|it| it.format(&format)) {
@@ -108,31 +110,31 @@ impl fmt::Display for Moment {
     }
 }
 
-/// Why this side refused the other's certificate.
+/// A rejection of the peer's certificate, with the context that an operator needs.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct CertificateRefusal {
-    /// None if it is malformed.
+    /// `None` if the certificate is malformed.
     pub certificate: Option<PeerCertificate>,
     pub fault: Fault,
-    /// The party that this side expects.
+    /// A description of the expected identity.
     pub expected: String,
-    /// This machine's clock at that moment, seconds since 1970.
+    /// The local wall clock at the rejection, in Unix seconds.
     pub clock: i64,
 }
 
-/// What is wrong with a certificate.
+/// The reason for rejecting a certificate.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Fault {
     Expired,
     NotYetValid,
     ForeignAuthority,
     Revoked,
-    /// The certificate does not have exactly one URI that names a party, or names one of another
+    /// The certificate does not have exactly one identity URI, or the identity belongs to another
     /// cluster.
     NoParty,
-    /// A valid certificate of another party.
+    /// The certificate is valid, but has a different identity than the expected one.
     WrongParty,
-    /// Anything else, in the words of the TLS library.
+    /// Any other error, with the message of the TLS library.
     Other(String),
     /// The holder's section was deleted from the cluster settings.
     Removed,
@@ -163,15 +165,15 @@ impl fmt::Display for Fault {
             }
             Fault::Removed => "the certificate's identity was removed from the cluster settings",
             Fault::RetiredAuthority => "the certificate's CA is no longer trusted",
-            Fault::Other(words) => {
-                return write!(f, "{words}; reissue the certificate with `tandem-certs issue`");
+            Fault::Other(message) => {
+                return write!(f, "{message}; reissue the certificate with `tandem-certs issue`");
             }
         })
     }
 }
 
 impl CertificateRefusal {
-    /// The explanation for the holder of a certificate that has lost trust.
+    /// The message for the certificate's holder, if the certificate was trusted earlier.
     pub(crate) fn for_holder(&self) -> Option<String> {
         let certificate = self.certificate.as_ref()?;
         let (id, party) = (certificate.id, certificate.identity()?);
@@ -205,7 +207,7 @@ impl fmt::Display for CertificateRefusal {
             Some(certificate) => fmt::Display::fmt(certificate, f)?,
             None => f.write_str("unreadable")?,
         }
-        let (fault, expected, clock) = (&self.fault, &self.expected, Moment(self.clock));
+        let (fault, expected, clock) = (&self.fault, &self.expected, UtcTime(self.clock));
         write!(f, "): {fault}. Expected {expected}; the local time is {clock}")
     }
 }

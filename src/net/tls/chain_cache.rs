@@ -1,9 +1,10 @@
-//! Certificate chains that were accepted, so that their signatures are checked once.
+//! A cache of verified certificate chains, so that their signatures are checked only once.
 //!
-//! The programs of a service show the same chain, and a client meets the same servers again. The
-//! verdict on a chain depends only on its bytes, the trusted authorities and the time. Renewed
-//! credentials begin with an empty table, and an entry holds only while every certificate of its
-//! chain is valid. A peer still proves in each handshake that it has the chain's private key.
+//! The instances of an application present the same chain, and a client reconnects to the same
+//! servers. The result of a verification depends only on the chain's bytes, the trusted CAs and the
+//! time. Reloaded credentials start with an empty cache, and an entry applies only while every
+//! certificate of its chain is valid. The peer still proves possession of the private key in every
+//! handshake.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -13,30 +14,32 @@ use rustls::pki_types::CertificateDer;
 
 use super::certificate::PeerCertificate;
 
-/// Chains that are kept, and the bytes of the longest one.
+/// The capacity of the cache, which is cleared when it is full, and the size of the largest cached
+/// chain.
 const CHAINS_MAX: usize = 256;
 const CHAIN_BYTES_MAX: usize = 8 << 10;
 
-/// When all certificates of a chain are valid, in seconds since 1970.
+/// Maps a chain to the period in which all its certificates are valid, in Unix seconds.
 type Table = BTreeMap<Vec<Vec<u8>>, RangeInclusive<i64>>;
 
 /// The chains that one verifier has accepted.
 #[derive(Debug, Default)]
-pub(crate) struct Chains(Mutex<Table>);
+pub(crate) struct ChainCache(Mutex<Table>);
 
-impl Chains {
-    /// Accepts a chain that `verify` has accepted before, or calls it.
+impl ChainCache {
+    /// Accepts a cached chain. Otherwise calls `verify`, and caches the chain if it is accepted.
     ///
     /// # Errors
-    /// Those of `verify`.
-    pub(crate) fn judge<T, E>(
+    /// The error of `verify`.
+    pub(crate) fn verify_cached<T, E>(
         &self,
         leaf: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         now: i64,
         verify: impl FnOnce() -> Result<T, E>,
     ) -> Result<(), E> {
-        let chain: Vec<Vec<u8>> = [leaf].into_iter().chain(between).map(|it| it.to_vec()).collect();
+        let chain: Vec<Vec<u8>> =
+            [leaf].into_iter().chain(intermediates).map(|it| it.to_vec()).collect();
         if self.table().get(&chain).is_some_and(|valid| valid.contains(&now)) {
             return Ok(());
         }
@@ -66,8 +69,9 @@ fn validity(chain: &[Vec<u8>]) -> Option<RangeInclusive<i64>> {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: only the very chain that was accepted is spared its check, and only while it is valid.
-    //! Method: certificates with known years, and a verifier whose verdict the test chooses.
+    //! Goal: verification is skipped only for an identical chain, and only while that chain is
+    //! valid.
+    //! Method: certificates with known validity periods, and a mock verifier.
 
     use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 
@@ -80,16 +84,24 @@ mod tests {
         params.self_signed(&KeyPair::generate().expect("a key")).expect("a certificate").into()
     }
 
-    /// Whether `chain` is accepted at the start of `year`, where a check gives `verdict`.
-    fn accepts(chains: &Chains, chain: &[CertificateDer<'_>], year: i32, verdict: bool) -> bool {
+    /// Whether `chain` is accepted at the start of `year`, if a verification would return
+    /// `verdict`.
+    fn accepts(
+        chains: &ChainCache,
+        chain: &[CertificateDer<'_>],
+        year: i32,
+        verdict: bool,
+    ) -> bool {
         let now = date_time_ymd(year, 1, 1).unix_timestamp();
-        chains.judge(&chain[0], &chain[1..], now, || verdict.then_some(()).ok_or(())).is_ok()
+        chains
+            .verify_cached(&chain[0], &chain[1..], now, || verdict.then_some(()).ok_or(()))
+            .is_ok()
     }
 
     #[test]
-    fn a_chain_is_remembered_while_all_of_it_is_valid() {
+    fn a_chain_is_cached_while_all_its_certificates_are_valid() {
         let (chains, chain) =
-            (Chains::default(), [certificate(2030, 2040), certificate(2020, 2035)]);
+            (ChainCache::default(), [certificate(2030, 2040), certificate(2020, 2035)]);
         assert!(!accepts(&chains, &chain, 2031, false));
         assert!(!accepts(&chains, &chain, 2031, false), "a refusal is not remembered");
         assert!(accepts(&chains, &chain, 2031, true));
@@ -99,8 +111,8 @@ mod tests {
     }
 
     #[test]
-    fn the_table_is_bounded() {
-        let chains = Chains::default();
+    fn the_cache_is_bounded() {
+        let chains = ChainCache::default();
         for _ in 0..=CHAINS_MAX {
             assert!(accepts(&chains, &[certificate(2030, 2040)], 2031, true));
         }

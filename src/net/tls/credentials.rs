@@ -1,9 +1,9 @@
-//! TLS: this party's credentials, and the configurations made from them.
+//! The TLS credentials of this process, and the rustls configurations built from them.
 //!
-//! Only TLS 1.3 is used, and both sides show a certificate. There are no tickets, no resumption and
-//! no 0-RTT, so every peer proves again that it has its key. The hybrid group X25519MLKEM768 is
-//! offered first. This module checks the certificate chain. The party that a certificate names is
-//! checked after the handshake.
+//! Only TLS 1.3 with mutual authentication is used. Session tickets, resumption and 0-RTT are
+//! disabled, so a peer proves possession of its key in every handshake. The hybrid key exchange
+//! X25519MLKEM768 is preferred. TLS verifies the certificate chain; `connection::handshake` then
+//! checks the identity in the certificate.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,21 +21,21 @@ use tandem_protocol::identity::{Identity, NODE_NAME};
 use tandem_protocol::message::CredentialFacts;
 
 use super::certificate::PeerCertificate;
-use crate::tls::chain_cache::Chains;
-use crate::tls::pem_files::{Contents, CredentialsError, PemFiles, fault};
-use crate::tls::verifier::{AccepterVerifier, DiallerVerifier, Witness};
+use crate::tls::chain_cache::ChainCache;
+use crate::tls::pem_files::{CredentialsError, PemContents, PemFiles, fault};
+use crate::tls::verifier::{ClientVerifier, RejectionRecorder, ServerVerifier};
 
-/// The name of the protocol with its major version, as the handshake has it.
+/// The ALPN protocol name, which includes the major version.
 pub const ALPN: &[u8] = b"tandem/1";
 
-/// The part that a peer had in a handshake. Its certificate needs the matching key usage.
+/// The role of a peer in a TLS handshake. Its certificate needs the matching extended key usage.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Side {
-    Dialler,
-    Accepter,
+pub(crate) enum TlsRole {
+    Client,
+    Server,
 }
 
-/// A party's certificate and key, and the authorities that it trusts.
+/// A certificate, its private key, and the trusted CAs.
 #[derive(Debug)]
 pub struct Credentials {
     identity: Identity,
@@ -43,20 +43,20 @@ pub struct Credentials {
     facts: CredentialFacts,
     roots: Vec<CertificateDer<'static>>,
     provider: Arc<CryptoProvider>,
-    shown: Arc<SingleCertAndKey>,
-    diallers: Arc<dyn ClientCertVerifier>,
-    accepters: Arc<WebPkiServerVerifier>,
-    /// The chains that each of the two has accepted.
-    dialler_chains: Arc<Chains>,
-    accepter_chains: Arc<Chains>,
+    certified_key: Arc<SingleCertAndKey>,
+    client_verifier: Arc<dyn ClientCertVerifier>,
+    server_verifier: Arc<WebPkiServerVerifier>,
+    /// The chains that each of the two verifiers has accepted.
+    client_chains: Arc<ChainCache>,
+    server_chains: Arc<ChainCache>,
 }
 
 impl Credentials {
-    /// Reads the authority's certificate, this party's certificate chain and its key, in PEM.
+    /// Loads the CA certificates, the certificate chain and the private key from PEM files.
     ///
     /// # Errors
-    /// A file cannot be read or has other content, the key does not fit the certificate, or the
-    /// certificate names no party.
+    /// A file is unreadable or malformed, the key does not match the certificate, or the
+    /// certificate has no identity.
     pub fn load(
         ca: &Path,
         certificate: &Path,
@@ -67,16 +67,16 @@ impl Credentials {
             certificate: certificate.to_owned(),
             key: key.to_owned(),
         };
-        Credentials::judge(&files, &files.read()?)
+        Credentials::parse(&files, &files.read()?)
     }
 
-    /// The credentials in `contents`, which were read from `files`.
+    /// Parses and validates `contents`, which were read from `files`.
     ///
     /// # Errors
     /// As for `load`.
-    pub(crate) fn judge(
+    pub(crate) fn parse(
         files: &PemFiles,
-        contents: &Contents,
+        contents: &PemContents,
     ) -> Result<Credentials, CredentialsError> {
         let roots = files.authorities(contents)?;
         let chain = files.chain(contents)?;
@@ -89,9 +89,10 @@ impl Credentials {
             ));
         };
         let provider = Arc::new(provider());
-        let shown = CertifiedKey::from_der(chain.clone(), private, &provider).map_err(|error| {
-            fault(&files.key, &format!("does not match the certificate: {error}"))
-        })?;
+        let certified_key =
+            CertifiedKey::from_der(chain.clone(), private, &provider).map_err(|error| {
+                fault(&files.key, &format!("does not match the certificate: {error}"))
+            })?;
         let ca = &files.authority;
         let mut store = RootCertStore::empty();
         for root in &roots {
@@ -101,41 +102,42 @@ impl Credentials {
         let store = Arc::new(store);
         let no_authority =
             |error| fault(ca, &format!("contains no usable CA certificate: {error}"));
-        let diallers = WebPkiClientVerifier::builder_with_provider(store.clone(), provider.clone())
-            .build()
-            .map_err(no_authority)?;
-        let accepters = WebPkiServerVerifier::builder_with_provider(store, provider.clone())
+        let client_verifier =
+            WebPkiClientVerifier::builder_with_provider(store.clone(), provider.clone())
+                .build()
+                .map_err(no_authority)?;
+        let server_verifier = WebPkiServerVerifier::builder_with_provider(store, provider.clone())
             .build()
             .map_err(no_authority)?;
         let facts = facts(&own, &chain, &roots, &provider);
-        let shown = Arc::new(SingleCertAndKey::from(shown));
+        let certified_key = Arc::new(SingleCertAndKey::from(certified_key));
         Ok(Credentials {
             identity,
             certificate: own,
             facts,
             roots,
             provider,
-            shown,
-            diallers,
-            accepters,
-            dialler_chains: Arc::default(),
-            accepter_chains: Arc::default(),
+            certified_key,
+            client_verifier,
+            server_verifier,
+            client_chains: Arc::default(),
+            server_chains: Arc::default(),
         })
     }
 
-    /// The identity of this party.
+    /// The identity in the certificate.
     #[must_use]
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// This party's own certificate.
+    /// The leaf certificate.
     #[must_use]
     pub fn certificate(&self) -> &PeerCertificate {
         &self.certificate
     }
 
-    /// When the credentials expire, and how many authorities they trust.
+    /// The expiry dates of the credentials, and the number of trusted CAs.
     #[must_use]
     pub fn facts(&self) -> CredentialFacts {
         self.facts
@@ -147,29 +149,41 @@ impl Credentials {
     }
 
     /// Whether a handshake at `time` would accept `chain` from a peer on `side`.
-    pub(crate) fn accepts(&self, chain: &[CertificateDer<'_>], side: Side, time: UnixTime) -> bool {
-        let Some((leaf, between)) = chain.split_first() else { return false };
+    pub(crate) fn accepts(
+        &self,
+        chain: &[CertificateDer<'_>],
+        side: TlsRole,
+        time: UnixTime,
+    ) -> bool {
+        let Some((leaf, intermediates)) = chain.split_first() else { return false };
         let second = crate::tls::verifier::clock(time);
         let verdict = match side {
-            Side::Dialler => self.dialler_chains.judge(leaf, between, second, || {
-                self.diallers.verify_client_cert(leaf, between, time)
-            }),
-            Side::Accepter => self.accepter_chains.judge(leaf, between, second, || {
-                let name = ServerName::try_from(NODE_NAME).expect("a valid DNS name");
-                self.accepters.verify_server_cert(leaf, between, &name, &[], time)
-            }),
+            TlsRole::Client => {
+                self.client_chains.verify_cached(leaf, intermediates, second, || {
+                    self.client_verifier.verify_client_cert(leaf, intermediates, time)
+                })
+            }
+            TlsRole::Server => {
+                self.server_chains.verify_cached(leaf, intermediates, second, || {
+                    let name = ServerName::try_from(NODE_NAME).expect("a valid DNS name");
+                    self.server_verifier.verify_server_cert(leaf, intermediates, &name, &[], time)
+                })
+            }
         };
         verdict.is_ok()
     }
 
-    /// The configuration for one accepted handshake. `witness` records why it is refused.
-    pub(crate) fn accepting(&self, witness: Witness) -> Result<ServerConfig, rustls::Error> {
-        let (webpki, chains) = (self.diallers.clone(), self.dialler_chains.clone());
-        let verifier = DiallerVerifier { webpki, chains, witness };
+    /// The configuration for one incoming handshake. `rejections` records why the peer is rejected.
+    pub(crate) fn server_config(
+        &self,
+        rejections: RejectionRecorder,
+    ) -> Result<ServerConfig, rustls::Error> {
+        let (webpki, chains) = (self.client_verifier.clone(), self.client_chains.clone());
+        let verifier = ClientVerifier { webpki, chains, rejections };
         let mut config = ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(Arc::new(verifier))
-            .with_cert_resolver(self.shown.clone());
+            .with_cert_resolver(self.certified_key.clone());
         config.alpn_protocols = vec![ALPN.to_vec()];
         config.send_tls13_tickets = 0;
         config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -177,31 +191,33 @@ impl Credentials {
         Ok(config)
     }
 
-    /// The configuration for one dialled handshake. `witness` records why it is refused.
-    pub(crate) fn dialling(&self, witness: Witness) -> Result<ClientConfig, rustls::Error> {
-        let (webpki, chains) = (self.accepters.clone(), self.accepter_chains.clone());
-        let verifier = AccepterVerifier { webpki, chains, witness };
-        // Only `dangerous` allows a custom verifier. This one only records refusals, and leaves
-        // every judgement to webpki.
+    /// The configuration for one outgoing handshake. `rejections` records why the peer is rejected.
+    pub(crate) fn client_config(
+        &self,
+        rejections: RejectionRecorder,
+    ) -> Result<ClientConfig, rustls::Error> {
+        let (webpki, chains) = (self.server_verifier.clone(), self.server_chains.clone());
+        let verifier = ServerVerifier { webpki, chains, rejections };
+        // A custom verifier requires `dangerous`. This verifier delegates every decision to webpki.
         let mut config = ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier))
-            .with_client_cert_resolver(self.shown.clone());
+            .with_client_cert_resolver(self.certified_key.clone());
         config.alpn_protocols = vec![ALPN.to_vec()];
         config.resumption = Resumption::disabled();
         config.enable_early_data = false;
         Ok(config)
     }
 
-    /// The TLS library's provider, whose keyed hash signs tokens that must outlive a restart.
+    /// The crypto provider. Its HMAC also signs stateless reset tokens.
     pub(crate) fn provider(&self) -> &CryptoProvider {
         &self.provider
     }
 }
 
-/// The library's own provider. It prefers the cipher suite whose hash has processor instructions,
-/// because a handshake hashes much, and many clients make many handshakes.
+/// The aws-lc-rs provider, preferring AES-128-GCM-SHA256. Hashing is a large part of a handshake's
+/// cost, and CPUs have instructions for SHA-256.
 #[must_use]
 pub fn provider() -> CryptoProvider {
     let mut provider = aws_lc_rs::default_provider();
@@ -210,8 +226,7 @@ pub fn provider() -> CryptoProvider {
     provider
 }
 
-/// When `chain` expires for other parties, and when the authority among `roots` that signed it
-/// expires.
+/// Computes when peers will stop accepting `chain`, and when its CA among `roots` expires.
 fn facts(
     own: &PeerCertificate,
     chain: &[CertificateDer<'_>],
@@ -220,27 +235,27 @@ fn facts(
 ) -> CredentialFacts {
     let authorities = u16::try_from(roots.len()).unwrap_or(u16::MAX);
     let alone = CredentialFacts { ends: own.valid_until, authority_ends: None, authorities };
-    let Some((leaf, between)) = chain.split_first() else { return alone };
+    let Some((leaf, intermediates)) = chain.split_first() else { return alone };
     let parts: Vec<_> = chain.iter().filter_map(|it| PeerCertificate::parse(it)).collect();
     let accepts = |root: &CertificateDer<'static>, second: i64| {
         let mut store = RootCertStore::empty();
         let time = UnixTime::since_unix_epoch(Duration::from_secs(second.try_into().ok()?));
         store.add(root.clone()).ok()?;
-        let judge = WebPkiClientVerifier::builder_with_provider(store.into(), provider.clone());
-        judge.build().ok()?.verify_client_cert(leaf, between, time).ok()
+        let verifier = WebPkiClientVerifier::builder_with_provider(store.into(), provider.clone());
+        verifier.build().ok()?.verify_client_cert(leaf, intermediates, time).ok()
     };
     // A time at which all certificates of the chain are valid, if there is one.
     let begins = parts.iter().map(|it| it.valid_from).max().unwrap_or(own.valid_from);
-    let vouching = roots.iter().filter(|root| accepts(root, begins).is_some());
+    let issuers = roots.iter().filter(|root| accepts(root, begins).is_some());
     let until = |root: &CertificateDer<'_>| PeerCertificate::parse(root).map(|it| it.valid_until);
     let Some((root, authority)) =
-        vouching.filter_map(|root| Some((root, until(root)?))).max_by_key(|(_, until)| *until)
+        issuers.filter_map(|root| Some((root, until(root)?))).max_by_key(|(_, until)| *until)
     else {
         return alone;
     };
     let mut ends: Vec<i64> = parts.iter().map(|it| it.valid_until).collect();
     ends.sort_unstable();
-    // Certificates in the file that are not needed may expire earlier.
+    // The file may contain unneeded certificates that expire earlier.
     let end = ends.into_iter().find(|&end| accepts(root, end.saturating_add(1)).is_none());
     CredentialFacts {
         ends: end.unwrap_or(own.valid_until),

@@ -1,7 +1,7 @@
-//! The PEM files with a party's credentials.
+//! The three PEM files of a set of credentials.
 //!
-//! All three are read before any is judged. So the content that was checked is the content that is
-//! used, even if the files change meanwhile.
+//! All three files are read into memory before validation, so the validated bytes are the bytes
+//! that are used, even if the files change concurrently.
 
 use std::fmt;
 use std::fs;
@@ -14,40 +14,40 @@ use x509_parser::parse_x509_certificate;
 
 use super::certificate::PeerCertificate;
 
-/// Why credentials cannot be used; it names the file and the remedy.
+/// An error in a credentials file. The message names the file and the remedy.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct CredentialsError {
     pub file: PathBuf,
-    pub what: String,
+    pub message: String,
 }
 
 impl fmt::Display for CredentialsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.file.display(), self.what)
+        write!(f, "{}: {}", self.file.display(), self.message)
     }
 }
 
 impl std::error::Error for CredentialsError {}
 
-/// The error for a file that has to be replaced by another one.
-pub(crate) fn fault(file: &Path, what: &str) -> CredentialsError {
-    let what =
-        format!("{what}; create the file with `tandem-certs`, or configure a different path");
-    CredentialsError { file: file.to_owned(), what }
+/// An error for a file that must be replaced.
+pub(crate) fn fault(file: &Path, message: &str) -> CredentialsError {
+    let message =
+        format!("{message}; create the file with `tandem-certs`, or configure a different path");
+    CredentialsError { file: file.to_owned(), message }
 }
 
-/// The files of a party's credentials.
+/// The paths of the credentials files.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct PemFiles {
-    /// The authorities that the party trusts: one, or several in any order.
+    /// The trusted CAs: one or more, in any order.
     pub(crate) authority: PathBuf,
-    /// The party's own certificate, and those between it and the authority.
+    /// The leaf certificate, followed by any intermediate certificates.
     pub(crate) certificate: PathBuf,
     pub(crate) key: PathBuf,
 }
 
-/// The content of the files, not judged yet.
-pub(crate) struct Contents {
+/// The unvalidated bytes of the files.
+pub(crate) struct PemContents {
     authority: Vec<u8>,
     certificate: Vec<u8>,
     key: Vec<u8>,
@@ -58,24 +58,24 @@ impl PemFiles {
     ///
     /// # Errors
     /// A file cannot be read.
-    pub(crate) fn read(&self) -> Result<Contents, CredentialsError> {
+    pub(crate) fn read(&self) -> Result<PemContents, CredentialsError> {
         let read = |file: &Path| {
             fs::read(file).map_err(|error| fault(file, &format!("cannot read the file: {error}")))
         };
-        Ok(Contents {
+        Ok(PemContents {
             authority: read(&self.authority)?,
             certificate: read(&self.certificate)?,
             key: read(&self.key)?,
         })
     }
 
-    /// The authorities in `contents`. Other certificates in the file are ignored.
+    /// The CA certificates in `contents`. Other certificates in the file are ignored.
     ///
     /// # Errors
-    /// There is no authority.
+    /// The file contains no CA certificate.
     pub(crate) fn authorities(
         &self,
-        contents: &Contents,
+        contents: &PemContents,
     ) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
         let found = certificates(&self.authority, &contents.authority)?;
         let (authorities, others): (Vec<_>, Vec<_>) = found.into_iter().partition(is_authority);
@@ -86,20 +86,20 @@ impl PemFiles {
             let name = it.uris.into_iter().next().unwrap_or(it.subject);
             format!(" of {name:?}")
         });
-        let what = format!(
+        let message = format!(
             "contains the certificate{holder}, which is not a CA certificate; replace the file \
              with the certificate of the issuing CA"
         );
-        Err(CredentialsError { file: self.authority.clone(), what })
+        Err(CredentialsError { file: self.authority.clone(), message })
     }
 
-    /// The party's own certificate in `contents`, and those that follow it.
+    /// The leaf certificate in `contents`, followed by its intermediates.
     ///
     /// # Errors
-    /// There is no certificate.
+    /// The file contains no certificate.
     pub(crate) fn chain(
         &self,
-        contents: &Contents,
+        contents: &PemContents,
     ) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
         certificates(&self.certificate, &contents.certificate)
     }
@@ -110,15 +110,15 @@ impl PemFiles {
     /// There is no key.
     pub(crate) fn private_key(
         &self,
-        contents: &Contents,
+        contents: &PemContents,
     ) -> Result<PrivateKeyDer<'static>, CredentialsError> {
         PrivateKeyDer::from_pem_slice(&contents.key).map_err(|error| unreadable(&self.key, &error))
     }
 }
 
-impl Contents {
-    /// A hash that changes with the contents, and from which the key cannot be derived.
-    pub(crate) fn print(&self) -> u64 {
+impl PemContents {
+    /// A hash for detecting changes. The private key cannot be derived from it.
+    pub(crate) fn hash(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         (&self.authority, &self.certificate, &self.key).hash(&mut hasher);
         hasher.finish()
@@ -139,7 +139,7 @@ fn certificates(
 }
 
 fn unreadable(file: &Path, error: &Error) -> CredentialsError {
-    let what = match error {
+    let message = match error {
         Error::NoItemsFound => {
             "does not contain the expected certificate or key in PEM format".to_owned()
         }
@@ -147,14 +147,14 @@ fn unreadable(file: &Path, error: &Error) -> CredentialsError {
         // The library may add further errors.
         other => format!("invalid PEM data: {other}"),
     };
-    fault(file, &what)
+    fault(file, &message)
 }
 
-/// Whether a certificate may sign others. Some certificates do not say (X.509 version 1, and those
-/// of some companies' own authorities). Such a one may if it is self-signed and names no party of a
-/// cluster.
+/// Whether a certificate may sign other certificates. X.509 version 1 certificates and some
+/// corporate CAs lack basic constraints. Such a certificate counts as a CA if it is self-signed and
+/// has no Tandem identity.
 fn is_authority(certificate: &CertificateDer<'_>) -> bool {
-    // A malformed certificate counts here, because the later check refuses it with a reason.
+    // Keep a malformed certificate, so that the trust store rejects it with a reason.
     let Ok((_, read)) = parse_x509_certificate(certificate) else { return true };
     match read.basic_constraints() {
         Ok(Some(constraints)) => constraints.value.ca,

@@ -1,11 +1,12 @@
-//! Credentials that follow their files, so that a renewed certificate needs no restart.
+//! Hot reloading of credentials, so that renewing a certificate needs no restart.
 //!
-//! One thread of the process checks the files of all credentials in use. Files are replaced one
-//! after the other, and some are written in place. So new content counts only when two checks in a
-//! row found the same, and only if it is complete: the key fits the certificate, and the
-//! certificate is valid and names the same party as before. Its authority must be in the file if
-//! the previous one's was. Until then the previous credentials stay in use. Each handshake uses the
-//! credentials of its time, and `trust` closes the connections whose CA has left the file.
+//! One thread per process polls the files of all credentials in use. A renewal is not atomic: files
+//! are replaced one by one, and some tools write them in place. New contents are therefore
+//! debounced (two consecutive polls must read the same bytes) and validated: the key matches the
+//! certificate, the certificate is valid and has the same identity as before, and its CA is in the
+//! CA file if the previous certificate's CA was. Until then, the previous credentials stay in use.
+//! A handshake uses the credentials that are current when it starts, and `trust` closes connections
+//! whose CA was removed.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{self, Thread};
@@ -16,33 +17,33 @@ use tandem_protocol::message::{CredentialFacts, Revocations};
 use tandem_protocol::time::{Span, Time};
 use tokio::sync::watch;
 
-use super::certificate::Moment;
+use super::certificate::UtcTime;
 use crate::tls::credentials::Credentials;
 use crate::tls::pem_files::{CredentialsError, PemFiles, fault};
 
-/// Interval between checks of the files, and between the two checks that must find the same.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+/// The polling interval, and the delay before the second poll that confirms a change.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const DEBOUNCE: Duration = Duration::from_millis(200);
 
-/// Interval between warnings that credentials expire soon.
-const WARN_EVERY: Span = Span::from_millis(86_400_000);
+/// The interval between warnings about credentials that expire soon.
+const WARNING_INTERVAL: Span = Span::from_millis(86_400_000);
 
-/// A party's certificate, key and trusted authorities, as its files have them at the moment.
+/// Credentials that are reloaded when their files change, and the current revocation list.
 #[derive(Clone, Debug)]
-pub struct LiveCredentials(Arc<Current>);
+pub struct LiveCredentials(Arc<SharedCredentials>);
 
 /// The state that all clones of a `LiveCredentials` share.
 #[derive(Debug)]
-struct Current {
+struct SharedCredentials {
     credentials: watch::Sender<Arc<Credentials>>,
     revocations: watch::Sender<Arc<Revocations>>,
 }
 
 impl LiveCredentials {
-    /// Reads the files as `Credentials::load` does, and again whenever they change.
+    /// Loads the files like `Credentials::load`, and reloads them whenever they change.
     ///
     /// # Errors
-    /// As for `Credentials::load`. Errors in later changes are logged instead.
+    /// As for `Credentials::load`. Errors during a reload are only logged.
     pub fn load(
         ca: &std::path::Path,
         certificate: &std::path::Path,
@@ -53,25 +54,25 @@ impl LiveCredentials {
             certificate: certificate.to_owned(),
             key: key.to_owned(),
         };
-        // The clients of one program share their credentials, and the checks of their files.
-        let print = files.read()?.print();
-        let is_same = |it: &&Followed| it.files == files && it.used == print;
-        let shared = follower().followed.iter().filter(is_same).find_map(|it| it.current.upgrade());
+        // The clients in one process share their credentials, so that each file is polled once.
+        let hash = files.read()?.hash();
+        let is_same = |it: &&PolledCredentials| it.files == files && it.active_hash == hash;
+        let shared = reloader().polled.iter().filter(is_same).find_map(|it| it.current.upgrade());
         if let Some(current) = shared {
             return Ok(LiveCredentials(current));
         }
-        let (live, followed) = Followed::begin(files)?;
-        follow(followed);
+        let (live, polled) = PolledCredentials::begin(files)?;
+        register(polled);
         Ok(live)
     }
 
-    /// The credentials for a handshake that begins at this moment.
+    /// The current credentials.
     #[must_use]
     pub fn now(&self) -> Arc<Credentials> {
         self.0.credentials.borrow().clone()
     }
 
-    /// Reports every later renewal.
+    /// Subscribes to renewals.
     #[must_use]
     pub fn renewals(&self) -> watch::Receiver<Arc<Credentials>> {
         self.0.credentials.subscribe()
@@ -99,7 +100,7 @@ impl LiveCredentials {
         }
     }
 
-    /// The current revocations, and every later change.
+    /// Subscribes to the revocation list.
     pub(crate) fn revocations(&self) -> watch::Receiver<Arc<Revocations>> {
         self.0.revocations.subscribe()
     }
@@ -109,41 +110,44 @@ impl LiveCredentials {
 impl From<Arc<Credentials>> for LiveCredentials {
     fn from(credentials: Arc<Credentials>) -> LiveCredentials {
         let credentials = watch::Sender::new(credentials);
-        LiveCredentials(Arc::new(Current { credentials, revocations: watch::Sender::default() }))
+        LiveCredentials(Arc::new(SharedCredentials {
+            credentials,
+            revocations: watch::Sender::default(),
+        }))
     }
 }
 
-/// Checks all files at once, and uses new content without a second check. An administrator asks for
-/// this by a signal once the files are complete.
+/// Polls all files immediately, without debouncing. An administrator requests this with a signal
+/// after replacing the files.
 pub fn read_credentials_again() {
-    let mut follower = follower();
-    follower.asked = true;
-    if let Some(thread) = &follower.thread {
+    let mut reloader = reloader();
+    reloader.forced = true;
+    if let Some(thread) = &reloader.thread {
         thread.unpark();
     }
 }
 
-/// The thread that checks files, and the credentials that it follows.
-struct Follower {
-    followed: Vec<Followed>,
-    /// None while nothing is followed.
+/// The polling thread, and the credentials that it polls.
+struct Reloader {
+    polled: Vec<PolledCredentials>,
+    /// `None` while there is nothing to poll.
     thread: Option<Thread>,
-    asked: bool,
+    forced: bool,
 }
 
-static FOLLOWER: Mutex<Follower> =
-    Mutex::new(Follower { followed: Vec::new(), thread: None, asked: false });
+static RELOADER: Mutex<Reloader> =
+    Mutex::new(Reloader { polled: Vec::new(), thread: None, forced: false });
 
-fn follower() -> MutexGuard<'static, Follower> {
-    FOLLOWER.lock().unwrap_or_else(PoisonError::into_inner)
+fn reloader() -> MutexGuard<'static, Reloader> {
+    RELOADER.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn follow(followed: Followed) {
-    let mut follower = follower();
-    follower.followed.push(followed);
-    if follower.thread.is_none() {
-        match thread::Builder::new().name("certificates".to_owned()).spawn(look_at_all) {
-            Ok(started) => follower.thread = Some(started.thread().clone()),
+fn register(polled: PolledCredentials) {
+    let mut reloader = reloader();
+    reloader.polled.push(polled);
+    if reloader.thread.is_none() {
+        match thread::Builder::new().name("certificates".to_owned()).spawn(poll_all) {
+            Ok(started) => reloader.thread = Some(started.thread().clone()),
             Err(error) => tracing::warn!(
                 "cannot start the certificate reload thread ({error}); renewed certificates will \
                  require a restart"
@@ -152,111 +156,122 @@ fn follow(followed: Followed) {
     }
 }
 
-/// The thread's loop. It ends when none of the credentials that it follows is in use.
-fn look_at_all() {
-    let mut pause = LOOK_EVERY;
+/// The polling thread. It exits when all polled credentials have been dropped.
+fn poll_all() {
+    let mut pause = POLL_INTERVAL;
     loop {
         thread::park_timeout(pause);
-        let (mut followed, asked) = {
-            let mut follower = follower();
-            (std::mem::take(&mut follower.followed), std::mem::take(&mut follower.asked))
+        let (mut polled, forced) = {
+            let mut reloader = reloader();
+            (std::mem::take(&mut reloader.polled), std::mem::take(&mut reloader.forced))
         };
-        // The lock is not held during the checks, so that `follow` does not wait for a slow disk.
-        pause = LOOK_EVERY;
-        followed.retain_mut(|it| match it.look(asked) {
-            Seen::Unused => false,
-            Seen::Settled => true,
-            Seen::Changing => {
-                pause = LOOK_AGAIN;
+        // Poll without the lock, so that `register` does not wait for a slow disk.
+        pause = POLL_INTERVAL;
+        polled.retain_mut(|it| match it.poll(forced) {
+            PollResult::Unused => false,
+            PollResult::Settled => true,
+            PollResult::Changing => {
+                pause = DEBOUNCE;
                 true
             }
         });
-        let mut follower = follower();
-        follower.followed.append(&mut followed);
-        if follower.followed.is_empty() {
-            follower.thread = None;
+        let mut reloader = reloader();
+        reloader.polled.append(&mut polled);
+        if reloader.polled.is_empty() {
+            reloader.thread = None;
             return;
         }
     }
 }
 
-/// The result of a check.
+/// The result of one poll.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Seen {
-    /// The credentials are not in use.
+pub(crate) enum PollResult {
+    /// The credentials have been dropped.
     Unused,
-    /// There is nothing new, or it was judged.
+    /// The files are unchanged, or the change has been applied or rejected.
     Settled,
-    /// There is new content, which may not be complete.
+    /// The files have changed, and a second poll has to confirm the change.
     Changing,
 }
 
-/// Credentials in use, and their files.
-pub(crate) struct Followed {
+/// One set of credentials, and the state of polling its files.
+pub(crate) struct PolledCredentials {
     files: PemFiles,
-    current: Weak<Current>,
+    current: Weak<SharedCredentials>,
     /// The hash of the contents in use.
-    used: u64,
-    /// The result of the last check, if it differs from the contents in use.
-    found: Option<Result<u64, CredentialsError>>,
-    /// The last logged reason why new content is not used.
-    told: Option<CredentialsError>,
+    active_hash: u64,
+    /// The result of the last poll, if it differs from the contents in use.
+    pending: Option<Result<u64, CredentialsError>>,
+    /// The last logged reload error, so that it is logged only once.
+    logged_error: Option<CredentialsError>,
     warned: Option<Time>,
 }
 
-impl Followed {
+impl PolledCredentials {
     /// Reads `files` for the first time.
     ///
     /// # Errors
     /// As for `Credentials::load`.
-    pub(crate) fn begin(files: PemFiles) -> Result<(LiveCredentials, Followed), CredentialsError> {
+    pub(crate) fn begin(
+        files: PemFiles,
+    ) -> Result<(LiveCredentials, PolledCredentials), CredentialsError> {
         let contents = files.read()?;
-        let live = LiveCredentials::from(Arc::new(Credentials::judge(&files, &contents)?));
-        let (current, used) = (Arc::downgrade(&live.0), contents.print());
-        Ok((live, Followed { files, current, used, found: None, told: None, warned: None }))
+        let live = LiveCredentials::from(Arc::new(Credentials::parse(&files, &contents)?));
+        let (current, active_hash) = (Arc::downgrade(&live.0), contents.hash());
+        Ok((
+            live,
+            PolledCredentials {
+                files,
+                current,
+                active_hash,
+                pending: None,
+                logged_error: None,
+                warned: None,
+            },
+        ))
     }
 
-    /// Checks the files, and uses new content that is complete. `at_once` does not wait for a
-    /// second check.
-    pub(crate) fn look(&mut self, at_once: bool) -> Seen {
-        let Some(current) = self.current.upgrade() else { return Seen::Unused };
+    /// Polls the files, and applies a valid change. `immediately` skips debouncing.
+    pub(crate) fn poll(&mut self, immediately: bool) -> PollResult {
+        let Some(current) = self.current.upgrade() else { return PollResult::Unused };
         let now = clock::wall_clock().unix_timestamp();
         self.warn(&current.credentials.borrow(), now);
         let read = self.files.read();
-        let print = read.as_ref().map_or_else(|error| Err(error.clone()), |it| Ok(it.print()));
-        if print == Ok(self.used) {
-            (self.found, self.told) = (None, None);
-            return Seen::Settled;
+        let hash = read.as_ref().map_or_else(|error| Err(error.clone()), |it| Ok(it.hash()));
+        if hash == Ok(self.active_hash) {
+            (self.pending, self.logged_error) = (None, None);
+            return PollResult::Settled;
         }
-        let seen_before = self.found.as_ref() == Some(&print);
-        self.found = Some(print.clone());
-        if !seen_before && !at_once {
-            return Seen::Changing;
+        let seen_before = self.pending.as_ref() == Some(&hash);
+        self.pending = Some(hash.clone());
+        if !seen_before && !immediately {
+            return PollResult::Changing;
         }
         let before = current.credentials.borrow().clone();
         let renewed = read
-            .and_then(|contents| Credentials::judge(&self.files, &contents))
-            .and_then(|renewed| self.fits(&before, &renewed, now).map(|()| renewed));
-        match (renewed, print) {
-            (Ok(renewed), Ok(print)) => {
+            .and_then(|contents| Credentials::parse(&self.files, &contents))
+            .and_then(|renewed| self.validate(&before, &renewed, now).map(|()| renewed));
+        match (renewed, hash) {
+            (Ok(renewed), Ok(hash)) => {
                 tracing::info!("reloaded certificates: {}", renewed.certificate());
-                (self.used, self.found, self.told) = (print, None, None);
+                (self.active_hash, self.pending, self.logged_error) = (hash, None, None);
                 current.credentials.send_replace(Arc::new(renewed));
             }
             (Err(error), _) | (Ok(_), Err(error)) => {
-                if self.told.as_ref() != Some(&error) {
+                if self.logged_error.as_ref() != Some(&error) {
                     tracing::warn!(
                         "cannot reload certificates; keeping the previous certificates: {error}"
                     );
-                    self.told = Some(error);
+                    self.logged_error = Some(error);
                 }
             }
         }
-        Seen::Settled
+        PollResult::Settled
     }
 
-    /// Whether `renewed` may replace `before`.
-    fn fits(
+    /// Checks that `renewed` may replace `before`.
+    fn validate(
         &self,
         before: &Credentials,
         renewed: &Credentials,
@@ -272,12 +287,12 @@ impl Followed {
             ));
         }
         if own.valid_from > now {
-            let what =
-                format!("is not valid before {}; check the system clock", Moment(own.valid_from));
-            return Err(CredentialsError { file: file.clone(), what });
+            let message =
+                format!("is not valid before {}; check the system clock", UtcTime(own.valid_from));
+            return Err(CredentialsError { file: file.clone(), message });
         }
         if facts.ends < now {
-            return Err(fault(file, &format!("expired at {}", Moment(facts.ends))));
+            return Err(fault(file, &format!("expired at {}", UtcTime(facts.ends))));
         }
         if facts.authority_ends.is_none() && before.facts().authority_ends.is_some() {
             let ca = self.files.authority.display();
@@ -286,10 +301,10 @@ impl Followed {
         Ok(())
     }
 
-    /// Warns of credentials that expire soon, at most once a day.
+    /// Warns about credentials that expire soon, at most once a day.
     fn warn(&mut self, credentials: &Credentials, now: i64) {
-        let asked = clock::now();
-        if self.warned.is_some_and(|at| asked.since(at) < WARN_EVERY) {
+        let checked = clock::now();
+        if self.warned.is_some_and(|at| checked.since(at) < WARNING_INTERVAL) {
             return;
         }
         let CredentialFacts { ends, authority_ends, .. } = credentials.facts();
@@ -297,22 +312,22 @@ impl Followed {
         let soon = |end: &i64| days(*end) < CredentialFacts::DAYS_LEFT_MIN;
         let identity = credentials.identity();
         if soon(&ends) {
-            self.warned = Some(asked);
+            self.warned = Some(checked);
             tracing::warn!(
                 "the certificate of {identity} expires at {}, in {} days; renew it with \
                  `tandem-certs issue {} {} --force` (no restart is needed)",
-                Moment(ends),
+                UtcTime(ends),
                 days(ends),
                 identity.role,
                 identity.id
             );
         }
         if let Some(end) = authority_ends.filter(soon) {
-            self.warned = Some(asked);
+            self.warned = Some(checked);
             tracing::warn!(
                 "the CA that signed the certificate of {identity} expires at {}, in {} days; \
                  rotate the CA (see `tandem-certs add-ca --help`)",
-                Moment(end),
+                UtcTime(end),
                 days(end)
             );
         }

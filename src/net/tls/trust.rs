@@ -1,8 +1,9 @@
-//! Whether a peer is still trusted, at its handshake and for as long as its connection is open.
+//! Enforces revocations and CA removals, in the handshake and on open connections.
 //!
-//! A peer loses trust when its certificate is revoked, its identity is removed, or its CA leaves
-//! the trusted file. Each connection waits for changes of these, so nothing is checked per frame.
-//! A certificate that expires does not end its connections, because its holder may have renewed it.
+//! A peer loses trust when its certificate is revoked, its identity is removed, or its CA is
+//! removed from the CA file. Each connection subscribes to those changes, so nothing is checked per
+//! frame. The expiry of a certificate does not close its connections, because the holder may have
+//! renewed the certificate.
 
 use std::sync::Arc;
 
@@ -12,11 +13,11 @@ use tandem_protocol::message::{CertificateId, Revocations};
 
 use super::certificate::Fault;
 use crate::connection::handshake::chain_of;
-use crate::tls::credentials::{Credentials, Side};
+use crate::tls::credentials::{Credentials, TlsRole};
 use crate::tls::reload::LiveCredentials;
 
-/// The basis on which one peer was accepted.
-pub(crate) struct Trust {
+/// The facts from a handshake that are needed to re-evaluate trust in the peer.
+pub(crate) struct PeerTrust {
     live: LiveCredentials,
     /// The credentials that verified the peer's chain in the handshake.
     verified_with: Arc<Credentials>,
@@ -25,7 +26,7 @@ pub(crate) struct Trust {
     holder: String,
 }
 
-impl Trust {
+impl PeerTrust {
     /// Accepts a peer whose chain `verified_with` has just verified.
     ///
     /// # Errors
@@ -35,8 +36,8 @@ impl Trust {
         verified_with: &Arc<Credentials>,
         certificate: CertificateId,
         party: &Identity,
-    ) -> Result<Trust, Fault> {
-        let trust = Trust {
+    ) -> Result<PeerTrust, Fault> {
+        let trust = PeerTrust {
             live: live.clone(),
             verified_with: verified_with.clone(),
             verified_at: UnixTime::now(),
@@ -59,7 +60,7 @@ impl Trust {
 
     /// Waits until the peer of `quinn`, which is on `side`, is no longer trusted. Changes since the
     /// start of the handshake count.
-    pub(crate) async fn until_lost(&self, quinn: &quinn::Connection, side: Side) -> Fault {
+    pub(crate) async fn until_lost(&self, quinn: &quinn::Connection, side: TlsRole) -> Fault {
         let (mut revocations, mut renewals) = (self.live.revocations(), self.live.renewals());
         let mut verified_with = self.verified_with.clone();
         loop {

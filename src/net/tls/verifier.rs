@@ -1,9 +1,9 @@
-//! Verifiers that delegate to the TLS library's own and record what they refused.
+//! Certificate verifiers that delegate to webpki and record the reason for a rejection.
 //!
-//! Every judgement is webpki's. But the caller of a handshake gets a refusal as a bare alert. What
-//! an operator needs to know (whose certificate it is, its expiry, this machine's clock) is known
-//! only here. Each handshake has a verifier of its own, so that refusals of different handshakes
-//! are never mixed up.
+//! rustls reports a rejection to the caller only as a TLS alert. The details that an operator needs
+//! (the certificate's identity and expiry, and the local clock) are available only in the verifier.
+//! Each handshake has its own verifier, so the rejections of concurrent handshakes cannot be
+//! confused.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -14,27 +14,27 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use super::certificate::{CertificateRefusal, Fault, PeerCertificate};
-use crate::tls::chain_cache::Chains;
+use crate::tls::chain_cache::ChainCache;
 
-/// A record of refusals that a handshake shares with its verifier.
+/// The slot in which a verifier leaves its rejection for the handshake.
 #[derive(Clone, Debug)]
-pub(crate) struct Witness {
+pub(crate) struct RejectionRecorder {
     refused: Arc<Mutex<Option<CertificateRefusal>>>,
     expected: String,
 }
 
-impl Witness {
-    /// `expected` names the party that this side expects.
-    pub(crate) fn new(expected: String) -> Witness {
-        Witness { refused: Arc::default(), expected }
+impl RejectionRecorder {
+    /// `expected` describes the expected identity, for error messages.
+    pub(crate) fn new(expected: String) -> RejectionRecorder {
+        RejectionRecorder { refused: Arc::default(), expected }
     }
 
-    /// Returns the refusal, if there is one, and removes it.
+    /// Takes the recorded rejection, if any.
     pub(crate) fn take(&self) -> Option<CertificateRefusal> {
         self.refused.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    /// A refusal after the TLS handshake, for a reason that only Tandem checks.
+    /// Describes a rejection by Tandem's own checks, after the TLS handshake.
     pub(crate) fn refuse(
         &self,
         certificate: Option<PeerCertificate>,
@@ -44,7 +44,7 @@ impl Witness {
         CertificateRefusal { certificate, fault, expected: self.expected.clone(), clock }
     }
 
-    fn note(&self, certificate: &CertificateDer<'_>, now: UnixTime, error: Option<&Error>) {
+    fn record(&self, certificate: &CertificateDer<'_>, now: UnixTime, error: Option<&Error>) {
         let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
         *refused = error.map(|error| CertificateRefusal {
             certificate: PeerCertificate::parse(certificate),
@@ -55,7 +55,7 @@ impl Witness {
     }
 }
 
-/// The time by which certificates are judged, in seconds since 1970.
+/// Converts the TLS library's time to Unix seconds.
 pub(crate) fn clock(now: UnixTime) -> i64 {
     i64::try_from(now.as_secs()).unwrap_or(i64::MAX)
 }
@@ -67,7 +67,7 @@ fn fault_of(error: &Error) -> Fault {
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
             Fault::NotYetValid
         }
-        // An authority with the same name as ours and another key causes a wrong signature.
+        // A CA with the same name as ours but a different key causes a bad signature.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => Fault::ForeignAuthority,
         CertificateError::Revoked => Fault::Revoked,
         // The library may add further errors.
@@ -75,16 +75,16 @@ fn fault_of(error: &Error) -> Fault {
     }
 }
 
-/// Verifies the certificate of the side that was dialled. Every dial names `NODE_NAME`, so a chain
-/// that was right for one dial is right for the next.
+/// Verifies the certificate of the TLS server. Every dial uses the server name `NODE_NAME`, so the
+/// cache need not include the name.
 #[derive(Debug)]
-pub(crate) struct AccepterVerifier {
+pub(crate) struct ServerVerifier {
     pub(crate) webpki: Arc<WebPkiServerVerifier>,
-    pub(crate) chains: Arc<Chains>,
-    pub(crate) witness: Witness,
+    pub(crate) chains: Arc<ChainCache>,
+    pub(crate) rejections: RejectionRecorder,
 }
 
-impl ServerCertVerifier for AccepterVerifier {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -93,12 +93,12 @@ impl ServerCertVerifier for AccepterVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let judged = self.chains.judge(end_entity, intermediates, clock(now), || {
+        let verified = self.chains.verify_cached(end_entity, intermediates, clock(now), || {
             let webpki = &self.webpki;
             webpki.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
         });
-        self.witness.note(end_entity, now, judged.as_ref().err());
-        judged.map(|()| ServerCertVerified::assertion())
+        self.rejections.record(end_entity, now, verified.as_ref().err());
+        verified.map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -124,15 +124,15 @@ impl ServerCertVerifier for AccepterVerifier {
     }
 }
 
-/// Verifies the certificate of the side that dialled.
+/// Verifies the certificate of the TLS client.
 #[derive(Debug)]
-pub(crate) struct DiallerVerifier {
+pub(crate) struct ClientVerifier {
     pub(crate) webpki: Arc<dyn ClientCertVerifier>,
-    pub(crate) chains: Arc<Chains>,
-    pub(crate) witness: Witness,
+    pub(crate) chains: Arc<ChainCache>,
+    pub(crate) rejections: RejectionRecorder,
 }
 
-impl ClientCertVerifier for DiallerVerifier {
+impl ClientCertVerifier for ClientVerifier {
     fn offer_client_auth(&self) -> bool {
         self.webpki.offer_client_auth()
     }
@@ -152,9 +152,9 @@ impl ClientCertVerifier for DiallerVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let verify = || self.webpki.verify_client_cert(end_entity, intermediates, now);
-        let judged = self.chains.judge(end_entity, intermediates, clock(now), verify);
-        self.witness.note(end_entity, now, judged.as_ref().err());
-        judged.map(|()| ClientCertVerified::assertion())
+        let verified = self.chains.verify_cached(end_entity, intermediates, clock(now), verify);
+        self.rejections.record(end_entity, now, verified.as_ref().err());
+        verified.map(|()| ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
