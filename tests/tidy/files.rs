@@ -9,7 +9,7 @@ use super::{Finding, Rule};
 pub const RULES: &[Rule] = &[
     Rule {
         name: "private key",
-        instead: "remove it from git and from its history, and issue new certificates \
+        remedy: "remove it from git and from its history, and issue new certificates \
                   (tandem-certs init --force)",
         check: private_key,
         bad: &[
@@ -20,14 +20,14 @@ pub const RULES: &[Rule] = &[
     },
     Rule {
         name: "trailing space",
-        instead: "run tools/fix",
+        remedy: "run tools/fix",
         check: trailing_space,
         bad: &[("a.md", "a \n"), ("tools/a", "a\n\n\n"), ("a.toml", "a")],
         good: &[("a.md", "a\n"), ("a.md", "")],
     },
     Rule {
-        name: "file that is not there",
-        instead: "name it by its path from the root, src/, src/protocol/ or tests/",
+        name: "missing file",
+        remedy: "name it by its path from the root, src/, src/protocol/ or tests/",
         check: named_files,
         bad: &[
             ("docs/testing.md", "| 1 | `scenarios/nothing.txt` |\n"),
@@ -35,7 +35,7 @@ pub const RULES: &[Rule] = &[
         ],
         good: &[
             ("docs/testing.md", "`scenarios/birth.txt`, `src/lib.rs` and `a_test`\n"),
-            ("ARCHITECTURE.md", "`src/lib.rs`, `meta/ledger.rs`, `src/net/` and `log/*.log`\n"),
+            ("ARCHITECTURE.md", "`src/lib.rs`, `wire/mod.rs`, `src/net/` and `log/*.log`\n"),
         ],
     },
 ];
@@ -79,7 +79,7 @@ fn private_key(file: &SourceFile) -> Vec<Finding> {
             text.split_once("-----BEGIN ")
                 .is_some_and(|(_, rest)| rest.contains(concat!("PRIVATE", " KEY-----")))
         })
-        .map(|(line, _)| Finding { line, what: "a private key in the tree".to_owned() })
+        .map(|(line, _)| Finding { line, message: "a private key in the tree".to_owned() })
         .collect()
 }
 
@@ -87,35 +87,38 @@ fn trailing_space(file: &SourceFile) -> Vec<Finding> {
     let mut findings: Vec<Finding> = file
         .text_lines()
         .filter(|(_, text)| text.ends_with([' ', '\t']))
-        .map(|(line, _)| Finding { line, what: "space at the end of the line".to_owned() })
+        .map(|(line, _)| Finding { line, message: "space at the end of the line".to_owned() })
         .collect();
     let text = &file.text;
     if !text.is_empty() && (!text.ends_with('\n') || text.ends_with("\n\n")) {
         let line = text.lines().count();
-        findings.push(Finding { line, what: "the file ends without one line end".to_owned() });
+        findings.push(Finding {
+            line,
+            message: "the file must end with exactly one newline".to_owned(),
+        });
     }
     findings
 }
 
-/// Every file and folder that a document names must exist.
+/// Every file and directory that a document names must exist.
 fn named_files(file: &SourceFile) -> Vec<Finding> {
     if !file.path.ends_with(".md") {
         return Vec::new();
     }
     let root = root();
     let own = Path::new(&file.path).parent().unwrap_or(Path::new(""));
-    let folders = ["", "src", "src/protocol", "tests", "tools"].map(Path::new);
+    let directories = ["", "src", "src/protocol", "tests", "tools"].map(Path::new);
     let exists = |name: &str| {
-        folders.iter().chain([&own]).any(|folder| root.join(folder).join(name).exists())
+        directories.iter().chain([&own]).any(|directory| root.join(directory).join(name).exists())
     };
     let is_path = |name: &&str| {
         let plain = |it: char| it.is_ascii_alphanumeric() || "_-./".contains(it);
-        let folder = name.strip_suffix('/').is_some_and(|it| it.contains('/'));
-        (name.ends_with(".rs") || name.ends_with(".txt") || folder) && name.chars().all(plain)
+        let directory = name.strip_suffix('/').is_some_and(|it| it.contains('/'));
+        (name.ends_with(".rs") || name.ends_with(".txt") || directory) && name.chars().all(plain)
     };
     file.text_lines()
         .flat_map(|(line, text)| text.split('`').skip(1).step_by(2).map(move |it| (line, it)))
         .filter(|(_, name)| is_path(name) && !exists(name))
-        .map(|(line, name)| Finding { line, what: format!("there is no {name}") })
+        .map(|(line, name)| Finding { line, message: format!("there is no {name}") })
         .collect()
 }

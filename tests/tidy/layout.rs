@@ -8,21 +8,21 @@ const COLUMNS_MAX: usize = 100;
 pub const RULES: &[Rule] = &[
     Rule {
         name: "columns",
-        instead: "break the line at 100 columns",
+        remedy: "break the line at 100 columns",
         check: columns,
         bad: &[("src/a.rs", LONG_LINE)],
         good: &[("src/a.rs", "// Short.\n"), ("src/a.toml", LONG_LINE)],
     },
     Rule {
         name: "opening",
-        instead: "open the file with '//!' and one sentence that says what it is",
+        remedy: "open the file with '//!' and one sentence that says what it is",
         check: opening,
         bad: &[("src/a.rs", "use std::fmt;\n"), ("src/a.rs", "// A.\n"), ("src/a.rs", "")],
         good: &[("src/a.rs", "//! A.\n"), ("a.md", "")],
     },
     Rule {
         name: "import blocks",
-        instead: "write three blocks apart by a blank line: std, crates, ours",
+        remedy: "write three blocks, separated by blank lines: std, other crates, this crate",
         check: import_blocks,
         bad: &[
             ("src/a.rs", "use crate::b;\n\nuse std::fmt;\n"),
@@ -39,7 +39,7 @@ pub const RULES: &[Rule] = &[
     },
     Rule {
         name: "goal and method",
-        instead: "open the test module with 'Goal:' and 'Method:'",
+        remedy: "open the test module with 'Goal:' and 'Method:'",
         check: goal_and_method,
         bad: &[
             ("src/a.rs", "//! A.\n#[cfg(test)]\nmod tests {\n#[test]\nfn a() {}\n}\n"),
@@ -60,7 +60,7 @@ fn columns(file: &SourceFile) -> Vec<Finding> {
     }
     file.text_lines()
         .filter(|(_, text)| text.chars().count() > COLUMNS_MAX)
-        .map(|(line, text)| Finding { line, what: format!("{} columns", text.chars().count()) })
+        .map(|(line, text)| Finding { line, message: format!("{} columns", text.chars().count()) })
         .collect()
 }
 
@@ -68,7 +68,7 @@ fn opening(file: &SourceFile) -> Vec<Finding> {
     if !file.is_rust() || file.text.starts_with("//! ") {
         return Vec::new();
     }
-    vec![Finding { line: 1, what: "the file does not say what it is".to_owned() }]
+    vec![Finding { line: 1, message: "the file does not say what it is".to_owned() }]
 }
 
 /// The block of an import: 0 std, 1 crates, 2 the product's own.
@@ -105,13 +105,13 @@ fn import_blocks(file: &SourceFile) -> Vec<Finding> {
             },
             block => block,
         };
-        let what = match last {
+        let message = match last {
             Some(before) if this < before => Some("an earlier block comes after a later one"),
             Some(before) if this > before && !blank_since => Some("no blank line between blocks"),
             Some(before) if this == before && blank_since => Some("a blank line within a block"),
             _ => None,
         };
-        findings.extend(what.map(|it| Finding { line, what: it.to_owned() }));
+        findings.extend(message.map(|it| Finding { line, message: it.to_owned() }));
         last = Some(this);
         blank_since = false;
     }
@@ -119,7 +119,7 @@ fn import_blocks(file: &SourceFile) -> Vec<Finding> {
 }
 
 fn goal_and_method(file: &SourceFile) -> Vec<Finding> {
-    let missing = |what: &str| vec![Finding { line: 1, what: what.to_owned() }];
+    let missing = |message: &str| vec![Finding { line: 1, message: message.to_owned() }];
     if file.path.starts_with("tests/scenarios/") && file.path.ends_with(".txt") {
         let mut lines = file.text.lines();
         let opens = lines.next().is_some_and(|it| it.starts_with("# goal:"))
@@ -128,7 +128,11 @@ fn goal_and_method(file: &SourceFile) -> Vec<Finding> {
                 .lines()
                 .take_while(|it| it.starts_with('#'))
                 .any(|it| it.starts_with("# method:"));
-        return if opens { Vec::new() } else { missing("a transcript says goal and method first") };
+        return if opens {
+            Vec::new()
+        } else {
+            missing("a transcript starts with its goal and method")
+        };
     }
     let has_tests = file.is_rust() && file.code_lines().any(|(_, it)| it.trim() == "#[test]");
     let comments = file.text.to_lowercase();

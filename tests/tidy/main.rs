@@ -1,4 +1,4 @@
-//! Tidy: the house rules that compiler and clippy cannot check, as tests.
+//! Tidy: tests for the conventions that the compiler and Clippy cannot check.
 //!
 //! Each rule is a row of a table: its name, the remedy, the check, and samples on which it must
 //! fire or stay silent. The samples test the rule itself.
@@ -7,8 +7,8 @@
 //!   tracked files -> SourceFile {text, code} -> every Rule -> findings, one line each
 //! ```
 
+mod crate_graph;
 mod files;
-mod imports;
 mod layout;
 mod manifest;
 mod source;
@@ -16,19 +16,19 @@ mod words;
 
 use source::SourceFile;
 
-/// A place that breaks a rule.
+/// A violation of a rule.
 #[derive(Clone, Debug, Eq, PartialEq)]
 struct Finding {
     /// Counted from 1.
     line: usize,
-    what: String,
+    message: String,
 }
 
-/// A house rule that looks at one file at a time.
+/// A rule that checks one file at a time.
 struct Rule {
     name: &'static str,
-    /// The remedy, for the reader of the failure.
-    instead: &'static str,
+    /// How to fix a violation.
+    remedy: &'static str,
     check: fn(&SourceFile) -> Vec<Finding>,
     /// Path and text on which it must fire.
     bad: &'static [(&'static str, &'static str)],
@@ -37,24 +37,24 @@ struct Rule {
 }
 
 fn rules() -> impl Iterator<Item = &'static Rule> {
-    [layout::RULES, imports::RULES, words::RULES, manifest::RULES, files::RULES]
+    [layout::RULES, crate_graph::RULES, words::RULES, manifest::RULES, files::RULES]
         .into_iter()
         .flatten()
 }
 
-/// One line for each finding: the place, the rule and the remedy.
+/// One line for each finding: the location, the rule and the remedy.
 fn report(rule: &Rule, file: &SourceFile) -> Vec<String> {
     (rule.check)(file)
         .into_iter()
         .map(|it| {
-            format!("{}:{}: {}: {}; {}", file.path, it.line, rule.name, it.what, rule.instead)
+            format!("{}:{}: {}: {}; {}", file.path, it.line, rule.name, it.message, rule.remedy)
         })
         .collect()
 }
 
 #[cfg(test)]
 mod tests {
-    //! Goal: the tree obeys every house rule, and every rule can fail.
+    //! Goal: the tree obeys every rule, and every rule can fail.
     //! Method: run each rule over its own samples, then over all files that git lists.
 
     use std::collections::BTreeSet;
@@ -66,20 +66,20 @@ mod tests {
         let mut names = BTreeSet::new();
         for rule in rules() {
             assert!(names.insert(rule.name), "two rules are called '{}'", rule.name);
-            assert!(!rule.bad.is_empty(), "'{}' has no sample that it must refuse", rule.name);
+            assert!(!rule.bad.is_empty(), "'{}' has no sample that it must reject", rule.name);
             for (path, text) in rule.bad {
                 let findings = (rule.check)(&SourceFile::new(path, text));
-                assert!(!findings.is_empty(), "'{}' lets pass {path}:\n{text}", rule.name);
+                assert!(!findings.is_empty(), "'{}' accepts {path}:\n{text}", rule.name);
             }
             for (path, text) in rule.good {
                 let findings = (rule.check)(&SourceFile::new(path, text));
-                assert_eq!(findings, [], "'{}' refuses {path}:\n{text}", rule.name);
+                assert_eq!(findings, [], "'{}' rejects {path}:\n{text}", rule.name);
             }
         }
     }
 
     #[test]
-    fn the_tree_obeys_the_house_rules() {
+    fn the_tree_obeys_all_rules() {
         let files = files::tracked();
         assert!(
             files.iter().any(|it| it.path == "src/lib.rs"),

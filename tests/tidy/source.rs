@@ -3,6 +3,8 @@
 //! `code` has exactly the lines and columns of `text`, with blanks in place of comments and of the
 //! insides of literals. So a rule can find a call by a plain search.
 
+use super::crate_graph::PURE_CRATES;
+
 /// A file of the tree.
 pub struct SourceFile {
     /// Relative to the root of the tree, with slashes.
@@ -22,9 +24,9 @@ impl SourceFile {
         self.path.ends_with(".rs")
     }
 
-    /// Whether the file belongs to the pure half of the product, which does no IO.
+    /// Whether the file belongs to a pure crate, which does no IO.
     pub fn is_pure(&self) -> bool {
-        ["src/protocol/", "src/sim/", "src/wire"].iter().any(|it| self.path.starts_with(it))
+        PURE_CRATES.iter().any(|it| self.path.starts_with(it))
     }
 
     /// Lines of `code` that belong to tests: all lines of a test file, and in other files the lines
@@ -42,8 +44,8 @@ impl SourceFile {
 
     /// The first line that belongs to tests.
     fn tests_from(&self) -> usize {
-        let folders = self.path.starts_with("tests/") || self.path.contains("/tests/");
-        if folders || self.path.ends_with("/tests.rs") {
+        let directories = self.path.starts_with("tests/") || self.path.contains("/tests/");
+        if directories || self.path.ends_with("/tests.rs") {
             return 1;
         }
         let lines: Vec<&str> = self.code.lines().collect();

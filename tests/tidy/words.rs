@@ -6,42 +6,42 @@ use super::{Finding, Rule};
 
 pub const RULES: &[Rule] = &[
     Rule {
-        name: "pure half",
-        instead: "the pure half is handed its time, randomness and data by its driver; ordered \
-                  collections (BTreeMap, BTreeSet, Vec) keep equal inputs at equal effects",
-        check: pure_half,
+        name: "pure crate",
+        remedy: "take time, randomness and data from the driver, and use ordered collections \
+                 (BTreeMap, BTreeSet, Vec), so that equal inputs produce equal effects",
+        check: pure_crate,
         bad: &[
             ("src/protocol/a.rs", "use std::collections::HashMap;\n"),
-            ("src/sim/a.rs", "let it = std::fs::read(path);\n"),
-            ("src/wire.rs", "tracing::info!(it);\n"),
-            ("src/wire/a.rs", "println!();\n"),
+            ("tools/crates/sim/src/a.rs", "let it = std::fs::read(path);\n"),
+            ("src/metaserver/a.rs", "tracing::info!(it);\n"),
+            ("src/replication/a.rs", "println!();\n"),
             ("src/protocol/a.rs", "use std::time::Instant;\n"),
             ("src/protocol/a.rs", "async fn a() {}\n"),
         ],
         good: &[
             ("src/protocol/a.rs", "use std::collections::BTreeMap;\n// No HashMap.\n"),
             ("src/net/a.rs", "use std::collections::HashMap;\n"),
-            ("src/wire/tests/golden.rs", "let text = std::fs::read_to_string(path);\n"),
+            ("src/protocol/wire/tests/golden.rs", "let text = std::fs::read_to_string(path);\n"),
             ("src/protocol/a.rs", "use std::time::Duration;\nuse std::net::SocketAddr;\n"),
         ],
     },
     Rule {
         name: "clock",
-        instead: "call tandem::clock, the only reader of the clocks",
+        remedy: "call tandem_os::clock, the only module that reads the system clocks",
         check: clock,
         bad: &[
-            ("src/driver.rs", "let now = Instant::now();\n"),
+            ("src/server/driver.rs", "let now = Instant::now();\n"),
             ("tools/crates/a/src/main.rs", "let it = SystemTime::now();\n"),
             ("src/net/a.rs", "let it = time::OffsetDateTime::now_utc();\n"),
         ],
         good: &[
-            ("src/clock.rs", "let it = rustix::time::clock_gettime(BOOTTIME);\n"),
-            ("src/driver.rs", "let now = clock::now();\n"),
+            ("src/os/clock.rs", "let it = rustix::time::clock_gettime(BOOTTIME);\n"),
+            ("src/server/driver.rs", "let now = clock::now();\n"),
         ],
     },
     Rule {
         name: "sleep",
-        instead: "wait for a condition (tests/cluster: wait::until)",
+        remedy: "wait for a condition (tests/cluster: wait::until)",
         check: sleeps,
         bad: &[
             ("tests/a.rs", "std::thread::sleep(a);\n"),
@@ -55,7 +55,7 @@ pub const RULES: &[Rule] = &[
     },
     Rule {
         name: "shortcut",
-        instead: "return a typed error, or 'expect' the invariant in words; finish what is begun",
+        remedy: "return a typed error, or state the invariant in 'expect'; finish the work",
         check: shortcut,
         bad: &[
             ("src/a.rs", "a().unwrap();\n"),
@@ -69,7 +69,7 @@ pub const RULES: &[Rule] = &[
     },
     Rule {
         name: "silenced lint",
-        instead: "mend it, or write #[expect(lint, reason = \"...\")]",
+        remedy: "fix the warning, or write #[expect(lint, reason = \"...\")]",
         check: silenced,
         bad: &[
             ("src/a.rs", "#[allow(dead_code)]\n"),
@@ -85,7 +85,7 @@ pub const RULES: &[Rule] = &[
     },
     Rule {
         name: "name",
-        instead: "name it for the idea that it holds",
+        remedy: "choose a name that says what it does",
         check: name,
         bad: &[
             ("src/util.rs", "//! A.\n"),
@@ -98,8 +98,11 @@ pub const RULES: &[Rule] = &[
     },
 ];
 
-/// The places where a line of `lines` contains one of `words` as a whole word.
-fn words<'a>(lines: impl Iterator<Item = (usize, &'a str)>, words: &[&str]) -> Vec<Finding> {
+/// The occurrences of `words` in `lines`, as whole words.
+pub fn occurrences<'a>(
+    lines: impl Iterator<Item = (usize, &'a str)>,
+    words: &[&str],
+) -> Vec<Finding> {
     let part = |it: char| it.is_alphanumeric() || it == '_';
     let whole = |text: &str, word: &str| {
         text.match_indices(word).any(|(at, _)| {
@@ -113,12 +116,12 @@ fn words<'a>(lines: impl Iterator<Item = (usize, &'a str)>, words: &[&str]) -> V
             words
                 .iter()
                 .filter(move |word| whole(text, word))
-                .map(move |word| Finding { line, what: format!("'{word}'") })
+                .map(move |word| Finding { line, message: format!("'{word}'") })
         })
         .collect()
 }
 
-fn pure_half(file: &SourceFile) -> Vec<Finding> {
+fn pure_crate(file: &SourceFile) -> Vec<Finding> {
     if !file.is_rust() || !file.is_pure() {
         return Vec::new();
     }
@@ -144,15 +147,15 @@ fn pure_half(file: &SourceFile) -> Vec<Finding> {
         "async ",
         ".await",
     ];
-    words(file.product_lines(), &banned)
+    occurrences(file.product_lines(), &banned)
 }
 
 fn clock(file: &SourceFile) -> Vec<Finding> {
-    if !file.is_rust() || file.path == "src/clock.rs" {
+    if !file.is_rust() || file.path == "src/os/clock.rs" {
         return Vec::new();
     }
     let banned = ["Instant::now", "SystemTime::now", "clock_gettime", "now_utc", "now_local"];
-    words(file.code_lines(), &banned)
+    occurrences(file.code_lines(), &banned)
 }
 
 /// Only two files may sleep between checks of a condition: the wait helpers of the cluster tests
@@ -162,15 +165,15 @@ fn sleeps(file: &SourceFile) -> Vec<Finding> {
     if !file.is_rust() || HELPERS.contains(&file.path.as_str()) {
         return Vec::new();
     }
-    words(file.test_lines(), &["sleep(", "sleep_until(", "park_timeout("])
+    occurrences(file.test_lines(), &["sleep(", "sleep_until(", "park_timeout("])
 }
 
 fn shortcut(file: &SourceFile) -> Vec<Finding> {
     let undone = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X")];
-    let mut findings = words(file.text_lines(), &undone);
+    let mut findings = occurrences(file.text_lines(), &undone);
     if file.is_rust() {
         let banned = [".unwrap()", ".unwrap_err()", "todo!", "unimplemented!", "dbg!", "#[ignore"];
-        findings.extend(words(file.code_lines(), &banned));
+        findings.extend(occurrences(file.code_lines(), &banned));
     }
     findings
 }
@@ -188,8 +191,8 @@ fn silenced(file: &SourceFile) -> Vec<Finding> {
         let bare = attribute.contains("expect(") && !attribute.contains("reason =");
         if silent || bare {
             let line = file.code[..=at].lines().count();
-            let what = if silent { "a lint is allowed" } else { "no reason is given" };
-            findings.push(Finding { line, what: what.to_owned() });
+            let message = if silent { "a lint is allowed" } else { "no reason is given" };
+            findings.push(Finding { line, message: message.to_owned() });
         }
     }
     findings
@@ -202,7 +205,7 @@ fn name(file: &SourceFile) -> Vec<Finding> {
     }
     let mut findings = Vec::new();
     for part in file.path.trim_end_matches(".rs").split('/').filter(|it| EMPTY.contains(it)) {
-        findings.push(Finding { line: 1, what: format!("a file called '{part}'") });
+        findings.push(Finding { line: 1, message: format!("a file called '{part}'") });
     }
     for (line, text) in file.code_lines() {
         let mut tokens = text.split(|it: char| !(it.is_alphanumeric() || it == '_'));
@@ -217,7 +220,7 @@ fn name(file: &SourceFile) -> Vec<Finding> {
                 }
                 _ => None,
             };
-            findings.extend(named.map(|it| Finding { line, what: format!("the name '{it}'") }));
+            findings.extend(named.map(|it| Finding { line, message: format!("the name '{it}'") }));
         }
     }
     findings

@@ -1,5 +1,6 @@
 //! Goal: a dial to an address of the other IP version fails with an error that names the remedy.
-//! Method: an IPv4 endpoint dials `::1`. The dual-stack case is in `tests/cluster/deployment/host_names.rs`.
+//! Method: an IPv4 endpoint dials `::1`. The dual-stack case is in
+//! `tests/cluster/deployment/host_names.rs`.
 
 use std::net::{Ipv6Addr, SocketAddr};
 

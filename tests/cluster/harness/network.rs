@@ -105,9 +105,9 @@ impl Network {
         ip(&format!("-n n{node} address flush dev eth0 scope global"));
         ip(&format!("-n n{node} address add {address}/24 dev eth0"));
         for other in (1..=self.nodes).filter(|&other| other != node) {
-            let mac_address = mac_address(node);
+            let mac = mac_address(node);
             ip(&format!(
-                "-n n{other} neighbour replace {address} lladdr {mac_address} nud permanent dev eth0"
+                "-n n{other} neighbour replace {address} lladdr {mac} nud permanent dev eth0"
             ));
         }
         // The node's entries for the others vanished with its old address.
@@ -136,10 +136,10 @@ impl Network {
         }
     }
 
-    fn set_neighbour(&self, from: Node, to: Node, mac_address: &str) {
+    fn set_neighbour(&self, from: Node, to: Node, mac: &str) {
         let address = self.address(to);
         ip(&format!(
-            "-n n{from} neighbour replace {address} lladdr {mac_address} nud permanent dev eth0"
+            "-n n{from} neighbour replace {address} lladdr {mac} nud permanent dev eth0"
         ));
     }
 
