@@ -14,7 +14,7 @@ usage() { sed -n '2,${/^#/!q;s/^# \{0,1\}//p}' "$1"; }
 # need TOOL REMEDY: fails if TOOL is not installed.
 need() {
     command -v "$1" >/dev/null && return
-    echo "tools/${0##*/} lacks '$1': $2" >&2
+    echo "$0 needs '$1': $2" >&2
     return 1
 }
 

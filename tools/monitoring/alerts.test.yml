@@ -1,4 +1,4 @@
-# Unit tests for situations that tools/alerts does not create on its real cluster.
+# Unit tests for situations that tools/interop alerts does not create on its real cluster.
 # Run with: promtool test rules alerts.test.yml
 rule_files: [alerts.yml]
 tests:

@@ -1,4 +1,4 @@
-"""redis-py and what builds on it. Argument: the side-car's port."""
+"""redis-py and libraries that use it. Argument: the sidecar's port."""
 
 import sys
 import time
@@ -22,7 +22,7 @@ def check(protocol):
     assert client.delete(*client.keys("many:*")) == 100
     assert "redis_version" in client.info()
 
-    # Commands that leave together, and transactions.
+    # Pipelines and transactions.
     with client.pipeline(transaction=False) as pipeline:
         pipeline.set("a", 1).incr("a").get("a").delete("a")
         assert pipeline.execute() == [True, 2, "2", 1]

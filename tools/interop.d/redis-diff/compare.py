@@ -103,7 +103,7 @@ def show(command: Command) -> str:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="tools/redis-diff", description=__doc__)
+    parser = argparse.ArgumentParser(prog="tools/interop redis-diff", description=__doc__)
     parser.add_argument("--build", type=Path, required=True, help="the directory of the binaries")
     parser.add_argument("--batches", type=int, default=5_000)
     parser.add_argument("--seed", type=int, default=1, help="the seed of the first batch")

@@ -1,6 +1,6 @@
 // Opens the page, restarts server 1, pauses and kills the metaserver, and checks what the page shows.
 //
-//   node look.mjs URL TANDEM CHROMIUM METASERVER_PID [FOLDER]     screenshots go to FOLDER
+//   node look.mjs URL TANDEM CHROMIUM METASERVER_PID [DIRECTORY]     screenshots go to DIRECTORY
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -8,7 +8,7 @@ import puppeteer from "puppeteer-core";
 
 const [url, tandem, chromium, metaserver, folder] = process.argv.slice(2);
 const start = () => spawn(tandem, ["--role", "server", "--id", "1"], { stdio: "ignore" });
-// Before the browser, which may start so slowly that the cluster is made without this server.
+// Start it before the browser, which can be so slow that the cluster would be created without it.
 let server = start();
 process.on("exit", () => server.kill("SIGKILL"));
 const browser = await puppeteer.launch({
@@ -17,7 +17,7 @@ const browser = await puppeteer.launch({
     // Chromium does not start as root with it.
     ...(process.getuid() === 0 ? ["--no-sandbox"] : []),
     "--disable-dev-shm-usage",
-    // It asks for nothing but the page.
+    // The browser must request nothing but the page.
     "--no-first-run",
     "--disable-quic",
     "--disable-sync",
@@ -55,10 +55,10 @@ try {
   assert.deepEqual(await steps(), ["done", "now", "", ""]);
   await look(page, "page");
 
-  // On a phone, in the dark.
+  // A phone-sized viewport in dark mode.
   await page.setViewport({ width: 390, height: 800, isMobile: true, hasTouch: true });
   await page.emulateMediaFeatures([{ name: "prefers-color-scheme", value: "dark" }]);
-  // A change to a phone loads the page again.
+  // Switching to mobile emulation reloads the page.
   await page.waitForSelector("#sets button:nth-child(64)", { timeout: 30000 });
   await shows("server 1 failed");
   const width = await page.evaluate(() => document.documentElement.scrollWidth);

@@ -1,4 +1,4 @@
-// Jedis, in both versions of the protocol. Argument: the side-car's port.
+// Jedis, in both versions of the protocol. Argument: the sidecar's port.
 
 import java.util.Arrays;
 import java.util.Objects;

@@ -153,7 +153,7 @@ def interrupt(number: int, _frame: object) -> None:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="tools/metaservers --faults", description=__doc__)
+    parser = argparse.ArgumentParser(prog="tools/interop metaservers --faults", description=__doc__)
     parser.add_argument("--build", type=Path, required=True, help="directory of the binaries")
     parser.add_argument("--scratch", type=Path, required=True, help=argparse.SUPPRESS)
     parser.add_argument("--seed", type=int, default=1, help="odd: simple tokens; even: JWT")

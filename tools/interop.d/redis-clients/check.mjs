@@ -1,4 +1,4 @@
-// node-redis, ioredis, Redlock and a rate limiter. Argument: the side-car's port.
+// node-redis, ioredis, Redlock and a rate limiter. Argument: the sidecar's port.
 import assert from "node:assert/strict";
 import { createClient } from "redis";
 import Redis from "ioredis";

@@ -1,6 +1,6 @@
 """A counter in Python while a server is killed: prints how many increments were acknowledged.
 
-Arguments: the side-car's port, a file that appears when the server is dead.
+Arguments: the sidecar's port, a file that appears when the server is dead.
 """
 
 import pathlib
@@ -16,7 +16,7 @@ acknowledged = []
 def count():
     client = redis.Redis(port=port, socket_timeout=60)
     done, left = 0, 200
-    # Some more once the server is dead, so that the failure is in the midst.
+    # Continue after the kill, so that the failover happens during the run.
     while left > 0:
         client.incr("counter")
         done += 1

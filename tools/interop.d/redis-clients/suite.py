@@ -1,6 +1,6 @@
 """The test suite of Valkey or Redis: counts the tests that pass, and says why the others fail.
 
-Arguments: the side-car's port, the checkout. A test that fails is tried again by itself, because the
+Arguments: the sidecar's port, the checkout. A test that fails is tried again by itself, because the
 one before it may have left its transaction open.
 """
 

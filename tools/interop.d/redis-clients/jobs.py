@@ -1,7 +1,7 @@
 """A job queue of strings while a server is killed: every job is done once.
 
 A producer numbers its jobs with INCR. A worker draws the next number, and takes that job with GETDEL.
-Arguments: the side-car's port, a file that appears when the server is dead.
+Arguments: the sidecar's port, a file that appears when the server is dead.
 """
 
 import pathlib
