@@ -1,6 +1,6 @@
 //! Applications written for versions 0.1.0 and 0.1.1 still compile.
 //!
-//! Goal: the types that `tandem::client` and `tandem::config` hand out gain no variant or field.
+//! Goal: the types that `tandem::client` and `tandem::config` expose gain no variant or field.
 //! Method: a match without a wildcard, or a pattern without `..`, for each. Renamed items are used
 //! under their old names, with deprecation warnings denied.
 

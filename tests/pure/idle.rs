@@ -1,5 +1,5 @@
-//! Goal: an idle cluster does almost nothing, answers at once, and still repairs every failure.
-//! Method: quiet worlds of the simulator, whose virtual clock measures.
+//! Goal: an idle cluster does almost nothing, responds immediately, and still repairs every failure.
+//! Method: count steps and measure virtual time in simulated worlds without random faults.
 
 use tandem_protocol::message::{Answer, Operation};
 use tandem_protocol::session::Outcome;
@@ -30,8 +30,8 @@ fn configurations(world: &World) -> Vec<Configuration> {
     world.meta.disk.sets().filter_map(|row| row.configuration.clone()).collect()
 }
 
-/// The answer to a new client, which must come before any timer.
-fn ask(world: &mut World, operation: Operation) -> Answer {
+/// Runs an operation from a new client. The response must arrive before any timer fires.
+fn execute(world: &mut World, operation: Operation) -> Answer {
     let client = world.add_client(None, None);
     let operation = world.submit(client, operation, LONG);
     world.run(Span::from_millis(10));
@@ -42,13 +42,13 @@ fn ask(world: &mut World, operation: Operation) -> Answer {
 }
 
 #[test]
-fn an_idle_cluster_takes_few_steps_and_answers_at_once() {
+fn an_idle_cluster_takes_few_steps_and_responds_immediately() {
     let mut world = idle_world();
     let (before, steps) = (configurations(&world), world.trace.steps());
     world.run(LONG);
     let steps = world.trace.steps() - steps;
     assert!(steps < 20 * 20, "{steps} steps in 20 s");
-    let answer = ask(&mut world, Operation::Get { key: "k".into() });
+    let answer = execute(&mut world, Operation::Get { key: "k".into() });
     assert!(matches!(answer, Answer::Absent { .. }), "{answer:?}");
     assert!(!is_idle(&world) && world.run_until(LONG, is_idle));
     assert_eq!(configurations(&world), before);
@@ -57,7 +57,10 @@ fn an_idle_cluster_takes_few_steps_and_answers_at_once() {
 #[test]
 fn a_key_expires_in_an_idle_cluster() {
     let mut world = idle_world();
-    ask(&mut world, Operation::PutFor { key: "k".into(), value: "v".into(), lifetime_ms: 9_000 });
+    execute(
+        &mut world,
+        Operation::PutFor { key: "k".into(), value: "v".into(), lifetime_ms: 9_000 },
+    );
     world.run(Span::from_millis(6_000));
     assert!(is_idle(&world));
     world.run(Span::from_millis(3_100));
@@ -88,7 +91,7 @@ fn an_idle_primary_keeps_its_role_without_the_metaserver() {
 }
 
 #[test]
-fn lost_and_overtaken_heartbeats_cause_no_failover() {
+fn lost_and_reordered_heartbeats_cause_no_failover() {
     let mut world = idle_world();
     let before = configurations(&world);
     let network = &mut world.network.settings;

@@ -1,8 +1,8 @@
 //! Goal: a planned handover pauses a key set for one sync of the metaserver's disk and a few
 //! messages, and not for the syncs of other key sets.
 //! Method: a quiet world whose metaserver's disk takes 20 ms, so that a second sync would show.
-//! Writers write to many key sets, one write after the other, while the server with most primaries
-//! stops in order. The world's virtual clock measures each write.
+//! A client writes sequentially to one key set while its primary stops gracefully.
+//! The world's virtual clock measures each write.
 
 use tandem_protocol::message::Operation;
 use tandem_protocol::session::Outcome;
@@ -19,24 +19,24 @@ const SETS: u16 = 24;
 const PAUSE_MAX: Span = Span::from_millis(25);
 
 /// Far longer than any acceptable pause.
-const PATIENCE: Span = Span::from_millis(10_000);
+const TIMEOUT: Span = Span::from_millis(10_000);
 
 /// Writes to `set` once, and returns how long it took.
 fn write(world: &mut World, client: ClientId, set: KeySet) -> Span {
     let key = key_in(set, SETS, "written");
-    let begun = world.now();
+    let started = world.now();
     let put = Operation::Put { key, value: Value::from_static(b"value") };
-    let operation = world.submit(client, put, PATIENCE);
+    let operation = world.submit(client, put, TIMEOUT);
     let known = |world: &World| {
         let running = &world.clients.get(&client).expect("a client").running;
         running.outcomes.get(&operation).cloned()
     };
-    world.run_until(PATIENCE, |world| known(world).is_some());
+    world.run_until(TIMEOUT, |world| known(world).is_some());
     assert!(matches!(known(world), Some(Outcome::Done(_))), "{:?}", known(world));
-    world.now().since(begun)
+    world.now().since(started)
 }
 
-fn leads(world: &World, set: KeySet) -> Option<ServerId> {
+fn primary_of(world: &World, set: KeySet) -> Option<ServerId> {
     Some(world.meta.disk.set(set)?.configuration.as_ref()?.primary.server)
 }
 
@@ -49,13 +49,13 @@ fn a_planned_handover_waits_for_one_sync() {
     for round in 0..4 {
         let mut world = World::new(settings.clone(), 1, Trace::default());
         world.start_all();
-        world.run_until(PATIENCE, |world| healed::obstacle(world).is_none());
+        world.run_until(TIMEOUT, |world| healed::obstacle(world).is_none());
         let client = world.add_client(None, None);
-        let led = (0..SETS).map(KeySet).filter(|&it| leads(&world, it) == Some(ServerId(1)));
-        let set = led.clone().nth(round * led.count() / 4).expect("server 1 leads key sets");
+        let led = (0..SETS).map(KeySet).filter(|&it| primary_of(&world, it) == Some(ServerId(1)));
+        let set = led.clone().nth(round * led.count() / 4).expect("server 1 primary_of key sets");
         write(&mut world, client, set);
         world.ask_to_stop(ServerId(1));
-        while leads(&world, set) == Some(ServerId(1)) {
+        while primary_of(&world, set) == Some(ServerId(1)) {
             longest = longest.max(write(&mut world, client, set));
         }
         for _ in 0..100 {

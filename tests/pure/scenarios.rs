@@ -8,11 +8,11 @@
 //!   until served|redundant|quiet 5s   wait for a condition; so do the next two
 //!   until step invalidate|copy-primary|copy-secondary|resume 5s
 //!   until set 0 epoch=2 [primary=s2] [secondaries=s3,s1] 5s
-//!   expect served|redundant|set 0 ..  demand it now
-//!   put KEY V, delete KEY, incr KEY N, cas KEY V W, get KEY     -> what it answers
-//!   begin NAME put KEY V              without waiting; end NAME -> what it answers
-//!   ... @s1                           asks that server alone, once
-//!   kill|start|stop s1|meta           pause s1 400ms        fuse s1|meta 3 (dies 3 effects on)
+//!   expect served|redundant|set 0 ..  assert it now
+//!   put KEY V, delete KEY, incr KEY N, cas KEY V W, get KEY     -> the result
+//!   begin NAME put KEY V              without waiting; end NAME -> the result
+//!   ... @s1                           sends it to that server, without retries
+//!   kill|start|stop s1|meta           pause s1 400ms        fuse s1|meta 3 (dies after 3 effects)
 //!   cut s1 s2 [oneway]                mend s1 s2            heal
 //!   status                            prints all key sets, for comparison
 //! ```
@@ -36,13 +36,14 @@ use tandem_sim::truth::OperationId;
 use tandem_sim::workload::key_in;
 use tandem_sim::{ClientId, Node, Settings, World};
 
-type Told = Result<String, String>;
+/// The output of a line, or the reason why the line failed.
+type Output = Result<String, String>;
 
 struct Script {
     world: World,
-    /// The client that follows the view, and one for each server that is asked directly.
+    /// The client that follows the view, and one for each server that is addressed directly.
     clients: BTreeMap<Option<ServerId>, ClientId>,
-    begun: BTreeMap<String, (ClientId, OperationId)>,
+    pending: BTreeMap<String, (ClientId, OperationId)>,
 }
 
 fn span(text: &str) -> Result<Span, String> {
@@ -51,7 +52,7 @@ fn span(text: &str) -> Result<Span, String> {
     let parsed = match (text.strip_suffix("ms"), text.strip_suffix('s')) {
         (Some(number), _) => parse(number, 1),
         (None, Some(number)) => parse(number, 1_000),
-        (None, None) => return Err(format!("{text} is no length of time")),
+        (None, None) => return Err(format!("{text} is not a duration")),
     };
     parsed.map_err(|error| format!("{text}: {error}"))
 }
@@ -61,7 +62,7 @@ fn node(text: &str) -> Result<Node, String> {
         return Ok(Node::Meta);
     }
     let number = text.strip_prefix('s').and_then(|number| number.parse().ok());
-    number.map(|it| Node::Server(ServerId(it))).ok_or(format!("{text} is no node"))
+    number.map(|it| Node::Server(ServerId(it))).ok_or(format!("{text} is not a node"))
 }
 
 fn number(text: &str) -> Result<u64, String> {
@@ -110,7 +111,7 @@ impl Script {
                 Some(("floor", it)) => settings.min_write_copies = number(it)? as u16,
                 Some(("idle", it)) => settings.network.idle = span(it)?,
                 None if *word == "spawn" => settings.spawn = true,
-                Some(_) | None => return Err(format!("{word} is no property of a cluster")),
+                Some(_) | None => return Err(format!("{word} is not a cluster property")),
             }
         }
         let trace = match std::env::var_os("TANDEM_TRACE") {
@@ -119,11 +120,11 @@ impl Script {
         };
         let mut world = World::new(settings, 1, trace);
         world.start_all();
-        Ok(Script { world, clients: BTreeMap::new(), begun: BTreeMap::new() })
+        Ok(Script { world, clients: BTreeMap::new(), pending: BTreeMap::new() })
     }
 
-    fn line(&mut self, words: &[&str]) -> Told {
-        let told = match words {
+    fn line(&mut self, words: &[&str]) -> Output {
+        let output = match words {
             ["run", time] => {
                 self.world.run(span(time)?);
                 Ok(String::new())
@@ -134,30 +135,30 @@ impl Script {
                 Some(obstacle) => Err(obstacle),
             },
             ["begin", name, operation @ ..] => {
-                let begun = self.begin(operation)?;
-                self.begun.insert((*name).to_owned(), begun);
+                let pending = self.begin(operation)?;
+                self.pending.insert((*name).to_owned(), pending);
                 Ok(String::new())
             }
             ["end", name, "->", expected @ ..] => {
-                let begun = self.begun.remove(*name).ok_or(format!("{name} never began"))?;
-                self.end(begun, &expected.join(" "))
+                let pending = self.pending.remove(*name).ok_or(format!("{name} never began"))?;
+                self.end(pending, &expected.join(" "))
             }
             ["status"] => Ok(self.status()),
             ["put" | "get" | "delete" | "incr" | "cas", ..] => {
                 let arrow = words.iter().position(|word| *word == "->").unwrap_or(words.len());
-                let begun = self.begin(&words[..arrow])?;
+                let pending = self.begin(&words[..arrow])?;
                 let expected = words.get(arrow + 1..).unwrap_or_default().join(" ");
-                self.end(begun, if expected.is_empty() { "stored" } else { &expected })
+                self.end(pending, if expected.is_empty() { "stored" } else { &expected })
             }
             _ => self.fault(words),
         };
         match &self.world.violation {
             Some(violation) => Err(violation.to_string()),
-            None => told,
+            None => output,
         }
     }
 
-    fn fault(&mut self, words: &[&str]) -> Told {
+    fn fault(&mut self, words: &[&str]) -> Output {
         let world = &mut self.world;
         match words {
             ["kill", it] => world.kill(node(it)?),
@@ -181,12 +182,12 @@ impl Script {
                 world.mend(node(other)?, node(one)?);
             }
             ["heal"] => world.mend_all(),
-            _ => return Err("this line means nothing".to_owned()),
+            _ => return Err("unknown command".to_owned()),
         }
         Ok(String::new())
     }
 
-    fn until(&mut self, condition: &[&str], time: Span) -> Told {
+    fn until(&mut self, condition: &[&str], time: Span) -> Output {
         let end = self.world.now() + time;
         loop {
             let Some(obstacle) = self.obstacle(condition)? else { return Ok(String::new()) };
@@ -210,7 +211,7 @@ impl Script {
                     "copy-secondary" => Step::CopySecondary,
                     "resume" => Step::Resume,
                     "done" => Step::Done,
-                    other => return Err(format!("{other} is no step")),
+                    other => return Err(format!("{other} is not a recovery step")),
                 };
                 let last = world.meta.disk.recoveries().last().map(|it| it.step);
                 Ok((last < Some(wanted)).then(|| format!("the recovery is at {last:?}")))
@@ -223,21 +224,21 @@ impl Script {
                 };
                 let secondaries: Vec<_> =
                     it.secondaries.iter().map(|member| member.server.to_string()).collect();
-                let there = [
+                let actual = [
                     ("epoch", it.epoch.0.to_string()),
                     ("primary", it.primary.server.to_string()),
                     ("secondaries", secondaries.join(",")),
                 ];
                 for property in properties.iter() {
                     let (name, wanted) = property.split_once('=').ok_or("name=value is missing")?;
-                    let known = there.iter().find(|(known, _)| *known == name);
-                    if known.ok_or(format!("{name} is no property of a set"))?.1 != wanted {
+                    let known = actual.iter().find(|(known, _)| *known == name);
+                    if known.ok_or(format!("{name} is not a key set property"))?.1 != wanted {
                         return Ok(Some(notation(set, it)));
                     }
                 }
                 Ok(None)
             }
-            other => Err(format!("{other:?} is no condition")),
+            other => Err(format!("{other:?} is not a condition")),
         }
     }
 
@@ -281,24 +282,28 @@ impl Script {
                 expect: Expect::Value(value(old)),
                 value: Some(value(new)),
             },
-            _ => return Err("this is no operation".to_owned()),
+            _ => return Err("unknown operation".to_owned()),
         };
         let world = &mut self.world;
         let client = *self.clients.entry(server).or_insert_with(|| world.add_client(server, None));
-        let patience = match server {
+        let timeout = match server {
             Some(_) => Span::from_millis(1_000),
             None => Span::from_millis(10_000),
         };
-        Ok((client, world.submit(client, operation, patience)))
+        Ok((client, world.submit(client, operation, timeout)))
     }
 
-    fn end(&mut self, (client, operation): (ClientId, OperationId), expected: &str) -> Told {
+    fn end(&mut self, (client, operation): (ClientId, OperationId), expected: &str) -> Output {
         let known = |world: &World| {
             world.clients.get(&client).and_then(|it| it.running.outcomes.get(&operation).cloned())
         };
         self.world.run_until(Span::from_millis(30_000), |world| known(world).is_some());
-        let told = known(&self.world).map_or("no end".to_owned(), |it| outcome(&it));
-        if told == expected { Ok(String::new()) } else { Err(format!("it answered: {told}")) }
+        let output = known(&self.world).map_or("no result".to_owned(), |it| outcome(&it));
+        if output == expected {
+            Ok(String::new())
+        } else {
+            Err(format!("the result was: {output}"))
+        }
     }
 
     /// The check after a transcript: what the clients saw is linearizable.
@@ -308,7 +313,7 @@ impl Script {
 }
 
 /// Runs a transcript; returns its text with the actual output.
-fn play(text: &str) -> Told {
+fn play(text: &str) -> Output {
     let mut written = String::new();
     let mut script: Option<Script> = None;
     for (index, line) in text.lines().enumerate() {
@@ -317,7 +322,7 @@ fn play(text: &str) -> Told {
         }
         let _ = writeln!(written, "{line}");
         let words: Vec<_> = line.split_whitespace().collect();
-        let told = match (words.as_slice(), &mut script) {
+        let output = match (words.as_slice(), &mut script) {
             ([] | ["#", ..] | ["#goal:" | "#method:", ..], _) => Ok(String::new()),
             (["cluster", properties @ ..], None) => {
                 script = Some(Script::new(properties)?);
@@ -326,8 +331,8 @@ fn play(text: &str) -> Told {
             (words, Some(script)) => script.line(words),
             (_, None) => Err("a transcript begins with `cluster`".to_owned()),
         };
-        match told {
-            Ok(told) => written.push_str(&told),
+        match output {
+            Ok(output) => written.push_str(&output),
             Err(error) => {
                 let trace = script.map(|it| it.world.trace.text()).unwrap_or_default();
                 return Err(format!("{trace}line {}: {line}\n  {error}", index + 1));
@@ -340,8 +345,8 @@ fn play(text: &str) -> Told {
 }
 
 fn transcripts() -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios");
-    let files = std::fs::read_dir(&folder).expect("tests/scenarios is a folder");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios");
+    let files = std::fs::read_dir(&directory).expect("tests/scenarios is a directory");
     let mut found: Vec<_> = files.filter_map(|file| file.ok().map(|file| file.path())).collect();
     found.retain(|path| path.extension().is_some_and(|it| it == "txt"));
     found.sort();
@@ -365,17 +370,17 @@ fn every_transcript_runs_as_written() {
             _ if !headed => failures.push_str(&format!("{name}: no goal or no method\n")),
             Ok(written) if written == text => {}
             Ok(written) if bless => std::fs::write(&path, written).expect("it can be written"),
-            Ok(written) => failures.push_str(&format!("{name}: it would read\n{written}\n")),
+            Ok(written) => failures.push_str(&format!("{name}: the actual output is\n{written}\n")),
             Err(error) => failures.push_str(&format!("{name}: {error}\n")),
         }
     }
-    assert!(ran > 0, "no transcript in tests/scenarios: there is nothing to prove anything");
+    assert!(ran > 0, "no transcript in tests/scenarios: actual is nothing to prove anything");
     assert!(failures.is_empty(), "\n{failures}");
     println!("{ran} transcripts");
 }
 
 #[test]
-fn a_transcript_that_is_wrong_fails() {
+fn an_incorrect_transcript_fails() {
     let head = "cluster servers=3 copies=2 sets=1\nuntil redundant 5s\n";
     assert!(play(&format!("{head}put a 1\nget a -> 1\n")).is_ok());
     assert!(play(&format!("{head}put a 1\nget a -> 2\n")).is_err());

@@ -31,7 +31,8 @@ const LAYERS: &[(&str, &str)] = &[
 ];
 
 /// The only third-party crates that a pure crate may use.
-const PURE_LIBRARIES: &[&str] = &["base64", "bytes", "hashbrown", "postcard", "serde", "xxhash-rust"];
+const PURE_LIBRARIES: &[&str] =
+    &["base64", "bytes", "hashbrown", "postcard", "serde", "xxhash-rust"];
 
 /// Libraries that are confined to some crates. None of those is a dependency of the client, except
 /// for `net`.

@@ -186,7 +186,8 @@ impl World {
                 }
             });
             let stopped = async { drop(stopped.await) };
-            meta::run_here(&config, cluster, records, Disk { batches, reported }, stopped).await
+            meta::run_here(&config, cluster, records, Disk { batches, told: reported }, stopped)
+                .await
         };
         let process = Process::start(&self.net, Node::Meta, body);
         self.meta.replace(Some(Meta { process, _stop: stop }));

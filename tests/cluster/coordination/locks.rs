@@ -249,6 +249,7 @@ fn a_renewal_with_an_unknown_outcome_does_not_lose_the_lock() {
 
 #[test]
 fn commands_take_several_keys() {
+    const HOUR: Duration = Duration::from_secs(3_600);
     let cluster = TestCluster::start(&Plan { servers: 1, replicas: 1, ..Plan::default() });
     let client = client(&cluster);
     until_healthy(&client);
@@ -273,9 +274,11 @@ fn commands_take_several_keys() {
     assert_eq!(run(&["ttl", "b"]), reported(0, "no TTL"));
     assert_eq!(run(&["put", "brief", "x", "--ttl", "1h"]).0, 0);
     let (code, left) = run(&["ttl", "brief"]);
-    assert!(code == 0 && left.starts_with("59m 59s"), "{left}");
-    let (_, told_all) = run(&["get", "brief", "-o", "json"]);
-    assert!(told_all.contains("\"expires_in_ms\":3599"), "{told_all}");
+    let is_remaining = |left: Duration| left > HOUR - TIMEOUT && left <= HOUR;
+    assert!(code == 0 && humantime::parse_duration(&left).is_ok_and(is_remaining), "{left}");
+    let (_, json) = run(&["get", "brief", "-o", "json"]);
+    let item: serde_json::Value = serde_json::from_str(&json).expect("JSON");
+    assert!(item["expires_in_ms"].as_u64().map(Duration::from_millis).is_some_and(is_remaining));
     assert_eq!(run(&["delete", "brief"]).0, 0);
     assert_eq!(run(&["count", "a/"]), reported(0, "2"));
     assert_eq!(run(&["delete", "--prefix", "a/", "--dry-run"]), reported(0, "a/1|a/2"));

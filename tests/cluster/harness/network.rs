@@ -138,9 +138,7 @@ impl Network {
 
     fn set_neighbour(&self, from: Node, to: Node, mac: &str) {
         let address = self.address(to);
-        ip(&format!(
-            "-n n{from} neighbour replace {address} lladdr {mac} nud permanent dev eth0"
-        ));
+        ip(&format!("-n n{from} neighbour replace {address} lladdr {mac} nud permanent dev eth0"));
     }
 
     /// Runs `work` on a thread inside the network of `node`. Its sockets, processes and threads

@@ -1,7 +1,7 @@
 //! Goal: every later version reads existing disks. The bytes of a log record or a checkpoint's row
 //! never change, and rows without their later parts are valid.
 //! Method: one sample of each variant is compared with `golden.txt`, which has a line `name hex`
-//! for each. After a variant was *added*, `TANDEM_GOLDEN=write cargo test -p tandem --lib durable`
+//! for each. After a variant was *added*, `TANDEM_GOLDEN=write cargo test -p tandem-disk golden`
 //! writes the file again. A difference in an existing line breaks existing servers. The decoder
 //! shows that no variant is missing: the number after the last sampled one must be unknown to it.
 

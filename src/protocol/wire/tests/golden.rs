@@ -1,6 +1,6 @@
 //! Goal: the bytes of no message ever change, and every variant has a sample.
 //! Method: one sample of each variant is compared with `golden.txt`, which has a line `name hex`
-//! for each. After a variant was *added*, `TANDEM_GOLDEN=write cargo test -p tandem --lib wire`
+//! for each. After a variant was *added*, `TANDEM_GOLDEN=write cargo test -p tandem-protocol wire`
 //! writes the file again. A difference in an existing line breaks running clusters. The decoder
 //! shows that no variant is missing: the number after the last sampled one must be unknown to it.
 

@@ -1,5 +1,5 @@
-/* Sets the calendar of a process; preloaded by locks.rs. CLOCK_FILE has two numbers: the seconds by
-   which processes with an even and with an odd number are ahead. */
+/* Shifts the wall clock of a process. CLOCK_FILE has two offsets in seconds: one for processes with
+   an even PID, and one for those with an odd PID. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <stdio.h>

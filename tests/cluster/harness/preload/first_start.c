@@ -1,4 +1,4 @@
-/* Kills the process before its CUT_AT-th change of a file below CUT_BELOW: preloaded by first_start.rs. */
+/* Kills the process before its CUT_AT-th change to a file under the directory CUT_BELOW. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>
