@@ -28,9 +28,9 @@ use std::time::Duration;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches};
 use tandem_protocol::types::ServerId;
-use tandem_server::startup::{self, keep, with_config};
+use tandem_server::startup::{self, run_stateful, with_config};
 use tandem_server::{
-    Exit, finish_logs, inherited, log_panics, meta, place, say, start_wanted_logs,
+    Exit, finish_logs, inherited, log_panics, meta, process_config, say, start_wanted_logs,
 };
 
 use crate::run as client;
@@ -81,7 +81,7 @@ pub fn run() -> ExitCode {
             client::run_alone(&request)
                 .unwrap_or_else(|| with_config(&config, |config| client::run(config, request)))
         }
-        Invocation::Resp { config, name, timeout, resp } => keep(&config, |config| {
+        Invocation::Resp { config, name, timeout, resp } => run_stateful(&config, |config| {
             client::serve_resp(config, name.as_deref(), timeout, &resp).map(|()| Exit::Done)
         }),
         Invocation::Shell { config, name, timeout } => {
@@ -136,12 +136,14 @@ fn usage_error(message: String) -> clap::Error {
 /// Rebuilds the lost state of a metaserver.
 fn rebuild(
     path: &Path,
-    own: &place::Own,
+    own: &process_config::Overrides,
     wait: Duration,
     without: &[ServerId],
     format: client::Format,
 ) -> Exit {
-    keep(path, |config| meta::rebuild(&place::of_meta(config, None, own)?, wait, without, format))
+    run_stateful(path, |config| {
+        meta::rebuild(&process_config::for_metaserver(config, None, own)?, wait, without, format)
+    })
 }
 
 /// Prints what the state directory of a server holds.

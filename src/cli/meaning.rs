@@ -15,7 +15,7 @@ use tandem_protocol::types::{KeySet, ServerId};
 use tandem_redis::Listen;
 use tandem_server::Format;
 use tandem_server::meta::REBUILD_WAIT;
-use tandem_server::place::Own;
+use tandem_server::process_config::Overrides;
 
 use super::arguments::{
     AckCopies, Admin, Arguments, CONFIG, Cas, Command, Config, Expected, LEASE_TTL, Lease,
@@ -33,11 +33,11 @@ pub(super) enum Invocation {
     Meta {
         config: PathBuf,
         id: Option<u16>,
-        own: Own,
+        own: Overrides,
     },
     Rebuild {
         config: PathBuf,
-        own: Own,
+        own: Overrides,
         wait: Duration,
         without: Vec<ServerId>,
         format: Format,
@@ -45,7 +45,7 @@ pub(super) enum Invocation {
     Server {
         config: PathBuf,
         id: ServerId,
-        own: Own,
+        own: Overrides,
     },
     Export {
         config: PathBuf,
@@ -94,7 +94,7 @@ impl Invocation {
         let is_set = |it: &OsString| !it.is_empty();
         let config = Some(config).filter(is_set).map_or_else(|| CONFIG.into(), PathBuf::from);
         let advertise = advertise.into_iter().filter(|it| !it.is_empty()).collect();
-        let own = Own { advertise, state: state.filter(is_set).map(PathBuf::from) };
+        let own = Overrides { advertise, state: state.filter(is_set).map(PathBuf::from) };
         let name = name.filter(|it| !it.is_empty());
         let (id, timeout) = (id.and_then(|it| it.0), timeout.and_then(|it| it.0));
         let format = match output {
@@ -111,7 +111,7 @@ impl Invocation {
             }
             (Role::Meta, Some(Command::Rebuild { wait, without, state })) => {
                 let wait = wait.unwrap_or(REBUILD_WAIT);
-                let own = Own { state: state.or(own.state), ..own };
+                let own = Overrides { state: state.or(own.state), ..own };
                 Ok(Invocation::Rebuild { config, own, wait, without, format })
             }
             (Role::Server, Some(Command::Export { prefix, state, id: named })) => {

@@ -16,7 +16,7 @@ use tandem_protocol::types::{
 };
 use tandem_protocol::wire::{self, Kind};
 use tandem_server::data::ANSWERS_BYTES_MAX;
-use tandem_store::trail::TRANSACTION_BYTES_MAX;
+use tandem_store::change_log::TRANSACTION_BYTES_MAX;
 
 use crate::run::PIECE_BYTES_MAX;
 

@@ -13,7 +13,7 @@ use tandem_protocol::message::Expect;
 use tandem_protocol::types::{Incarnation, KeySet, LossEpoch, Member, Op, Revision, ServerId};
 use tandem_redis::Listen;
 use tandem_server::Format;
-use tandem_server::place::Own;
+use tandem_server::process_config::Overrides;
 
 use super::arguments::Arguments;
 use super::meaning::Invocation;
@@ -93,9 +93,9 @@ fn a_side_car_listens_where_it_is_told() {
 #[test]
 fn roles_need_what_they_need() {
     let config = PathBuf::from("c.toml");
-    let meta = Invocation::Meta { config: config.clone(), id: None, own: Own::default() };
+    let meta = Invocation::Meta { config: config.clone(), id: None, own: Overrides::default() };
     assert_eq!(parse("--role meta --config c.toml"), Ok(meta));
-    let server = Invocation::Server { config, id: ServerId(2), own: Own::default() };
+    let server = Invocation::Server { config, id: ServerId(2), own: Overrides::default() };
     assert_eq!(parse("--role server --config c.toml --id 2"), Ok(server));
     assert!(parse("--role server").is_err_and(|it| it.contains("--id")));
     assert!(parse("--role server --id 0").is_err());
@@ -108,7 +108,8 @@ fn a_rebuild_is_the_metaservers() {
     let config = PathBuf::from("c.toml");
     let (wait, format) = (Duration::from_secs(5), Format::Json);
     let without = vec![ServerId(2), ServerId(5)];
-    let expected = Ok(Invocation::Rebuild { config, own: Own::default(), wait, without, format });
+    let expected =
+        Ok(Invocation::Rebuild { config, own: Overrides::default(), wait, without, format });
     let words = "--role meta rebuild --config c.toml --wait 5s --without 2,5 -o json";
     assert_eq!(parse(words), expected);
     assert!(parse("rebuild").is_err_and(|it| it.contains("--role meta rebuild")));

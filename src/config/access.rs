@@ -118,8 +118,8 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
-        for (access, words) in [
+    fn invalid_settings_are_reported() {
+        for (access, expected) in [
             ("[access]\n\"a b\" = {}", "invalid client name"),
             ("[access]\napp = \"all\"", "a table of permissions"),
             ("[access]\napp = { reads = [] }", "did you mean `read`?"),
@@ -128,7 +128,7 @@ mod tests {
             ("access = 1", "unknown key"),
         ] {
             let error = parse(access).expect_err("it is wrong");
-            assert!(error.contains(words), "{access}: {error}");
+            assert!(error.contains(expected), "{access}: {error}");
         }
     }
 }

@@ -89,8 +89,8 @@ impl fmt::Display for Address {
 /// Whether `host` can be looked up. A name that ends in a number is a mistyped IP address.
 fn is_name(host: &str) -> bool {
     let is_label = |label: &str| {
-        let usual = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
-        !label.is_empty() && label.len() <= 63 && label.bytes().all(usual)
+        let default = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
+        !label.is_empty() && label.len() <= 63 && label.bytes().all(default)
     };
     let last = host.rsplit('.').next().unwrap_or_default();
     host.len() <= NAME_BYTES_MAX

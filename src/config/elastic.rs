@@ -15,8 +15,8 @@ const HOLD_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// The section, or its defaults.
 pub(super) fn elastic(root: &Section<'_>, is_everywhere: bool) -> Result<Elastic, ConfigError> {
-    let usual = Elastic::default();
-    let Some((table, span)) = root.table("elastic")? else { return Ok(usual) };
+    let default = Elastic::default();
+    let Some((table, span)) = root.table("elastic")? else { return Ok(default) };
     let section = Section::new(root.source, "elastic", ELASTIC, table, span)?;
     let is_automatic = section.choice("balance", [("auto", true), ("manual", false)])?;
     let scaling = scaling(&section)?;
@@ -27,9 +27,9 @@ pub(super) fn elastic(root: &Section<'_>, is_everywhere: bool) -> Result<Elastic
         return Err(section.error("high", &section.span_of("high"), problem, remedy));
     }
     Ok(Elastic {
-        is_automatic: is_automatic.unwrap_or(usual.is_automatic),
+        is_automatic: is_automatic.unwrap_or(default.is_automatic),
         scaling,
-        hold: section.duration_within("hold", HOLD_MAX)?.map_or(usual.hold, Spanned::into_inner),
+        hold: section.duration_within("hold", HOLD_MAX)?.map_or(default.hold, Spanned::into_inner),
         is_dry: section.flag("dry_run")?.unwrap_or(false),
     })
 }
@@ -70,22 +70,22 @@ mod tests {
     }
 
     #[test]
-    fn high_alone_switches_scaling_on() {
+    fn setting_high_enables_scaling() {
         assert_eq!(parse("balance = \"Auto\""), Ok(Elastic::default()));
         let scaling = Scaling { min: 1, max: u16::MAX, low: 300, high: 900 };
         assert_eq!(parse("high = 900").map(|it| it.scaling), Ok(Some(scaling)));
     }
 
     #[test]
-    fn mistakes_are_named() {
-        for (lines, words) in [
+    fn invalid_settings_are_reported() {
+        for (lines, expected) in [
             ("balance = \"off\"", "\"manual\""),
             ("min = 3", "high"),
             ("high = 900\nlow = 500", "at most 450"),
             ("high = 900\nmin = 4\nmax = 3", "from 4"),
         ] {
             let error = parse(lines).expect_err("it is wrong");
-            assert!(error.contains(words), "{lines}: {error}");
+            assert!(error.contains(expected), "{lines}: {error}");
         }
     }
 }

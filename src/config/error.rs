@@ -47,7 +47,7 @@ impl fmt::Display for ConfigError {
 impl std::error::Error for ConfigError {}
 
 /// Characters that word processors and web pages use in place of those of TOML, and the remedy.
-const STRAY: &[(&str, &str)] = &[
+const LOOKALIKES: &[(&str, &str)] = &[
     (
         "\u{201c}\u{201d}\u{201e}\u{201f}\u{ab}\u{bb}\u{2033}",
         "replace the typographic quotes with \"",
@@ -89,10 +89,10 @@ impl Source<'_> {
     }
 
     /// What to do about a character that a word processor left in the line at which `span` begins.
-    pub fn stray(&self, span: &Range<usize>) -> Option<&'static str> {
+    pub fn lookalike_remedy(&self, span: &Range<usize>) -> Option<&'static str> {
         let start = self.text.get(..span.start)?.rfind('\n').map_or(0, |newline| newline + 1);
         let line = self.text[start..].lines().next()?;
-        let remedy = |it| STRAY.iter().find(|(those, _)| those.contains(it)).map(|it| it.1);
+        let remedy = |it| LOOKALIKES.iter().find(|(those, _)| those.contains(it)).map(|it| it.1);
         line.chars().find_map(remedy)
     }
 

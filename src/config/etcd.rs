@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use toml::Spanned;
 
-use super::addresses::Party;
 use super::error::ConfigError;
-use super::parse::meta_at;
+use super::parse::metaserver;
 use super::section::Section;
 use super::{CredentialFiles, MetaAddresses, MetaConfig};
+use crate::conflicts::ProcessResources;
 
 pub(super) const ETCD: &[&str] =
     &["endpoints", "prefix", "user", "password_file", "ca", "certificate", "key"];
@@ -59,7 +59,7 @@ pub(super) struct Metaservers {
 pub(super) fn metaservers(
     root: &Section<'_>,
     meta: &Section<'_>,
-    parties: &mut Vec<Party>,
+    processes: &mut Vec<ProcessResources>,
 ) -> Result<Metaservers, ConfigError> {
     let etcd = etcd(root)?;
     let store = meta.text("store")?;
@@ -87,7 +87,7 @@ pub(super) fn metaservers(
     let mut standbys: Vec<Standby> = Vec::new();
     for (table, span) in root.tables("standby")? {
         let section = Section::new(root.source, "standby", STANDBY, table, span)?;
-        let standby = standby(&section, parties)?;
+        let standby = standby(&section, processes)?;
         if !in_etcd {
             return Err(section.error(
                 "id",
@@ -109,10 +109,13 @@ pub(super) fn metaservers(
     Ok(Metaservers { in_etcd, etcd, standbys })
 }
 
-fn standby(section: &Section<'_>, parties: &mut Vec<Party>) -> Result<Standby, ConfigError> {
+fn standby(
+    section: &Section<'_>,
+    processes: &mut Vec<ProcessResources>,
+) -> Result<Standby, ConfigError> {
     let id = section.required("id", section.number("id", 2, METASERVERS_MAX)?)?;
     let id = u16::try_from(*id.get_ref()).expect("it was checked");
-    let (config, addresses) = meta_at(section, id, parties)?;
+    let (config, addresses) = metaserver(section, id, processes)?;
     Ok(Standby { id, config, addresses })
 }
 
@@ -132,12 +135,12 @@ fn etcd(root: &Section<'_>) -> Result<Option<Etcd>, ConfigError> {
     let user = match (section.text("user")?, section.file("password_file")?) {
         (Some(user), Some(file)) => Some(((*user.get_ref()).to_owned(), file)),
         (None, None) => None,
-        (there, _) => {
+        (present, _) => {
             let names = ["user", "password_file"];
-            let [there, missing] = if there.is_some() { names } else { [names[1], names[0]] };
+            let [present, missing] = if present.is_some() { names } else { [names[1], names[0]] };
             let problem = format!("requires `{missing}`");
             let remedy = format!("add `{missing}`");
-            return Err(section.error(there, &section.span_of(there), problem, remedy));
+            return Err(section.error(present, &section.span_of(present), problem, remedy));
         }
     };
     let prefix = format!("{}/", prefix.trim_end_matches('/'));
@@ -147,15 +150,19 @@ fn etcd(root: &Section<'_>) -> Result<Option<Etcd>, ConfigError> {
 /// A URL as people write it: without a scheme it is `http`.
 fn endpoint(section: &Section<'_>, text: &Spanned<&str>) -> Result<String, ConfigError> {
     let url = text.get_ref().trim().trim_end_matches('/');
-    let (scheme, place) = url.split_once("://").unwrap_or(("http", url));
+    let (scheme, authority) = url.split_once("://").unwrap_or(("http", url));
     let scheme = scheme.to_ascii_lowercase();
-    let is_place = !place.is_empty() && !place.contains(['/', ' ', '@', '?', '#']);
-    if !is_place || !matches!(scheme.as_str(), "http" | "https") {
+    let is_authority = !authority.is_empty() && !authority.contains(['/', ' ', '@', '?', '#']);
+    if !is_authority || !matches!(scheme.as_str(), "http" | "https") {
         let remedy = "use a URL such as \"https://10.0.0.5:2379\"";
         return Err(section.error("endpoints", &text.span(), "invalid etcd URL", remedy));
     }
-    let has_port = place.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-    Ok(if has_port { format!("{scheme}://{place}") } else { format!("{scheme}://{place}:2379") })
+    let has_port = authority.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    Ok(if has_port {
+        format!("{scheme}://{authority}")
+    } else {
+        format!("{scheme}://{authority}:2379")
+    })
 }
 
 #[cfg(test)]
@@ -195,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_settings_are_reported() {
         let wrong = |meta, rest: String| parse(meta, &rest).expect_err("it is wrong");
         let cases = [
             (wrong("store = \"etcd\"", String::new()), "[etcd]"),
@@ -210,8 +217,8 @@ mod tests {
             (wrong("", format!("{ETCD}key = \"k.pem\"")), "requires `certificate`"),
             (wrong("", format!("{ETCD}user = \"a\"")), "requires `password_file`"),
         ];
-        for (error, words) in cases {
-            assert!(error.contains(words), "{error}");
+        for (error, expected) in cases {
+            assert!(error.contains(expected), "{error}");
         }
     }
 }

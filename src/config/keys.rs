@@ -29,14 +29,14 @@ pub(super) fn key_rules(root: &Section<'_>) -> Result<KeyRules, ConfigError> {
         if rules.iter().any(|it| it.0 == prefix) {
             return wrong("prefix", "duplicate prefix", "remove one of the [[keys]] sections");
         }
-        let is_early = section.choice("ack", [("every", false), ("primary", true)])?;
-        let is_early = section.required("ack", is_early)?;
+        let is_primary_only = section.choice("ack", [("every", false), ("primary", true)])?;
+        let is_primary_only = section.required("ack", is_primary_only)?;
         let on_pending = section
             .choice("on_pending", [("wait", OnPending::Wait), ("refuse", OnPending::Refuse)])?;
-        if on_pending.is_some() && !is_early {
+        if on_pending.is_some() && !is_primary_only {
             return wrong("on_pending", "requires ack = \"primary\"", "remove this line");
         }
-        rules.push((prefix, is_early.then_some(on_pending.unwrap_or(OnPending::Wait))));
+        rules.push((prefix, is_primary_only.then_some(on_pending.unwrap_or(OnPending::Wait))));
     }
     Ok(KeyRules(rules))
 }
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_prefix_decides() {
+    fn the_longest_prefix_matches() {
         let rules = parse(&[
             "prefix = 'ab'\nack = 'every'",
             "prefix = 'a'\nack = 'Primary'",
@@ -78,15 +78,15 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
-        for (entries, words) in [
+    fn invalid_settings_are_reported() {
+        for (entries, expected) in [
             (&["ack = 'primary'"][..], "prefix"),
             (&["prefix = 'a'\nack = 'one'"], "\"every\" or \"primary\""),
             (&["prefix = 'a'\nack = 'every'\non_pending = 'wait'"], "requires ack"),
             (&["prefix = 'a'\nack = 'every'"; 2], "duplicate prefix"),
         ] {
             let error = parse(entries).expect_err("it is wrong");
-            assert!(error.contains(words), "{entries:?}: {error}");
+            assert!(error.contains(expected), "{entries:?}: {error}");
         }
     }
 }

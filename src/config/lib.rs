@@ -6,8 +6,8 @@
 
 mod access;
 mod address;
-mod addresses;
-mod book;
+mod address_book;
+mod conflicts;
 mod elastic;
 mod error;
 mod etcd;
@@ -26,7 +26,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 pub use address::Address;
-pub use book::{AddressBook, Party};
+pub use address_book::{AddressBook, Party};
 pub use error::ConfigError;
 pub use etcd::{Etcd, Standby};
 pub use example::loopback_example;
@@ -206,8 +206,8 @@ impl ClusterConfig {
         let file = File::open(path).map_err(unreadable)?;
         file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(unreadable)?;
         if bytes.len() as u64 > FILE_BYTES_MAX {
-            let words = format!("the file is larger than {} MiB", FILE_BYTES_MAX >> 20);
-            return Err(unreadable(io::Error::other(words)));
+            let message = format!("the file is larger than {} MiB", FILE_BYTES_MAX >> 20);
+            return Err(unreadable(io::Error::other(message)));
         }
         let text = text::of_file(bytes).map_err(|line| ConfigError::Wrong {
             path: path.to_path_buf(),
@@ -349,15 +349,15 @@ impl ClusterConfig {
     /// The limits of the servers' state machines, derived from this configuration.
     #[must_use]
     pub fn machine_limits(&self) -> limits::Limits {
-        let usual = limits::Limits::default();
+        let default = limits::Limits::default();
         // By default the history holds at least two values of the largest size.
-        let history = usual.watch_history_bytes_max.max(3 * self.limits.value_bytes_max as usize);
+        let history = default.watch_history_bytes_max.max(3 * self.limits.value_bytes_max as usize);
         limits::Limits {
             watch_history_bytes_max: self.watch_history.map_or(history, |it| it as usize),
             key_bytes_max: self.limits.key_bytes_max,
             value_bytes_max: self.limits.value_bytes_max,
             min_write_copies: u16::try_from(self.min_write_copies).unwrap_or(u16::MAX),
-            ..usual
+            ..default
         }
     }
 
@@ -492,27 +492,27 @@ impl ClusterConfig {
         } else {
             return None;
         };
-        Some(self.party(role, name))
+        Some(self.identity_of(role, name))
     }
 
     /// The metaserver's identity.
     #[must_use]
     pub fn meta_identity(&self) -> Identity {
-        self.party(PartyRole::Meta, META_ID)
+        self.identity_of(PartyRole::Meta, META_ID)
     }
 
     /// The identity of server `id`, even if the file does not list that server.
     #[must_use]
     pub fn server_identity(&self, id: ServerId) -> Identity {
-        self.party(PartyRole::Server, &id.0.to_string())
+        self.identity_of(PartyRole::Server, &id.0.to_string())
     }
 
     /// All identities that need a certificate: the metaserver, servers, clients and admins.
     #[must_use]
     pub fn identities(&self) -> Vec<Identity> {
         let servers = self.servers.iter().map(|server| self.server_identity(server.id));
-        let clients = self.clients.iter().map(|name| self.party(PartyRole::Client, name));
-        let admins = self.admins.iter().map(|name| self.party(PartyRole::Admin, name));
+        let clients = self.clients.iter().map(|name| self.identity_of(PartyRole::Client, name));
+        let admins = self.admins.iter().map(|name| self.identity_of(PartyRole::Admin, name));
         std::iter::once(self.meta_identity()).chain(servers).chain(clients).chain(admins).collect()
     }
 
@@ -545,7 +545,7 @@ impl ClusterConfig {
     }
 
     /// An identity of this cluster; `id` was checked when the file was read.
-    fn party(&self, role: PartyRole, id: &str) -> Identity {
+    fn identity_of(&self, role: PartyRole, id: &str) -> Identity {
         Identity { cluster: self.name.clone(), role, id: id.to_owned() }
     }
 }

@@ -15,7 +15,6 @@ use toml::Spanned;
 use toml::de::DeTable;
 
 use super::access::access;
-use super::addresses::{Party, check_parties};
 use super::elastic::elastic;
 use super::error::{ConfigError, Source};
 use super::etcd::metaservers;
@@ -26,6 +25,7 @@ use super::{
     KEY_SETS, KEY_SETS_MAX, Limits, MetaAddresses, MetaConfig, REPLACE_AFTER, ServerAddresses,
     ServerConfig, WORKERS_MAX,
 };
+use crate::conflicts::{ProcessResources, check_conflicts};
 
 /// Bounds of the limits themselves: a frame must fit a connection's buffers.
 const KEY_BYTES_BOUND: u32 = 64 << 10;
@@ -87,28 +87,28 @@ pub(super) fn cluster(source: Source<'_>) -> Result<ClusterConfig, ConfigError> 
     let parsed = DeTable::parse(source.text).map_err(|error| {
         let problem = error.message().trim().replace('\n', ", ");
         let span = error.span().unwrap_or(0..0);
-        let remedy = source.stray(&span).unwrap_or("fix the TOML syntax");
+        let remedy = source.lookalike_remedy(&span).unwrap_or("fix the TOML syntax");
         source.error(&span, "", problem, remedy)
     })?;
     let root = Section::new(source, "", ROOT, parsed.get_ref(), 0..0)?;
     let cluster = section(&root, "cluster", CLUSTER)?;
-    let name = cluster.party_name("name")?;
+    let name = cluster.identity_name("name")?;
     let mut warnings = Vec::new();
     let timing = timing(&cluster, &mut warnings)?;
     let engine = engine(&cluster)?;
     let limits = limits(&root, engine)?;
 
-    let mut parties = Vec::new();
+    let mut processes = Vec::new();
     let of_meta = section(&root, "meta", META)?;
-    let (meta, meta_addresses) = meta_at(&of_meta, 1, &mut parties)?;
+    let (meta, meta_addresses) = metaserver(&of_meta, 1, &mut processes)?;
     let mut addresses = Addresses { meta: meta_addresses, servers: BTreeMap::new() };
     let mut zones = BTreeMap::new();
-    let servers = servers(&root, &mut parties, &mut addresses, &mut zones)?;
-    let metaservers = metaservers(&root, &of_meta, &mut parties)?;
+    let servers = servers(&root, &mut processes, &mut addresses, &mut zones)?;
+    let metaservers = metaservers(&root, &of_meta, &mut processes)?;
     check_spawned(&root, !metaservers.standbys.is_empty(), &servers)?;
-    check_parties(source, &parties)?;
-    let is_everywhere = cluster.is_word("replicas", "all");
-    let (replicas, min_write_copies) = copies(&cluster, servers.len(), is_everywhere)?;
+    check_conflicts(source, &processes)?;
+    let is_everywhere = cluster.is_keyword("replicas", "all");
+    let (replicas, min_write_copies) = replica_counts(&cluster, servers.len(), is_everywhere)?;
 
     let (metrics, metrics_credentials) = metrics(&root)?;
     let (clients, admins) = (names(&root, "client")?, names(&root, "admin")?);
@@ -173,8 +173,8 @@ fn section<'a>(
 fn metrics(root: &Section<'_>) -> Result<(Option<Address>, Option<CredentialFiles>), ConfigError> {
     let Some((table, span)) = root.table("metrics")? else { return Ok((None, None)) };
     let section = Section::new(root.source, "metrics", METRICS, table, span)?;
-    let usual = || Address::from(SocketAddr::from((Ipv4Addr::LOCALHOST, METRICS_PORT)));
-    let listen = section.address("listen")?.map_or_else(usual, Spanned::into_inner);
+    let default = || Address::from(SocketAddr::from((Ipv4Addr::LOCALHOST, METRICS_PORT)));
+    let listen = section.address("listen")?.map_or_else(default, Spanned::into_inner);
     Ok((Some(listen), section.credentials()?))
 }
 
@@ -184,7 +184,7 @@ fn key_sets(cluster: &Section<'_>) -> Result<u16, ConfigError> {
 }
 
 /// `replicas` and `min_write_copies`.
-fn copies(
+fn replica_counts(
     cluster: &Section<'_>,
     servers: usize,
     is_everywhere: bool,
@@ -194,8 +194,8 @@ fn copies(
         false => cluster.number("replicas", 1, u64::from(u16::MAX))?,
     };
     let span = replicas.as_ref().map_or_else(|| cluster.span(), Spanned::span);
-    let usual = if is_everywhere { servers as u64 } else { 2 };
-    let replicas = replicas.map_or(usual, Spanned::into_inner);
+    let default = if is_everywhere { servers as u64 } else { 2 };
+    let replicas = replicas.map_or(default, Spanned::into_inner);
     if replicas > servers as u64 {
         return Err(cluster.error(
             "replicas",
@@ -233,15 +233,15 @@ fn engine(cluster: &Section<'_>) -> Result<Engine, ConfigError> {
 
 /// The shares of a capacity, in percent, at which the levels of space begin.
 fn thresholds(cluster: &Section<'_>) -> Result<Thresholds, ConfigError> {
-    let usual = Thresholds::default();
-    let read = |key, usual: u8| -> Result<Spanned<u8>, ConfigError> {
+    let default = Thresholds::default();
+    let read = |key, default: u8| -> Result<Spanned<u8>, ConfigError> {
         let given = cluster.number(key, 1, 100)?;
-        let given = given.unwrap_or_else(|| Spanned::new(cluster.span(), u64::from(usual)));
-        Ok(Spanned::new(given.span(), u8::try_from(*given.get_ref()).unwrap_or(usual)))
+        let given = given.unwrap_or_else(|| Spanned::new(cluster.span(), u64::from(default)));
+        Ok(Spanned::new(given.span(), u8::try_from(*given.get_ref()).unwrap_or(default)))
     };
-    let soft = read("space_soft", usual.soft)?;
-    let high = read("space_high", usual.high)?;
-    let hard = read("space_hard", usual.hard)?;
+    let soft = read("space_soft", default.soft)?;
+    let high = read("space_high", default.high)?;
+    let hard = read("space_hard", default.hard)?;
     for (key, lower, upper) in [("space_high", &soft, &high), ("space_hard", &high, &hard)] {
         if lower.get_ref() > upper.get_ref() {
             return Err(cluster.error(
@@ -261,24 +261,24 @@ fn thresholds(cluster: &Section<'_>) -> Result<Thresholds, ConfigError> {
 
 /// The durations. A grace that barely covers the lease is accepted, and shortens the lease.
 fn timing(cluster: &Section<'_>, warnings: &mut Vec<String>) -> Result<Timing, ConfigError> {
-    let usual = Timing::default();
-    let read = |key, usual: Span| -> Result<Spanned<Span>, ConfigError> {
-        Ok(cluster.duration(key)?.unwrap_or_else(|| Spanned::new(cluster.span(), usual)))
+    let default = Timing::default();
+    let read = |key, default: Span| -> Result<Spanned<Span>, ConfigError> {
+        Ok(cluster.duration(key)?.unwrap_or_else(|| Spanned::new(cluster.span(), default)))
     };
-    let heartbeat = read("heartbeat", usual.heartbeat)?;
-    let lease = read("lease", usual.lease)?;
-    let grace = read("grace", usual.grace)?;
+    let heartbeat = read("heartbeat", default.heartbeat)?;
+    let lease = read("lease", default.lease)?;
+    let grace = read("grace", default.grace)?;
     let asked = Timing::new(*heartbeat.get_ref(), *lease.get_ref(), *grace.get_ref());
     let mut timing = asked.covered();
     if timing != asked {
-        let floor = words(Timing::grace_floor(asked.lease));
-        let (short, long) = (words(asked.grace), words(asked.lease));
+        let floor = duration_text(Timing::grace_floor(asked.lease));
+        let (short, long) = (duration_text(asked.grace), duration_text(asked.lease));
         let remedy = format!("set it to at least {floor:?}, or shorten `lease`");
         let wrong = |problem| cluster.error("grace", &grace.span(), problem, remedy);
         if asked.grace <= asked.lease.scaled(GRACE_RATIO_MIN.0, GRACE_RATIO_MIN.1) {
             return Err(wrong(format!("{short} is too short for a lease of {long}")));
         }
-        let used = words(timing.lease);
+        let used = duration_text(timing.lease);
         let problem = format!(
             "{short} leaves too little margin for clock drift with a lease of {long}, so the \
              lease is shortened to {used}"
@@ -290,25 +290,28 @@ fn timing(cluster: &Section<'_>, warnings: &mut Vec<String>) -> Result<Timing, C
         return Err(cluster.error(
             "suspect",
             &suspect.span(),
-            format!("{} is shorter than two heartbeat intervals", words(*suspect.get_ref())),
-            format!("set it to at least {:?}", words(timing.heartbeat.scaled(2, 1))),
+            format!(
+                "{} is shorter than two heartbeat intervals",
+                duration_text(*suspect.get_ref())
+            ),
+            format!("set it to at least {:?}", duration_text(timing.heartbeat.scaled(2, 1))),
         ));
     }
     timing.suspect = suspect.into_inner();
-    timing.queue = read("queue", usual.queue)?.into_inner();
-    timing.stop = read("stop_after", usual.stop)?.into_inner();
+    timing.queue = read("queue", default.queue)?.into_inner();
+    timing.stop = read("stop_after", default.stop)?.into_inner();
     Ok(timing)
 }
 
 /// A span as people write it, rounded up to whole milliseconds.
-fn words(span: Span) -> String {
+fn duration_text(span: Span) -> String {
     let rounded = Span::from_millis(span.0.div_ceil(1_000_000));
     humantime::format_duration(rounded.into()).to_string()
 }
 
 fn limits(root: &Section<'_>, engine: Engine) -> Result<Limits, ConfigError> {
-    let usual = Limits::default();
-    let Some((table, span)) = root.table("limits")? else { return Ok(usual) };
+    let default = Limits::default();
+    let Some((table, span)) = root.table("limits")? else { return Ok(default) };
     let limits = Section::new(root.source, "limits", LIMITS, table, span)?;
     let key = limits.size("key_bytes_max", 1, KEY_BYTES_BOUND)?;
     if let Some(bytes) = key.filter(|&it| it > KEY_BYTES_MAX && engine == Engine::Durable) {
@@ -321,8 +324,8 @@ fn limits(root: &Section<'_>, engine: Engine) -> Result<Limits, ConfigError> {
     }
     let value = limits.size("value_bytes_max", 1, VALUE_BYTES_BOUND)?;
     Ok(Limits {
-        key_bytes_max: key.unwrap_or(usual.key_bytes_max),
-        value_bytes_max: value.unwrap_or(usual.value_bytes_max),
+        key_bytes_max: key.unwrap_or(default.key_bytes_max),
+        value_bytes_max: value.unwrap_or(default.value_bytes_max),
     })
 }
 
@@ -348,10 +351,10 @@ fn check_spawned(
 }
 
 /// The metaserver number `id`.
-pub(super) fn meta_at(
+pub(super) fn metaserver(
     section: &Section<'_>,
     id: u16,
-    parties: &mut Vec<Party>,
+    processes: &mut Vec<ProcessResources>,
 ) -> Result<(MetaConfig, MetaAddresses), ConfigError> {
     let pair = |listen, advertise| -> Result<_, ConfigError> {
         let listen_at = section.required(listen, section.address(listen)?)?;
@@ -362,8 +365,8 @@ pub(super) fn meta_at(
     let (listen, advertise) = pair("listen", "advertise")?;
     let (client_listen, client_advertise) = pair("client_listen", "client_advertise")?;
     let is_first = id == 1;
-    let usual = if is_first { "state/meta".to_owned() } else { format!("state/meta-{id}") };
-    let state = section.folder("state", &usual)?;
+    let default = if is_first { "state/meta".to_owned() } else { format!("state/meta-{id}") };
+    let state = section.directory("state", &default)?;
     let addresses = MetaAddresses {
         listen: listen.get_ref().clone(),
         advertise: advertise.get_ref().clone(),
@@ -377,10 +380,10 @@ pub(super) fn meta_at(
         client_advertise: addresses.client_advertise.or_unspecified(),
         state: state.get_ref().clone(),
     };
-    parties.push(Party {
+    processes.push(ProcessResources {
         name: if is_first { "the metaserver".to_owned() } else { format!("metaserver {id}") },
         section: if is_first { "meta" } else { "standby" },
-        beside_meta: is_first,
+        on_metaserver_host: is_first,
         listen: vec![("listen", listen), ("client_listen", client_listen)],
         advertise: vec![("advertise", advertise), ("client_advertise", client_advertise)],
         state,
@@ -415,17 +418,17 @@ fn advertised_address(
 
 fn servers(
     root: &Section<'_>,
-    parties: &mut Vec<Party>,
+    processes: &mut Vec<ProcessResources>,
     addresses: &mut Addresses,
     zones: &mut BTreeMap<ServerId, String>,
 ) -> Result<Vec<ServerConfig>, ConfigError> {
     let mut servers: Vec<ServerConfig> = Vec::new();
-    let mut places: HashMap<ServerId, Range<usize>> = HashMap::new();
+    let mut locations: HashMap<ServerId, Range<usize>> = HashMap::new();
     for (table, span) in root.tables("server")? {
         let section = Section::new(root.source, "server", SERVER, table, span)?;
         let id = section.required("id", section.number("id", 1, u64::from(u16::MAX))?)?;
         let number = ServerId(u16::try_from(*id.get_ref()).unwrap_or(u16::MAX));
-        if let Some(first) = places.insert(number, id.span()) {
+        if let Some(first) = locations.insert(number, id.span()) {
             return Err(section.error(
                 "id",
                 &id.span(),
@@ -437,7 +440,7 @@ fn servers(
                 "give each server a unique id",
             ));
         }
-        let (config, of_server) = server(&section, number, parties)?;
+        let (config, of_server) = server(&section, number, processes)?;
         if let Some(zone) = section.text("zone")?.filter(|it| !it.get_ref().trim().is_empty()) {
             zones.insert(number, zone.get_ref().trim().to_owned());
         }
@@ -454,7 +457,7 @@ fn servers(
 fn server(
     section: &Section<'_>,
     id: ServerId,
-    parties: &mut Vec<Party>,
+    processes: &mut Vec<ProcessResources>,
 ) -> Result<(ServerConfig, ServerAddresses), ConfigError> {
     let workers = section.required("workers", section.addresses("workers")?)?;
     let count = workers.get_ref().len();
@@ -467,7 +470,7 @@ fn server(
         ));
     }
     let advertise = dialled_workers(section, &workers)?;
-    let state: Spanned<PathBuf> = section.folder("state", &format!("state/server-{}", id.0))?;
+    let state: Spanned<PathBuf> = section.directory("state", &format!("state/server-{}", id.0))?;
     let spawn = section.flag("spawn")?.unwrap_or(false);
     let own = |it: &Spanned<Address>| it.get_ref().clone();
     let addresses = ServerAddresses {
@@ -485,10 +488,10 @@ fn server(
     };
     let keyed =
         |key, list: Vec<Spanned<Address>>| list.into_iter().map(|address| (key, address)).collect();
-    parties.push(Party {
+    processes.push(ProcessResources {
         name: format!("server {}", id.0),
         section: "server",
-        beside_meta: spawn,
+        on_metaserver_host: spawn,
         listen: keyed("workers", workers.into_inner()),
         advertise: keyed("advertise", advertise),
         state,
@@ -526,7 +529,7 @@ fn certs(root: &Section<'_>) -> Result<PathBuf, ConfigError> {
         None => (&empty, 0..0),
     };
     let section = Section::new(root.source, "certs", CERTS, table, span)?;
-    Ok(section.folder("dir", "certs")?.into_inner())
+    Ok(section.directory("dir", "certs")?.into_inner())
 }
 
 /// The names of the sections `[[kind]]`.
@@ -534,7 +537,7 @@ fn names<'a>(root: &Section<'a>, kind: &'static str) -> Result<Vec<Spanned<&'a s
     root.tables(kind)?
         .into_iter()
         .map(|(table, span): (&'a DeTable<'a>, Range<usize>)| {
-            Section::new(root.source, kind, NAMED, table, span)?.party_name("name")
+            Section::new(root.source, kind, NAMED, table, span)?.identity_name("name")
         })
         .collect()
 }

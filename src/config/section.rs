@@ -109,7 +109,7 @@ impl<'a> Section<'a> {
     }
 
     /// Whether the value of `key` is this word, in any case.
-    pub fn is_word(&self, key: &'static str, word: &str) -> bool {
+    pub fn is_keyword(&self, key: &'static str, word: &str) -> bool {
         let text = self.value(key).and_then(|value| value.get_ref().as_str());
         text.is_some_and(|it| it.trim().eq_ignore_ascii_case(word))
     }
@@ -118,18 +118,18 @@ impl<'a> Section<'a> {
     pub fn choice<T: Copy>(
         &self,
         key: &'static str,
-        words: [(&str, T); 2],
+        options: [(&str, T); 2],
     ) -> Result<Option<T>, ConfigError> {
         let Some(text) = self.text(key)? else { return Ok(None) };
-        let meant = words.iter().find(|it| text.get_ref().trim().eq_ignore_ascii_case(it.0));
-        meant.map(|it| Some(it.1)).ok_or_else(|| {
-            let remedy = format!("use {:?} or {:?}", words[0].0, words[1].0);
+        let chosen = options.iter().find(|it| text.get_ref().trim().eq_ignore_ascii_case(it.0));
+        chosen.map(|it| Some(it.1)).ok_or_else(|| {
+            let remedy = format!("use {:?} or {:?}", options[0].0, options[1].0);
             self.error(key, &text.span(), format!("invalid value {:?}", text.get_ref()), remedy)
         })
     }
 
     /// A name of a cluster, a client or an admin.
-    pub fn party_name(&self, key: &'static str) -> Result<Spanned<&'a str>, ConfigError> {
+    pub fn identity_name(&self, key: &'static str) -> Result<Spanned<&'a str>, ConfigError> {
         let name = self.required(key, self.text(key)?)?;
         match identity::check_name(name.get_ref()) {
             Ok(()) => Ok(name),
@@ -300,7 +300,7 @@ impl<'a> Section<'a> {
     }
 
     /// A folder; a relative one is resolved against the folder of the configuration file.
-    pub fn folder(
+    pub fn directory(
         &self,
         key: &'static str,
         default: &str,
@@ -322,15 +322,15 @@ impl<'a> Section<'a> {
     pub fn file(&self, key: &'static str) -> Result<Option<PathBuf>, ConfigError> {
         match self.text(key)? {
             None => Ok(None),
-            Some(_) => Ok(Some(self.folder(key, "")?.into_inner())),
+            Some(_) => Ok(Some(self.directory(key, "")?.into_inner())),
         }
     }
 
     /// The files `certificate` and `key`: both, or neither.
     pub fn credentials(&self) -> Result<Option<CredentialFiles>, ConfigError> {
-        let alone = |there: &'static str, missing: &str| {
+        let alone = |present: &'static str, missing: &str| {
             let problem = format!("requires `{missing}`");
-            self.error(there, &self.span_of(there), problem, format!("add `{missing}`"))
+            self.error(present, &self.span_of(present), problem, format!("add `{missing}`"))
         };
         match (self.file("certificate")?, self.file("key")?) {
             (Some(certificate), Some(key)) => Ok(Some(CredentialFiles { certificate, key })),

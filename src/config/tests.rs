@@ -7,7 +7,7 @@ use tandem_protocol::time::Span;
 
 use super::*;
 
-const GOOD: &str = r#"[cluster]
+const VALID: &str = r#"[cluster]
 name = "demo"
 heartbeat = "50ms"
 lease = "150ms"
@@ -44,16 +44,16 @@ fn parse(text: &str) -> Result<ClusterConfig, ConfigError> {
 
 /// The message about `GOOD` with its first `piece` replaced, without the path.
 fn message(piece: &str, replacement: &str) -> String {
-    assert!(GOOD.contains(piece), "{piece:?} is not in the good file");
-    let error = parse(&GOOD.replacen(piece, replacement, 1)).expect_err("a mistake");
+    assert!(VALID.contains(piece), "{piece:?} is not in the good file");
+    let error = parse(&VALID.replacen(piece, replacement, 1)).expect_err("a mistake");
     let text = error.to_string();
     text.strip_prefix("/etc/tandem/cluster.toml:").expect("the path comes first").to_owned()
 }
 
 #[test]
-fn every_server_may_have_all_copies_in_a_zone_of_its_own() {
+fn replicas_all_and_zones_are_parsed() {
     for all in ["\"all\"", "\" All \""] {
-        let text = GOOD.replacen("lease =", &format!("replicas = {all}\nlease ="), 1);
+        let text = VALID.replacen("lease =", &format!("replicas = {all}\nlease ="), 1);
         let config = parse(&text).expect("a good file");
         assert_eq!((config.is_everywhere(), config.replicas()), (true, 2), "{all}");
         assert_eq!(config.zones(), BTreeMap::new());
@@ -64,7 +64,7 @@ fn every_server_may_have_all_copies_in_a_zone_of_its_own() {
             Some(id) => format!("id = {id}\nzone = \"{}\"\n", zones.next().unwrap_or_default()),
             None => format!("{line}\n"),
         };
-        let text: String = GOOD.lines().map(line).collect();
+        let text: String = VALID.lines().map(line).collect();
         parse(&text).expect("a good file").zones().into_values().collect::<Vec<u16>>()
     };
     assert_eq!(zoned(["rack b", "rack a"]), [1, 0]);
@@ -74,7 +74,7 @@ fn every_server_may_have_all_copies_in_a_zone_of_its_own() {
 
 #[test]
 fn a_valid_file_is_read_in_full() {
-    let config = parse(GOOD).expect("a good file");
+    let config = parse(VALID).expect("a good file");
     assert_eq!(config.name(), "demo");
     assert_eq!((config.key_sets(), config.replicas(), config.min_write_copies()), (64, 2, 1));
     assert_eq!(config.timing(), Timing::default());
@@ -106,7 +106,7 @@ fn a_valid_file_is_read_in_full() {
 }
 
 #[test]
-fn the_example_at_the_root_is_the_generated_one_and_is_good() {
+fn the_shipped_example_is_generated_and_valid() {
     let text = include_str!("../../cluster.toml");
     assert_eq!(text, loopback_example("demo", 3, 4700));
     let config = ClusterConfig::parse(text, "cluster.toml").expect("a good example");
@@ -117,7 +117,7 @@ fn the_example_at_the_root_is_the_generated_one_and_is_good() {
 }
 
 #[test]
-fn generated_examples_of_other_sizes_are_good() {
+fn generated_examples_of_other_sizes_are_valid() {
     for servers in [1, 2, 5] {
         let text = loopback_example("x", servers, 30_000);
         let config = ClusterConfig::parse(&text, "cluster.toml").expect("a good example");
@@ -127,7 +127,7 @@ fn generated_examples_of_other_sizes_are_good() {
 
 #[test]
 fn servers_are_sorted_by_id() {
-    let text = GOOD.replacen("id = 1", "id = 9", 1);
+    let text = VALID.replacen("id = 1", "id = 9", 1);
     let config = parse(&text).expect("a good file");
     let ids: Vec<u16> = config.servers().iter().map(|server| server.id.0).collect();
     assert_eq!(ids, [2, 9]);
@@ -139,7 +139,7 @@ fn sizes_and_durations_may_have_units() {
     let extra = "queue = \"2s\"\nstop_after = \"1m\"\nsuspect = \"1s\"\n\
                  replace_after = \"30days\"\n\n[limits]\n\
                  key_bytes_max = 512\nvalue_bytes_max = \"2MiB\"\n\n[meta]";
-    let config = parse(&GOOD.replacen("\n[meta]", extra, 1)).expect("a good file");
+    let config = parse(&VALID.replacen("\n[meta]", extra, 1)).expect("a good file");
     assert_eq!(config.limits(), Limits { key_bytes_max: 512, value_bytes_max: 2 << 20 });
     assert_eq!(config.timing().queue, Span::from_millis(2_000));
     assert_eq!(config.timing().stop, Span::from_millis(60_000));
@@ -150,8 +150,8 @@ fn sizes_and_durations_may_have_units() {
 #[test]
 fn the_log_between_checkpoints_has_bounds() {
     let with =
-        |size: &str| GOOD.replacen("lease =", &format!("checkpoint_log = {size}\nlease ="), 1);
-    assert_eq!(parse(GOOD).expect("a good file").checkpoint_log(), 64 << 20);
+        |size: &str| VALID.replacen("lease =", &format!("checkpoint_log = {size}\nlease ="), 1);
+    assert_eq!(parse(VALID).expect("a good file").checkpoint_log(), 64 << 20);
     assert_eq!(parse(&with("\"64 KiB\"")).expect("a good file").checkpoint_log(), 64 << 10);
     let error = parse(&with("\"1KiB\"")).expect_err("far too often").to_string();
     assert!(
@@ -174,7 +174,7 @@ fn a_missing_file_is_named_with_the_remedy() {
 }
 
 #[test]
-fn the_error_for_invalid_toml_names_its_place() {
+fn a_toml_syntax_error_has_a_line_and_column() {
     let text = message("name = \"demo\"", "name = demo");
     assert!(text.starts_with("2:8: "), "{text}");
     assert!(text.ends_with("; fix the TOML syntax"), "{text}");
@@ -210,7 +210,7 @@ fn missing_keys_and_sections_are_named() {
     assert_eq!(message("id = 2\n", ""), "16:1: server.id: missing; add it to [[server]]");
     let error = parse("[meta]\n").expect_err("no cluster").to_string();
     assert!(error.ends_with("1:1: cluster: missing; add a [cluster] section"), "{error}");
-    let alone = &GOOD[..GOOD.find("[[server]]").expect("servers")];
+    let alone = &VALID[..VALID.find("[[server]]").expect("servers")];
     let error = parse(alone).expect_err("no servers").to_string();
     assert!(error.ends_with("1:1: server: missing; add a [[server]] section"), "{error}");
 }
@@ -246,7 +246,7 @@ fn durations_must_fit_one_another() {
 #[test]
 fn a_grace_barely_above_the_lease_shortens_the_lease() {
     let with = |grace: &str| {
-        parse(&GOOD.replacen("200ms", grace, 1)).expect("a file that was always accepted")
+        parse(&VALID.replacen("200ms", grace, 1)).expect("a file that was always accepted")
     };
     let config = with("154ms");
     assert_eq!(config.timing().check(), Ok(()));
@@ -299,14 +299,14 @@ fn the_key_length_is_limited_by_the_engine() {
     let with = |engine: &str, bytes: &str| {
         let limits =
             format!("engine = \"{engine}\"\n\n[limits]\nkey_bytes_max = {bytes}\n\n[meta]");
-        parse(&GOOD.replacen("\n[meta]", &limits, 1)).map(|it| it.limits().key_bytes_max)
+        parse(&VALID.replacen("\n[meta]", &limits, 1)).map(|it| it.limits().key_bytes_max)
     };
     assert_eq!(with("durable", "65533").ok(), Some(65_533));
     let path =
         "/etc/tandem/cluster.toml:9:17: limits.key_bytes_max: the durable engine does not support";
-    for (bytes, words) in [("65534", "65534B"), ("\"64KiB\"", "64KiB")] {
+    for (bytes, expected) in [("65534", "65534B"), ("\"64KiB\"", "64KiB")] {
         let error = with("durable", bytes).expect_err("too long for the disk").to_string();
-        assert_eq!(error, format!("{path} keys of {words}; set it to at most 65533"));
+        assert_eq!(error, format!("{path} keys of {expected}; set it to at most 65533"));
         assert!(with("memory", bytes).is_ok(), "{bytes}");
     }
 }
@@ -346,14 +346,14 @@ fn names_must_fit_a_certificate() {
 }
 
 #[test]
-fn ids_and_addresses_and_folders_are_not_shared() {
+fn duplicate_ids_addresses_and_directories_are_rejected() {
     assert_eq!(
         message("id = 2", "id = 1"),
         "17:6: server.id: server 1 is already defined on line 12; give each server a unique id"
     );
-    let taken = |place: &str, line: u32, by: &str| {
+    let taken = |location: &str, line: u32, by: &str| {
         format!(
-            "{place}: 127.0.0.1:4711 is already used by {by} on line {line}; give each listener \
+            "{location}: 127.0.0.1:4711 is already used by {by} on line {line}; give each listener \
              its own address or port"
         )
     };
@@ -379,7 +379,7 @@ fn a_wildcard_takes_its_port_on_one_machine_only() {
         "18:12: server.workers: 0.0.0.0:4711 is already used by server 1 on line 13; give each \
          listener its own address or port"
     );
-    let apart = GOOD.replacen("[\"127.0.0.1:4721\"]\nspawn = true", wild, 1);
+    let apart = VALID.replacen("[\"127.0.0.1:4721\"]\nspawn = true", wild, 1);
     let config = parse(&apart).expect("server 2 is on another machine");
     let server = config.server(ServerId(2)).expect("server 2");
     assert_eq!(server.advertise[0].to_string(), "10.0.0.2:4711");
@@ -422,10 +422,10 @@ fn addresses_that_cannot_be_dialled_are_refused() {
 #[test]
 fn space_thresholds_ascend_and_tiny_capacities_are_refused() {
     let with = |cluster: &str, server: &str| {
-        let text = GOOD.replacen("\n[meta]", &format!("{cluster}\n[meta]"), 1);
+        let text = VALID.replacen("\n[meta]", &format!("{cluster}\n[meta]"), 1);
         text.replacen("id = 1\n", &format!("id = 1\n{server}\n"), 1)
     };
-    let config = parse(GOOD).expect("a good file");
+    let config = parse(VALID).expect("a good file");
     assert_eq!(config.thresholds(), Thresholds { soft: 85, high: 90, hard: 95 });
     assert_eq!(config.servers()[0].disk_capacity, None);
     let given = "disk_capacity = \"20GiB\"\nmemory_capacity = 2097152";

@@ -9,7 +9,7 @@
 //! the file as a restart would. Any other failed write is final. The metaserver must stop then,
 //! because it is unknown which part of the batch the disk returns later.
 
-mod room;
+mod backend;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,8 +22,8 @@ use redb::{
     ReadableMultimapTable, ReadableTable, TableDefinition, TableError, TableHandle as _,
 };
 
-use self::room::Roomy;
-pub use self::room::release_reserve;
+use self::backend::PreallocatedFile;
+pub use self::backend::release_reserve;
 use tandem_os::persist;
 use tandem_protocol::records::MetaRecord;
 
@@ -35,7 +35,7 @@ const FILE: &str = "meta.redb";
 /// A journal that is being created; it is renamed to `FILE` when it is complete.
 const FILE_NEW: &str = "meta.redb.new";
 /// A journal whose rows were moved to etcd.
-const FILE_ASIDE: &str = "meta.redb.moved";
+const FILE_MIGRATED: &str = "meta.redb.moved";
 /// Locked while the journal is open, so that no second metaserver opens the directory.
 const LOCK: &str = "meta.lock";
 
@@ -68,9 +68,9 @@ pub enum JournalError {
     /// Another process has it open.
     InUse { path: PathBuf },
     /// The content of the file is not what was written.
-    Damaged { path: PathBuf, detail: String },
+    Corrupt { path: PathBuf, detail: String },
     /// The file was written by another version of the program.
-    Foreign { path: PathBuf, found: u8 },
+    UnsupportedFormat { path: PathBuf, found: u8 },
     /// The file is intact, but has content that this version does not know.
     Unknown { path: PathBuf, detail: String },
     /// The disk is full: nothing is lost, and the same call may be repeated.
@@ -95,13 +95,13 @@ impl fmt::Display for JournalError {
                  first, or configure a separate state directory",
                 path.display()
             ),
-            JournalError::Damaged { path, detail } => write!(
+            JournalError::Corrupt { path, detail } => write!(
                 f,
                 "the metaserver's state in {} is corrupt ({detail}): restore an intact copy of \
                  this file; never delete it while the cluster's servers hold data",
                 path.display()
             ),
-            JournalError::Foreign { path, found } => write!(
+            JournalError::UnsupportedFormat { path, found } => write!(
                 f,
                 "the metaserver's state in {} has format {found}, but this version reads format \
                  {FORMAT}: run the version of Tandem that wrote it",
@@ -150,7 +150,7 @@ impl Journal {
     /// Whether the journal of `dir` was put aside.
     #[must_use]
     pub fn is_aside(dir: &Path) -> bool {
-        dir.join(FILE_ASIDE).exists()
+        dir.join(FILE_MIGRATED).exists()
     }
 
     /// Removes the journal that was put aside, once its rows are here again.
@@ -158,7 +158,7 @@ impl Journal {
     /// # Errors
     /// The file system refused.
     pub fn forget_aside(&self) -> Result<(), JournalError> {
-        match fs::remove_file(self.dir.join(FILE_ASIDE)) {
+        match fs::remove_file(self.dir.join(FILE_MIGRATED)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(io_error(&self.path, &error))
             }
@@ -171,7 +171,7 @@ impl Journal {
     /// # Errors
     /// The file system refused.
     pub fn put_aside(self) -> Result<(), JournalError> {
-        let moved = self.dir.join(FILE_ASIDE);
+        let moved = self.dir.join(FILE_MIGRATED);
         fs::rename(&self.path, moved)
             .and_then(|()| persist::sync_folder(&self.dir))
             .map_err(|error| io_error(&self.path, &error))
@@ -196,7 +196,7 @@ impl Journal {
 
     /// Reserves space for a full disk. If that fails, the next commit tries again.
     fn keep_reserve(&self) {
-        if let Err(error) = room::reserve(&self.dir)
+        if let Err(error) = backend::reserve(&self.dir)
             && !is_full(&error)
         {
             tracing::warn!(dir = %self.dir.display(), "cannot reserve emergency disk space: \
@@ -218,7 +218,7 @@ impl MetaStore for Journal {
             Some(database) => database,
             None => open_file(&self.path)?,
         };
-        write(&database, records).map_err(|error| outside(&self.path, error))?;
+        write(&database, records).map_err(|error| from_redb(&self.path, error))?;
         self.database = Some(database);
         for record in records {
             if let MetaRecord::RecoveryForgotten(_) = record {
@@ -269,11 +269,11 @@ fn create(dir: &Path, path: &Path) -> Result<(), JournalError> {
         }
         Ok(()) | Err(_) => {}
     }
-    let file = Roomy::create(&new).map_err(|error| io_error(path, &error))?;
+    let file = PreallocatedFile::create(&new).map_err(|error| io_error(path, &error))?;
     let database = Builder::new().create_with_backend(file);
-    let database = database.map_err(|error| outside(path, error))?;
-    write(&database, &[]).map_err(|error| outside(path, error))?;
-    database.close().map_err(|error| outside(path, error))?;
+    let database = database.map_err(|error| from_redb(path, error))?;
+    write(&database, &[]).map_err(|error| from_redb(path, error))?;
+    database.close().map_err(|error| from_redb(path, error))?;
     fs::rename(&new, path)
         .and_then(|()| persist::sync_folder(dir))
         .map_err(|error| io_error(path, &error))
@@ -284,16 +284,16 @@ fn open_file(path: &Path) -> Result<Database, JournalError> {
     let io_error = |error: io::Error| io_error(path, &error);
     if fs::metadata(path).map_err(io_error)?.len() == 0 {
         let detail = "the file is empty".to_owned();
-        return Err(JournalError::Damaged { path: path.to_owned(), detail });
+        return Err(JournalError::Corrupt { path: path.to_owned(), detail });
     }
-    let file = Roomy::open(path).and_then(|file| {
+    let file = PreallocatedFile::open(path).and_then(|file| {
         // An interrupted start may have left the file's name unsynced.
         persist::sync_folder(persist::parent(path))?;
         Ok(file)
     });
     let file = file.map_err(io_error)?;
     let opened = Builder::new().set_check_integrity_on_open(true).create_with_backend(file);
-    opened.map_err(|error| outside(path, error))
+    opened.map_err(|error| from_redb(path, error))
 }
 
 fn write(database: &Database, records: &[MetaRecord]) -> Result<(), redb::Error> {
@@ -331,8 +331,8 @@ fn fill(transaction: &redb::WriteTransaction, records: &[MetaRecord]) -> Result<
 }
 
 fn read(database: &Database, path: &Path) -> Result<Vec<MetaRecord>, JournalError> {
-    let transaction = database.begin_read().map_err(|error| outside(path, error))?;
-    let tables = transaction.list_tables().map_err(|error| outside(path, error))?;
+    let transaction = database.begin_read().map_err(|error| from_redb(path, error))?;
+    let tables = transaction.list_tables().map_err(|error| from_redb(path, error))?;
     let known = [ROWS.name(), DISKS.name()];
     let mut unknown = tables.map(|it| it.name().to_owned()).filter(|it| !known.contains(&&**it));
     if let Some(table) = unknown.next() {
@@ -343,22 +343,22 @@ fn read(database: &Database, path: &Path) -> Result<Vec<MetaRecord>, JournalErro
     for table in [ROWS, DISKS] {
         let rows = match transaction.open_table(table) {
             Err(TableError::TableDoesNotExist(_)) if table.name() == DISKS.name() => continue,
-            opened => opened.map_err(|error| outside(path, error))?,
+            opened => opened.map_err(|error| from_redb(path, error))?,
         };
-        for found in rows.iter().map_err(|error| outside(path, error))? {
-            let (key, value) = found.map_err(|error| outside(path, error))?;
+        for found in rows.iter().map_err(|error| from_redb(path, error))? {
+            let (key, value) = found.map_err(|error| from_redb(path, error))?;
             let record = decode(key.value(), value.value());
             records.push(record.map_err(|error| row_error(path, error))?);
         }
     }
     let extensions = match transaction.open_multimap_table(EXTENSIONS) {
         Err(TableError::TableDoesNotExist(_)) => return Ok(records),
-        opened => opened.map_err(|error| outside(path, error))?,
+        opened => opened.map_err(|error| from_redb(path, error))?,
     };
-    for found in extensions.iter().map_err(|error| outside(path, error))? {
-        let (key, values) = found.map_err(|error| outside(path, error))?;
+    for found in extensions.iter().map_err(|error| from_redb(path, error))? {
+        let (key, values) = found.map_err(|error| from_redb(path, error))?;
         for value in values {
-            let value = value.map_err(|error| outside(path, error))?;
+            let value = value.map_err(|error| from_redb(path, error))?;
             let record = decode(key.value(), value.value());
             records.push(record.map_err(|error| row_error(path, error))?);
         }
@@ -369,10 +369,10 @@ fn read(database: &Database, path: &Path) -> Result<Vec<MetaRecord>, JournalErro
 fn row_error(path: &Path, error: RowError) -> JournalError {
     let path = path.to_owned();
     match error {
-        RowError::Damaged(detail) => JournalError::Damaged { path, detail },
+        RowError::Corrupt(detail) => JournalError::Corrupt { path, detail },
         // The file's checksums are correct, so another version of the program wrote this.
         RowError::Unknown(detail) => JournalError::Unknown { path, detail },
-        RowError::Foreign(found) => JournalError::Foreign { path, found },
+        RowError::UnsupportedFormat(found) => JournalError::UnsupportedFormat { path, found },
     }
 }
 
@@ -384,11 +384,11 @@ fn io_error(path: &Path, error: &io::Error) -> JournalError {
 }
 
 /// Sorts a failure of the file by what an operator has to do about it.
-fn outside(path: &Path, error: impl Into<redb::Error>) -> JournalError {
+fn from_redb(path: &Path, error: impl Into<redb::Error>) -> JournalError {
     let path = path.to_owned();
     match error.into() {
         redb::Error::DatabaseAlreadyOpen => JournalError::InUse { path },
-        redb::Error::UpgradeRequired(found) => JournalError::Foreign { path, found },
+        redb::Error::UpgradeRequired(found) => JournalError::UnsupportedFormat { path, found },
         redb::Error::Io(error) if is_full(&error) => JournalError::Full { path },
         redb::Error::Io(error)
             if !matches!(
@@ -401,7 +401,7 @@ fn outside(path: &Path, error: impl Into<redb::Error>) -> JournalError {
         error @ (redb::Error::PreviousIo | redb::Error::LockPoisoned(_)) => {
             JournalError::Io { path, detail: error.to_string() }
         }
-        error => JournalError::Damaged { path, detail: error.to_string() },
+        error => JournalError::Corrupt { path, detail: error.to_string() },
     }
 }
 

@@ -42,19 +42,19 @@ pub trait MetaStore: Send {
     }
 
     /// Calls `tell` once this process may not write any more, even if it writes nothing.
-    fn on_deposed(&mut self, tell: Box<dyn FnOnce(JournalError) + Send>) {
-        drop(tell);
+    fn on_deposed(&mut self, callback: Box<dyn FnOnce(JournalError) + Send>) {
+        drop(callback);
     }
 }
 
 /// Why a stored row is none.
 #[derive(Debug)]
 pub enum RowError {
-    Damaged(String),
+    Corrupt(String),
     /// Another version of the program wrote it.
     Unknown(String),
     /// It has this format.
-    Foreign(u8),
+    UnsupportedFormat(u8),
 }
 
 /// The row of a record: its kind, and its number within the kind.
@@ -88,17 +88,17 @@ pub fn encode(record: &MetaRecord) -> Vec<u8> {
 /// It holds none that this version knows.
 pub fn decode(key: (u8, u64), value: &[u8]) -> Result<MetaRecord, RowError> {
     let row_is = |what: &str| format!("row {} of kind {} {what}", key.1, key.0);
-    let damaged = |what| RowError::Damaged(row_is(what));
-    let (&format, encoded) = value.split_first().ok_or_else(|| damaged("is empty"))?;
+    let corrupt = |what| RowError::Corrupt(row_is(what));
+    let (&format, encoded) = value.split_first().ok_or_else(|| corrupt("is empty"))?;
     if format != FORMAT {
-        return Err(RowError::Foreign(format));
+        return Err(RowError::UnsupportedFormat(format));
     }
     match postcard::take_from_bytes::<MetaRecord>(encoded) {
         Ok((MetaRecord::RecoveryForgotten(_), _)) => {
-            Err(damaged("contains a record that is not a row"))
+            Err(corrupt("contains a record that is not a row"))
         }
         Ok((record, [])) if row(&record) == key => Ok(record),
-        Ok((_, [])) => Err(damaged("contains the record of a different row")),
+        Ok((_, [])) => Err(corrupt("contains the record of a different row")),
         Ok((_, _)) => Err(RowError::Unknown(row_is("has trailing bytes"))),
         Err(error) => Err(RowError::Unknown(row_is(&format!("cannot be decoded: {error}")))),
     }

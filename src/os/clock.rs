@@ -61,7 +61,7 @@ pub struct VirtualTime(PhantomData<Rc<()>>);
 #[cfg(feature = "hooks")]
 thread_local! {
     /// The start of virtual time on this thread; none if the thread uses the kernel's clock.
-    static BEGUN: Cell<Option<tokio::time::Instant>> = const { Cell::new(None) };
+    static VIRTUAL_START: Cell<Option<tokio::time::Instant>> = const { Cell::new(None) };
 }
 
 #[cfg(feature = "hooks")]
@@ -69,7 +69,7 @@ impl VirtualTime {
     /// Starts virtual time at one hour after boot. This needs a running runtime.
     #[must_use]
     pub fn begin() -> VirtualTime {
-        BEGUN.set(Some(runtime_now()));
+        VIRTUAL_START.set(Some(runtime_now()));
         VirtualTime(PhantomData)
     }
 }
@@ -77,13 +77,13 @@ impl VirtualTime {
 #[cfg(feature = "hooks")]
 impl Drop for VirtualTime {
     fn drop(&mut self) {
-        BEGUN.set(None);
+        VIRTUAL_START.set(None);
     }
 }
 
 #[cfg(feature = "hooks")]
 fn virtual_now() -> Option<Time> {
-    let passed = runtime_now().duration_since(BEGUN.get()?);
+    let passed = runtime_now().duration_since(VIRTUAL_START.get()?);
     let passed = u64::try_from(passed.as_nanos()).expect("tests end within centuries");
     Some(Time(3_600_000_000_000 + passed))
 }

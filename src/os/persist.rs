@@ -20,7 +20,7 @@ use rustix::fs::{CWD, FallocateFlags, RenameFlags, SeekFrom, fallocate, renameat
 use rustix::io::{Errno, retry_on_intr};
 
 /// Bytes that are read or written at a time.
-const STEP: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// The users that may read a file.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -58,9 +58,9 @@ pub fn allocate(file: &File, from: u64, to: u64) -> io::Result<()> {
 
 /// Writes zeros. Some file systems notice only during the sync that there is no space.
 fn fill(file: &File, mut from: u64, to: u64) -> io::Result<()> {
-    let zeros = vec![0; STEP];
+    let zeros = vec![0; CHUNK_BYTES];
     while from < to {
-        let step = usize::try_from(to - from).unwrap_or(STEP).min(STEP);
+        let step = usize::try_from(to - from).unwrap_or(CHUNK_BYTES).min(CHUNK_BYTES);
         file.write_all_at(&zeros[..step], from)?;
         from += step as u64;
     }
@@ -243,7 +243,7 @@ mod tests {
         let name = format!("tandem-renewed-{}", std::process::id());
         let path = std::env::temp_dir().join(name);
         let file = File::create_new(&path).expect("a file of its own");
-        let last = 3 * STEP as u64;
+        let last = 3 * CHUNK_BYTES as u64;
         for (text, offset) in [(b"first", 0), (b"later", last)] {
             file.write_all_at(text, offset).expect("there is room");
         }

@@ -12,10 +12,10 @@ use crate::clock;
 
 /// A thread gives away at most one part in this many of its time. On a busy machine others would
 /// take a whole time slice at each step.
-const SHARE: u64 = 5;
+const YIELD_SHARE_DIVISOR: u64 = 5;
 
 /// A thread saves its share of this much time.
-const SAVED: Span = Span::from_millis(100);
+const BURST: Span = Span::from_millis(100);
 
 thread_local! {
     /// The thread has given away its share of all time before this.
@@ -24,17 +24,17 @@ thread_local! {
 
 /// Lets threads run that wait for this processor.
 pub fn give_way() {
-    give_way_with(clock::now, std::thread::yield_now);
+    yield_with(clock::now, std::thread::yield_now);
 }
 
-fn give_way_with(now: impl Fn() -> Time, others_run: impl FnOnce()) {
+fn yield_with(now: impl Fn() -> Time, others_run: impl FnOnce()) {
     let begun = now();
     if begun < SPENT_UNTIL.get() {
         return;
     }
     others_run();
-    let spent_until = SPENT_UNTIL.get().max(Time(begun.0.saturating_sub(SAVED.0)));
-    SPENT_UNTIL.set(spent_until + now().since(begun).scaled(SHARE, 1));
+    let spent_until = SPENT_UNTIL.get().max(Time(begun.0.saturating_sub(BURST.0)));
+    SPENT_UNTIL.set(spent_until + now().since(begun).scaled(YIELD_SHARE_DIVISOR, 1));
 }
 
 #[cfg(test)]
@@ -46,14 +46,14 @@ mod tests {
 
     /// How often the thread gives way in 10,000 steps, where others then run for `others`.
     fn turns(others: Span) -> u32 {
-        let (now, mut turns) = (Cell::new(SPENT_UNTIL.get() + SAVED), 0);
+        let (now, mut turns) = (Cell::new(SPENT_UNTIL.get() + BURST), 0);
         for _ in 0..10_000 {
             now.update(|it| it + Span::from_micros(100));
             let others_run = || {
                 now.update(|it| it + others);
                 turns += 1;
             };
-            give_way_with(|| now.get(), others_run);
+            yield_with(|| now.get(), others_run);
         }
         turns
     }

@@ -24,7 +24,7 @@ use tandem_protocol::time::Time;
 use tokio::sync::Notify;
 
 /// Performs a state machine's effects.
-pub trait Shell<M: Machine> {
+pub trait Runtime<M: Machine> {
     /// Performs one effect. Completions that are available at once are appended to `inputs`. Others
     /// arrive later through the driver's handle.
     fn perform(&mut self, effect: M::Effect, inputs: &mut VecDeque<M::Input>);
@@ -39,7 +39,7 @@ pub trait Shell<M: Machine> {
 }
 
 /// A state machine that its driver has to wake at deadlines.
-pub trait Ticks: Machine {
+pub trait Tickable: Machine {
     /// The input that reports that the deadline has passed.
     fn tick() -> Self::Input;
 }
@@ -47,7 +47,7 @@ pub trait Ticks: Machine {
 /// A state machine with its shell.
 pub struct Driver<M: Machine, S> {
     pub machine: M,
-    pub shell: S,
+    pub runtime: S,
     inputs: VecDeque<M::Input>,
     effects: Vec<M::Effect>,
     /// The time of the last input.
@@ -55,14 +55,14 @@ pub struct Driver<M: Machine, S> {
 }
 
 /// A shared handle on a driver; it belongs to one thread.
-pub struct Handle<M: Machine, S> {
+pub struct DriverHandle<M: Machine, S> {
     driver: Rc<RefCell<Driver<M, S>>>,
     timer: Rc<Timer>,
 }
 
-impl<M: Machine, S> Clone for Handle<M, S> {
-    fn clone(&self) -> Handle<M, S> {
-        Handle { driver: self.driver.clone(), timer: self.timer.clone() }
+impl<M: Machine, S> Clone for DriverHandle<M, S> {
+    fn clone(&self) -> DriverHandle<M, S> {
+        DriverHandle { driver: self.driver.clone(), timer: self.timer.clone() }
     }
 }
 
@@ -74,9 +74,9 @@ struct Timer {
     settled: Notify,
 }
 
-impl<M: Ticks, S: Shell<M>> Driver<M, S> {
+impl<M: Tickable, S: Runtime<M>> Driver<M, S> {
     /// Handles `input`, and all inputs that its effects cause at once.
-    fn take(&mut self, input: M::Input) {
+    fn process(&mut self, input: M::Input) {
         self.handle(input);
         while let Some(input) = self.inputs.pop_front() {
             self.handle(input);
@@ -87,7 +87,7 @@ impl<M: Ticks, S: Shell<M>> Driver<M, S> {
         self.now = clock::now();
         self.machine.handle(self.now, input, &mut self.effects);
         for effect in self.effects.drain(..) {
-            self.shell.perform(effect, &mut self.inputs);
+            self.runtime.perform(effect, &mut self.inputs);
         }
     }
 
@@ -98,19 +98,19 @@ impl<M: Ticks, S: Shell<M>> Driver<M, S> {
             if self.machine.deadline().is_none_or(|deadline| deadline > clock::now()) {
                 break;
             }
-            self.take(M::tick());
+            self.process(M::tick());
         }
-        self.shell.settle();
+        self.runtime.settle();
         self.machine.deadline()
     }
 }
 
-impl<M: Ticks + 'static, S: Shell<M> + 'static> Handle<M, S> {
+impl<M: Tickable + 'static, S: Runtime<M> + 'static> DriverHandle<M, S> {
     /// Creates a driver for `machine`; `run_timer` must run beside it.
-    pub fn new(machine: M, shell: S) -> Handle<M, S> {
+    pub fn new(machine: M, runtime: S) -> DriverHandle<M, S> {
         let (inputs, effects, now) = (VecDeque::new(), Vec::new(), clock::now());
-        let driver = Driver { machine, shell, inputs, effects, now };
-        Handle {
+        let driver = Driver { machine, runtime, inputs, effects, now };
+        DriverHandle {
             driver: Rc::new(RefCell::new(driver)),
             timer: Rc::new(Timer {
                 armed: Cell::new(None),
@@ -125,7 +125,7 @@ impl<M: Ticks + 'static, S: Shell<M> + 'static> Handle<M, S> {
     /// # Panics
     /// If it is called while the driver handles an input. Shells have to defer such calls.
     pub fn input(&self, input: M::Input) {
-        self.driver.borrow_mut().take(input);
+        self.driver.borrow_mut().process(input);
     }
 
     /// The time of the machine's last input, completions included.
@@ -140,7 +140,7 @@ impl<M: Ticks + 'static, S: Shell<M> + 'static> Handle<M, S> {
         let driver = self.driver.borrow();
         let armed = self.timer.armed.get();
         let sooner = |deadline| armed.is_none_or(|armed| deadline < armed);
-        if driver.shell.is_due() || driver.machine.deadline().is_some_and(sooner) {
+        if driver.runtime.is_due() || driver.machine.deadline().is_some_and(sooner) {
             self.timer.changed.notify_one();
         }
     }
@@ -152,14 +152,14 @@ impl<M: Ticks + 'static, S: Shell<M> + 'static> Handle<M, S> {
     }
 
     /// Gives access to the machine and the shell between inputs.
-    pub fn with<R>(&self, act: impl FnOnce(&mut M, &mut S) -> R) -> R {
+    pub fn with<R>(&self, action: impl FnOnce(&mut M, &mut S) -> R) -> R {
         let driver = &mut *self.driver.borrow_mut();
-        act(&mut driver.machine, &mut driver.shell)
+        action(&mut driver.machine, &mut driver.runtime)
     }
 
     /// Waits until `holds` is true. It is checked whenever the machine has done what was due.
-    pub async fn until(&self, holds: impl Fn(&M) -> bool) {
-        while !self.with(|machine, _| holds(machine)) {
+    pub async fn until(&self, condition: impl Fn(&M) -> bool) {
+        while !self.with(|machine, _| condition(machine)) {
             self.timer.settled.notified().await;
         }
     }

@@ -24,7 +24,7 @@ use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConf
 ///
 /// # Errors
 /// A file cannot be read or has other content. The error says which.
-pub fn caller(ca: &Path, own: Option<(&Path, &Path)>, timeout: Duration) -> Result<Agent, String> {
+pub fn client(ca: &Path, own: Option<(&Path, &Path)>, timeout: Duration) -> Result<Agent, String> {
     let own = match own {
         None => None,
         Some((certificate, key)) => Some(client_certificate(certificate, key)?),
@@ -82,18 +82,18 @@ fn private_key(path: &Path) -> Result<PrivateKey<'static>, String> {
 
 /// The certificate that is shown to callers. It is reloaded when its file or its key changes.
 #[derive(Clone, Debug)]
-pub struct Shown {
+pub struct TlsIdentity {
     pub certificate: PathBuf,
     pub key: PathBuf,
 }
 
-impl Shown {
+impl TlsIdentity {
     fn contents(&self) -> Contents {
         [&self.certificate, &self.key].map(|path| fs::read(path).ok())
     }
 
     fn load(&self) -> Result<TlsAcceptor, String> {
-        let Shown { certificate, key } = self;
+        let TlsIdentity { certificate, key } = self;
         let wrong = |path: &Path, error: &dyn std::fmt::Display| {
             format!("cannot use {}: {error}", path.display())
         };
@@ -113,8 +113,8 @@ impl Shown {
 type Contents = [Option<Vec<u8>>; 2];
 
 /// Accepts connections with the last usable certificate and key of `Shown`.
-pub struct Door {
-    shown: Shown,
+pub struct ReloadingAcceptor {
+    identity: TlsIdentity,
     loaded: RefCell<Loaded>,
 }
 
@@ -125,27 +125,28 @@ struct Loaded {
     warned: Option<String>,
 }
 
-impl Door {
+impl ReloadingAcceptor {
     /// # Errors
     /// A file cannot be read, or the key does not fit the certificate.
-    pub fn new(shown: Shown) -> Result<Door, String> {
-        let loaded = Loaded { contents: shown.contents(), acceptor: shown.load()?, warned: None };
-        Ok(Door { shown, loaded: RefCell::new(loaded) })
+    pub fn new(identity: TlsIdentity) -> Result<ReloadingAcceptor, String> {
+        let loaded =
+            Loaded { contents: identity.contents(), acceptor: identity.load()?, warned: None };
+        Ok(ReloadingAcceptor { identity, loaded: RefCell::new(loaded) })
     }
 
     /// Does the handshake with a caller.
     ///
     /// # Errors
     /// The caller is none, or does not trust the certificate.
-    pub async fn open(&self, caller: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        self.acceptor().accept(caller).await
+    pub async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+        self.acceptor().accept(stream).await
     }
 
     fn acceptor(&self) -> TlsAcceptor {
         let mut loaded = self.loaded.borrow_mut();
-        let contents = self.shown.contents();
+        let contents = self.identity.contents();
         if contents != loaded.contents {
-            match self.shown.load() {
+            match self.identity.load() {
                 Ok(acceptor) => {
                     tracing::info!("reloaded the [metrics] certificate");
                     *loaded = Loaded { contents, acceptor, warned: None };
@@ -176,8 +177,8 @@ mod tests {
 
     #[test]
     fn a_renewal_is_loaded_once_its_key_matches() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let [certificate, key] = ["certificate", "key"].map(|it| folder.path().join(it));
+        let directory = tempfile::tempdir().expect("a folder");
+        let [certificate, key] = ["certificate", "key"].map(|it| directory.path().join(it));
         let issue = |name: &str| rcgen::generate_simple_self_signed([name.to_owned()]);
         let [old, new] = ["old", "a-renewed-name"].map(|it| issue(it).expect("a certificate"));
         let write = |path: &Path, pem: String| {
@@ -188,19 +189,19 @@ mod tests {
         };
         write(&certificate, old.cert.pem());
         write(&key, old.signing_key.serialize_pem());
-        let shown = Shown { certificate: certificate.clone(), key: key.clone() };
-        let door = Door::new(shown).expect("a matching pair");
-        let first = door.acceptor();
-        let is_first = || Arc::ptr_eq(door.acceptor().config(), first.config());
+        let identity = TlsIdentity { certificate: certificate.clone(), key: key.clone() };
+        let acceptor = ReloadingAcceptor::new(identity).expect("a matching pair");
+        let first = acceptor.acceptor();
+        let is_first = || Arc::ptr_eq(acceptor.acceptor().config(), first.config());
 
         assert!(is_first());
         write(&certificate, new.cert.pem());
         assert!(is_first(), "the key does not match yet");
-        assert!(door.loaded.borrow().warned.is_some());
+        assert!(acceptor.loaded.borrow().warned.is_some());
         fs::remove_file(&key).expect("a file");
         assert!(is_first(), "the key is missing");
         write(&key, new.signing_key.serialize_pem());
         assert!(!is_first());
-        assert_eq!(door.loaded.borrow().warned, None);
+        assert_eq!(acceptor.loaded.borrow().warned, None);
     }
 }

@@ -29,25 +29,25 @@ use super::summary;
 const LINES_MAX: usize = 4096;
 
 /// How long a process that ends waits for its last lines to be written.
-const LAST_LINES: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Pause before a write to a full terminal or pipe is retried.
-const WRITE_AGAIN: Duration = Duration::from_millis(10);
+const WRITE_RETRY: Duration = Duration::from_millis(10);
 
 /// The queue of lines, made for the first one; `None` inside if its thread could not be started.
-static LINES: OnceLock<Option<SyncSender<Entry>>> = OnceLock::new();
+static LINES: OnceLock<Option<SyncSender<LogCommand>>> = OnceLock::new();
 
 /// Lines that were dropped since the last line that counted them.
 static DROPPED: AtomicU64 = AtomicU64::new(0);
 
-enum Entry {
+enum LogCommand {
     Line(Vec<u8>),
     /// Answered when everything before it was written or dropped.
-    Mark(SyncSender<()>),
+    Flush(SyncSender<()>),
 }
 
 /// The default filter. It leaves out what the store's library logs about every file.
-const USUAL_FILTER: &str = "info,fjall=warn,lsm_tree=warn";
+const DEFAULT_FILTER: &str = "info,fjall=warn,lsm_tree=warn";
 
 /// The variable that changes what is shown.
 const VARIABLE: &str = "TANDEM_LOG";
@@ -73,7 +73,7 @@ const LEVELS: &[(&str, LevelFilter)] = &[
 
 /// Starts logging if the environment asks for logs: for commands, which tell what they do anyway.
 pub fn start_wanted_logs() {
-    if std::env::var_os(VARIABLE).is_some_and(|wish| !wish.is_empty()) {
+    if std::env::var_os(VARIABLE).is_some_and(|spec| !spec.is_empty()) {
         start_logs();
     }
 }
@@ -90,22 +90,22 @@ pub fn start_logs() {
             text::named(format.as_bytes())
         )),
     }
-    let wish = std::env::var_os(VARIABLE).unwrap_or_default();
-    let read = wish
+    let spec = std::env::var_os(VARIABLE).unwrap_or_default();
+    let read = spec
         .to_str()
         .ok_or("not valid UTF-8")
-        .and_then(|wish| filter_of(wish).ok_or("not a valid log filter"));
+        .and_then(|spec| parse_filter(spec).ok_or("not a valid log filter"));
     let filter = read.unwrap_or_else(|wrong| {
         say(format_args!(
             "tandem: {VARIABLE}={} is {wrong}; using the default. The levels are error, warn, \
              info, debug and trace",
-            text::named(wish.as_encoded_bytes())
+            text::named(spec.as_encoded_bytes())
         ));
-        EnvFilter::new(USUAL_FILTER)
+        EnvFilter::new(DEFAULT_FILTER)
     });
     let logs = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(|| Queue)
+        .with_writer(|| QueueWriter)
         // This would panic if standard error cannot be written.
         .log_internal_errors(false)
         .with_ansi(io::IsTerminal::is_terminal(&io::stderr()))
@@ -119,18 +119,18 @@ pub fn start_logs() {
 }
 
 /// Reads a level, or parts such as `net=debug`; none if a part is unknown.
-fn filter_of(wish: &str) -> Option<EnvFilter> {
+fn parse_filter(spec: &str) -> Option<EnvFilter> {
     let level = |name: &str| {
         let name = name.trim();
         let known = LEVELS.iter().find(|(known, _)| name.eq_ignore_ascii_case(known));
         known.map(|&(_, level)| level).or_else(|| name.parse().ok())
     };
-    if wish.trim().is_empty() {
-        return Some(EnvFilter::new(USUAL_FILTER));
+    if spec.trim().is_empty() {
+        return Some(EnvFilter::new(DEFAULT_FILTER));
     }
-    let parts = wish.split(',').filter(|part| !part.trim().is_empty()).map(|part| {
+    let parts = spec.split(',').filter(|part| !part.trim().is_empty()).map(|part| {
         match part.rsplit_once('=') {
-            Some((place, name)) => Some(format!("{}={}", place.trim(), level(name)?)),
+            Some((target, name)) => Some(format!("{}={}", target.trim(), level(name)?)),
             None if part.trim().starts_with("tandem") => Some(part.trim().to_owned()),
             // Read as the name of a module, it would silence all others.
             None => level(part).map(|level| level.to_string()),
@@ -142,19 +142,19 @@ fn filter_of(wish: &str) -> Option<EnvFilter> {
 
 /// Writes a line for people to standard error, after the lines of the log that are queued. A line
 /// that cannot be written is lost.
-pub fn say(words: impl Display) {
+pub fn say(message: impl Display) {
     summary::flush();
     let line = if IS_JSON.load(Ordering::Relaxed) {
         let timestamp = wall_clock().format(&Rfc3339).unwrap_or_default();
         format!(
             "{}\n",
-            json!({ "timestamp": timestamp, "level": "ERROR", "message": words.to_string() })
+            json!({ "timestamp": timestamp, "level": "ERROR", "message": message.to_string() })
         )
     } else {
-        format!("{words}\n")
+        format!("{message}\n")
     };
     // If standard error cannot be written, the line is lost.
-    let _ = Queue.write_all(line.as_bytes());
+    let _ = QueueWriter.write_all(line.as_bytes());
 }
 
 /// Waits until the queued lines are written, but not for long.
@@ -162,9 +162,9 @@ pub fn finish_logs() {
     summary::flush();
     let Some(Some(lines)) = LINES.get() else { return };
     let (written, mark) = sync_channel(1);
-    if lines.try_send(Entry::Mark(written)).is_ok() {
+    if lines.try_send(LogCommand::Flush(written)).is_ok() {
         // Late or not, the process ends.
-        let _ = mark.recv_timeout(LAST_LINES);
+        let _ = mark.recv_timeout(FLUSH_TIMEOUT);
     }
 }
 
@@ -187,12 +187,12 @@ fn on_panic(panic: &PanicHookInfo<'_>) {
 }
 
 /// Takes whole lines, and never blocks.
-struct Queue;
+struct QueueWriter;
 
-impl Write for Queue {
+impl Write for QueueWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let Some(lines) = LINES.get_or_init(start_writer) else { return io::stderr().write(line) };
-        if lines.try_send(Entry::Line(line.to_vec())).is_err() {
+        if lines.try_send(LogCommand::Line(line.to_vec())).is_err() {
             DROPPED.fetch_add(1, Ordering::Relaxed);
         }
         Ok(line.len())
@@ -203,29 +203,29 @@ impl Write for Queue {
     }
 }
 
-fn start_writer() -> Option<SyncSender<Entry>> {
+fn start_writer() -> Option<SyncSender<LogCommand>> {
     let (lines, entries) = sync_channel(LINES_MAX);
     let thread = std::thread::Builder::new().name("logs".to_owned());
     thread.spawn(|| write_all(entries)).ok().map(|_| lines)
 }
 
 /// Writes lines as long as the process lives.
-fn write_all(entries: Receiver<Entry>) {
+fn write_all(entries: Receiver<LogCommand>) {
     for entry in entries {
         match entry {
-            Entry::Line(line) => {
-                tell_dropped();
+            LogCommand::Line(line) => {
+                report_dropped();
                 if write(&line).is_err() {
                     DROPPED.fetch_add(1, Ordering::Relaxed);
                 }
             }
             // The process may have stopped waiting for this.
-            Entry::Mark(written) => drop(written.try_send(())),
+            LogCommand::Flush(written) => drop(written.try_send(())),
         }
     }
 }
 
-fn tell_dropped() {
+fn report_dropped() {
     let count = DROPPED.swap(0, Ordering::Relaxed);
     if count > 0 && write(format!("{count} log lines were dropped\n").as_bytes()).is_err() {
         DROPPED.fetch_add(count, Ordering::Relaxed);
@@ -240,7 +240,7 @@ fn write(mut line: &[u8]) -> io::Result<()> {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             // The parent process can make standard error non-blocking.
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                std::thread::sleep(WRITE_AGAIN);
+                std::thread::sleep(WRITE_RETRY);
             }
             Err(error) => return Err(error),
         }
@@ -263,16 +263,16 @@ mod tests {
             ("Error", Some("error")),
             ("off", Some("off")),
             ("info,tandem_net=verbose", Some("tandem_net=debug,info")),
-            ("", Some(USUAL_FILTER)),
+            ("", Some(DEFAULT_FILTER)),
             ("loud", None),
             ("tandem", Some("tandem")),
             ("3", Some("info")),
             ("tandem=loud", None),
             ("7", None),
         ];
-        for (wish, expected) in table {
+        for (spec, expected) in table {
             let expected = expected.map(|it| EnvFilter::new(it).to_string());
-            assert_eq!(filter_of(wish).map(|it| it.to_string()), expected, "{wish:?}");
+            assert_eq!(parse_filter(spec).map(|it| it.to_string()), expected, "{spec:?}");
         }
     }
 }

@@ -11,29 +11,30 @@ use tandem_net::Credentials;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::types::ServerId;
 
-use super::{Exit, inherited, meta, place, say, start_logs};
+use super::{Exit, inherited, meta, say, start_logs};
 use crate::data as server;
 use crate::process::{self, notify};
+use crate::process_config;
 
 /// The pause between two attempts to load an invalid file.
 const RETRY: Duration = Duration::from_millis(500);
 
 /// Runs a metaserver until it is stopped.
 #[must_use]
-pub fn metaserver(path: &Path, id: Option<u16>, own: &place::Own) -> Exit {
+pub fn metaserver(path: &Path, id: Option<u16>, overrides: &process_config::Overrides) -> Exit {
     let run = |config: &ClusterConfig| {
-        meta::run(&place::of_meta(config, id, own)?, id).map(|()| Exit::Done)
+        meta::run(&process_config::for_metaserver(config, id, overrides)?, id).map(|()| Exit::Done)
     };
-    let (file, own) = (path.to_owned(), own.clone());
+    let (file, overrides) = (path.to_owned(), overrides.clone());
     let load = move || {
         let config = ClusterConfig::load(&file)?;
-        place::of_meta(&config, id, &own)?;
+        process_config::for_metaserver(&config, id, &overrides)?;
         check_credentials(&config, &config.meta_identity())?;
         Ok(config)
     };
     check_before_restart(load.clone());
-    if !process::has_started_over() {
-        return keep(path, run);
+    if !process::was_restarted() {
+        return run_stateful(path, run);
     }
     // A metaserver cannot refuse to step down, so it waits here instead.
     start_logs();
@@ -48,18 +49,18 @@ pub fn metaserver(path: &Path, id: Option<u16>, own: &place::Own) -> Exit {
 
 /// Runs a server until it is stopped.
 #[must_use]
-pub fn server(path: &Path, id: ServerId, own: &place::Own) -> Exit {
+pub fn server(path: &Path, id: ServerId, overrides: &process_config::Overrides) -> Exit {
     let run = |config: &ClusterConfig| {
-        server::run(&place::of_server(config, id, own)?, id).map(|()| Exit::Done)
+        server::run(&process_config::for_server(config, id, overrides)?, id).map(|()| Exit::Done)
     };
-    let (file, own) = (path.to_owned(), own.clone());
+    let (file, overrides) = (path.to_owned(), overrides.clone());
     check_before_restart(move || {
         let config = ClusterConfig::load(&file)?;
         ensure!(config.server(id).is_some(), "{} does not list server {}", file.display(), id.0);
         check_credentials(&config, &config.server_identity(id))?;
-        place::of_server(&config, id, &own)
+        process_config::for_server(&config, id, &overrides)
     });
-    keep(path, run)
+    run_stateful(path, run)
 }
 
 /// Calls `then` with the file at `path`, or reports why it is invalid.
@@ -74,7 +75,10 @@ pub fn with_config(path: &Path, then: impl FnOnce(&ClusterConfig) -> Exit) -> Ex
 }
 
 /// Runs what logs and keeps state of its own.
-pub fn keep(path: &Path, role: impl FnOnce(&ClusterConfig) -> anyhow::Result<Exit>) -> Exit {
+pub fn run_stateful(
+    path: &Path,
+    role: impl FnOnce(&ClusterConfig) -> anyhow::Result<Exit>,
+) -> Exit {
     start_logs();
     with_config(path, |config| run_logged(config, role))
 }
@@ -85,7 +89,7 @@ fn run_logged(
     role: impl FnOnce(&ClusterConfig) -> anyhow::Result<Exit>,
 ) -> Exit {
     config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
-    let prepared = inherited::prepare_to_keep().map_err(anyhow::Error::msg);
+    let prepared = inherited::prepare_for_storage().map_err(anyhow::Error::msg);
     prepared.and_then(|()| role(config)).unwrap_or_else(|error| {
         say(format_args!("tandem: {error:#}"));
         Exit::Unavailable

@@ -11,9 +11,9 @@
 use tandem_protocol::limits::LARGE_BYTES;
 use tandem_protocol::types::{Key, Record, Value};
 
-pub mod kept;
+pub mod change_log;
 pub mod memory;
-pub mod trail;
+pub mod stored_replica;
 
 pub use memory::MemoryEngine;
 
@@ -21,7 +21,7 @@ pub use memory::MemoryEngine;
 /// keep all of that buffer in memory. So a small value is copied. A large value is most of its
 /// buffer, and a copy would hold up the worker, so it is shared.
 #[must_use]
-pub fn kept_value(value: &Value) -> Value {
+pub fn detach_value(value: &Value) -> Value {
     if value.len() > LARGE_BYTES { value.clone() } else { Value::copy_from_slice(value) }
 }
 

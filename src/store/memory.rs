@@ -16,6 +16,8 @@
 //! A memory engine ends with its incarnation, so its log could never be read back. It therefore has
 //! none: the only log is the window that the replica holds.
 
+mod sorted_index;
+
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt;
@@ -32,11 +34,9 @@ use tandem_protocol::types::{
 use tandem_replication::effect::{PageSize, StoreEffect, StoreRead, WorkerInput};
 use xxhash_rust::xxh3::xxh3_64;
 
-use self::order::{Keyed, Order};
-use super::trail::{TRAIL_BYTES_MAX, Trail};
-use super::{ChunkRange, Page, kept_value};
-
-mod order;
+use self::sorted_index::{SlotKeys, SortedIndex};
+use super::{ChunkRange, Page, detach_value};
+use crate::change_log::{CHANGE_LOG_BYTES_MAX, ChangeLog};
 
 /// Longer values are shared with their readers instead of copied.
 const COPIED_BYTES_MAX: usize = 4 << 10;
@@ -44,30 +44,30 @@ const COPIED_BYTES_MAX: usize = 4 << 10;
 /// Records of key sets `0..count`, in memory.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct MemoryEngine {
-    sets: Vec<Contents>,
+    sets: Vec<SetData>,
 }
 
 /// One key set.
 #[derive(Clone, Default)]
-struct Contents {
+struct SetData {
     table: HashTable<u32>,
-    order: Order,
+    index: SortedIndex,
     slots: Slots,
     tombstones: BTreeMap<Box<[u8]>, Revision>,
-    trail: Trail,
+    change_log: ChangeLog,
     stats: DataSize,
 }
 
 /// The records by slot.
 #[derive(Clone, Default)]
 struct Slots {
-    slots: Vec<Stored>,
+    slots: Vec<StoredRecord>,
     free: Vec<u32>,
 }
 
 /// A record; a free slot holds an empty one.
 #[derive(Clone)]
-struct Stored {
+struct StoredRecord {
     op: Op,
     /// `loss_epoch` and `op` are the revision. They are apart so that `key_bytes` fits in without
     /// padding.
@@ -79,31 +79,31 @@ struct Stored {
 #[derive(Clone)]
 enum Body {
     /// The key and then the value.
-    Joined(Box<[u8]>),
-    Apart(Box<(Box<[u8]>, Value)>),
+    Inline(Box<[u8]>),
+    Shared(Box<(Box<[u8]>, Value)>),
 }
 
-impl Stored {
-    fn new(key: &[u8], value: &Value, revision: Revision) -> Stored {
+impl StoredRecord {
+    fn new(key: &[u8], value: &Value, revision: Revision) -> StoredRecord {
         let key_bytes = u32::try_from(key.len()).expect("no frame holds a key of 4 GiB");
         let body = if value.len() <= COPIED_BYTES_MAX {
-            Body::Joined([key, &value[..]].concat().into())
+            Body::Inline([key, &value[..]].concat().into())
         } else {
-            Body::Apart(Box::new((Box::from(key), kept_value(value))))
+            Body::Shared(Box::new((Box::from(key), detach_value(value))))
         };
         let Revision { loss_epoch, op } = revision;
-        Stored { op, loss_epoch, key_bytes, body }
+        StoredRecord { op, loss_epoch, key_bytes, body }
     }
 
     /// Stores another value of the same key. A value of the same length overwrites the old one in
     /// place.
     fn replace(&mut self, key: &[u8], value: &Value, revision: Revision) {
         match &mut self.body {
-            Body::Joined(bytes) if bytes.len() == key.len() + value.len() => {
+            Body::Inline(bytes) if bytes.len() == key.len() + value.len() => {
                 bytes[key.len()..].copy_from_slice(value);
                 (self.loss_epoch, self.op) = (revision.loss_epoch, revision.op);
             }
-            Body::Joined(_) | Body::Apart(_) => *self = Stored::new(key, value, revision),
+            Body::Inline(_) | Body::Shared(_) => *self = StoredRecord::new(key, value, revision),
         }
     }
 
@@ -113,23 +113,23 @@ impl Stored {
 
     fn key(&self) -> &[u8] {
         match &self.body {
-            Body::Joined(bytes) => &bytes[..self.key_bytes as usize],
-            Body::Apart(parts) => &parts.0,
+            Body::Inline(bytes) => &bytes[..self.key_bytes as usize],
+            Body::Shared(parts) => &parts.0,
         }
     }
 
     fn value_bytes(&self) -> &[u8] {
         match &self.body {
-            Body::Joined(bytes) => &bytes[self.key_bytes as usize..],
-            Body::Apart(parts) => &parts.1,
+            Body::Inline(bytes) => &bytes[self.key_bytes as usize..],
+            Body::Shared(parts) => &parts.1,
         }
     }
 
     /// The value for a reader.
     fn value(&self) -> Value {
         match &self.body {
-            Body::Joined(_) => Bytes::copy_from_slice(self.value_bytes()),
-            Body::Apart(parts) => parts.1.clone(),
+            Body::Inline(_) => Bytes::copy_from_slice(self.value_bytes()),
+            Body::Shared(parts) => parts.1.clone(),
         }
     }
 
@@ -137,8 +137,8 @@ impl Stored {
     /// That brings the record into the cache; the result means nothing.
     fn prefetch(&self) -> u8 {
         let bytes = match &self.body {
-            Body::Joined(bytes) => bytes,
-            Body::Apart(parts) => &parts.0,
+            Body::Inline(bytes) => bytes,
+            Body::Shared(parts) => &parts.0,
         };
         let lines = bytes.iter().step_by(64).chain(bytes.last());
         lines.fold(0, |sum, byte| sum ^ byte)
@@ -147,18 +147,18 @@ impl Stored {
     /// Length of key and value.
     fn length(&self) -> u64 {
         match &self.body {
-            Body::Joined(bytes) => bytes.len() as u64,
-            Body::Apart(parts) => (parts.0.len() + parts.1.len()) as u64,
+            Body::Inline(bytes) => bytes.len() as u64,
+            Body::Shared(parts) => (parts.0.len() + parts.1.len()) as u64,
         }
     }
 }
 
 impl Slots {
-    fn get(&self, slot: u32) -> &Stored {
+    fn get(&self, slot: u32) -> &StoredRecord {
         &self.slots[slot as usize]
     }
 
-    fn put(&mut self, stored: Stored) -> u32 {
+    fn put(&mut self, stored: StoredRecord) -> u32 {
         if let Some(slot) = self.free.pop() {
             self.slots[slot as usize] = stored;
             return slot;
@@ -168,16 +168,16 @@ impl Slots {
         slot
     }
 
-    fn take(&mut self, slot: u32) -> Stored {
+    fn take(&mut self, slot: u32) -> StoredRecord {
         self.free.push(slot);
-        let body = Body::Joined(Box::default());
+        let body = Body::Inline(Box::default());
         let Revision { loss_epoch, op } = Revision::default();
-        let empty = Stored { op, loss_epoch, key_bytes: 0, body };
+        let empty = StoredRecord { op, loss_epoch, key_bytes: 0, body };
         std::mem::replace(&mut self.slots[slot as usize], empty)
     }
 }
 
-impl Keyed for Slots {
+impl SlotKeys for Slots {
     fn key(&self, slot: u32) -> &[u8] {
         self.get(slot).key()
     }
@@ -193,43 +193,43 @@ impl MemoryEngine {
     /// An empty engine for the key sets `0..count`.
     #[must_use]
     pub fn new(count: u16) -> MemoryEngine {
-        MemoryEngine::with_trail(count, TRAIL_BYTES_MAX)
+        MemoryEngine::with_change_log(count, CHANGE_LOG_BYTES_MAX)
     }
 
     /// As `new`, with another limit for the trail of a key set.
     #[must_use]
-    pub fn with_trail(count: u16, bytes_max: usize) -> MemoryEngine {
-        let empty = Contents { trail: Trail::new(bytes_max), ..Contents::default() };
+    pub fn with_change_log(count: u16, bytes_max: usize) -> MemoryEngine {
+        let empty = SetData { change_log: ChangeLog::new(bytes_max), ..SetData::default() };
         MemoryEngine { sets: vec![empty; usize::from(count)] }
     }
 
     /// The trails of all key sets. Equality and hash ignore them, because they affect how a copy is
     /// made and not what the engine holds.
-    pub fn trails(&self) -> impl Iterator<Item = &Trail> {
-        self.sets.iter().map(|contents| &contents.trail)
+    pub fn change_logs(&self) -> impl Iterator<Item = &ChangeLog> {
+        self.sets.iter().map(|contents| &contents.change_log)
     }
 
     /// Prefetches what reads and writes of these keys need, so that the processor loads it in
     /// parallel.
     pub fn look_over(&self, keys: &[(KeySet, &[u8])]) {
         // The first entry with the right hash is nearly always the right one.
-        let place = |&(set, key): &(KeySet, &[u8])| {
+        let locate = |&(set, key): &(KeySet, &[u8])| {
             let contents = self.sets.get(usize::from(set.0))?;
             let slot = contents.table.find(hash(key), |_| true)?;
             Some((&contents.slots, *slot))
         };
-        let places: Vec<(&Slots, u32)> = keys.iter().filter_map(place).collect();
+        let located: Vec<(&Slots, u32)> = keys.iter().filter_map(locate).collect();
         let stored = |&(slots, slot): &(&Slots, u32)| (*slots).get(slot).op.0;
-        black_box(places.iter().map(stored).fold(0, u64::wrapping_add));
+        black_box(located.iter().map(stored).fold(0, u64::wrapping_add));
         let body = |&(slots, slot): &(&Slots, u32)| (*slots).get(slot).prefetch();
-        black_box(places.iter().map(body).fold(0, u8::wrapping_add));
+        black_box(located.iter().map(body).fold(0, u8::wrapping_add));
     }
 
-    fn contents(&self, set: KeySet) -> &Contents {
+    fn contents(&self, set: KeySet) -> &SetData {
         &self.sets[usize::from(set.0)]
     }
 
-    fn contents_mut(&mut self, set: KeySet) -> &mut Contents {
+    fn contents_mut(&mut self, set: KeySet) -> &mut SetData {
         &mut self.sets[usize::from(set.0)]
     }
 }
@@ -341,7 +341,7 @@ impl MemoryEngine {
         bytes_max: u32,
     ) -> Option<Changes> {
         let read = |key: &[u8]| Ok::<_, Infallible>(self.get(set, key));
-        let Ok(changes) = self.contents(set).trail.changes(span, (items_max, bytes_max), read);
+        let Ok(changes) = self.contents(set).change_log.changes(span, (items_max, bytes_max), read);
         changes
     }
 
@@ -352,9 +352,10 @@ impl MemoryEngine {
     /// Without `keep_tombstone` the entry is always applied.
     pub fn apply(&mut self, set: KeySet, revision: Revision, entry: &Entry, keep_tombstone: bool) {
         let contents = self.contents_mut(set);
-        contents.trail.push(revision.op, entry.changes().map(|it| &it.key[..]));
+        contents.change_log.push(revision.op, entry.changes().map(|it| &it.key[..]));
         for KeyChange { key, value, .. } in entry.changes() {
-            if keep_tombstone && contents.revision(key).is_some_and(|own| revision <= own) {
+            if keep_tombstone && contents.revision(key).is_some_and(|existing| revision <= existing)
+            {
                 continue;
             }
             match value {
@@ -380,7 +381,7 @@ impl MemoryEngine {
         records: &[Record],
     ) {
         let contents = self.contents_mut(set);
-        contents.trail.forget(read_at.op);
+        contents.change_log.forget(read_at.op);
         for key in contents.outdated(range, read_at) {
             contents.delete(&key);
         }
@@ -402,7 +403,7 @@ impl MemoryEngine {
         deleted: &[Key],
     ) {
         let contents = self.contents_mut(set);
-        contents.trail.forget(read_at.op);
+        contents.change_log.forget(read_at.op);
         for record in records {
             if contents.is_outdated(&record.key, read_at) {
                 contents.put(&record.key, &record.value, record.revision);
@@ -423,14 +424,14 @@ impl MemoryEngine {
     /// Drops all records and the log of `set`; the log then starts after `at`.
     pub fn clear(&mut self, set: KeySet, at: Op) {
         let contents = self.contents_mut(set);
-        contents.trail.restart(at);
-        let trail = std::mem::take(&mut contents.trail);
-        *contents = Contents { trail, ..Contents::default() };
+        contents.change_log.restart(at);
+        let change_log = std::mem::take(&mut contents.change_log);
+        *contents = SetData { change_log, ..SetData::default() };
     }
 
     /// Drops the log of `set` and keeps its records; the log then starts after `at`.
     pub fn rebase(&mut self, set: KeySet, at: Op) {
-        self.contents_mut(set).trail.restart(at);
+        self.contents_mut(set).change_log.restart(at);
     }
 
     /// The size of the content of `set`.
@@ -446,15 +447,15 @@ impl MemoryEngine {
     }
 }
 
-impl Contents {
-    fn find(&self, key: &[u8]) -> Option<&Stored> {
+impl SetData {
+    fn find(&self, key: &[u8]) -> Option<&StoredRecord> {
         let is_it = |&slot: &u32| self.slots.get(slot).key() == key;
         self.table.find(hash(key), is_it).map(|&slot| self.slots.get(slot))
     }
 
     /// The records from a bound on, in the order of their keys.
-    fn from(&self, bound: Bound<&[u8]>) -> impl Iterator<Item = &Stored> {
-        self.order.from(bound, &self.slots).map(|slot| self.slots.get(slot))
+    fn from(&self, bound: Bound<&[u8]>) -> impl Iterator<Item = &StoredRecord> {
+        self.index.from(bound, &self.slots).map(|slot| self.slots.get(slot))
     }
 
     /// The revision of the key's record or tombstone.
@@ -475,9 +476,9 @@ impl Contents {
             return present.replace(key, value, revision);
         }
         self.stats.keys += 1;
-        let slot = slots.put(Stored::new(key, value, revision));
+        let slot = slots.put(StoredRecord::new(key, value, revision));
         self.table.insert_unique(hash(key), slot, |&slot| hash(slots.get(slot).key()));
-        self.order.insert(slot, slots);
+        self.index.insert(slot, slots);
     }
 
     /// Forgets the key's record or tombstone.
@@ -487,7 +488,7 @@ impl Contents {
         let found = self.table.find_entry(hash(key), |&slot| slots.get(slot).key() == key);
         if let Ok(found) = found {
             let (slot, _) = found.remove();
-            self.order.remove(slot, &self.slots);
+            self.index.remove(slot, &self.slots);
             let stored = self.slots.take(slot);
             self.stats.keys -= 1;
             self.stats.bytes -= stored.length();
@@ -496,7 +497,7 @@ impl Contents {
 
     /// Whether the key's record or tombstone, if there is any, is not newer than `read_at`.
     fn is_outdated(&self, key: &[u8], read_at: Revision) -> bool {
-        self.revision(key).is_none_or(|own| own <= read_at)
+        self.revision(key).is_none_or(|existing| existing <= read_at)
     }
 
     /// The keys of `range` whose record or tombstone is not newer than `read_at`.
@@ -524,17 +525,17 @@ impl Contents {
     }
 }
 
-impl PartialEq for Contents {
-    fn eq(&self, other: &Contents) -> bool {
+impl PartialEq for SetData {
+    fn eq(&self, other: &SetData) -> bool {
         self.stats == other.stats
             && self.tombstones == other.tombstones
             && self.stored().eq(other.stored())
     }
 }
 
-impl Eq for Contents {}
+impl Eq for SetData {}
 
-impl Hash for Contents {
+impl Hash for SetData {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.stats.hash(state);
         self.tombstones.hash(state);
@@ -542,7 +543,7 @@ impl Hash for Contents {
     }
 }
 
-impl fmt::Debug for Contents {
+impl fmt::Debug for SetData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.stored()).entries(&self.tombstones).finish()
     }

@@ -24,7 +24,7 @@ use tandem_os::clock::{self, VirtualTime};
 use tandem_protocol::records::MetaRecord;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{ClusterId, Member, ServerId};
-use tandem_server::meta::{Disk, Told};
+use tandem_server::meta::{StateWriter, WriterEvent};
 use tandem_server::{data as server, meta};
 use tandem_sim::disk::MetaDisk;
 use tandem_sim::rng::Rng;
@@ -179,15 +179,23 @@ impl World {
                 while let Some((number, records)) = inbox.recv().await {
                     disk.borrow_mut().begin(number, records);
                     wait::pause(rng.span(DISK_MIN, DISK_MAX)).await;
-                    let finished =
-                        disk.borrow_mut().finish().map(|(number, _)| Ok(Told::Persisted(number)));
+                    let finished = disk
+                        .borrow_mut()
+                        .finish()
+                        .map(|(number, _)| Ok(WriterEvent::Persisted(number)));
                     // The metaserver that asked may have stopped.
                     finished.map(|number| confirm.send(number));
                 }
             });
             let stopped = async { drop(stopped.await) };
-            meta::run_here(&config, cluster, records, Disk { batches, told: reported }, stopped)
-                .await
+            meta::run_here(
+                &config,
+                cluster,
+                records,
+                StateWriter { batches, events: reported },
+                stopped,
+            )
+            .await
         };
         let process = Process::start(&self.net, Node::Meta, body);
         self.meta.replace(Some(Meta { process, _stop: stop }));

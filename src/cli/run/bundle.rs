@@ -169,7 +169,7 @@ fn metrics(config: &ClusterConfig) -> Vec<(String, Result<String, String>)> {
 fn fetch(config: &ClusterConfig, url: &str) -> Result<Vec<u8>, String> {
     let shown = config.metrics_credentials().map(|it| it.certificate.clone());
     let trusted: PathBuf = shown.unwrap_or_else(|| config.ca_file());
-    let caller = https::caller(&trusted, None, METRICS)?;
+    let caller = https::client(&trusted, None, METRICS)?;
     let failed = |error: ureq::Error| format!("{url}: {error}");
     caller.get(url).call().map_err(failed)?.body_mut().read_to_vec().map_err(failed)
 }

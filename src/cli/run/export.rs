@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use tandem_config::KEY_SETS_MAX;
-use tandem_disk::durable::Found;
+use tandem_disk::durable::RecoveredEngine;
 use tandem_disk::durable::base::BaseError;
 use tandem_protocol::limits::Limits;
 use tandem_protocol::types::{Key, KeySet, Record, Revision, Value};
@@ -91,7 +91,7 @@ fn workers(state: &Path) -> Result<Vec<PathBuf>> {
 /// Prints a key set in the order of its keys, and returns their number.
 fn print(
     out: &mut impl Write,
-    found: &Found,
+    found: &RecoveredEngine,
     recovered_replica: &RecoveredReplica,
     prefix: &[u8],
     format: Format,
@@ -136,7 +136,7 @@ fn print(
 
 /// The committed records of a key set, a page at a time.
 struct Records<'a> {
-    found: &'a Found,
+    found: &'a RecoveredEngine,
     set: KeySet,
     prefix: &'a [u8],
     page: std::vec::IntoIter<Record>,
@@ -145,7 +145,7 @@ struct Records<'a> {
 }
 
 impl<'a> Records<'a> {
-    fn new(found: &'a Found, set: KeySet, prefix: &'a [u8]) -> Records<'a> {
+    fn new(found: &'a RecoveredEngine, set: KeySet, prefix: &'a [u8]) -> Records<'a> {
         Records { found, set, prefix, page: Vec::new().into_iter(), after: Some(None) }
     }
 }

@@ -12,7 +12,7 @@ use tandem_disk::rows::MetaStore;
 use tandem_protocol::records::MetaRecord;
 use tandem_server::Exit;
 use tandem_server::Format;
-use tandem_server::etcd::{EtcdRows, News};
+use tandem_server::etcd::{ElectionStatus, EtcdRows};
 use tandem_server::meta::own_name;
 use tandem_server::process::StateDir;
 
@@ -45,9 +45,9 @@ pub(super) fn run(
     let (mut looks, mut active) = (0, String::new());
     let wait = |news| {
         match news {
-            News::Active(name) => active = name,
-            News::Trouble(error) => active = error.to_string(),
-            News::Waiting => {}
+            ElectionStatus::Active(name) => active = name,
+            ElectionStatus::Error(error) => active = error.to_string(),
+            ElectionStatus::Waiting => {}
         }
         looks += 1;
         looks < LOOKS_MAX

@@ -12,9 +12,9 @@ use super::overlay::Overlay;
 #[derive(Debug)]
 pub enum BaseError {
     /// It is not what was written.
-    Damaged(String),
+    Corrupt(String),
     /// Another version of the program wrote it.
-    Foreign(String),
+    UnsupportedFormat(String),
     /// Another process has it open.
     InUse,
     /// The disk or the system refused.
@@ -26,8 +26,8 @@ pub enum BaseError {
 impl fmt::Display for BaseError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            BaseError::Damaged(detail) => write!(f, "the store is corrupt: {detail}"),
-            BaseError::Foreign(found) => write!(
+            BaseError::Corrupt(detail) => write!(f, "the store is corrupt: {detail}"),
+            BaseError::UnsupportedFormat(found) => write!(
                 f,
                 "the store has an unsupported format, {found}: run the version of Tandem that \
                  wrote it"
@@ -43,7 +43,7 @@ impl std::error::Error for BaseError {}
 
 /// The content of a checkpoint beside the records.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Meta {
+pub struct CheckpointMeta {
     /// The first log file whose content comes after this checkpoint; 0 = the whole log does.
     pub log_from: u64,
     /// The incarnation whose state this is.
@@ -54,7 +54,7 @@ pub struct Meta {
 
 /// How much one read of a store covers. It ends with the row that reaches either limit.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Reach {
+pub struct ScanLimit {
     /// Rows, including those of deleted records.
     pub rows: usize,
     /// Bytes of keys and values.
@@ -62,29 +62,29 @@ pub struct Reach {
 }
 
 #[cfg(test)]
-impl Reach {
-    pub const ALL: Reach = Reach { rows: usize::MAX, bytes: usize::MAX };
+impl ScanLimit {
+    pub const ALL: ScanLimit = ScanLimit { rows: usize::MAX, bytes: usize::MAX };
 }
 
 /// The records as of the last checkpoint.
-pub trait Base: Send + Sync {
+pub trait BaseStore: Send + Sync {
     /// The record of `key`.
     fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<(Value, Revision)>, BaseError>;
 
     /// The records of `set` from a bound on, in the order of their keys, within `reach`.
-    fn range(&self, set: KeySet, from: Bound<&[u8]>, reach: Reach) -> Result<Page, BaseError>;
+    fn range(&self, set: KeySet, from: Bound<&[u8]>, limit: ScanLimit) -> Result<Page, BaseError>;
 
     /// The records whose keys are too long for a row of the store. They are stored apart, and `get`
     /// and `range` do not return them.
-    fn outsized(&self) -> Result<Vec<(KeySet, Record)>, BaseError> {
+    fn oversized(&self) -> Result<Vec<(KeySet, Record)>, BaseError> {
         Ok(Vec::new())
     }
 
     /// The content of the last checkpoint beside the records.
-    fn meta(&self) -> Result<Meta, BaseError>;
+    fn meta(&self) -> Result<CheckpointMeta, BaseError>;
 
     /// Makes changes and meta durable, all or nothing. A call that found no space may be repeated.
-    fn checkpoint(&self, changes: &Overlay, meta: &Meta) -> Result<(), BaseError>;
+    fn checkpoint(&self, changes: &Overlay, meta: &CheckpointMeta) -> Result<(), BaseError>;
 
     /// The approximate number of records.
     fn count(&self) -> u64;

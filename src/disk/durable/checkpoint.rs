@@ -14,25 +14,25 @@ use std::sync::Arc;
 use tandem_replication::history::History;
 use tandem_replication::recovered_replica::{Holdings, RecoveredReplica};
 
-use super::apart::Reads;
-use super::base::{Base, BaseError, Meta};
+use super::base::{BaseError, BaseStore, CheckpointMeta};
 use super::layers::Tombstones;
 use super::{Batch, DurableEngine, Overlay};
+use crate::durable::async_reads::AsyncReads;
 
 /// On a nearly full disk a checkpoint is made once one record in this many was deleted.
-const REMOVED_SHARE: u64 = 64;
+const RECLAIM_DELETED_DIVISOR: u64 = 64;
 
 /// A checkpoint that has to be written.
 pub struct Checkpoint {
     changes: Arc<Overlay>,
-    meta: Meta,
-    base: Arc<dyn Base>,
+    meta: CheckpointMeta,
+    base: Arc<dyn BaseStore>,
     reclaims: bool,
 }
 
 /// Deletes whose records still take space in the store.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Removed {
+pub struct PendingDeletes {
     /// Keys that were deleted.
     pub keys: u64,
     /// Key sets were cleared.
@@ -61,7 +61,7 @@ impl DurableEngine {
 
     /// The store behind the log.
     #[must_use]
-    pub fn base(&self) -> Arc<dyn Base> {
+    pub fn base(&self) -> Arc<dyn BaseStore> {
         self.layers.base.clone()
     }
 
@@ -75,8 +75,8 @@ impl DurableEngine {
 
     /// Whether the next checkpoint is made to free space.
     fn reclaims(&self) -> bool {
-        let Removed { keys, cleared } = self.removed;
-        let many = || keys > 0 && keys >= self.layers.base.count() / REMOVED_SHARE;
+        let PendingDeletes { keys, cleared } = self.pending_deletes;
+        let many = || keys > 0 && keys >= self.layers.base.count() / RECLAIM_DELETED_DIVISOR;
         self.is_tight && (cleared || many())
     }
 
@@ -101,9 +101,9 @@ impl DurableEngine {
         self.since_checkpoint = 0;
         let reclaims = self.reclaims();
         if reclaims {
-            self.removed = Removed::default();
+            self.pending_deletes = PendingDeletes::default();
         }
-        let meta = Meta { log_from: 0, identity: self.identity, sets };
+        let meta = CheckpointMeta { log_from: 0, identity: self.identity, sets };
         let (changes, base) = (self.layers.freeze(), self.layers.base.clone());
         (batch, Checkpoint { changes, meta, base, reclaims })
     }
@@ -120,8 +120,8 @@ impl DurableEngine {
     /// in case this one turns out to be torn.
     pub fn end_checkpoint(&mut self, log_from: u64) -> u64 {
         self.layers.frozen = None;
-        self.layers.sizes.outdate_pages();
-        self.reads.iter_mut().for_each(Reads::outdate);
+        self.layers.sizes.invalidate_pages();
+        self.reads.iter_mut().for_each(AsyncReads::invalidate);
         std::mem::replace(&mut self.log_from, log_from)
     }
 }

@@ -21,7 +21,7 @@ pub trait LogFile: Debug + Send {
 }
 
 /// A folder of files.
-pub trait Folder: Debug + Send {
+pub trait LogDirectory: Debug + Send {
     /// The names of the files.
     fn names(&self) -> io::Result<Vec<String>>;
 
@@ -77,13 +77,13 @@ pub fn usage(path: &Path) -> io::Result<Usage> {
 /// The file system does not answer.
 pub fn held(path: &Path) -> io::Result<u64> {
     let mut held = 0;
-    let mut folders = vec![path.to_path_buf()];
-    while let Some(folder) = folders.pop() {
-        for entry in gone_is_none(fs::read_dir(&folder))?.into_iter().flatten() {
-            let Some(entry) = gone_is_none(entry)? else { continue };
-            let Some(metadata) = gone_is_none(entry.metadata())? else { continue };
+    let mut directories = vec![path.to_path_buf()];
+    while let Some(directory) = directories.pop() {
+        for entry in optional(fs::read_dir(&directory))?.into_iter().flatten() {
+            let Some(entry) = optional(entry)? else { continue };
+            let Some(metadata) = optional(entry.metadata())? else { continue };
             if metadata.is_dir() {
-                folders.push(entry.path());
+                directories.push(entry.path());
             } else {
                 held += metadata.blocks() * 512;
             }
@@ -92,7 +92,7 @@ pub fn held(path: &Path) -> io::Result<u64> {
     Ok(held)
 }
 
-fn gone_is_none<T>(found: io::Result<T>) -> io::Result<Option<T>> {
+fn optional<T>(found: io::Result<T>) -> io::Result<Option<T>> {
     match found {
         Ok(found) => Ok(Some(found)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -122,7 +122,7 @@ impl LogFile for File {
     }
 }
 
-impl Folder for Directory {
+impl LogDirectory for Directory {
     fn names(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.0)? {

@@ -15,21 +15,21 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tandem_protocol::types::{Changes, Entry, Key, KeyChange, KeySet, Op, Record, Revision, Value};
 use tandem_replication::effect::{PageSize, StoreRead, WorkerInput};
-use tandem_store::trail::Trail;
-use tandem_store::{ChunkRange, Page, kept_value};
+use tandem_store::change_log::ChangeLog;
+use tandem_store::{ChunkRange, Page, detach_value};
 
-use super::base::{Base, BaseError, Reach};
-use super::overlay::{Changed, Overlay, Span};
-use super::rows::KEY_MAX;
+use super::base::{BaseError, BaseStore, ScanLimit};
+use super::overlay::{ChangeRange, KeyVersion, Overlay};
 use super::sizes::SetSizes;
+use crate::durable::store::rows::KEY_MAX;
 
 /// How much of the base a walk reads at a time.
-const STEP: Reach = Reach { rows: 256, bytes: 16 << 20 };
+const BASE_READ_LIMIT: ScanLimit = ScanLimit { rows: 256, bytes: 16 << 20 };
 
 /// A page ends after this many deleted rows, or this many bytes of records, even if it has no
 /// record. The caller asks for the next page, and other requests are served in between.
 const DELETED_MAX: usize = 1_024;
-const LOOKED_AT_MAX: usize = 1 << 20;
+const SCANNED_BYTES_MAX: usize = 1 << 20;
 
 /// Deletes of one key set while a copy runs, by key.
 pub type Tombstones = BTreeMap<Box<[u8]>, Revision>;
@@ -38,33 +38,33 @@ pub type Tombstones = BTreeMap<Box<[u8]>, Revision>;
 pub struct Layers {
     pub recent: Overlay,
     pub frozen: Option<Arc<Overlay>>,
-    pub base: Arc<dyn Base>,
+    pub base: Arc<dyn BaseStore>,
     /// Deletes while a copy runs, by key set. Older chunks must not undo them.
     tombstones: Vec<Tombstones>,
     /// Keys that the latest writes changed, by key set.
-    trails: Vec<Trail>,
+    change_logs: Vec<ChangeLog>,
     pub(super) sizes: SetSizes,
 }
 
 impl Layers {
     #[must_use]
-    pub fn new(key_sets: u16, base: Arc<dyn Base>) -> Layers {
+    pub fn new(key_sets: u16, base: Arc<dyn BaseStore>) -> Layers {
         let count = usize::from(key_sets);
         let tombstones = vec![Tombstones::new(); count];
-        let trails = vec![Trail::default(); count];
+        let change_logs = vec![ChangeLog::default(); count];
         let sizes = SetSizes::new(count, base.count() == 0);
-        Layers { recent: Overlay::new(count), frozen: None, base, tombstones, trails, sizes }
+        Layers { recent: Overlay::new(count), frozen: None, base, tombstones, change_logs, sizes }
     }
 
     /// Changes a key; none = deletes it.
     fn write(&mut self, set: KeySet, key: &[u8], value: Option<Value>, revision: Revision) {
-        self.sizes.note(set, key, value.as_ref().map(Value::len));
-        self.recent.note(set, key, value, revision);
+        self.sizes.record_write(set, key, value.as_ref().map(Value::len));
+        self.recent.insert(set, key, value, revision);
     }
 
     /// Loads the records whose keys are too long for the store's rows. They stay in memory.
-    pub fn restore_outsized(&mut self) -> Result<(), BaseError> {
-        for (set, Record { key, value, revision }) in self.base.outsized()? {
+    pub fn restore_oversized(&mut self) -> Result<(), BaseError> {
+        for (set, Record { key, value, revision }) in self.base.oversized()? {
             if usize::from(set.0) < self.tombstones.len() {
                 self.write(set, &key, Some(value), revision);
             }
@@ -76,8 +76,8 @@ impl Layers {
     pub fn freeze(&mut self) -> Arc<Overlay> {
         let fresh = Overlay::new(self.tombstones.len());
         let frozen = Arc::new(std::mem::replace(&mut self.recent, fresh));
-        for (set, Record { key, value, revision }) in frozen.outsized(KEY_MAX) {
-            self.recent.note(set, &key, Some(value), revision);
+        for (set, Record { key, value, revision }) in frozen.oversized(KEY_MAX) {
+            self.recent.insert(set, &key, Some(value), revision);
         }
         self.frozen = Some(frozen.clone());
         frozen
@@ -108,13 +108,13 @@ impl Layers {
     /// # Errors
     /// The base cannot be read.
     pub fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<(Value, Revision)>, BaseError> {
-        let known = |changed: &Changed| Some((changed.value.clone()?, changed.revision));
+        let known = |changed: &KeyVersion| Some((changed.value.clone()?, changed.revision));
         for overlay in [Some(&self.recent), self.frozen.as_deref()].into_iter().flatten() {
             let changes = overlay.set(set);
             if let Some(changed) = changes.get(key) {
                 return Ok(known(changed));
             }
-            if changes.void {
+            if changes.cleared {
                 return Ok(None);
             }
         }
@@ -137,14 +137,17 @@ impl Layers {
             Some(_) | None => Bound::Included(prefix),
         };
         // A read of the base costs more than the rows that it returns, unless they are large.
-        let reach = Reach { bytes: STEP.bytes.min(size.bytes_max as usize), ..STEP };
-        let looked_at_max = LOOKED_AT_MAX.max(size.bytes_max as usize);
+        let limit = ScanLimit {
+            bytes: BASE_READ_LIMIT.bytes.min(size.bytes_max as usize),
+            ..BASE_READ_LIMIT
+        };
+        let scanned_max = SCANNED_BYTES_MAX.max(size.bytes_max as usize);
         let mut page = Page::default();
-        let (mut bytes, mut looked_at, mut deleted) = (0, 0, 0);
-        let mut walk = self.walk(set, from, reach);
-        while let Some(step) = walk.next()?.filter(|step| step.key().starts_with(prefix)) {
-            match step {
-                Step::Record(mut record) => {
+        let (mut bytes, mut scanned, mut deleted) = (0, 0, 0);
+        let mut scan = self.scan(set, from, limit);
+        while let Some(item) = scan.next()?.filter(|item| item.key().starts_with(prefix)) {
+            match item {
+                ScanItem::Record(mut record) => {
                     bytes += size.bytes_of(&record.key, record.value.len());
                     if size.is_passed(page.records.len(), bytes)
                         && let Some(last) = page.records.last()
@@ -152,17 +155,17 @@ impl Layers {
                         page.through = Some(last.key.clone());
                         break;
                     }
-                    looked_at += record.key.len() + record.value.len();
+                    scanned += record.key.len() + record.value.len();
                     if size.keys_alone {
                         record.value = Value::new();
                     }
                     page.records.push(record);
-                    if looked_at >= looked_at_max {
+                    if scanned >= scanned_max {
                         page.through = page.records.last().map(|last| last.key.clone());
                         break;
                     }
                 }
-                Step::Deleted { key, rows } => {
+                ScanItem::Deleted { key, rows } => {
                     deleted += rows;
                     if deleted >= DELETED_MAX {
                         page.through = Some(key);
@@ -185,8 +188,8 @@ impl Layers {
         items_max: u32,
         bytes_max: u32,
     ) -> Result<Option<Changes>, BaseError> {
-        let trail = &self.trails[usize::from(set.0)];
-        trail.changes(span, (items_max, bytes_max), |key| self.get(set, key))
+        let change_log = &self.change_logs[usize::from(set.0)];
+        change_log.changes(span, (items_max, bytes_max), |key| self.get(set, key))
     }
 
     /// As `MemoryEngine::apply`.
@@ -201,9 +204,11 @@ impl Layers {
         keep_tombstone: bool,
     ) -> Result<(), BaseError> {
         let keys = entry.changes().map(|it| &it.key[..]);
-        self.trails[usize::from(set.0)].push(revision.op, keys);
+        self.change_logs[usize::from(set.0)].push(revision.op, keys);
         for KeyChange { key, value, .. } in entry.changes() {
-            if keep_tombstone && self.revision(set, key)?.is_some_and(|own| revision <= own) {
+            if keep_tombstone
+                && self.revision(set, key)?.is_some_and(|existing| revision <= existing)
+            {
                 continue;
             }
             let tombstones = &mut self.tombstones[usize::from(set.0)];
@@ -211,7 +216,7 @@ impl Layers {
             if value.is_none() && keep_tombstone {
                 tombstones.insert(Box::from(&key[..]), revision);
             }
-            self.write(set, key, value.map(kept_value), revision);
+            self.write(set, key, value.map(detach_value), revision);
         }
         Ok(())
     }
@@ -227,7 +232,7 @@ impl Layers {
         read_at: Revision,
         records: &[Record],
     ) -> Result<(), BaseError> {
-        self.trails[usize::from(set.0)].forget(read_at.op);
+        self.change_logs[usize::from(set.0)].forget(read_at.op);
         for (key, revision) in self.outdated(set, range, read_at)? {
             self.tombstones[usize::from(set.0)].remove(&key[..]);
             self.write(set, &key, None, revision);
@@ -235,7 +240,7 @@ impl Layers {
         for record in records.iter().filter(|record| range.contains(&record.key)) {
             // Records that are left in the range are newer than the chunk.
             if self.revision(set, &record.key)?.is_none() {
-                let value = Some(kept_value(&record.value));
+                let value = Some(detach_value(&record.value));
                 self.write(set, &record.key, value, record.revision);
             }
         }
@@ -253,13 +258,13 @@ impl Layers {
         records: &[Record],
         deleted: &[Key],
     ) -> Result<(), BaseError> {
-        self.trails[usize::from(set.0)].forget(read_at.op);
+        self.change_logs[usize::from(set.0)].forget(read_at.op);
         let puts = records.iter().map(|it| (&it.key, Some(&it.value), it.revision));
         let deletes = deleted.iter().map(|key| (key, None, read_at));
         for (key, value, revision) in puts.chain(deletes) {
-            if self.revision(set, key)?.is_none_or(|own| own <= read_at) {
+            if self.revision(set, key)?.is_none_or(|existing| existing <= read_at) {
                 self.tombstones[usize::from(set.0)].remove(&key[..]);
-                self.write(set, key, value.map(kept_value), revision);
+                self.write(set, key, value.map(detach_value), revision);
             }
         }
         Ok(())
@@ -289,7 +294,7 @@ impl Layers {
 
     /// As `MemoryEngine::rebase`. A restart uses it too, because it knows no earlier changes.
     pub fn rebase(&mut self, set: KeySet, at: Op) {
-        self.trails[usize::from(set.0)].restart(at);
+        self.change_logs[usize::from(set.0)].restart(at);
     }
 
     /// The revision of the key's record or tombstone.
@@ -313,9 +318,9 @@ impl Layers {
         }
         let from = range.after.map_or(Bound::Unbounded, Bound::Excluded);
         let through = range.through.map_or(Bound::Unbounded, Bound::Included);
-        let mut walk = self.walk(set, from, STEP);
-        while let Some(step) = walk.next()?.filter(|step| range.contains(step.key())) {
-            if let Step::Record(record) = step
+        let mut scan = self.scan(set, from, BASE_READ_LIMIT);
+        while let Some(item) = scan.next()?.filter(|item| range.contains(item.key())) {
+            if let ScanItem::Record(record) = item
                 && record.revision <= read_at
             {
                 outdated.push((record.key, record.revision));
@@ -329,19 +334,19 @@ impl Layers {
 
     /// The records from a bound on, in the order of their keys. `reach` limits each read of the
     /// base.
-    fn walk<'a>(&'a self, set: KeySet, from: Bound<&[u8]>, reach: Reach) -> Walk<'a> {
+    fn scan<'a>(&'a self, set: KeySet, from: Bound<&[u8]>, limit: ScanLimit) -> MergeIterator<'a> {
         let recent = self.recent.set(set);
         let frozen = self.frozen.as_deref().map(|overlay| overlay.set(set));
-        let frozen = frozen.filter(|_| !recent.void);
-        let void = recent.void || frozen.is_some_and(|it| it.void);
+        let frozen = frozen.filter(|_| !recent.cleared);
+        let cleared = recent.cleared || frozen.is_some_and(|it| it.cleared);
         let over = std::iter::once(recent).chain(frozen);
-        Walk {
+        MergeIterator {
             overlays: over.map(|changes| changes.range(from).peekable()).collect(),
-            base: (!void).then(|| BaseWalk {
+            base: (!cleared).then(|| BaseCursor {
                 base: &*self.base,
                 set,
                 from: Some(from.map(Bytes::copy_from_slice)),
-                reach,
+                limit,
                 found: Vec::new().into_iter().peekable(),
             }),
         }
@@ -349,7 +354,7 @@ impl Layers {
 }
 
 /// A step of a walk.
-enum Step {
+enum ScanItem {
     Record(Record),
     /// There is no record between the previous step and this key, or at this key. `rows` counts the
     /// deleted rows that were read to find that out.
@@ -359,45 +364,45 @@ enum Step {
     },
 }
 
-impl Step {
+impl ScanItem {
     fn key(&self) -> &Key {
         match self {
-            Step::Record(record) => &record.key,
-            Step::Deleted { key, .. } => key,
+            ScanItem::Record(record) => &record.key,
+            ScanItem::Deleted { key, .. } => key,
         }
     }
 }
 
 /// A walk over the records of all layers.
-struct Walk<'a> {
+struct MergeIterator<'a> {
     /// Newest first.
-    overlays: Vec<Peekable<Span<'a>>>,
-    base: Option<BaseWalk<'a>>,
+    overlays: Vec<Peekable<ChangeRange<'a>>>,
+    base: Option<BaseCursor<'a>>,
 }
 
 /// A walk over the base, which is read in parts.
-struct BaseWalk<'a> {
-    base: &'a dyn Base,
+struct BaseCursor<'a> {
+    base: &'a dyn BaseStore,
     set: KeySet,
     /// Where the next read begins; none after the last.
     from: Option<Bound<Key>>,
-    reach: Reach,
-    found: Peekable<std::vec::IntoIter<Step>>,
+    limit: ScanLimit,
+    found: Peekable<std::vec::IntoIter<ScanItem>>,
 }
 
-impl BaseWalk<'_> {
-    fn peek(&mut self) -> Result<Option<&Step>, BaseError> {
+impl BaseCursor<'_> {
+    fn peek(&mut self) -> Result<Option<&ScanItem>, BaseError> {
         if self.found.peek().is_none()
             && let Some(from) = self.from.take()
         {
             let from = from.as_ref().map(|key| &key[..]);
-            let Page { records, through } = self.base.range(self.set, from, self.reach)?;
+            let Page { records, through } = self.base.range(self.set, from, self.limit)?;
             let last = records.last().map(|it| it.key.clone());
-            let mut found: Vec<Step> = records.into_iter().map(Step::Record).collect();
+            let mut found: Vec<ScanItem> = records.into_iter().map(ScanItem::Record).collect();
             if let Some(key) = through {
                 self.from = Some(Bound::Excluded(key.clone()));
                 if last.as_ref() != Some(&key) {
-                    found.push(Step::Deleted { key, rows: self.reach.rows });
+                    found.push(ScanItem::Deleted { key, rows: self.limit.rows });
                 }
             }
             self.found = found.into_iter().peekable();
@@ -406,11 +411,11 @@ impl BaseWalk<'_> {
     }
 }
 
-impl Walk<'_> {
+impl MergeIterator<'_> {
     /// The next step. The newest layer that has a key hides it in the older ones.
-    fn next(&mut self) -> Result<Option<Step>, BaseError> {
+    fn next(&mut self) -> Result<Option<ScanItem>, BaseError> {
         let mut least: Option<Bytes> = match &mut self.base {
-            Some(base) => base.peek()?.map(|step| step.key().clone()),
+            Some(base) => base.peek()?.map(|item| item.key().clone()),
             None => None,
         };
         for overlay in &mut self.overlays {
@@ -428,10 +433,10 @@ impl Walk<'_> {
             }
         }
         let below = self.base.as_mut().and_then(|base| base.found.next_if(|it| *it.key() == key));
-        let Some(Changed { value, revision }) = newest else { return Ok(below) };
+        let Some(KeyVersion { value, revision }) = newest else { return Ok(below) };
         Ok(Some(match value.clone() {
-            Some(value) => Step::Record(Record { key, value, revision: *revision }),
-            None => Step::Deleted { key, rows: 1 },
+            Some(value) => ScanItem::Record(Record { key, value, revision: *revision }),
+            None => ScanItem::Deleted { key, rows: 1 },
         }))
     }
 }

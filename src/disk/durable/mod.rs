@@ -18,54 +18,43 @@
 //! This module has no threads and no clock: `roles/server` passes batches to the writer and reports
 //! what is synced.
 
-mod apart;
+mod async_reads;
 pub mod base;
 mod checkpoint;
-mod failure;
 pub mod files;
-mod frames;
 mod layers;
-mod library;
-mod lists;
 pub mod log;
-mod merges;
-mod opening;
 mod overlay;
 pub mod record;
-mod rows;
-mod sample;
 mod sizes;
-mod steady;
 pub mod store;
-mod tables;
 #[cfg(test)]
 mod tests;
-mod view;
 
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 
-use self::apart::Reads;
-pub use self::apart::{Lookup, Rows};
-use self::base::{Base, BaseError};
+use self::async_reads::AsyncReads;
+pub use self::async_reads::{DiskRead, DiskReadResult};
+use self::base::{BaseError, BaseStore};
 pub use self::checkpoint::Checkpoint;
-use self::checkpoint::{Removed, decode_row};
-use self::files::Folder;
+use self::checkpoint::{PendingDeletes, decode_row};
+use self::files::LogDirectory;
 use self::layers::Layers;
-pub use self::lists::runs_on_disk;
-use self::log::{Log, LogError, Refused};
-pub use self::merges::RUNS_MAX;
+use self::log::{Log, LogError, ReplayError};
 pub use self::overlay::Overlay;
 use self::record::LogRecord;
 pub use self::sizes::{CountedPage, PageToCount};
-pub use self::tables::Means;
+pub use self::store::compaction::RUNS_MAX;
+pub use self::store::manifest::runs_on_disk;
+pub use self::store::tables::StoreResources;
 use tandem_protocol::limits::Limits;
 use tandem_protocol::types::{Incarnation, KeySet};
 use tandem_protocol::wire::Pieces;
 use tandem_replication::effect::{PageSize, StoreEffect, StoreRead, WorkerInput};
 use tandem_replication::recovered_replica::RecoveredReplica;
-use tandem_store::kept::Kept;
+use tandem_store::stored_replica::StoredReplica;
 use tandem_store::{ChunkRange, Page};
 
 /// A checkpoint is due once the log has grown by this many files since the last one.
@@ -75,11 +64,11 @@ pub const CHECKPOINT_FILES: u64 = 2;
 #[derive(Debug)]
 pub enum DurableError {
     Log(LogError),
-    Base(BaseError),
+    BaseStore(BaseError),
     /// The state has more key sets than the configuration.
     KeySets {
         found: KeySet,
-        said: u16,
+        configured: u16,
     },
 }
 
@@ -87,10 +76,10 @@ impl fmt::Display for DurableError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             DurableError::Log(error) => error.fmt(f),
-            DurableError::Base(error) => error.fmt(f),
-            DurableError::KeySets { found, said } => write!(
+            DurableError::BaseStore(error) => error.fmt(f),
+            DurableError::KeySets { found, configured } => write!(
                 f,
-                "the store contains key set {found}, but cluster.toml has key_sets = {said}: set \
+                "the store contains key set {found}, but cluster.toml has key_sets = {configured}: set \
                  the value that the cluster was created with"
             ),
         }
@@ -105,7 +94,8 @@ impl DurableError {
     pub fn is_damage(&self) -> bool {
         matches!(
             self,
-            DurableError::Log(LogError::Damaged { .. }) | DurableError::Base(BaseError::Damaged(_))
+            DurableError::Log(LogError::Corrupt { .. })
+                | DurableError::BaseStore(BaseError::Corrupt(_))
         )
     }
 
@@ -114,7 +104,7 @@ impl DurableError {
     pub fn is_full(&self) -> bool {
         matches!(
             self,
-            DurableError::Log(LogError::Full { .. }) | DurableError::Base(BaseError::Full(_))
+            DurableError::Log(LogError::Full { .. }) | DurableError::BaseStore(BaseError::Full(_))
         )
     }
 }
@@ -127,12 +117,12 @@ impl From<LogError> for DurableError {
 
 impl From<BaseError> for DurableError {
     fn from(error: BaseError) -> DurableError {
-        DurableError::Base(error)
+        DurableError::BaseStore(error)
     }
 }
 
 /// What a restart finds.
-pub struct Found {
+pub struct RecoveredEngine {
     pub engine: DurableEngine,
     pub log: Log,
     /// The incarnation whose state this is; none if there was none yet.
@@ -152,7 +142,7 @@ pub struct Batch {
 pub struct DurableEngine {
     layers: Layers,
     /// Present if values may be large.
-    reads: Option<Reads>,
+    reads: Option<AsyncReads>,
     identity: Option<Incarnation>,
     /// Records that are in no batch yet.
     batch: Pieces,
@@ -167,7 +157,7 @@ pub struct DurableEngine {
     /// How far the log may grow beyond `checkpoint_bytes` while a checkpoint waits.
     lag_bytes: u64,
     /// Deletes since the last checkpoint that was made to free space.
-    removed: Removed,
+    pending_deletes: PendingDeletes,
     /// The disk is nearly full: the space of deleted records has to be freed soon.
     is_tight: bool,
     /// The first log file after the last completed checkpoint.
@@ -182,73 +172,74 @@ impl DurableEngine {
     /// # Errors
     /// The state is not what was written, or cannot be read.
     pub fn open(
-        folder: Box<dyn Folder>,
-        base: Arc<dyn Base>,
+        directory: Box<dyn LogDirectory>,
+        base: Arc<dyn BaseStore>,
         key_sets: u16,
         limits: &Limits,
         file_bytes: u64,
-    ) -> Result<Found, DurableError> {
+    ) -> Result<RecoveredEngine, DurableError> {
         let meta = base.meta()?;
         let (reads, base) = if limits.allow_large() {
-            let (reads, base) = Reads::of(base);
+            let (reads, base) = AsyncReads::new(base);
             (Some(reads), base)
         } else {
             (None, base)
         };
         let mut replay = Replay {
             layers: Layers::new(key_sets, base),
-            kept: vec![Kept::default(); usize::from(key_sets)],
+            stored: vec![StoredReplica::default(); usize::from(key_sets)],
             identity: meta.identity,
             dedup_records_max: limits.dedup_records_max,
         };
-        replay.layers.restore_outsized()?;
+        replay.layers.restore_oversized()?;
         for (set, encoded) in meta.sets {
             let (recovered_replica, tombstones) = decode_row(&encoded).map_err(|detail| {
-                BaseError::Foreign(format!(
+                BaseError::UnsupportedFormat(format!(
                     "from another version (the metadata of key set {set} {detail})"
                 ))
             })?;
-            let Some(kept) = replay.kept.get_mut(usize::from(set.0)) else {
+            let Some(stored) = replay.stored.get_mut(usize::from(set.0)) else {
                 // A start with too many key sets in its configuration may have stored empty rows.
-                if recovered_replica == Kept::default().recovered_replica(set)
+                if recovered_replica == StoredReplica::default().recovered_replica(set)
                     && tombstones.is_empty()
                 {
                     continue;
                 }
-                return Err(DurableError::KeySets { found: set, said: key_sets });
+                return Err(DurableError::KeySets { found: set, configured: key_sets });
             };
-            *kept = Kept::from_inheritance(recovered_replica);
+            *stored = StoredReplica::from_recovered(recovered_replica);
             replay.layers.restore_tombstones(set, tombstones);
-            replay.layers.rebase(set, kept.committed());
+            replay.layers.rebase(set, stored.committed());
         }
         let mut failure = None;
         let log_from = meta.log_from.max(1);
-        let log = Log::open(folder, log_from, file_bytes, |payload| {
-            for record in LogRecord::decode(payload).map_err(Refused::Unknown)? {
+        let log = Log::open(directory, log_from, file_bytes, |payload| {
+            for record in LogRecord::decode(payload).map_err(ReplayError::Unknown)? {
                 if let Err(error) = replay.take(record) {
                     let detail = error.to_string();
                     failure = Some(error);
-                    return Err(Refused::Wrong(detail));
+                    return Err(ReplayError::Inconsistent(detail));
                 }
             }
             Ok(())
         });
-        if let Some(error @ (DurableError::Base(_) | DurableError::KeySets { .. })) = failure {
+        if let Some(error @ (DurableError::BaseStore(_) | DurableError::KeySets { .. })) = failure {
             return Err(error);
         }
         let log = log?;
-        let Replay { mut layers, kept, identity, .. } = replay;
+        let Replay { mut layers, stored, identity, .. } = replay;
         // No chunk of a copy from before the restart can arrive, so tombstones are not needed.
         (0..key_sets).for_each(|set| layers.drop_tombstones(KeySet(set)));
-        let sets = (0..).map(KeySet).zip(&kept);
+        let sets = (0..).map(KeySet).zip(&stored);
         let recovered_replica: Vec<_> =
-            sets.map(|(set, kept)| kept.recovered_replica(set)).collect();
+            sets.map(|(set, stored)| stored.recovered_replica(set)).collect();
         if let Some(gap) = recovered_replica.iter().find(|it| !it.is_contiguous()) {
             let detail =
                 format!("the log of key set {} has a gap after op {}", gap.set, gap.committed);
-            return Err(BaseError::Damaged(detail).into());
+            return Err(BaseError::Corrupt(detail).into());
         }
-        let is_known = |it: &&RecoveredReplica| **it != Kept::default().recovered_replica(it.set);
+        let is_known =
+            |it: &&RecoveredReplica| **it != StoredReplica::default().recovered_replica(it.set);
         let found = recovered_replica.iter().filter(is_known).map(|it| it.set).collect();
         let engine = DurableEngine {
             layers,
@@ -259,14 +250,14 @@ impl DurableEngine {
             batches: 0,
             waiting: VecDeque::new(),
             since_checkpoint: log.bytes(),
-            removed: Removed::default(),
+            pending_deletes: PendingDeletes::default(),
             is_tight: false,
             checkpoint_bytes: CHECKPOINT_FILES * file_bytes,
             lag_bytes: CHECKPOINT_FILES * file_bytes,
             log_from,
             found,
         };
-        Ok(Found { engine, log, identity, recovered_replica })
+        Ok(RecoveredEngine { engine, log, identity, recovered_replica })
     }
 
     /// As `MemoryEngine::range`, to read a disk without a server.
@@ -334,7 +325,8 @@ impl DurableEngine {
             }
             StoreEffect::Cut { .. } => {}
             StoreEffect::Apply { set, revision, entry, keep_tombstone } => {
-                self.removed.keys += entry.changes().filter(|it| it.value.is_none()).count() as u64;
+                self.pending_deletes.keys +=
+                    entry.changes().filter(|it| it.value.is_none()).count() as u64;
                 layers.apply(set, revision, &entry, keep_tombstone)?;
             }
             StoreEffect::StoreChunk { set, run, after, through, read_at, records } => {
@@ -348,7 +340,7 @@ impl DurableEngine {
             }
             StoreEffect::DropTombstones { set } => layers.drop_tombstones(set),
             StoreEffect::Clear { set, at, .. } => {
-                self.removed.cleared = true;
+                self.pending_deletes.cleared = true;
                 layers.clear(set, at);
             }
             StoreEffect::Rebase { set, at, .. } => layers.rebase(set, at),
@@ -363,16 +355,18 @@ impl DurableEngine {
     }
 
     /// The next lookup that a read waits for. It runs outside the worker's thread.
-    pub fn next_lookup(&mut self) -> Option<Lookup> {
-        self.reads.as_mut().and_then(Reads::next_lookup)
+    pub fn next_lookup(&mut self) -> Option<DiskRead> {
+        self.reads.as_mut().and_then(AsyncReads::next_lookup)
     }
 
     /// Takes the result of a lookup; returns the completions of reads that it finishes.
     ///
     /// # Errors
     /// As for `perform`.
-    pub fn found(&mut self, rows: Rows) -> Result<Vec<WorkerInput>, BaseError> {
-        self.reads.as_mut().map_or_else(|| Ok(Vec::new()), |it| it.found(&self.layers, rows))
+    pub fn on_disk_read(&mut self, result: DiskReadResult) -> Result<Vec<WorkerInput>, BaseError> {
+        self.reads
+            .as_mut()
+            .map_or_else(|| Ok(Vec::new()), |it| it.on_disk_read(&self.layers, result))
     }
 
     fn wait(&mut self, completion: WorkerInput) {
@@ -409,7 +403,7 @@ impl DurableEngine {
 /// The state while the log is read, which applies its effects again.
 struct Replay {
     layers: Layers,
-    kept: Vec<Kept>,
+    stored: Vec<StoredReplica>,
     identity: Option<Incarnation>,
     dedup_records_max: usize,
 }
@@ -418,29 +412,29 @@ impl Replay {
     fn take(&mut self, record: LogRecord) -> Result<(), DurableError> {
         let layers = &mut self.layers;
         if let Some(set) = record.set()
-            && usize::from(set.0) >= self.kept.len()
+            && usize::from(set.0) >= self.stored.len()
         {
-            let said = u16::try_from(self.kept.len()).unwrap_or(u16::MAX);
-            return Err(DurableError::KeySets { found: set, said });
+            let configured = u16::try_from(self.stored.len()).unwrap_or(u16::MAX);
+            return Err(DurableError::KeySets { found: set, configured });
         }
-        let sets = &mut self.kept;
-        let place = |set: KeySet| usize::from(set.0);
+        let sets = &mut self.stored;
+        let index = |set: KeySet| usize::from(set.0);
         match record {
             LogRecord::Identity(incarnation) => self.identity = Some(incarnation),
-            LogRecord::Append { set, entries } => sets[place(set)].append(entries),
-            LogRecord::Cut { set, through } => sets[place(set)].cut(through),
+            LogRecord::Append { set, entries } => sets[index(set)].append(entries),
+            LogRecord::Cut { set, through } => sets[index(set)].cut(through),
             LogRecord::Commit { set, revision, epoch, keep_tombstone } => {
-                let kept = &mut sets[place(set)];
-                let Some(entry) = kept.entry(revision.op) else {
+                let stored = &mut sets[index(set)];
+                let Some(entry) = stored.entry(revision.op) else {
                     let detail = format!("op {} of key set {set} is committed", revision.op);
                     return Err(
-                        BaseError::Damaged(format!("{detail} but missing from the log")).into()
+                        BaseError::Corrupt(format!("{detail} but missing from the log")).into()
                     );
                 };
                 let mut entry = (**entry).clone();
                 entry.epoch = epoch;
                 layers.apply(set, revision, &entry, keep_tombstone)?;
-                kept.commit(&entry, revision, self.dedup_records_max);
+                stored.commit(&entry, revision, self.dedup_records_max);
             }
             LogRecord::Chunk { set, after, through, read_at, records } => {
                 let range = ChunkRange { after: after.as_deref(), through: through.as_deref() };
@@ -449,18 +443,18 @@ impl Replay {
             LogRecord::DropTombstones { set } => layers.drop_tombstones(set),
             LogRecord::Clear { set, at, dedup } => {
                 layers.clear(set, at);
-                sets[place(set)].restart(at, dedup);
+                sets[index(set)].restart(at, dedup);
             }
             LogRecord::Rebase { set, at, dedup } => {
                 layers.rebase(set, at);
-                sets[place(set)].restart(at, dedup);
+                sets[index(set)].restart(at, dedup);
             }
             LogRecord::Changes { set, read_at, records, deleted } => {
                 layers.store_changes(set, read_at, &records, &deleted)?;
             }
-            LogRecord::Expire { set, keys } => sets[place(set)].expire(&keys),
+            LogRecord::Expire { set, keys } => sets[index(set)].expire(&keys),
             LogRecord::Remember { set, persistent_state } => {
-                sets[place(set)].remember(persistent_state)
+                sets[index(set)].remember(persistent_state)
             }
         }
         Ok(())

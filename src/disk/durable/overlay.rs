@@ -9,7 +9,7 @@ use tandem_protocol::types::{KeySet, Record, Revision, Value};
 
 /// The latest change of a key.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Changed {
+pub struct KeyVersion {
     pub revision: Revision,
     /// None = deleted.
     pub value: Option<Value>,
@@ -17,40 +17,40 @@ pub struct Changed {
 
 /// The changes of one key set.
 #[derive(Clone, Debug, Default)]
-pub struct Changes {
+pub struct SetChanges {
     /// The set was cleared: its records in older layers are void.
-    pub void: bool,
-    keys: BTreeMap<Box<[u8]>, Changed>,
+    pub cleared: bool,
+    keys: BTreeMap<Box<[u8]>, KeyVersion>,
 }
 
 /// The changes of all key sets.
 #[derive(Clone, Debug)]
 pub struct Overlay {
-    sets: Vec<Changes>,
+    sets: Vec<SetChanges>,
     /// Length of the longest key that was ever noted.
     key_bytes: usize,
 }
 
 /// A span of changes, in the order of their keys.
-pub type Span<'a> = btree_map::Range<'a, Box<[u8]>, Changed>;
+pub type ChangeRange<'a> = btree_map::Range<'a, Box<[u8]>, KeyVersion>;
 
-impl Changes {
+impl SetChanges {
     #[must_use]
-    pub fn get(&self, key: &[u8]) -> Option<&Changed> {
+    pub fn get(&self, key: &[u8]) -> Option<&KeyVersion> {
         self.keys.get(key)
     }
 
-    pub fn range(&self, from: Bound<&[u8]>) -> Span<'_> {
+    pub fn range(&self, from: Bound<&[u8]>) -> ChangeRange<'_> {
         self.keys.range::<[u8], _>((from, Bound::Unbounded))
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (&[u8], &Changed)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&[u8], &KeyVersion)> {
         self.keys.iter().map(|(key, changed)| (&key[..], changed))
     }
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.keys.is_empty() && !self.void
+        self.keys.is_empty() && !self.cleared
     }
 }
 
@@ -58,25 +58,25 @@ impl Overlay {
     /// No changes of the key sets `0..count`.
     #[must_use]
     pub fn new(count: usize) -> Overlay {
-        Overlay { sets: vec![Changes::default(); count], key_bytes: 0 }
+        Overlay { sets: vec![SetChanges::default(); count], key_bytes: 0 }
     }
 
     #[must_use]
-    pub fn set(&self, set: KeySet) -> &Changes {
+    pub fn set(&self, set: KeySet) -> &SetChanges {
         &self.sets[usize::from(set.0)]
     }
 
-    pub fn sets(&self) -> impl Iterator<Item = (KeySet, &Changes)> {
+    pub fn sets(&self) -> impl Iterator<Item = (KeySet, &SetChanges)> {
         (0..).map(KeySet).zip(&self.sets)
     }
 
     /// The records whose keys are longer than `key_bytes_max`. Usually no key is that long, and
     /// then no change is looked at.
-    pub fn outsized(&self, key_bytes_max: usize) -> impl Iterator<Item = (KeySet, Record)> {
+    pub fn oversized(&self, key_bytes_max: usize) -> impl Iterator<Item = (KeySet, Record)> {
         let sets = self.sets().filter(move |_| self.key_bytes > key_bytes_max);
         let records = sets.flat_map(|(set, changes)| changes.iter().map(move |it| (set, it)));
         let long = records.filter(move |(_, (key, _))| key.len() > key_bytes_max);
-        long.filter_map(|(set, (key, Changed { revision, value }))| {
+        long.filter_map(|(set, (key, KeyVersion { revision, value }))| {
             let (key, value) = (Bytes::copy_from_slice(key), value.clone()?);
             Some((set, Record { key, value, revision: *revision }))
         })
@@ -84,16 +84,16 @@ impl Overlay {
 
     /// Notes the change of a key; the value is copied.
     pub fn put(&mut self, set: KeySet, key: &[u8], value: Option<&[u8]>, revision: Revision) {
-        self.note(set, key, value.map(Value::copy_from_slice), revision);
+        self.insert(set, key, value.map(Value::copy_from_slice), revision);
     }
 
     /// As `put`, without a copy of the value.
-    pub fn note(&mut self, set: KeySet, key: &[u8], value: Option<Value>, revision: Revision) {
+    pub fn insert(&mut self, set: KeySet, key: &[u8], value: Option<Value>, revision: Revision) {
         self.key_bytes = self.key_bytes.max(key.len());
         let changes = &mut self.sets[usize::from(set.0)].keys;
-        let changed = Changed { revision, value };
-        if let Some(known) = changes.get_mut(key) {
-            *known = changed;
+        let changed = KeyVersion { revision, value };
+        if let Some(existing) = changes.get_mut(key) {
+            *existing = changed;
         } else {
             changes.insert(Box::from(key), changed);
         }
@@ -101,6 +101,6 @@ impl Overlay {
 
     /// Drops the changes of `set`; its records in older layers are void.
     pub fn clear(&mut self, set: KeySet) {
-        self.sets[usize::from(set.0)] = Changes { void: true, ..Changes::default() };
+        self.sets[usize::from(set.0)] = SetChanges { cleared: true, ..SetChanges::default() };
     }
 }

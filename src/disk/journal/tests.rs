@@ -20,16 +20,16 @@ use super::*;
 
 thread_local! {
     /// Writes and growths of this thread's journals that still find space; none = all do.
-    static ROOM: Cell<Option<u32>> = const { Cell::new(None) };
+    static WRITES_LEFT: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
 /// Uses up space for one write.
-pub(super) fn spend_room() -> io::Result<()> {
-    match ROOM.get() {
+pub(super) fn consume_space() -> io::Result<()> {
+    match WRITES_LEFT.get() {
         None => Ok(()),
         Some(0) => Err(io::ErrorKind::StorageFull.into()),
         Some(left) => {
-            ROOM.set(Some(left - 1));
+            WRITES_LEFT.set(Some(left - 1));
             Ok(())
         }
     }
@@ -168,7 +168,7 @@ fn a_second_metaserver_is_refused() {
 }
 
 #[test]
-fn damage_is_reported_with_file_and_remedy() {
+fn corruption_is_reported_with_file_and_remedy() {
     let scratch = tempdir().expect("a folder");
     let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
     journal.commit(&[cluster(1), set(1, 1)]).expect("commits");
@@ -178,28 +178,28 @@ fn damage_is_reported_with_file_and_remedy() {
     // One bit in every copy of a row, which is found by the cluster's UUID in it.
     let mut flipped = intact.clone();
     let needle = [7_u8; 16];
-    for place in 0..flipped.len() - needle.len() {
-        if flipped[place..].starts_with(&needle) {
-            flipped[place] ^= 1;
+    for position in 0..flipped.len() - needle.len() {
+        if flipped[position..].starts_with(&needle) {
+            flipped[position] ^= 1;
         }
     }
     assert_ne!(flipped, intact);
     let garbage = b"not a database at all".repeat(400);
     let half = intact[..intact.len() / 2].to_vec();
-    for damaged in [Vec::new(), garbage, half, flipped] {
-        fs::write(&path, &damaged).expect("writes");
+    for corrupt in [Vec::new(), garbage, half, flipped] {
+        fs::write(&path, &corrupt).expect("writes");
         let error = Journal::open(scratch.path()).expect_err("damage must not pass for a state");
-        assert!(matches!(error, JournalError::Damaged { .. }), "{error:?}");
+        assert!(matches!(error, JournalError::Corrupt { .. }), "{error:?}");
         let text = error.to_string();
         assert!(text.contains(FILE) && text.contains("restore an intact copy"), "{text}");
-        assert_eq!(fs::read(&path).expect("reads").is_empty(), damaged.is_empty());
+        assert_eq!(fs::read(&path).expect("reads").is_empty(), corrupt.is_empty());
     }
     fs::write(&path, &intact).expect("writes");
     assert_eq!(records(scratch.path()), [cluster(1), set(1, 1)]);
 }
 
 #[test]
-fn rows_of_another_format_or_place_are_refused() {
+fn rows_with_a_wrong_format_or_key_are_rejected() {
     let scratch = tempdir().expect("a folder");
     let encoded = |format: u8, record: &MetaRecord| {
         postcard::to_extend(record, vec![format]).expect("encodes")
@@ -236,41 +236,41 @@ fn rows_of_another_format_or_place_are_refused() {
 }
 
 #[test]
-fn a_commit_refused_by_a_full_disk_succeeds_once_there_is_room() {
+fn a_commit_succeeds_after_a_full_disk_has_space_again() {
     let first: Vec<MetaRecord> = (0..200).map(|number| set(number, 1)).collect();
     let second: Vec<MetaRecord> = (0..2_000).map(|number| set(number, 2)).collect();
     let mut reached_end = false;
-    for room in 0.. {
+    for writes in 0.. {
         let scratch = tempdir().expect("a folder");
         let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
         journal.commit(&first).expect("commits");
-        ROOM.set(Some(room));
+        WRITES_LEFT.set(Some(writes));
         let refused = journal.commit(&second);
         if refused.is_ok() {
-            ROOM.set(None);
+            WRITES_LEFT.set(None);
             reached_end = true;
         } else {
             let error = refused.expect_err("just so");
             assert!(matches!(error, JournalError::Full { .. }), "{error:?}");
             assert_eq!(journal.records(), first);
             // Another attempt on a full disk changes nothing.
-            ROOM.set(Some(0));
+            WRITES_LEFT.set(Some(0));
             assert!(journal.commit(&second).is_err());
-            ROOM.set(None);
+            WRITES_LEFT.set(None);
             journal.commit(&second).expect("there is room");
         }
         assert_eq!(journal.records(), second);
         drop(journal);
         assert_eq!(records(scratch.path()), second);
         if reached_end {
-            assert!(room > 10, "only {room} writes were refused");
+            assert!(writes > 10, "only {writes} writes were refused");
             return;
         }
     }
 }
 
 #[test]
-fn room_is_kept_for_a_full_disk() {
+fn space_is_reserved_for_a_full_disk() {
     let scratch = tempdir().expect("a folder");
     let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
     assert!(journal.release_reserve().expect("it can be removed"));
@@ -281,25 +281,26 @@ fn room_is_kept_for_a_full_disk() {
 
 /// A disk below a journal that is being renewed. A sync that fails writes any of the pending
 /// sectors.
-struct Failing {
+struct FailingDisk {
     disk: RefCell<Vec<u8>>,
     waiting: RefCell<Vec<(usize, Vec<u8>)>>,
     syncs_left: Cell<u32>,
-    dice: Cell<u64>,
+    rng: Cell<u64>,
 }
 
-impl Failing {
-    fn is_lucky(&self) -> bool {
-        let next = self.dice.get().wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        self.dice.set(next);
+impl FailingDisk {
+    fn survives(&self) -> bool {
+        let next = self.rng.get().wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        self.rng.set(next);
         next >> 63 == 0
     }
 }
 
-impl room::Renewed for Failing {
+impl backend::RewritableFile for FailingDisk {
     fn put(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let place = |index| offset as usize + index * 512;
-        let sectors = bytes.chunks(512).enumerate().map(|(index, it)| (place(index), it.to_vec()));
+        let position = |index| offset as usize + index * 512;
+        let sectors =
+            bytes.chunks(512).enumerate().map(|(index, it)| (position(index), it.to_vec()));
         self.waiting.borrow_mut().extend(sectors);
         Ok(())
     }
@@ -307,9 +308,9 @@ impl room::Renewed for Failing {
     fn sync(&self) -> io::Result<()> {
         let left = self.syncs_left.get().checked_sub(1);
         self.syncs_left.set(left.unwrap_or(0));
-        for (place, sector) in self.waiting.take() {
-            if left.is_some() || self.is_lucky() {
-                self.disk.borrow_mut()[place..place + sector.len()].copy_from_slice(&sector);
+        for (position, sector) in self.waiting.take() {
+            if left.is_some() || self.survives() {
+                self.disk.borrow_mut()[position..position + sector.len()].copy_from_slice(&sector);
             }
         }
         left.map(|_| ()).ok_or_else(|| io::Error::other("the power went"))
@@ -332,17 +333,17 @@ fn an_open_makes_cached_rows_durable_and_may_be_interrupted() {
     for seed in 0..60 {
         let mut disk = durable.clone();
         disk.resize(cached.len(), 0);
-        let failing = Failing {
+        let failing = FailingDisk {
             disk: RefCell::new(disk),
             waiting: RefCell::default(),
             syncs_left: Cell::new(0),
-            dice: Cell::new(seed),
+            rng: Cell::new(seed),
         };
         // The commit itself: a part of it reached the disk.
-        room::Renewed::put(&failing, 0, &cached).expect("takes it");
-        room::Renewed::sync(&failing).expect_err("it fails");
+        backend::RewritableFile::put(&failing, 0, &cached).expect("takes it");
+        backend::RewritableFile::sync(&failing).expect_err("it fails");
         failing.syncs_left.set((seed % 3) as u32);
-        let renewed = room::renew(&failing, &cached);
+        let renewed = backend::renew(&failing, &cached);
         assert_eq!(renewed.is_ok(), seed % 3 == 2);
         fs::write(scratch.path().join(FILE), failing.disk.take()).expect("writes");
         let found = records(scratch.path());

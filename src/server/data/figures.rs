@@ -19,7 +19,7 @@ use tandem_replication::replica::Replica;
 use super::plan::Plan;
 use super::warmup::{self, Warmup};
 use super::worker::Driver;
-use crate::metrics::{Sheet, Source, Waits};
+use crate::metrics::{MetricsSource, Sheet, Waits};
 
 /// One request in so many is timed.
 const TIMED: u64 = 64;
@@ -177,7 +177,7 @@ impl Server {
     }
 }
 
-impl Source for Server {
+impl MetricsSource for Server {
     async fn sheet(&self) -> Sheet {
         let mut sheet = Sheet::default();
         let rows = |names: &[&'static str], label, of: &dyn Fn(usize) -> u64| {

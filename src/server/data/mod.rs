@@ -49,7 +49,7 @@ use crate::process::notify::Watchdog;
 use crate::process::{
     self, KnownCluster, OwnIdentity, StateDir, StateError, inherited, notify, open_files,
 };
-use crate::{finish_logs, place};
+use crate::{finish_logs, process_config};
 
 /// Sends reports to the main thread.
 pub(super) type Reports = mpsc::UnboundedSender<Report>;
@@ -130,7 +130,7 @@ pub fn run(config: &ClusterConfig, id: ServerId) -> Result<()> {
             // Its next process locks the state directory.
             drop(main);
             finish_logs();
-            return Err(process::start_over()).context("cannot restart the server");
+            return Err(process::restart_in_place()).context("cannot restart the server");
         }
     }
     bail!("all workers of server {} have exited", id.0)
@@ -212,7 +212,11 @@ impl Main {
         let workers = Workers::start(&plan, reports, start)?;
         let (found, waiting) = (BTreeMap::new(), server.workers.len());
         if let Some(address) = plan.metrics {
-            metrics::start(address, place::shown(config), figures::Server(plan.clone()));
+            metrics::start(
+                address,
+                process_config::metrics_tls(config),
+                figures::Server(plan.clone()),
+            );
         }
         let watchdog = plan.watchdog.clone();
         Ok(Main {
@@ -341,7 +345,7 @@ impl Main {
     /// The incarnation whose memory the process has, if any.
     fn past(&self) -> Result<Option<Incarnation>> {
         match self.state.identity() {
-            Err(error @ StateError::Damaged { .. }) => {
+            Err(error @ StateError::Corrupt { .. }) => {
                 tracing::error!("{error}; resyncing this server's data from other replicas");
                 Ok(None)
             }

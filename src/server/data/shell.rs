@@ -33,7 +33,7 @@ use super::storage::writer::Told;
 use super::storage::{found, opening};
 use super::worker::Driver;
 use super::{Report, Reports};
-use crate::driver::Shell;
+use crate::driver::Runtime;
 use crate::process;
 use crate::summary;
 
@@ -307,7 +307,7 @@ impl ServerShell {
         if std::mem::replace(&mut self.failed, true) {
             return;
         }
-        let damage = matches!(error.downcast_ref(), Some(BaseError::Damaged(_)));
+        let damage = matches!(error.downcast_ref(), Some(BaseError::Corrupt(_)));
         let condemned =
             if damage { opening::condemn(&found::folder(&self.plan, self.worker)) } else { Ok(()) };
         let error = condemned.err().unwrap_or(error);
@@ -359,7 +359,7 @@ impl ServerShell {
     }
 }
 
-impl Shell<Worker> for ServerShell {
+impl Runtime<Worker> for ServerShell {
     fn perform(&mut self, effect: WorkerEffect, inputs: &mut VecDeque<WorkerInput>) {
         if self.failed {
             return;

@@ -24,7 +24,7 @@ use super::shell::ServerShell;
 use super::storage::found::Memory;
 use super::storage::writer::Told;
 use super::{Report, Reports, access, figures, load, quotas, settings, sizes, space};
-use crate::driver::{Handle, Ticks};
+use crate::driver::{DriverHandle, Tickable};
 
 /// How long a worker that exits waits for its last answers to leave.
 const LAST_ANSWERS: Duration = Duration::from_millis(100);
@@ -41,9 +41,9 @@ pub struct Identified {
 }
 
 /// A worker's driver.
-pub type Driver = Handle<Worker, ServerShell>;
+pub type Driver = DriverHandle<Worker, ServerShell>;
 
-impl Ticks for Worker {
+impl Tickable for Worker {
     fn tick() -> WorkerInput {
         WorkerInput::Tick
     }
@@ -163,7 +163,7 @@ async fn serve(body: Body) -> Result<()> {
     let (done, mut finished) = queue::unbounded_channel();
     let (endpoint_here, reports_here) = (endpoint.clone(), reports.clone());
     let shell = ServerShell::new(plan.clone(), worker, endpoint_here, reports_here, done, engine);
-    let driver = Handle::new(machine, shell);
+    let driver = DriverHandle::new(machine, shell);
     driver.with(|machine, shell| shell.begin(&driver, machine));
     if let Some(clock) = ttl_clock {
         driver.input(WorkerInput::InheritClock(clock));

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use tandem_config::{ClusterConfig, Etcd};
 
-use super::client::{Client, TIMEOUT_MAX};
+use super::client::{EtcdClient, TIMEOUT_MAX};
 use super::error::CallError;
 
 /// The longest timeout for renewing or revoking a lease, which expires after this time anyway.
@@ -18,13 +18,13 @@ const LEASE_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 
 /// A connection to etcd.
 #[derive(Debug)]
-pub struct Api {
-    client: Client,
+pub struct EtcdApi {
+    client: EtcdClient,
 }
 
 /// A stored key.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Stored {
+pub struct KeyValue {
     pub key: Vec<u8>,
     pub value: Vec<u8>,
     pub created: i64,
@@ -33,18 +33,18 @@ pub struct Stored {
 
 /// What a transaction did.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Transacted {
+pub enum TxnResult {
     /// All of it, at this revision.
-    Done { revision: i64 },
+    Committed { revision: i64 },
     /// Nothing. These keys stand against it.
-    Refused { found: Vec<Stored> },
+    CompareFailed { found: Vec<KeyValue> },
 }
 
-impl Api {
+impl EtcdApi {
     /// # Errors
     /// A file with credentials cannot be used.
-    pub fn new(config: &ClusterConfig, etcd: &Etcd) -> Result<Api, String> {
-        Ok(Api { client: Client::new(config, etcd)? })
+    pub fn new(config: &ClusterConfig, etcd: &Etcd) -> Result<EtcdApi, String> {
+        Ok(EtcdApi { client: EtcdClient::new(config, etcd)? })
     }
 
     fn call(&self, method: &'static str, body: &Value) -> Result<Value, CallError> {
@@ -52,33 +52,33 @@ impl Api {
     }
 
     /// All keys that start with `prefix`, as they are now.
-    pub fn read(&self, prefix: &str) -> Result<Vec<Stored>, CallError> {
+    pub fn read(&self, prefix: &str) -> Result<Vec<KeyValue>, CallError> {
         let mut end = prefix.as_bytes().to_vec();
         // The first name behind all that start with it. It ends in no byte 255, being UTF-8.
         *end.last_mut().expect("a prefix has a name") += 1;
-        let body = json!({ "key": coded(prefix), "range_end": coded(end) });
+        let body = json!({ "key": base64_of(prefix), "range_end": base64_of(end) });
         Ok(stored(&self.call("kv/range", &body)?["kvs"]))
     }
 
     /// Writes `puts` if `conditions` hold, and otherwise reads the keys of the conditions.
     pub fn transact(
         &self,
-        conditions: &[Condition<'_>],
-        puts: &[Put<'_>],
-    ) -> Result<Transacted, CallError> {
-        let read = |it: &Condition<'_>| json!({ "request_range": { "key": coded(it.key()) } });
+        conditions: &[Compare<'_>],
+        puts: &[TxnPut<'_>],
+    ) -> Result<TxnResult, CallError> {
+        let read = |it: &Compare<'_>| json!({ "request_range": { "key": base64_of(it.key()) } });
         let body = json!({
-            "compare": conditions.iter().map(Condition::compare).collect::<Vec<_>>(),
-            "success": puts.iter().map(Put::request).collect::<Vec<_>>(),
+            "compare": conditions.iter().map(Compare::compare).collect::<Vec<_>>(),
+            "success": puts.iter().map(TxnPut::request).collect::<Vec<_>>(),
             "failure": conditions.iter().map(read).collect::<Vec<_>>(),
         });
-        let told = self.call("kv/txn", &body)?;
-        if told["succeeded"].as_bool() == Some(true) {
-            return Ok(Transacted::Done { revision: number(&told["header"]["revision"]) });
+        let response = self.call("kv/txn", &body)?;
+        if response["succeeded"].as_bool() == Some(true) {
+            return Ok(TxnResult::Committed { revision: number(&response["header"]["revision"]) });
         }
-        let responses = told["responses"].as_array().into_iter().flatten();
+        let responses = response["responses"].as_array().into_iter().flatten();
         let found = responses.flat_map(|it| stored(&it["response_range"]["kvs"])).collect();
-        Ok(Transacted::Refused { found })
+        Ok(TxnResult::CompareFailed { found })
     }
 
     /// Whether the NOSPACE alarm is raised. Unlike listing the alarms, this writes no Raft entry.
@@ -90,21 +90,21 @@ impl Api {
 
     /// A lease of `seconds`, or the shortest that etcd grants. Returns its number and its length.
     pub fn grant(&self, seconds: u64) -> Result<(String, Duration), CallError> {
-        let told = self.call("lease/grant", &json!({ "TTL": seconds }))?;
-        let lease = told["ID"].as_str().unwrap_or_default().to_owned();
-        Ok((lease, Duration::from_secs(number(&told["TTL"]).max(1).unsigned_abs())))
+        let response = self.call("lease/grant", &json!({ "TTL": seconds }))?;
+        let lease = response["ID"].as_str().unwrap_or_default().to_owned();
+        Ok((lease, Duration::from_secs(number(&response["TTL"]).max(1).unsigned_abs())))
     }
 
     /// Renews a lease; false if it has ended.
     pub fn keep_alive(&self, lease: &str) -> Result<bool, CallError> {
-        let told =
+        let response =
             self.client.call("lease/keepalive", &json!({ "ID": lease }), LEASE_TIMEOUT_MAX)?;
-        if !told["result"].is_object() {
+        if !response["result"].is_object() {
             return Err(CallError::Unavailable(
                 "the lease keep-alive response has no result".to_owned(),
             ));
         }
-        Ok(number(&told["result"]["TTL"]) > 0)
+        Ok(number(&response["result"]["TTL"]) > 0)
     }
 
     /// Ends a lease, and deletes the keys that need it.
@@ -115,7 +115,7 @@ impl Api {
 
 /// What must hold for a transaction.
 #[derive(Clone, Copy, Debug)]
-pub enum Condition<'a> {
+pub enum Compare<'a> {
     /// The key was created at this revision; 0 = it is not there.
     Created { key: &'a str, at: i64 },
     /// The key was last written at this revision; 0 = it is not there.
@@ -124,27 +124,27 @@ pub enum Condition<'a> {
     Value { key: &'a str, value: &'a str },
 }
 
-impl Condition<'_> {
+impl Compare<'_> {
     fn key(&self) -> &str {
         match self {
-            Condition::Created { key, .. }
-            | Condition::Modified { key, .. }
-            | Condition::Value { key, .. } => key,
+            Compare::Created { key, .. }
+            | Compare::Modified { key, .. }
+            | Compare::Value { key, .. } => key,
         }
     }
 
     fn compare(&self) -> Value {
-        let key = coded(self.key());
+        let key = base64_of(self.key());
         match self {
-            Condition::Created { at, .. } => json!({
+            Compare::Created { at, .. } => json!({
                 "key": key, "target": "CREATE", "result": "EQUAL",
                 "create_revision": at.to_string(),
             }),
-            Condition::Modified { at, .. } => json!({
+            Compare::Modified { at, .. } => json!({
                 "key": key, "target": "MOD", "result": "EQUAL", "mod_revision": at.to_string(),
             }),
-            Condition::Value { value, .. } => json!({
-                "key": key, "target": "VALUE", "result": "EQUAL", "value": coded(value),
+            Compare::Value { value, .. } => json!({
+                "key": key, "target": "VALUE", "result": "EQUAL", "value": base64_of(value),
             }),
         }
     }
@@ -152,22 +152,22 @@ impl Condition<'_> {
 
 /// A key to be written.
 #[derive(Clone, Copy, Debug)]
-pub struct Put<'a> {
+pub struct TxnPut<'a> {
     pub key: &'a str,
     pub value: &'a [u8],
     /// The key goes with this lease.
     pub lease: Option<&'a str>,
 }
 
-impl Put<'_> {
+impl TxnPut<'_> {
     fn request(&self) -> Value {
         let lease = self.lease.unwrap_or("0");
-        let (key, value) = (coded(self.key), coded(self.value));
+        let (key, value) = (base64_of(self.key), base64_of(self.value));
         json!({ "request_put": { "key": key, "value": value, "lease": lease } })
     }
 }
 
-fn coded(bytes: impl AsRef<[u8]>) -> String {
+fn base64_of(bytes: impl AsRef<[u8]>) -> String {
     STANDARD.encode(bytes)
 }
 
@@ -175,9 +175,9 @@ fn number(value: &Value) -> i64 {
     value.as_str().and_then(|it| it.parse().ok()).or(value.as_i64()).unwrap_or(0)
 }
 
-fn stored(list: &Value) -> Vec<Stored> {
+fn stored(list: &Value) -> Vec<KeyValue> {
     let bytes = |value: &Value| STANDARD.decode(value.as_str().unwrap_or("")).unwrap_or_default();
-    let one = |it: &Value| Stored {
+    let one = |it: &Value| KeyValue {
         key: bytes(&it["key"]),
         value: bytes(&it["value"]),
         created: number(&it["create_revision"]),

@@ -8,13 +8,13 @@ const DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// The delays of one series of retries.
 #[derive(Debug)]
-pub struct Backoff {
+pub struct RetryBackoff {
     delay: Duration,
 }
 
-impl Backoff {
-    pub fn new() -> Backoff {
-        Backoff { delay: DELAY_MIN }
+impl RetryBackoff {
+    pub fn new() -> RetryBackoff {
+        RetryBackoff { delay: DELAY_MIN }
     }
 
     /// Sleeps for 50% to 100% of the current delay, and doubles the delay.

@@ -25,7 +25,7 @@ const AUTHENTICATE: &str = "auth/authenticate";
 
 /// A client of one etcd cluster.
 #[derive(Debug)]
-pub struct Client {
+pub struct EtcdClient {
     http: Http,
     endpoints: Vec<String>,
     /// Counts failovers, and so selects the member in use. Each round visits every endpoint, and
@@ -60,12 +60,12 @@ struct Attempt<'a> {
     timeout_max: Duration,
 }
 
-impl Client {
+impl EtcdClient {
     /// # Errors
     /// A certificate or key file cannot be used.
-    pub fn new(config: &ClusterConfig, etcd: &Etcd) -> Result<Client, String> {
+    pub fn new(config: &ClusterConfig, etcd: &Etcd) -> Result<EtcdClient, String> {
         let ca = etcd.ca.clone().unwrap_or_else(|| config.ca_file());
-        Ok(Client {
+        Ok(EtcdClient {
             http: Http::new(ca, etcd.credentials.clone())?,
             endpoints: etcd.endpoints.clone(),
             failovers: AtomicUsize::new(0),

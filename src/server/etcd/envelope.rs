@@ -20,14 +20,14 @@ pub fn unwrap(stored: &[u8]) -> Option<&[u8]> {
 mod tests {
     //! Goal: d42ed80 sees an empty page. Method: the decoder of pages, which has not changed.
 
-    use super::super::{Page, encoded, page};
+    use super::super::{RowPage, encoded, page};
     use super::*;
 
     #[test]
     fn an_envelope_is_an_empty_page() {
         let wrapped = wrap(b"anything");
-        assert_eq!(page("a", &wrapped).expect("it decodes"), Page::new());
+        assert_eq!(page("a", &wrapped).expect("it decodes"), RowPage::new());
         assert_eq!(unwrap(&wrapped), Some(&b"anything"[..]));
-        assert_eq!(unwrap(&encoded(&Page::new())), None);
+        assert_eq!(unwrap(&encoded(&RowPage::new())), None);
     }
 }

@@ -120,7 +120,7 @@ impl TlsFiles {
 
     fn config(&self) -> Result<Config, String> {
         // Every request sets its own timeout.
-        Ok(crate::https::caller(&self.ca, self.own(), Duration::ZERO)?.config().clone())
+        Ok(crate::https::client(&self.ca, self.own(), Duration::ZERO)?.config().clone())
     }
 }
 
@@ -178,8 +178,9 @@ mod tests {
 
     #[test]
     fn a_renewed_certificate_is_used_once_its_key_matches() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let [ca, certificate, key] = ["ca", "certificate", "key"].map(|it| folder.path().join(it));
+        let directory = tempfile::tempdir().expect("a folder");
+        let [ca, certificate, key] =
+            ["ca", "certificate", "key"].map(|it| directory.path().join(it));
         let issue = |name: &str| rcgen::generate_simple_self_signed([name.to_owned()]);
         let [old, new] = ["old", "renewed"].map(|it| issue(it).expect("a certificate"));
         let replace = |path: &Path, pem: String| {

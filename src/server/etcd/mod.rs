@@ -36,13 +36,13 @@ use tandem_disk::rows::{MetaStore, RowError, decode, encode, is_extension, row};
 use tandem_os::clock;
 use tandem_protocol::records::MetaRecord;
 
-use api::{Api, Condition, Put, Stored, Transacted};
-use backoff::Backoff;
+use api::{Compare, EtcdApi, KeyValue, TxnPut, TxnResult};
+use backoff::RetryBackoff;
 use error::CallError;
-use parts::{PART_BYTES, Reference};
-pub use registry::{Registration, Registry};
-use term::PATIENCE;
-pub use term::{News, Term};
+use parts::{PART_BYTES, PartsReference};
+pub use registry::{StandbyRegistration, StandbyRegistry};
+use term::OUTAGE_TIMEOUT;
+pub use term::{ElectionStatus, Term};
 
 /// Pages of each kind of row: those of all seven kinds, and the batch, fit into one transaction.
 const PAGES: u64 = 16;
@@ -54,14 +54,14 @@ const FORMAT: u8 = 1;
 type PageId = (u8, u8);
 
 /// Encoded rows by their number.
-type Page = BTreeMap<u64, Vec<u8>>;
+type RowPage = BTreeMap<u64, Vec<u8>>;
 
-type References = BTreeMap<PageId, Reference>;
+type References = BTreeMap<PageId, PartsReference>;
 
 /// The rows, in the term of this process.
 #[derive(Debug)]
 pub struct EtcdRows {
-    api: Arc<Api>,
+    api: Arc<EtcdApi>,
     term: Arc<Term>,
     /// What the names of all keys begin with.
     base: String,
@@ -69,7 +69,7 @@ pub struct EtcdRows {
     newest: i64,
     /// Batches of this term.
     batches: u64,
-    pages: BTreeMap<PageId, Page>,
+    pages: BTreeMap<PageId, RowPage>,
     /// The committed pages that are stored in parts.
     references: References,
 }
@@ -83,14 +83,14 @@ impl EtcdRows {
     pub fn open(
         config: &ClusterConfig,
         name: &str,
-        mut report: impl FnMut(News) -> bool,
+        mut report: impl FnMut(ElectionStatus) -> bool,
     ) -> Result<EtcdRows, JournalError> {
-        let path = place(config);
+        let path = location(config);
         let refused = |detail: String| JournalError::Etcd { path: path.clone(), detail };
         let etcd = config
             .etcd()
             .ok_or_else(|| refused("the configuration has no [etcd] section".to_owned()))?;
-        let api = Arc::new(Api::new(config, etcd).map_err(refused)?);
+        let api = Arc::new(EtcdApi::new(config, etcd).map_err(refused)?);
         let base = format!("{}{}/", etcd.prefix, config.name());
         let (term, found) = loop {
             let term = Term::begin(&api, &format!("{base}active"), name, &mut report);
@@ -100,12 +100,12 @@ impl EtcdRows {
                 Err(error) => error,
             };
             term.resign();
-            if !error.is_transient() || !report(News::Trouble(error.clone())) {
+            if !error.is_transient() || !report(ElectionStatus::Error(error.clone())) {
                 return Err(refused(error.to_string()));
             }
         };
         let (newest, pages, references) =
-            sorted(&base, found).map_err(|error| row_error(&path, error))?;
+            parse_keys(&base, found).map_err(|error| row_error(&path, error))?;
         let rows = EtcdRows { api, term, base, newest, batches: 0, pages, references };
         rows.decoded().map_err(|error| row_error(&path, error))?;
         Ok(rows)
@@ -122,19 +122,19 @@ impl EtcdRows {
     /// # Errors
     /// As for `commit`.
     pub fn clear(&mut self) -> Result<(), JournalError> {
-        let mut empty: BTreeMap<PageId, Page> = BTreeMap::new();
-        empty.extend(self.pages.keys().map(|&id| (id, Page::new())));
-        self.take(empty)
+        let mut empty: BTreeMap<PageId, RowPage> = BTreeMap::new();
+        empty.extend(self.pages.keys().map(|&id| (id, RowPage::new())));
+        self.commit_pages(empty)
     }
 
     /// Makes pages durable.
-    fn take(&mut self, mut pages: BTreeMap<PageId, Page>) -> Result<(), JournalError> {
+    fn commit_pages(&mut self, mut pages: BTreeMap<PageId, RowPage>) -> Result<(), JournalError> {
         let (mut values, mut references) = (Vec::new(), self.references.clone());
         for (&id, page) in &pages {
             let (key, mut value) = (page_key(&self.base, id), encoded(page));
             let committed = references.remove(&id);
             if is_extension(id.0) && value.len() > PART_BYTES {
-                let reference = Reference::next(committed, value.len());
+                let reference = PartsReference::next(committed, value.len());
                 for (number, part) in reference.numbers().zip(value.chunks(PART_BYTES)) {
                     let key = page_key(&self.base, (id.0, number));
                     self.write(&[(key, envelope::wrap(part))], false)?;
@@ -166,12 +166,12 @@ impl EtcdRows {
         let batch_key = format!("{}batch", self.base);
         let mark = format!("{}.{}", self.term.number, self.batches + 1);
         let conditions = [
-            Condition::Value { key: &self.term.key, value: &self.term.value },
-            Condition::Modified { key: &batch_key, at: self.newest },
+            Compare::Value { key: &self.term.key, value: &self.term.value },
+            Compare::Modified { key: &batch_key, at: self.newest },
         ];
-        let puts = keys.iter().map(|(key, value)| Put { key, value, lease: None });
-        let mark_put = Put { key: &batch_key, value: mark.as_bytes(), lease: None };
-        let puts: Vec<Put<'_>> = puts.chain(is_batch.then_some(mark_put)).collect();
+        let puts = keys.iter().map(|(key, value)| TxnPut { key, value, lease: None });
+        let mark_put = TxnPut { key: &batch_key, value: mark.as_bytes(), lease: None };
+        let puts: Vec<TxnPut<'_>> = puts.chain(is_batch.then_some(mark_put)).collect();
         // The outcome may be unknown when the term is given up. That is safe: the batch can only be
         // applied within this term, and the next term starts by reading the rows.
         let deposed = |reason: String| {
@@ -179,8 +179,8 @@ impl EtcdRows {
             JournalError::Deposed { reason }
         };
         let found = match retry(&self.term, || self.api.transact(&conditions, &puts)) {
-            Ok(Transacted::Done { revision }) => return Ok(revision),
-            Ok(Transacted::Refused { found }) => found,
+            Ok(TxnResult::Committed { revision }) => return Ok(revision),
+            Ok(TxnResult::CompareFailed { found }) => found,
             // The term is kept, because no other metaserver could begin one.
             Err(CallError::Full) => return Err(JournalError::EtcdFull),
             Err(error) => return Err(deposed(format!("cannot write its state to etcd: {error}"))),
@@ -200,13 +200,13 @@ impl EtcdRows {
 
 /// Retries `call` with backoff until it succeeds, etcd is full, the term ends or `PATIENCE` passes.
 fn retry<T>(term: &Term, call: impl Fn() -> Result<T, CallError>) -> Result<T, CallError> {
-    let (started, mut backoff, mut is_logged) = (clock::now(), Backoff::new(), false);
+    let (started, mut backoff, mut is_logged) = (clock::now(), RetryBackoff::new(), false);
     loop {
         let error = match call() {
             Err(error) if error != CallError::Full => error,
             outcome => return outcome,
         };
-        if term.has_ended() || clock::now().since(started) > PATIENCE {
+        if term.has_ended() || clock::now().since(started) > OUTAGE_TIMEOUT {
             return Err(error);
         }
         if !std::mem::replace(&mut is_logged, true) {
@@ -218,7 +218,7 @@ fn retry<T>(term: &Term, call: impl Fn() -> Result<T, CallError>) -> Result<T, C
 
 impl MetaStore for EtcdRows {
     fn commit(&mut self, records: &[MetaRecord]) -> Result<(), JournalError> {
-        let mut changed: BTreeMap<PageId, Page> = BTreeMap::new();
+        let mut changed: BTreeMap<PageId, RowPage> = BTreeMap::new();
         for record in records {
             let (kind, number) = row(record);
             let pages = if is_extension(kind) { 1 } else { PAGES };
@@ -231,21 +231,21 @@ impl MetaStore for EtcdRows {
                 page.insert(number, encode(record));
             }
         }
-        self.take(changed)
+        self.commit_pages(changed)
     }
 
     fn records(&self) -> Vec<MetaRecord> {
         self.decoded().expect("what was read or written here decodes")
     }
 
-    fn on_deposed(&mut self, tell: Box<dyn FnOnce(JournalError) + Send>) {
-        self.term.on_end(Box::new(|reason| tell(JournalError::Deposed { reason })));
+    fn on_deposed(&mut self, callback: Box<dyn FnOnce(JournalError) + Send>) {
+        self.term.on_end(Box::new(|reason| callback(JournalError::Deposed { reason })));
     }
 }
 
 /// Where the rows are, for messages.
 #[must_use]
-pub fn place(config: &ClusterConfig) -> PathBuf {
+pub fn location(config: &ClusterConfig) -> PathBuf {
     let etcd = config.etcd();
     let endpoints = etcd.map(|it| it.endpoints.join(", ")).unwrap_or_default();
     PathBuf::from(format!("etcd ({endpoints})"))
@@ -256,12 +256,12 @@ fn page_key(base: &str, (kind, page): PageId) -> String {
 }
 
 /// Sorts what etcd has into the revision of the newest batch, and pages.
-fn sorted(
+fn parse_keys(
     base: &str,
-    found: Vec<Stored>,
-) -> Result<(i64, BTreeMap<PageId, Page>, References), RowError> {
+    found: Vec<KeyValue>,
+) -> Result<(i64, BTreeMap<PageId, RowPage>, References), RowError> {
     let (mut newest, mut pages, mut extensions) = (0, BTreeMap::new(), BTreeMap::new());
-    for Stored { key, value, modified, .. } in found {
+    for KeyValue { key, value, modified, .. } in found {
         let name = std::str::from_utf8(&key).ok().and_then(|it| it.strip_prefix(base));
         match name {
             Some("active") => {}
@@ -284,38 +284,38 @@ fn sorted(
     let mut references = References::new();
     for (&id, value) in extensions.iter().filter(|(id, _)| id.1 == 0 && id.0 != registry::KIND) {
         let name = page_key("", id);
-        let Some(reference) = Reference::decode(value) else {
+        let Some(reference) = PartsReference::decode(value) else {
             pages.insert(id, page(&name, value)?);
             continue;
         };
         let parts = reference.numbers().map(|it| extensions.get(&(id.0, it)).map(Vec::as_slice));
         let parts: Option<Vec<&[u8]>> = parts.collect();
         let parts =
-            parts.ok_or_else(|| RowError::Damaged(format!("a part of {name} is missing")))?;
+            parts.ok_or_else(|| RowError::Corrupt(format!("a part of {name} is missing")))?;
         pages.insert(id, page(&name, &parts.concat())?);
         references.insert(id, reference);
     }
     Ok((newest, pages, references))
 }
 
-fn encoded(page: &Page) -> Vec<u8> {
+fn encoded(page: &RowPage) -> Vec<u8> {
     postcard::to_extend(page, vec![FORMAT]).expect("a page always encodes, into memory")
 }
 
-fn page(name: &str, value: &[u8]) -> Result<Page, RowError> {
+fn page(name: &str, value: &[u8]) -> Result<RowPage, RowError> {
     match value.split_first() {
         Some((&FORMAT, rows)) => postcard::from_bytes(rows)
-            .map_err(|error| RowError::Damaged(format!("cannot decode {name}: {error}"))),
-        Some((&other, _)) => Err(RowError::Foreign(other)),
-        None => Err(RowError::Damaged(format!("{name} is empty"))),
+            .map_err(|error| RowError::Corrupt(format!("cannot decode {name}: {error}"))),
+        Some((&other, _)) => Err(RowError::UnsupportedFormat(other)),
+        None => Err(RowError::Corrupt(format!("{name} is empty"))),
     }
 }
 
 fn row_error(path: &std::path::Path, error: RowError) -> JournalError {
     let path = path.to_owned();
     match error {
-        RowError::Damaged(detail) => JournalError::Damaged { path, detail },
+        RowError::Corrupt(detail) => JournalError::Corrupt { path, detail },
         RowError::Unknown(detail) => JournalError::Unknown { path, detail },
-        RowError::Foreign(found) => JournalError::Foreign { path, found },
+        RowError::UnsupportedFormat(found) => JournalError::UnsupportedFormat { path, found },
     }
 }

@@ -12,21 +12,21 @@ const REFERENCE: u8 = 0x80;
 
 /// Where the parts of a page are.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Reference {
+pub struct PartsReference {
     slot: u8,
     parts: u8,
 }
 
-impl Reference {
+impl PartsReference {
     /// The reference for a page of `bytes` that replaces the one at `committed`.
-    pub fn next(committed: Option<Reference>, bytes: usize) -> Reference {
+    pub fn next(committed: Option<PartsReference>, bytes: usize) -> PartsReference {
         let parts = u8::try_from(bytes.div_ceil(PART_BYTES)).expect("the settings are bounded");
-        Reference { slot: committed.map_or(0, |it| it.slot ^ 1), parts }
+        PartsReference { slot: committed.map_or(0, |it| it.slot ^ 1), parts }
     }
 
-    pub fn decode(value: &[u8]) -> Option<Reference> {
+    pub fn decode(value: &[u8]) -> Option<PartsReference> {
         let [REFERENCE, slot, parts] = *value else { return None };
-        Some(Reference { slot, parts })
+        Some(PartsReference { slot, parts })
     }
 
     pub fn encode(self) -> Vec<u8> {

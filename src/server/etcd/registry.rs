@@ -6,7 +6,7 @@
 use serde_json::{Value, json};
 use tandem_config::{ClusterConfig, Etcd};
 
-use super::api::{Api, Put};
+use super::api::{EtcdApi, TxnPut};
 use super::envelope;
 use super::error::CallError;
 
@@ -18,7 +18,7 @@ const TTL_SECONDS: u64 = 5;
 
 /// What a standby publishes about itself.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Registration {
+pub struct StandbyRegistration {
     pub id: u16,
     /// The process ID on the standby's machine.
     pub process: u32,
@@ -26,26 +26,26 @@ pub struct Registration {
 
 /// A connection to the registry.
 #[derive(Debug)]
-pub struct Registry {
-    api: Api,
+pub struct StandbyRegistry {
+    api: EtcdApi,
     prefix: String,
     /// The lease of this process's registration.
     lease: Option<String>,
 }
 
-impl Registry {
+impl StandbyRegistry {
     /// # Errors
     /// A certificate or key file cannot be used.
-    pub fn new(config: &ClusterConfig, etcd: &Etcd) -> Result<Registry, String> {
+    pub fn new(config: &ClusterConfig, etcd: &Etcd) -> Result<StandbyRegistry, String> {
         let prefix = format!("{}{}/rows/{KIND}.", etcd.prefix, config.name());
-        Ok(Registry { api: Api::new(config, etcd)?, prefix, lease: None })
+        Ok(StandbyRegistry { api: EtcdApi::new(config, etcd)?, prefix, lease: None })
     }
 
     /// Renews the registration, or creates it if it is missing. Call this every second.
     ///
     /// # Errors
     /// A call to etcd failed.
-    pub fn renew(&mut self, own: &Registration) -> Result<(), CallError> {
+    pub fn renew(&mut self, own: &StandbyRegistration) -> Result<(), CallError> {
         let key = format!("{}{}", self.prefix, own.id);
         let lease = match &self.lease {
             Some(lease) if self.api.keep_alive(lease)? => {
@@ -58,7 +58,7 @@ impl Registry {
             _ => self.lease.insert(self.api.grant(TTL_SECONDS)?.0),
         };
         let value = envelope::wrap(json!({ "process": own.process }).to_string().as_bytes());
-        let put = Put { key: &key, value: &value, lease: Some(lease) };
+        let put = TxnPut { key: &key, value: &value, lease: Some(lease) };
         self.api.transact(&[], &[put]).map(drop)
     }
 
@@ -83,12 +83,12 @@ impl Registry {
     ///
     /// # Errors
     /// The call to etcd failed.
-    pub fn list(&self) -> Result<Vec<Registration>, CallError> {
+    pub fn list(&self) -> Result<Vec<StandbyRegistration>, CallError> {
         let found = self.api.read(&self.prefix)?;
         let parsed = found.iter().filter_map(|it| {
             let id = std::str::from_utf8(&it.key).ok()?.strip_prefix(&self.prefix)?.parse().ok()?;
             let value: Value = serde_json::from_slice(envelope::unwrap(&it.value)?).ok()?;
-            Some(Registration { id, process: value["process"].as_u64()?.try_into().ok()? })
+            Some(StandbyRegistration { id, process: value["process"].as_u64()?.try_into().ok()? })
         });
         Ok(parsed.collect())
     }

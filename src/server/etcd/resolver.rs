@@ -25,7 +25,7 @@ type Lookup = fn(&str) -> io::Result<Vec<SocketAddr>>;
 /// Clones share the cache, which has one entry per configured endpoint.
 #[derive(Clone, Debug)]
 pub struct CachingResolver {
-    cache: Arc<(Mutex<BTreeMap<String, Entry>>, Condvar)>,
+    cache: Arc<(Mutex<BTreeMap<String, CacheEntry>>, Condvar)>,
     lookup: Lookup,
     ttl: Span,
     /// How far this clone rotates the addresses of a host.
@@ -33,7 +33,7 @@ pub struct CachingResolver {
 }
 
 #[derive(Debug, Default)]
-struct Entry {
+struct CacheEntry {
     /// The last successful result. A failed lookup does not replace it.
     addresses: Vec<SocketAddr>,
     error: Option<String>,

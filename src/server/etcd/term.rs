@@ -16,27 +16,27 @@ use std::time::Duration;
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
-use super::api::{Api, Condition, Put, Stored, Transacted};
-use super::backoff::Backoff;
+use super::api::{Compare, EtcdApi, KeyValue, TxnPut, TxnResult};
+use super::backoff::RetryBackoff;
 use super::error::CallError;
 
 /// The lease in seconds. etcd grants at least 1.5 times its election timeout.
 const LEASE_SECONDS: u64 = 2;
 
 /// Pause between two looks at the active metaserver.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Pause between two checks of the active metaserver's own key.
 const KEY_CHECK: Duration = Duration::from_millis(500);
 
 /// A metaserver that cannot renew its lease, or read or write its rows, for this long gives up its
 /// term, so that servers look for another one. An etcd leader election takes less time.
-pub const PATIENCE: Span = Span::from_millis(10_000);
+pub const OUTAGE_TIMEOUT: Span = Span::from_millis(10_000);
 
 /// The term of this process.
 #[derive(Debug)]
 pub struct Term {
-    lease: Arc<Lease>,
+    lease: Arc<EtcdLease>,
     /// The name of the key `active`.
     pub key: String,
     /// Its value, which no other term has.
@@ -47,34 +47,34 @@ pub struct Term {
 
 /// An etcd lease, which a thread renews until the lease ends or is dropped.
 #[derive(Debug)]
-struct Lease {
-    api: Arc<Api>,
+struct EtcdLease {
+    api: Arc<EtcdApi>,
     id: String,
-    end: Mutex<End>,
+    end: Mutex<LeaseState>,
 }
 
 /// Whether a term has ended, and who wants to know.
-enum End {
-    Open(Option<Box<dyn FnOnce(String) + Send>>),
+enum LeaseState {
+    Active(Option<Box<dyn FnOnce(String) + Send>>),
     /// It has, for this reason.
     Ended(String),
 }
 
-impl std::fmt::Debug for End {
+impl std::fmt::Debug for LeaseState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            End::Open(_) => f.write_str("Open"),
-            End::Ended(reason) => f.debug_tuple("Ended").field(reason).finish(),
+            LeaseState::Active(_) => f.write_str("Open"),
+            LeaseState::Ended(reason) => f.debug_tuple("Ended").field(reason).finish(),
         }
     }
 }
 
 /// What a metaserver that stands by has to report.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum News {
+pub enum ElectionStatus {
     /// This one is active.
     Active(String),
-    Trouble(CallError),
+    Error(CallError),
     Waiting,
 }
 
@@ -85,28 +85,28 @@ impl Term {
     /// # Errors
     /// etcd refuses the first request, which indicates wrong settings, or `report` ended the wait.
     pub fn begin(
-        api: &Arc<Api>,
+        api: &Arc<EtcdApi>,
         key: &str,
         name: &str,
-        mut report: impl FnMut(News) -> bool,
+        mut report: impl FnMut(ElectionStatus) -> bool,
     ) -> Result<Arc<Term>, CallError> {
-        let (mut backoff, mut has_stood_by) = (Backoff::new(), false);
+        let (mut backoff, mut has_stood_by) = (RetryBackoff::new(), false);
         loop {
-            let news = match try_begin(api, key, name) {
+            let status = match try_begin(api, key, name) {
                 Ok(Ok(term)) => return Ok(Arc::new(term)),
-                Ok(Err(active)) => News::Active(active),
-                Err(error) if has_stood_by || error.is_transient() => News::Trouble(error),
+                Ok(Err(active)) => ElectionStatus::Active(active),
+                Err(error) if has_stood_by || error.is_transient() => ElectionStatus::Error(error),
                 Err(error) => return Err(error),
             };
-            let failed = matches!(news, News::Trouble(_));
-            if !report(news) {
+            let failed = matches!(status, ElectionStatus::Error(_));
+            if !report(status) {
                 return Err(CallError::Refused("another metaserver is active".to_owned()));
             }
             if failed {
                 backoff.wait();
             } else {
-                (backoff, has_stood_by) = (Backoff::new(), true);
-                thread::sleep(LOOK);
+                (backoff, has_stood_by) = (RetryBackoff::new(), true);
+                thread::sleep(POLL_INTERVAL);
             }
         }
     }
@@ -117,7 +117,7 @@ impl Term {
         let (lease, api) = (Arc::downgrade(&self.lease), self.lease.api.clone());
         let (key, value) = (self.key.clone(), self.value.clone());
         spawn("term", move || {
-            let is_own = |it: &Stored| it.key == key.as_bytes() && it.value == value.as_bytes();
+            let is_own = |it: &KeyValue| it.key == key.as_bytes() && it.value == value.as_bytes();
             while lease.upgrade().is_some_and(|it| !it.has_ended()) {
                 match api.read(&key) {
                     Ok(found) if found.iter().any(is_own) => thread::sleep(KEY_CHECK),
@@ -141,10 +141,10 @@ impl Term {
     }
 
     /// Calls `tell` with the reason once the term has ended.
-    pub fn on_end(&self, tell: Box<dyn FnOnce(String) + Send>) {
+    pub fn on_end(&self, callback: Box<dyn FnOnce(String) + Send>) {
         match &mut *self.lease.lock() {
-            End::Open(wish) => *wish = Some(tell),
-            End::Ended(reason) => tell(reason.clone()),
+            LeaseState::Active(listener) => *listener = Some(callback),
+            LeaseState::Ended(reason) => callback(reason.clone()),
         }
     }
 
@@ -165,24 +165,25 @@ impl Term {
     }
 }
 
-impl Lease {
+impl EtcdLease {
     /// Renewal starts at once, because the transaction that uses the lease may outlast its TTL.
-    fn grant(api: &Arc<Api>) -> Result<Arc<Lease>, CallError> {
+    fn grant(api: &Arc<EtcdApi>) -> Result<Arc<EtcdLease>, CallError> {
         let (id, ttl) = api.grant(LEASE_SECONDS)?;
-        let lease = Arc::new(Lease { api: api.clone(), id, end: Mutex::new(End::Open(None)) });
+        let lease =
+            Arc::new(EtcdLease { api: api.clone(), id, end: Mutex::new(LeaseState::Active(None)) });
         let weak = Arc::downgrade(&lease);
-        spawn("lease", move || Lease::renew(&weak, ttl / 4))?;
+        spawn("lease", move || EtcdLease::renew(&weak, ttl / 4))?;
         Ok(lease)
     }
 
-    fn renew(lease: &Weak<Lease>, interval: Duration) {
+    fn renew(lease: &Weak<EtcdLease>, interval: Duration) {
         let mut renewed = clock::now();
         while let Some(lease) = lease.upgrade().filter(|it| !it.has_ended()) {
             let sent = clock::now();
             match lease.api.keep_alive(&lease.id) {
                 Ok(true) => renewed = sent,
                 Ok(false) => lease.end("its etcd lease has expired".to_owned()),
-                Err(error) if clock::now().since(renewed) > PATIENCE => {
+                Err(error) if clock::now().since(renewed) > OUTAGE_TIMEOUT => {
                     lease.end(error.to_string())
                 }
                 Err(error) => tracing::warn!("cannot renew the etcd lease: {error}"),
@@ -193,35 +194,35 @@ impl Lease {
     }
 
     fn has_ended(&self) -> bool {
-        matches!(*self.lock(), End::Ended(_))
+        matches!(*self.lock(), LeaseState::Ended(_))
     }
 
     fn end(&self, reason: String) {
-        let before = std::mem::replace(&mut *self.lock(), End::Ended(reason.clone()));
-        if let End::Open(Some(tell)) = before {
-            tell(reason);
+        let before = std::mem::replace(&mut *self.lock(), LeaseState::Ended(reason.clone()));
+        if let LeaseState::Active(Some(callback)) = before {
+            callback(reason);
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, End> {
+    fn lock(&self) -> MutexGuard<'_, LeaseState> {
         self.end.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Begins a term, or returns the name of the active metaserver. After an unknown outcome the lease
 /// is dropped, so the key expires if it was created.
-fn try_begin(api: &Arc<Api>, key: &str, name: &str) -> Result<Result<Term, String>, CallError> {
+fn try_begin(api: &Arc<EtcdApi>, key: &str, name: &str) -> Result<Result<Term, String>, CallError> {
     let active = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
     if let Some(found) = api.read(key)?.first() {
         return Ok(Err(active(&found.value)));
     }
-    let lease = Lease::grant(api)?;
+    let lease = EtcdLease::grant(api)?;
     // The lease makes the value unlike that of any other attempt.
     let value = format!("{name}, lease {}", lease.id);
-    let put = Put { key, value: value.as_bytes(), lease: Some(&lease.id) };
-    let number = match api.transact(&[Condition::Created { key, at: 0 }], &[put])? {
-        Transacted::Done { revision } => revision,
-        Transacted::Refused { found } => match found.first() {
+    let put = TxnPut { key, value: value.as_bytes(), lease: Some(&lease.id) };
+    let number = match api.transact(&[Compare::Created { key, at: 0 }], &[put])? {
+        TxnResult::Committed { revision } => revision,
+        TxnResult::CompareFailed { found } => match found.first() {
             // An earlier attempt created the key, and its response was lost.
             Some(found) if found.value == value.as_bytes() => found.created,
             found => return Ok(Err(found.map(|it| active(&it.value)).unwrap_or_default())),

@@ -26,10 +26,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_local;
 
 use super::SharedView;
-use super::backups::Backups;
-use super::certified::Certified;
-use super::endings::Endings;
-use super::standbys::Standbys;
+use crate::meta::monitoring::backups::LastBackup;
+use crate::meta::monitoring::certificates::CertificateExpiries;
+use crate::meta::monitoring::standbys::Standbys;
+use crate::meta::servers::exits::ExitReports;
 use crate::process::notify::Watchdog;
 
 /// Requests that may wait for the control thread. Further ones are refused.
@@ -39,33 +39,33 @@ pub const REQUESTS_WAITING_MAX: usize = 64;
 const HANDSHAKES_MAX: usize = 64;
 
 /// Takes the answer to a request.
-pub type Reply = oneshot::Sender<ClusterAnswer>;
+pub type ReplySender = oneshot::Sender<ClusterAnswer>;
 
 /// A request that the machine answers.
-pub struct Asked {
+pub struct PendingRequest {
     pub request: ClusterRequest,
     pub admin: bool,
-    pub reply: Reply,
+    pub reply: ReplySender,
 }
 
 /// What the clients' thread needs.
-pub struct Clients {
+pub struct ClientListener {
     pub address: SocketAddr,
     pub credentials: LiveCredentials,
     pub facts: ProcessFacts,
-    pub backups: Backups,
+    pub backups: LastBackup,
     pub reset_seed: [u8; 32],
     pub view: SharedView,
-    pub requests: mpsc::Sender<Asked>,
+    pub requests: mpsc::Sender<PendingRequest>,
     pub watchdog: Watchdog,
 }
 
 /// What the process knows and the state machine does not. Clones share their content.
 #[derive(Clone)]
 pub struct ProcessFacts {
-    pub own_space: Gauge,
-    pub certified: Certified,
-    pub endings: Endings,
+    pub own_space: SpaceMonitor,
+    pub certificates: CertificateExpiries,
+    pub endings: ExitReports,
     pub standbys: Standbys,
 }
 
@@ -73,7 +73,7 @@ impl ProcessFacts {
     /// Completes the state machine's overview.
     fn add_to(&self, overview: &mut Overview) {
         overview.own = Some(self.own_space.measure());
-        overview.certificates = Some(self.certified.report());
+        overview.certificates = Some(self.certificates.report());
         overview.endings = self.endings.report();
         overview.metaservers = self.standbys.report();
     }
@@ -81,7 +81,7 @@ impl ProcessFacts {
 
 /// Measures how full the disk of the metaserver's state is.
 #[derive(Clone)]
-pub struct Gauge {
+pub struct SpaceMonitor {
     pub directory: PathBuf,
     pub thresholds: Thresholds,
     /// Whether decisions wait for space, on the disk or in etcd.
@@ -91,7 +91,7 @@ pub struct Gauge {
     pub standbys: Standbys,
 }
 
-impl Gauge {
+impl SpaceMonitor {
     pub fn is_full(&self) -> bool {
         self.waits.load(Ordering::Relaxed) || self.standbys.is_etcd_full()
     }
@@ -113,15 +113,15 @@ impl Gauge {
     }
 }
 
-impl Clients {
+impl ClientListener {
     /// Starts the thread; returns once it listens.
     pub fn start(self) -> Result<()> {
         let (listening, started) = std_mpsc::channel();
         std::thread::Builder::new().name("clients".to_owned()).spawn(move || {
-            let told = listening.clone();
+            let errors = listening.clone();
             if let Err(error) = net::run_on_thread(self.serve(listening)) {
                 // The starting thread waits for exactly this.
-                let _ = told.send(Err(error.into()));
+                let _ = errors.send(Err(error.into()));
             }
         })?;
         started.recv()?
@@ -147,7 +147,7 @@ impl Clients {
     }
 }
 
-impl Acceptor for Clients {
+impl Acceptor for ClientListener {
     fn judge(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
         if hello.purpose != Purpose::Client {
             return Err(HelloRefusal::WrongPurpose { purpose: hello.purpose });
@@ -172,9 +172,9 @@ struct ClientReader {
     connection: Connection,
     admin: bool,
     view: SharedView,
-    requests: mpsc::Sender<Asked>,
+    requests: mpsc::Sender<PendingRequest>,
     facts: ProcessFacts,
-    backups: Backups,
+    backups: LastBackup,
 }
 
 fn answer(connection: &Connection, id: u64, answer: ClusterAnswer) {
@@ -202,7 +202,7 @@ impl FrameHandler for ClientReader {
             return Ok(());
         }
         if request == ClusterRequest::Credentials {
-            let report = self.facts.certified.report();
+            let report = self.facts.certificates.report();
             answer(&self.connection, id, ClusterAnswer::Credentials(report));
             return Ok(());
         }
@@ -210,27 +210,27 @@ impl FrameHandler for ClientReader {
             && self.admin
         {
             // The state machine answers, once the time is durable.
-            self.backups.note(at);
+            self.backups.record(at);
         }
         if request == ClusterRequest::Endings {
             answer(&self.connection, id, ClusterAnswer::Endings(self.facts.endings.report()));
             return Ok(());
         }
         let (reply, answered) = oneshot::channel();
-        let asked = Asked { request, admin: self.admin, reply };
+        let pending = PendingRequest { request, admin: self.admin, reply };
         // A queue that is closed drops the reply, as a metaserver does that stops.
-        if let Err(TrySendError::Full(_)) = self.requests.try_send(asked) {
+        if let Err(TrySendError::Full(_)) = self.requests.try_send(pending) {
             answer(&self.connection, id, ClusterAnswer::Refused(ClusterRefusal::Busy));
             return Ok(());
         }
         let (connection, facts) = (self.connection.clone(), self.facts.clone());
         spawn_local(async move {
             // No answer means that the metaserver stops; the client sees its link end.
-            if let Ok(mut said) = answered.await {
-                if let ClusterAnswer::Overview(overview) = &mut said {
+            if let Ok(mut response) = answered.await {
+                if let ClusterAnswer::Overview(overview) = &mut response {
                     facts.add_to(overview);
                 }
-                answer(&connection, id, said);
+                answer(&connection, id, response);
             }
         });
         Ok(())

@@ -30,39 +30,40 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 
-use super::certified::Certified;
-use super::clients::Asked;
-use super::endings::Endings;
-use super::journal::{Disk, Told};
-use super::restart::Restarts;
-use super::settings_file::FileWatcher;
-use super::shell::MetaShell;
-use super::{SharedView, knock, spawn};
-use crate::driver::{Handle, Ticks};
+use super::SharedView;
+use super::clients::PendingRequest;
+use super::restart::RestartHandler;
+use crate::driver::{DriverHandle, Tickable};
+use crate::meta::monitoring::certificates::CertificateExpiries;
+use crate::meta::runtime::MetaRuntime;
+use crate::meta::servers::exits::ExitReports;
+use crate::meta::servers::{port_probe, supervisor};
+use crate::meta::settings::file_watcher::FileWatcher;
+use crate::meta::state::writer::{StateWriter, WriterEvent};
 use crate::process::notify::Watchdog;
 use crate::process::{inherited, notify};
 
 /// The metaserver's driver.
-pub type Driver = Handle<MetaServer, MetaShell>;
+pub type Driver = DriverHandle<MetaServer, MetaRuntime>;
 
-impl Ticks for MetaServer {
+impl Tickable for MetaServer {
     fn tick() -> MetaInput {
         MetaInput::Tick
     }
 }
 
 /// What the control thread needs.
-pub struct Control {
+pub struct ControlThread {
     pub config: ClusterConfig,
     pub credentials: LiveCredentials,
-    pub certified: Certified,
-    pub endings: Endings,
+    pub certificates: CertificateExpiries,
+    pub endings: ExitReports,
     pub reset_seed: [u8; 32],
     pub settings: MetaSettings,
     pub records: Vec<MetaRecord>,
-    pub disk: Disk,
+    pub disk: StateWriter,
     pub view: SharedView,
-    pub requests: mpsc::Receiver<Asked>,
+    pub requests: mpsc::Receiver<PendingRequest>,
     /// Tells the clients' thread whether decisions wait for room on the disk.
     pub waits: Arc<AtomicBool>,
     pub watchdog: Watchdog,
@@ -70,19 +71,19 @@ pub struct Control {
     /// other children than servers; then servers are not probed either (`knock`).
     pub child_ended: Option<Signal>,
     /// Counts how often a server fell silent, for the metrics.
-    pub silences: Arc<AtomicU64>,
+    pub heartbeat_timeouts: Arc<AtomicU64>,
 }
 
 /// Why a metaserver has ended.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum End {
+pub enum StopReason {
     Stopped,
     /// An administrator wants a new process in its place.
-    StartsOver,
+    Restart,
 }
 
 /// Runs until a signal, or until the journal fails.
-pub fn run(mut control: Control) -> Result<End> {
+pub fn run(mut control: ControlThread) -> Result<StopReason> {
     net::run_on_thread(async move {
         control.child_ended = Some(signal(SignalKind::child())?);
         let (mut term, mut int) =
@@ -107,14 +108,14 @@ pub fn run(mut control: Control) -> Result<End> {
 }
 
 /// Runs within the current `LocalSet` until `stop`, or until the journal fails.
-pub async fn serve(control: Control, stop: impl Future<Output = ()>) -> Result<End> {
-    let Control { config, credentials, reset_seed, settings, records, disk, .. } = control;
+pub async fn serve(control: ControlThread, stop: impl Future<Output = ()>) -> Result<StopReason> {
+    let ControlThread { config, credentials, reset_seed, settings, records, disk, .. } = control;
     let (view, mut requests, waits) = (control.view, control.requests, control.waits);
     let (watchdog, child_ended) = (control.watchdog, control.child_ended);
-    let Disk { batches, mut told } = disk;
+    let StateWriter { batches, mut events } = disk;
     let options = EndpointOptions { reset_seed: Some(reset_seed), ..EndpointOptions::default() };
     let endpoint = Rc::new(Endpoint::bind(config.meta().listen, credentials.clone(), options)?);
-    let (spawns, asked) = mpsc::unbounded_channel();
+    let (spawns, spawn_requests) = mpsc::unbounded_channel();
     let (ends, mut ended) = mpsc::unbounded_channel();
     let (lists, listed) = mpsc::unbounded_channel();
     let known = !records.is_empty();
@@ -124,35 +125,37 @@ pub async fn serve(control: Control, stop: impl Future<Output = ()>) -> Result<E
         // The whole state is durable, so clients need not wait for the first change.
         view.store(Arc::new(machine.view()));
     }
-    let shell = MetaShell::new(view, batches, spawns, ends, control.silences, credentials);
-    let driver: Driver = Handle::new(machine, shell);
+    let runtime =
+        MetaRuntime::new(view, batches, spawns, ends, control.heartbeat_timeouts, credentials);
+    let driver: Driver = DriverHandle::new(machine, runtime);
     let file = FileWatcher::start(driver.clone(), &config, &reset_seed, lists);
-    driver.with(|machine, shell| machine.cluster_settings().map(|it| shell.enforce(it)));
-    let mut servers = spawn::Servers::new(driver.clone(), &config, control.endings.clone())?;
+    driver.with(|machine, runtime| machine.cluster_settings().map(|it| runtime.enforce(it)));
+    let mut servers =
+        supervisor::Supervisor::new(driver.clone(), &config, control.endings.clone())?;
     servers.find();
     if child_ended.is_some() {
         let interval = Duration::from(heartbeat.scaled(1, 2));
-        spawn_local(knock::watch(driver.clone(), interval));
+        spawn_local(port_probe::watch(driver.clone(), interval));
     }
-    spawn_local(servers.run(asked, listed, child_ended));
+    spawn_local(servers.run(spawn_requests, listed, child_ended));
     spawn_local(file.clone().watch());
     spawn_local(watchdog.clone().follow(0));
     spawn_local(watchdog.feed());
     spawn_local(driver.clone().run_timer());
-    let (certified, endings) = (control.certified, control.endings);
-    let acceptor = Rc::new(Servers { driver: driver.clone(), file, certified, endings });
+    let (certificates, endings) = (control.certificates, control.endings);
+    let acceptor = Rc::new(ServerAcceptor { driver: driver.clone(), file, certificates, endings });
     let listener = endpoint.clone();
     spawn_local(async move { listener.serve(acceptor).await });
     notify::ready();
-    let restarts = Restarts::new();
+    let restarts = RestartHandler::new();
     let mut stop = pin!(stop);
     let end = loop {
         tokio::select! {
             biased;
-            () = &mut stop => break End::Stopped,
+            () = &mut stop => break StopReason::Stopped,
             Some(left) = ended.recv() => return end_with_all(&endpoint, &left).await,
-            outcome = told.recv() => match outcome {
-                Some(Ok(told)) => take_told(&driver, &waits, told),
+            outcome = events.recv() => match outcome {
+                Some(Ok(event)) => on_writer_event(&driver, &waits, event),
                 Some(Err(error)) => {
                     // Servers look for the active metaserver at once.
                     endpoint.shutdown().await;
@@ -166,10 +169,10 @@ pub async fn serve(control: Control, stop: impl Future<Output = ()>) -> Result<E
                 }
                 None => bail!("the journal thread exited unexpectedly"),
             },
-            () = restarts.until_due() => break End::StartsOver,
-            Some(asked) = requests.recv() => {
-                if let Some(other) = restarts.take(&driver, asked) {
-                    take_request(&driver, other);
+            () = restarts.until_due() => break StopReason::Restart,
+            Some(pending) = requests.recv() => {
+                if let Some(other) = restarts.take(&driver, pending) {
+                    on_request(&driver, other);
                 }
             }
         }
@@ -180,11 +183,11 @@ pub async fn serve(control: Control, stop: impl Future<Output = ()>) -> Result<E
 }
 
 /// Stops the metaserver after the whole cluster was stopped.
-async fn end_with_all(endpoint: &Endpoint, left: &[ServerId]) -> Result<End> {
+async fn end_with_all(endpoint: &Endpoint, left: &[ServerId]) -> Result<StopReason> {
     tracing::info!("metaserver is shutting down with the cluster");
     endpoint.shutdown().await;
     if left.is_empty() {
-        return Ok(End::Stopped);
+        return Ok(StopReason::Stopped);
     }
     let left: Vec<String> = left.iter().map(|server| server.0.to_string()).collect();
     bail!(
@@ -194,48 +197,48 @@ async fn end_with_all(endpoint: &Endpoint, left: &[ServerId]) -> Result<End> {
     )
 }
 
-fn take_told(driver: &Driver, waits: &AtomicBool, told: Told) {
-    match told {
-        Told::Persisted(number) => driver.submit(MetaInput::Persisted { number }),
-        Told::Full(durable) => {
+fn on_writer_event(driver: &Driver, waits: &AtomicBool, event: WriterEvent) {
+    match event {
+        WriterEvent::Persisted(number) => driver.submit(MetaInput::Persisted { number }),
+        WriterEvent::Full(durable) => {
             waits.store(true, Ordering::Relaxed);
             driver.submit(MetaInput::DiskFull { durable });
         }
-        Told::Roomy => {
+        WriterEvent::SpaceAvailable => {
             waits.store(false, Ordering::Relaxed);
             driver.submit(MetaInput::DiskRoomy);
         }
     }
 }
 
-fn take_request(driver: &Driver, asked: Asked) {
+fn on_request(driver: &Driver, pending: PendingRequest) {
     // An older secondary is never sealed, so its key sets would stall until they fail over.
-    if asked.admin
-        && matches!(asked.request, ClusterRequest::RaiseRevisions { .. })
-        && let Some(server) = driver.with(|_, shell| shell.server_without(FEATURE_RAISE))
+    if pending.admin
+        && matches!(pending.request, ClusterRequest::RaiseRevisions { .. })
+        && let Some(server) = driver.with(|_, runtime| runtime.server_without(FEATURE_RAISE))
     {
         // The client may be gone.
-        let _ = asked.reply.send(ClusterAnswer::Refused(ClusterRefusal::OlderServer(server)));
+        let _ = pending.reply.send(ClusterAnswer::Refused(ClusterRefusal::OlderServer(server)));
         return;
     }
-    let ticket = driver.with(|_, shell| {
-        let ticket = Ticket { link: shell.next_link(), request: 0 };
-        shell.waiting.insert(ticket, asked.reply);
+    let ticket = driver.with(|_, runtime| {
+        let ticket = Ticket { link: runtime.next_link(), request: 0 };
+        runtime.waiting.insert(ticket, pending.reply);
         ticket
     });
-    let (request, admin) = (asked.request, asked.admin);
+    let (request, admin) = (pending.request, pending.admin);
     driver.submit(MetaInput::Request { ticket, request, admin });
 }
 
 /// Accepts the servers' links.
-struct Servers {
+struct ServerAcceptor {
     driver: Driver,
     file: FileWatcher,
-    certified: Certified,
-    endings: Endings,
+    certificates: CertificateExpiries,
+    endings: ExitReports,
 }
 
-impl Acceptor for Servers {
+impl Acceptor for ServerAcceptor {
     fn judge(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
         let cluster = self.driver.with(|machine, _| machine.cluster());
         if hello.from.is_none() {
@@ -253,31 +256,31 @@ impl Acceptor for Servers {
     fn on_connection(&self, connection: Connection) {
         let Some(member) = connection.hello().from else { return };
         let worker = connection.hello().from_worker;
-        self.endings.on_link(member.server);
-        self.file.on_link(member.server);
-        let (driver, certified) = (self.driver.clone(), self.certified.clone());
+        self.endings.on_connect(member.server);
+        self.file.on_connect(member.server);
+        let (driver, certificates) = (self.driver.clone(), self.certificates.clone());
         spawn_local(async move {
-            let link = driver.with(|_, shell| {
-                let link = shell.next_link();
-                shell.servers.insert(link, connection.clone());
-                shell.send_rules(link);
+            let link = driver.with(|_, runtime| {
+                let link = runtime.next_link();
+                runtime.servers.insert(link, connection.clone());
+                runtime.send_rules(link);
                 link
             });
             driver.submit(MetaInput::ServerUp { link, member, worker });
             let server = member.server;
             if worker == WorkerId(0) {
-                certified.on_link(server, link, &connection);
+                certificates.on_connect(server, link, &connection);
             }
-            let (driver_here, certified_here) = (driver.clone(), certified.clone());
+            let (driver_here, certificates_here) = (driver.clone(), certificates.clone());
             let reader =
-                ServerReader { driver: driver_here, certified: certified_here, server, link };
+                ServerReader { driver: driver_here, certificates: certificates_here, server, link };
             let reason = connection.run(reader).await;
-            certified.on_link_end(server, link);
+            certificates.on_disconnect(server, link);
             tracing::debug!(%member, "control connection closed: {reason}");
-            driver.with(|_, shell| {
-                shell.servers.remove(&link);
-                shell.sizes.on_link_end(link);
-                shell.quotas.on_link_end(clock::now(), link);
+            driver.with(|_, runtime| {
+                runtime.servers.remove(&link);
+                runtime.size_limits.on_disconnect(link);
+                runtime.quotas.on_disconnect(clock::now(), link);
             });
             driver.submit(MetaInput::ServerDown { link });
         });
@@ -287,7 +290,7 @@ impl Acceptor for Servers {
 /// Reads a server's messages.
 struct ServerReader {
     driver: Driver,
-    certified: Certified,
+    certificates: CertificateExpiries,
     server: ServerId,
     link: LinkId,
 }
@@ -295,13 +298,13 @@ struct ServerReader {
 impl ServerReader {
     /// Tells servers which sizes of keys and values all of them take.
     fn on_sizes(&self, own: SizeLimits, accepts: SizeLimits) {
-        self.driver.with(|machine, shell| {
+        self.driver.with(|machine, runtime| {
             let sets = machine.view().sets;
             let named = sets.iter().filter_map(|it| it.configuration.as_ref());
             let members = named.flat_map(|it| it.members()).map(|it| it.server).collect();
             let of = (self.server, self.link);
-            let (accepted, links) = shell.sizes.on_told(of, (own, accepts), &members);
-            links.into_iter().for_each(|it| shell.send(it, &ToServer::Accept(accepted), false));
+            let (accepted, links) = runtime.size_limits.on_report(of, (own, accepts), &members);
+            links.into_iter().for_each(|it| runtime.send(it, &ToServer::Accept(accepted), false));
         });
     }
 }
@@ -310,11 +313,11 @@ impl FrameHandler for ServerReader {
     fn on_frame(&mut self, _: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let message = wire::decode_to_meta(frame).map_err(CloseReason::Wire)?;
         if let ToMeta::Credentials(facts) = message {
-            self.certified.on_told(self.server, self.link, facts);
+            self.certificates.on_report(self.server, self.link, facts);
             return Ok(());
         }
         if let ToMeta::Stored(stored) = message {
-            self.driver.with(|_, shell| shell.on_stored(self.link, stored));
+            self.driver.with(|_, runtime| runtime.on_stored(self.link, stored));
             return Ok(());
         }
         if let ToMeta::Takes { own, accepts } = message {

@@ -13,11 +13,11 @@ use tandem_protocol::status::{ServerState, SetStatus, Status};
 use tandem_protocol::view::SetState;
 use tokio::sync::{mpsc, oneshot};
 
-use super::backups::Backups;
-use super::certified::Certified;
-use super::clients::{Asked, Gauge};
-use super::standbys::Standbys;
-use crate::metrics::{Sheet, Source};
+use super::clients::{PendingRequest, SpaceMonitor};
+use crate::meta::monitoring::backups::LastBackup;
+use crate::meta::monitoring::certificates::CertificateExpiries;
+use crate::meta::monitoring::standbys::Standbys;
+use crate::metrics::{MetricsSource, Sheet};
 use crate::safety;
 
 /// Renders the data of the status page.
@@ -32,19 +32,19 @@ const NO_STATUS: &str = "the metaserver is busy or shutting down";
 /// Asks the control thread, as clients do.
 pub struct Cluster {
     pub name: String,
-    pub requests: mpsc::Sender<Asked>,
-    pub certified: Certified,
-    pub backups: Backups,
+    pub requests: mpsc::Sender<PendingRequest>,
+    pub certificates: CertificateExpiries,
+    pub backups: LastBackup,
     /// How often a server fell silent.
-    pub silences: Arc<AtomicU64>,
+    pub heartbeat_timeouts: Arc<AtomicU64>,
     pub standbys: Standbys,
-    pub own_space: Gauge,
+    pub own_space: SpaceMonitor,
 }
 
 impl Cluster {
     async fn ask(&self, request: ClusterRequest) -> Option<ClusterAnswer> {
         let (reply, answer) = oneshot::channel();
-        self.requests.try_send(Asked { request, admin: false, reply }).ok()?;
+        self.requests.try_send(PendingRequest { request, admin: false, reply }).ok()?;
         tokio::time::timeout(PATIENCE, answer).await.ok()?.ok()
     }
 
@@ -84,13 +84,13 @@ fn add_causes(sheet: &mut Sheet, causes: &CausesReport) {
     sheet.gauge("servers_stopped", help, causes.stopped.len() as f64);
 }
 
-impl Source for Cluster {
+impl MetricsSource for Cluster {
     async fn sheet(&self) -> Sheet {
         let mut sheet = Sheet::default();
-        let certified = self.certified.report();
+        let certificates = self.certificates.report();
         let processes =
-            certified.servers.iter().map(|(id, it)| (format!("server-{}", id.0), it.ends));
-        let ends = processes.chain([("metaserver".to_owned(), certified.metaserver.ends)]);
+            certificates.servers.iter().map(|(id, it)| (format!("server-{}", id.0), it.ends));
+        let ends = processes.chain([("metaserver".to_owned(), certificates.metaserver.ends)]);
         let ends = ends.map(|(process, ends)| (label("process", process), ends as f64));
         let help = "Expiry time of a process's certificate, in seconds since the Unix epoch";
         sheet.gauges("certificate_ends_seconds", help, ends);
@@ -172,9 +172,9 @@ impl Source for Cluster {
             "Configuration changes (epochs), summed over all key sets",
             epochs.sum(),
         );
-        let silences = self.silences.load(Relaxed);
+        let heartbeat_timeouts = self.heartbeat_timeouts.load(Relaxed);
         let help = "Server heartbeat timeouts since this metaserver started";
-        sheet.counter("missed_heartbeats", help, silences);
+        sheet.counter("missed_heartbeats", help, heartbeat_timeouts);
 
         if let Some(causes) = &overview.causes {
             add_causes(&mut sheet, causes);

@@ -11,28 +11,19 @@
 //! Clients have a port and a thread of their own, so that a flood of views and handshakes cannot
 //! starve heartbeats. That thread answers with the last durable view.
 
-mod backups;
-mod certified;
 mod clients;
 mod control;
-mod endings;
 pub mod figures;
 mod hearing;
 #[cfg(feature = "hooks")]
 mod hooks;
-mod journal;
-mod knock;
-mod open_writer;
-mod probes;
-mod quotas;
+mod monitoring;
 mod rebuild;
 mod restart;
-mod rows;
-mod settings_file;
-mod shell;
-mod sizes;
-mod spawn;
-mod standbys;
+mod runtime;
+mod servers;
+mod settings;
+mod state;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -48,14 +39,19 @@ use tandem_protocol::records::MetaRecord;
 use tandem_protocol::types::ClusterId;
 use tandem_protocol::view::View;
 
+use self::monitoring::backups::LastBackup;
+use self::monitoring::certificates::CertificateExpiries;
+use self::monitoring::http::HttpEndpoint;
+use self::monitoring::standbys::Standbys;
+use self::servers::exits::ExitReports;
 use crate::finish_logs;
 use crate::process::notify::Watchdog;
 use crate::process::{self, inherited, open_files};
-use rows::Rows;
+use state::MetaState;
 
-pub use journal::{Batch, Disk, Told};
 pub use rebuild::{WAIT as REBUILD_WAIT, run as rebuild};
-pub use rows::own_name;
+pub use state::own_name;
+pub use state::writer::{RecordBatch, StateWriter, WriterEvent};
 
 /// The view that clients get. It is durable, and is replaced as a whole.
 pub(super) type SharedView = Arc<ArcSwap<View>>;
@@ -71,23 +67,29 @@ pub fn run(config: &ClusterConfig, id: Option<u16>) -> Result<()> {
     open_files::raise();
     let credentials = credentials(config)?;
     process::remember_program();
-    let probes = probes::Probes::start(config).context("cannot start the health probe listener")?;
+    let probes = HttpEndpoint::start(config).context("cannot start the health probe listener")?;
     let (standbys, standing_by) =
-        standbys::Standbys::start(config, id).context("cannot register as a standby")?;
-    let Rows { state, store, records, term } = Rows::open(config)?;
+        Standbys::start(config, id).context("cannot register as a standby")?;
+    let MetaState { state, store, records, term } = MetaState::open(config)?;
     drop(standing_by);
     report_differences(config, &records)?;
     let settings = settings(config, new_cluster(config)?);
-    let (mut clients, control) =
-        parts(config, credentials, state.reset_seed()?, settings, records, journal::start(store)?);
+    let (mut clients, control) = parts(
+        config,
+        credentials,
+        state.reset_seed()?,
+        settings,
+        records,
+        state::writer::start(store)?,
+    );
     clients.facts.standbys = standbys.clone();
     clients.facts.own_space.standbys = standbys.clone();
     let cluster = figures::Cluster {
         name: config.name().to_owned(),
         requests: clients.requests.clone(),
-        certified: clients.facts.certified.clone(),
+        certificates: clients.facts.certificates.clone(),
         backups: clients.backups.clone(),
-        silences: control.silences.clone(),
+        heartbeat_timeouts: control.heartbeat_timeouts.clone(),
         own_space: clients.facts.own_space.clone(),
         standbys,
     };
@@ -99,11 +101,11 @@ pub fn run(config: &ClusterConfig, id: Option<u16>) -> Result<()> {
     match (ended, term) {
         (Err(error), Some(_)) if is_deposed(&error) => {
             tracing::warn!("{error:#}; restarting as a standby");
-            start_over()
+            restart_in_place()
         }
-        (Ok(control::End::StartsOver), term) => {
+        (Ok(control::StopReason::Restart), term) => {
             term.inspect(|it| it.resign());
-            start_over()
+            restart_in_place()
         }
         (ended, term) => {
             term.inspect(|it| it.resign());
@@ -113,9 +115,9 @@ pub fn run(config: &ClusterConfig, id: Option<u16>) -> Result<()> {
 }
 
 /// Returns only if that fails.
-fn start_over() -> Result<()> {
+fn restart_in_place() -> Result<()> {
     finish_logs();
-    Err(process::start_over()).context("cannot restart the metaserver")
+    Err(process::restart_in_place()).context("cannot restart the metaserver")
 }
 
 fn is_deposed(error: &anyhow::Error) -> bool {
@@ -132,7 +134,7 @@ pub async fn run_here(
     config: &ClusterConfig,
     new_cluster: ClusterId,
     records: Vec<MetaRecord>,
-    disk: Disk,
+    disk: StateWriter,
     stop: impl Future<Output = ()>,
 ) -> Result<()> {
     let credentials = credentials(config)?;
@@ -158,8 +160,8 @@ fn parts(
     reset_seed: [u8; 32],
     settings: MetaSettings,
     records: Vec<MetaRecord>,
-    disk: Disk,
-) -> (clients::Clients, control::Control) {
+    disk: StateWriter,
+) -> (clients::ClientListener, control::ControlThread) {
     // Clients can connect before the state machine runs.
     for record in &records {
         if let MetaRecord::Settings(row) = record {
@@ -170,11 +172,11 @@ fn parts(
     let waits = Arc::new(AtomicBool::new(false));
     let watchdog = Watchdog::new(2);
     let (requests, inbox) = tokio::sync::mpsc::channel(clients::REQUESTS_WAITING_MAX);
-    let certified = certified::Certified::new(credentials.clone());
-    let endings = endings::Endings::default();
-    let backups = backups::Backups::find(&config.meta().state);
+    let certificates = CertificateExpiries::new(credentials.clone());
+    let endings = ExitReports::default();
+    let backups = LastBackup::load(&config.meta().state);
     backups.merge(&records, &requests);
-    let clients = clients::Clients {
+    let clients = clients::ClientListener {
         address: config.meta().client_listen,
         credentials: credentials.clone(),
         backups,
@@ -183,24 +185,24 @@ fn parts(
         requests,
         watchdog: watchdog.clone(),
         facts: clients::ProcessFacts {
-            own_space: clients::Gauge {
+            own_space: clients::SpaceMonitor {
                 directory: config.meta().state.clone(),
                 thresholds: config.thresholds(),
                 waits: waits.clone(),
                 is_in_etcd: config.is_meta_in_etcd(),
-                standbys: standbys::Standbys::default(),
+                standbys: Standbys::default(),
             },
-            certified: certified.clone(),
+            certificates: certificates.clone(),
             endings: endings.clone(),
-            standbys: standbys::Standbys::default(),
+            standbys: Standbys::default(),
         },
     };
     let config = config.clone();
     let requests = inbox;
-    let control = control::Control {
+    let control = control::ControlThread {
         config,
         credentials,
-        certified,
+        certificates,
         endings,
         reset_seed,
         settings,
@@ -211,7 +213,7 @@ fn parts(
         waits,
         watchdog,
         child_ended: None,
-        silences: Arc::default(),
+        heartbeat_timeouts: Arc::default(),
     };
     (clients, control)
 }

@@ -18,8 +18,8 @@ use tandem_protocol::types::{KeySet, Member, ServerId};
 use tokio::task::{LocalSet, spawn_local};
 
 use super::hearing::Hearing;
-use super::rows::Rows;
 use crate::Format;
+use crate::meta::state::MetaState;
 use crate::process::{Launch, Spawner};
 use crate::{Exit, say};
 
@@ -46,7 +46,7 @@ pub fn run(
         tracing::warn!(server = unknown.0, "server is not listed in cluster.toml");
     }
     let credentials = super::credentials(config)?;
-    let Rows { state, store: mut journal, records, term } = Rows::open(config)?;
+    let MetaState { state, store: mut journal, records, term } = MetaState::open(config)?;
     if !is_empty(&records) {
         say(format_args!("tandem: {}", not_empty(config)));
         return Ok(Exit::Refused);
@@ -143,7 +143,7 @@ fn not_empty(config: &ClusterConfig) -> String {
         "{} already contains metaserver state, which rebuild does not overwrite: start the \
          metaserver with that state. Only if you know that the state is stale, move it elsewhere \
          and never use it again",
-        Rows::place(config)
+        MetaState::location(config)
     )
 }
 

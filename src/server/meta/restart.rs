@@ -15,25 +15,25 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
-use super::clients::{Asked, Reply};
+use super::clients::{PendingRequest, ReplySender};
 use super::control::Driver;
-use super::shell::MetaShell;
+use crate::meta::runtime::MetaRuntime;
 use crate::process;
 
 /// The timeout for checking the next program and the configuration.
-const VERSION_WITHIN: Duration = Duration::from_secs(5);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Answers requests for restarts.
-pub struct Restarts {
+pub struct RestartHandler {
     /// This process of the metaserver.
     run: u64,
     due: Rc<Notify>,
 }
 
-impl Restarts {
-    pub fn new() -> Restarts {
+impl RestartHandler {
+    pub fn new() -> RestartHandler {
         let since = clock::wall_clock().unix_timestamp_nanos();
-        Restarts { run: u64::try_from(since).unwrap_or(0), due: Rc::default() }
+        RestartHandler { run: u64::try_from(since).unwrap_or(0), due: Rc::default() }
     }
 
     /// Waits until this metaserver is to start over.
@@ -42,9 +42,11 @@ impl Restarts {
     }
 
     /// Answers a request for a restart, and returns any other.
-    pub fn take(&self, driver: &Driver, asked: Asked) -> Option<Asked> {
-        let answer = match asked.request {
-            ClusterRequest::Restart { .. } | ClusterRequest::RestartSelf { .. } if !asked.admin => {
+    pub fn take(&self, driver: &Driver, pending: PendingRequest) -> Option<PendingRequest> {
+        let answer = match pending.request {
+            ClusterRequest::Restart { .. } | ClusterRequest::RestartSelf { .. }
+                if !pending.admin =>
+            {
                 ClusterAnswer::Refused(ClusterRefusal::NotAdministrator)
             }
             ClusterRequest::Restart { .. } | ClusterRequest::RestartSelf { run: Some(_) }
@@ -57,19 +59,19 @@ impl Restarts {
                 ClusterAnswer::Runs { run: self.run }
             }
             ClusterRequest::RestartSelf { .. } => {
-                spawn_local(start_over(self.run, asked.reply, self.due.clone()));
+                spawn_local(restart_self(self.run, pending.reply, self.due.clone()));
                 return None;
             }
-            _ => return Some(asked),
+            _ => return Some(pending),
         };
         // The client may be gone.
-        let _ = asked.reply.send(answer);
+        let _ = pending.reply.send(answer);
         None
     }
 }
 
 /// Tries the next program, while the metaserver goes on with its work. The client may be gone.
-async fn start_over(run: u64, reply: Reply, due: Rc<Notify>) {
+async fn restart_self(run: u64, reply: ReplySender, due: Rc<Notify>) {
     if can_restart().await {
         let _ = reply.send(ClusterAnswer::Runs { run });
         due.notify_one();
@@ -80,10 +82,11 @@ async fn start_over(run: u64, reply: Reply, due: Rc<Notify>) {
 
 /// Whether the program runs and the configuration is valid. Otherwise the metaserver keeps running.
 async fn can_restart() -> bool {
-    let (tell, told) = oneshot::channel();
-    std::thread::spawn(move || tell.send(process::check_restart()));
-    let told = timeout(VERSION_WITHIN, told).await.ok().and_then(Result::ok);
-    match told.unwrap_or_else(|| Err("the check of its binary and configuration timed out".into()))
+    let (sender, result) = oneshot::channel();
+    std::thread::spawn(move || sender.send(process::check_restart()));
+    let result = timeout(CHECK_TIMEOUT, result).await.ok().and_then(Result::ok);
+    match result
+        .unwrap_or_else(|| Err("the check of its binary and configuration timed out".into()))
     {
         Ok(version) => {
             tracing::info!(%version, "restart requested");
@@ -98,11 +101,11 @@ async fn can_restart() -> bool {
 
 /// Has `member` start over, if it is still the latest incarnation of its server.
 fn restart(driver: &Driver, member: Member) -> ClusterAnswer {
-    driver.with(|machine, shell: &mut MetaShell| {
+    driver.with(|machine, runtime: &mut MetaRuntime| {
         if machine.registered(member.server).is_none_or(|(latest, _)| latest != member) {
             return ClusterAnswer::Noted;
         }
-        let mut links = shell.servers.iter().rev();
+        let mut links = runtime.servers.iter().rev();
         let link = links.find(|(_, connection)| {
             let hello = connection.hello();
             hello.from.is_some_and(|it| it.server == member.server)
@@ -115,7 +118,7 @@ fn restart(driver: &Driver, member: Member) -> ClusterAnswer {
             }
             Some((&link, _)) => {
                 tracing::info!(%member, "requesting a server restart");
-                shell.send(link, &ToServer::StartOver, false);
+                runtime.send(link, &ToServer::StartOver, false);
                 ClusterAnswer::Noted
             }
         }

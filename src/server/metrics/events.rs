@@ -10,23 +10,23 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
-use super::{LASTS_MAX, Source};
+use super::{CONNECTION_AGE_MAX, MetricsSource};
 
 /// The events of one page.
 pub type Body = Channel<Bytes, Infallible>;
 
 /// Between two looks. A step of a recovery can be over sooner: its time is shown afterwards.
-const EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// After this many looks without a change, a heartbeat event is sent. The page treats a lack of
 /// events as a dead metaserver, so no heartbeat is sent while the source has no overview.
 const QUIET_MAX: u32 = 5;
 
 /// After so long a stream ends in order, before its connection is cut; the page then asks again.
-const LASTS: Duration = LASTS_MAX.saturating_sub(Duration::from_secs(10));
+const STREAM_AGE_MAX: Duration = CONNECTION_AGE_MAX.saturating_sub(Duration::from_secs(10));
 
 /// Sends what changes as long as the page reads.
-pub fn start(source: Rc<impl Source>, viewer: OwnedSemaphorePermit) -> Body {
+pub fn start(source: Rc<impl MetricsSource>, viewer: OwnedSemaphorePermit) -> Body {
     let (mut events, body) = Channel::new(1);
     spawn_local(async move {
         let _viewer = viewer;
@@ -51,10 +51,10 @@ pub fn start(source: Rc<impl Source>, viewer: OwnedSemaphorePermit) -> Body {
                         return;
                     }
                 }
-                sleep(EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
-        let _ = timeout(LASTS, updates).await;
+        let _ = timeout(STREAM_AGE_MAX, updates).await;
     });
     body
 }

@@ -10,7 +10,7 @@
 
 mod connections;
 mod events;
-mod sheet;
+mod snapshot;
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -35,10 +35,10 @@ use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, oneshot};
 
 use self::connections::{Activity, Connections};
-use self::sheet::Exposition;
-use crate::https::{Door, Shown};
+use self::snapshot::Exposition;
+use crate::https::{ReloadingAcceptor, TlsIdentity};
 
-pub use sheet::{Labels, Sheet, Waits};
+pub use snapshot::{Labels, Sheet, Waits};
 
 /// Pages that are kept up to date at a time; the other connections are left to scrapers.
 const VIEWERS_MAX: usize = 8;
@@ -46,14 +46,14 @@ const VIEWERS_MAX: usize = 8;
 const PAGE: &str = include_str!("page.html");
 
 /// The page loads nothing from elsewhere.
-const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
+const CONTENT_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
                       connect-src 'self'; img-src data:; frame-ancestors 'none'";
 
 /// How long a connection may last: a scraper that hangs makes room for others.
-const LASTS_MAX: Duration = Duration::from_secs(60);
+const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// What a process tells of itself.
-pub trait Source: 'static {
+pub trait MetricsSource: 'static {
     /// All of its figures.
     fn sheet(&self) -> impl Future<Output = Sheet>;
 
@@ -75,8 +75,8 @@ pub trait Source: 'static {
 
 /// Serves on a thread of its own, over TLS if there is a certificate to show. A process that cannot
 /// listen goes on without.
-pub fn start(address: SocketAddr, shown: Option<Shown>, source: impl Source + Send) {
-    match listen(address, shown, source) {
+pub fn start(address: SocketAddr, tls: Option<TlsIdentity>, source: impl MetricsSource + Send) {
+    match listen(address, tls, source) {
         // Without the sender nothing closes it, so it serves until the process ends.
         Ok(mut listener) => listener.close = None,
         Err(error) => {
@@ -103,22 +103,22 @@ impl Drop for Listener {
 /// The address is in use, or the certificate cannot be used.
 pub fn listen(
     address: SocketAddr,
-    shown: Option<Shown>,
-    source: impl Source + Send,
+    tls: Option<TlsIdentity>,
+    source: impl MetricsSource + Send,
 ) -> io::Result<Listener> {
     // A wrong file is reported here. The other thread has a door of its own.
-    shown.clone().map(Door::new).transpose().map_err(io::Error::other)?;
+    tls.clone().map(ReloadingAcceptor::new).transpose().map_err(io::Error::other)?;
     let listener = StdListener::bind(address)?;
     listener.set_nonblocking(true)?;
     let (close, closed) = oneshot::channel();
     std::thread::Builder::new().name("metrics".to_owned()).spawn(move || {
         let served = net::run_on_thread(async move {
-            let door = shown.map(Door::new).transpose().map_err(io::Error::other);
-            match door.and_then(|door| Ok((TcpListener::from_std(listener)?, door))) {
-                Ok((listener, door)) => tokio::select! {
+            let acceptor = tls.map(ReloadingAcceptor::new).transpose().map_err(io::Error::other);
+            match acceptor.and_then(|acceptor| Ok((TcpListener::from_std(listener)?, acceptor))) {
+                Ok((listener, acceptor)) => tokio::select! {
                     biased;
                     Ok(()) = closed => {}
-                    () = serve(listener, door, source) => {}
+                    () = serve(listener, acceptor, source) => {}
                 },
                 Err(error) => tracing::error!("cannot start the metrics listener: {error}"),
             }
@@ -132,8 +132,12 @@ pub fn listen(
 }
 
 /// Serves for ever, on a thread of `net::run_on_thread`.
-async fn serve(listener: TcpListener, door: Option<Door>, source: impl Source) {
-    let (source, door) = (Rc::new(source), Rc::new(door));
+async fn serve(
+    listener: TcpListener,
+    acceptor: Option<ReloadingAcceptor>,
+    source: impl MetricsSource,
+) {
+    let (source, acceptor) = (Rc::new(source), Rc::new(acceptor));
     let viewers = Arc::new(Semaphore::new(VIEWERS_MAX));
     let mut connections = Connections::default();
     loop {
@@ -145,7 +149,7 @@ async fn serve(listener: TcpListener, door: Option<Door>, source: impl Source) {
                 continue;
             }
         };
-        let (source, viewers, door) = (source.clone(), viewers.clone(), door.clone());
+        let (source, viewers, acceptor) = (source.clone(), viewers.clone(), acceptor.clone());
         let task = |activity: Rc<Activity>| async move {
             let answer = service_fn(move |request| {
                 let (source, viewers) = (source.clone(), viewers.clone());
@@ -162,9 +166,9 @@ async fn serve(listener: TcpListener, door: Option<Door>, source: impl Source) {
             let http = http1::Builder::new();
             let served = async {
                 // A client that leaves early is no concern of this process.
-                match &*door {
+                match &*acceptor {
                     None => drop(http.serve_connection(TokioIo::new(stream), answer).await),
-                    Some(door) => match door.open(stream).await {
+                    Some(acceptor) => match acceptor.accept(stream).await {
                         Ok(io) => drop(http.serve_connection(TokioIo::new(io), answer).await),
                         Err(error) => {
                             tracing::debug!("TLS handshake failed on the metrics port: {error}")
@@ -172,7 +176,7 @@ async fn serve(listener: TcpListener, door: Option<Door>, source: impl Source) {
                     },
                 }
             };
-            let _ = tokio::time::timeout(LASTS_MAX, served).await;
+            let _ = tokio::time::timeout(CONNECTION_AGE_MAX, served).await;
         };
         connections.spawn(task).await;
     }
@@ -180,7 +184,7 @@ async fn serve(listener: TcpListener, door: Option<Door>, source: impl Source) {
 
 type Body = Either<Full<Bytes>, events::Body>;
 
-async fn answer<S: Source>(
+async fn answer<S: MetricsSource>(
     request: &Request<Incoming>,
     source: &Rc<S>,
     viewers: &Arc<Semaphore>,
@@ -192,7 +196,7 @@ async fn answer<S: Source>(
         "/metrics" => {
             let accept = request.headers().get(ACCEPT).and_then(|it| it.to_str().ok());
             let format = Exposition::negotiate(accept.unwrap_or_default());
-            of_kind(format.content_type(), source.sheet().await.text(format))
+            with_content_type(format.content_type(), source.sheet().await.text(format))
         }
         "/livez" => text(StatusCode::OK, "ok\n"),
         "/readyz" => probe(source.readiness().await),
@@ -204,10 +208,10 @@ async fn answer<S: Source>(
             ),
         },
         "/" if S::HAS_PAGE => {
-            let mut response = of_kind("text/html; charset=utf-8", PAGE);
+            let mut response = with_content_type("text/html; charset=utf-8", PAGE);
             response
                 .headers_mut()
-                .insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+                .insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(CONTENT_POLICY));
             response
         }
         "/events" if S::HAS_PAGE => match viewers.clone().try_acquire_owned() {
@@ -236,13 +240,13 @@ fn probe(outcome: Result<(), String>) -> Response<Body> {
     }
 }
 
-fn text(status: StatusCode, words: impl Into<Bytes>) -> Response<Body> {
-    let mut response = of_kind("text/plain; charset=utf-8", words);
+fn text(status: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
+    let mut response = with_content_type("text/plain; charset=utf-8", body);
     *response.status_mut() = status;
     response
 }
 
-fn of_kind(kind: &'static str, body: impl Into<Bytes>) -> Response<Body> {
+fn with_content_type(kind: &'static str, body: impl Into<Bytes>) -> Response<Body> {
     let mut response = Response::new(Either::Left(Full::new(body.into())));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
     response

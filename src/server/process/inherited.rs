@@ -21,13 +21,13 @@ const FILE_BYTES_MIN: u64 = 256 << 20;
 
 /// What is added to the niceness of a process that moves much data. Each step is a tenth less
 /// processor time beside others.
-const NICENESS_OF_BULK: i32 = 10;
+const BULK_NICENESS: i32 = 10;
 
 /// SIGTERM ends the process at once until its role handles the signal.
-static ENDS_AT_ONCE: AtomicBool = AtomicBool::new(true);
+static TERMINATES_ON_SIGNAL: AtomicBool = AtomicBool::new(true);
 
 /// Set by signals that only need to have a handler.
-static NOTED: AtomicBool = AtomicBool::new(false);
+static IGNORED_FLAG: AtomicBool = AtomicBool::new(false);
 
 /// The action by which SIGHUP ends the first process of a container.
 static EXIT_ON_HANGUP: OnceLock<SigId> = OnceLock::new();
@@ -44,18 +44,19 @@ pub fn set_right() -> io::Result<()> {
     // the limit of file sizes returns an error. Processes that this one starts have the system's
     // default again.
     for signal in [SIGCHLD, SIGXFSZ] {
-        flag::register(signal, &NOTED)?;
+        flag::register(signal, &IGNORED_FLAG)?;
     }
     if std::process::id() == 1 {
         // For the first process of a container, the kernel drops every signal that has no handler.
         for signal in [SIGTERM, SIGINT, SIGHUP, SIGQUIT] {
-            let action = flag::register_conditional_shutdown(signal, 128 + signal, &ENDS_AT_ONCE)?;
+            let action =
+                flag::register_conditional_shutdown(signal, 128 + signal, &TERMINATES_ON_SIGNAL)?;
             if signal == SIGHUP {
                 EXIT_ON_HANGUP.get_or_init(|| action);
             }
         }
     } else {
-        flag::register_conditional_default(SIGTERM, &ENDS_AT_ONCE)?;
+        flag::register_conditional_default(SIGTERM, &TERMINATES_ON_SIGNAL)?;
     }
     SigSet::all().thread_unblock()?;
     mask(|inherited| inherited - Mode::RWXU);
@@ -64,7 +65,7 @@ pub fn set_right() -> io::Result<()> {
 
 /// Leaves the signals that end a process to the role's own handlers.
 pub fn leave_signals_to_role() {
-    ENDS_AT_ONCE.store(false, Ordering::SeqCst);
+    TERMINATES_ON_SIGNAL.store(false, Ordering::SeqCst);
 }
 
 /// Keeps SIGHUP, which requests a reload, from ending a role that has no handlers of its own yet.
@@ -72,7 +73,7 @@ pub fn leave_signals_to_role() {
 /// # Errors
 /// The system refused.
 pub fn survive_hangup() -> io::Result<()> {
-    flag::register(SIGHUP, &NOTED)?;
+    flag::register(SIGHUP, &IGNORED_FLAG)?;
     if let Some(&action) = EXIT_ON_HANGUP.get() {
         low_level::unregister(action);
     }
@@ -84,7 +85,7 @@ static CAUGHT: AtomicUsize = AtomicUsize::new(0);
 
 /// While this value lives, SIGINT and SIGTERM are recorded and do not end the process.
 pub struct Interrupts {
-    ended_at_once: bool,
+    terminated_on_signal: bool,
 }
 
 /// A signal that was caught.
@@ -102,12 +103,12 @@ impl Interrupts {
         CAUGHT.store(0, Ordering::SeqCst);
         if !REGISTERED.swap(true, Ordering::SeqCst) {
             // A handler is permanent, so it has to end the process once this value is dropped.
-            flag::register_conditional_default(SIGINT, &ENDS_AT_ONCE)?;
+            flag::register_conditional_default(SIGINT, &TERMINATES_ON_SIGNAL)?;
             for signal in [SIGINT, SIGTERM] {
                 flag::register_usize(signal, &CAUGHT, signal as usize)?;
             }
         }
-        Ok(Interrupts { ended_at_once: ENDS_AT_ONCE.swap(false, Ordering::SeqCst) })
+        Ok(Interrupts { terminated_on_signal: TERMINATES_ON_SIGNAL.swap(false, Ordering::SeqCst) })
     }
 
     #[must_use]
@@ -120,7 +121,7 @@ impl Interrupts {
 
 impl Drop for Interrupts {
     fn drop(&mut self) {
-        ENDS_AT_ONCE.store(self.ended_at_once, Ordering::SeqCst);
+        TERMINATES_ON_SIGNAL.store(self.terminated_on_signal, Ordering::SeqCst);
     }
 }
 
@@ -135,7 +136,7 @@ pub fn reap_children() {
 ///
 /// # Errors
 /// The files may not be large enough, or the system refused. The message says what to do.
-pub fn prepare_to_keep() -> Result<(), String> {
+pub fn prepare_for_storage() -> Result<(), String> {
     keep_private();
     if env::current_dir().is_err() {
         // The folder was removed, so no relative path can have led anywhere.
@@ -160,7 +161,7 @@ pub fn prepare_to_keep() -> Result<(), String> {
 /// Lets other processes of this machine go first. Threads that run already keep their priority.
 pub fn let_others_first() {
     // A process may always lower its priority. Without that it only works as usual.
-    let _ = rustix::process::nice(NICENESS_OF_BULK);
+    let _ = rustix::process::nice(BULK_NICENESS);
 }
 
 /// Keeps other users from reading and writing the files that this process creates after this call.

@@ -33,7 +33,7 @@ pub mod relay;
 pub mod spawner;
 pub mod state_dir;
 
-pub use proof::Doubt;
+pub use proof::DeathUnproven;
 pub use spawner::{Exited, Launch, SpawnError, Spawner};
 pub use state_dir::{KnownCluster, OwnIdentity, StateDir, StateError};
 
@@ -85,20 +85,20 @@ fn next_version() -> io::Result<String> {
     let mut command = Command::new(spawner::own_program()?);
     command.arg("--version").stdin(Stdio::null()).stderr(Stdio::null()).stdout(Stdio::piped());
     let mut child = command.spawn()?;
-    let mut told = String::new();
+    let mut output_text = String::new();
     if let Some(output) = child.stdout.take() {
-        output.take(VERSION_BYTES_MAX).read_to_string(&mut told)?;
+        output.take(VERSION_BYTES_MAX).read_to_string(&mut output_text)?;
     }
     // Another thread may have reaped it.
     let _ = child.wait();
-    let version = told.trim().strip_prefix("tandem ").map(str::to_owned);
+    let version = output_text.trim().strip_prefix("tandem ").map(str::to_owned);
     version.ok_or_else(|| io::Error::other("the file is not a working tandem binary"))
 }
 
 /// Replaces this process by a new one with the same arguments and the same number. Returns only if
 /// that fails.
 #[must_use]
-pub fn start_over() -> io::Error {
+pub fn restart_in_place() -> io::Error {
     match spawner::own_program() {
         Ok(program) => {
             Command::new(program).args(std::env::args_os().skip(1)).env(RESTARTED, "1").exec()
@@ -109,7 +109,7 @@ pub fn start_over() -> io::Error {
 
 /// Whether `start_over` started this process, so that it has run before.
 #[must_use]
-pub fn has_started_over() -> bool {
+pub fn was_restarted() -> bool {
     std::env::var_os(RESTARTED).is_some()
 }
 

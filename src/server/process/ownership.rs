@@ -13,7 +13,7 @@ use tandem_os::persist;
 use super::state_dir::{IDENTITY, LOCK, LOG_BEFORE, PROCESS, RESET_SEED, SETTINGS, SPAWNED};
 
 /// Files that prove that Tandem has used the directory, with the text that each begins with.
-const PROOFS: [(&str, &str); 5] = [
+const MARKERS: [(&str, &str); 5] = [
     (PROCESS, "process "),
     (SPAWNED, "process "),
     (LOCK, "boot "),
@@ -43,7 +43,7 @@ pub(super) fn foreign_entry(directory: &Path) -> io::Result<Option<PathBuf>> {
 }
 
 fn is_owned(directory: &Path) -> bool {
-    PROOFS.iter().any(|(name, start)| {
+    MARKERS.iter().any(|(name, start)| {
         let path = directory.join(name);
         persist::was_replaced(&path) || starts_with(&path, start)
     })
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn unrelated_files_and_damaged_own_files_are_accepted() {
+    fn unrelated_files_and_corrupt_own_files_are_accepted() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         fs::write(directory.path().join("notes"), "my notes").expect("the directory is writable");
         drop(StateDir::lock(directory.path()).expect("no reserved name is taken"));

@@ -24,7 +24,7 @@ use super::ProcessRecord;
 use super::state_dir::{LOCK, PROCESS, StateDir, StateError, unlock};
 
 /// How long to wait before another attempt, if waiting for a lock fails.
-const LOCK_AGAIN: Duration = Duration::from_secs(1);
+const LOCK_RETRY: Duration = Duration::from_secs(1);
 
 /// File systems on which one kernel keeps all locks, by the `f_type` of `statfs(2)`.
 const LOCAL: [u64; 13] = [
@@ -45,13 +45,13 @@ const LOCAL: [u64; 13] = [
 
 /// Why the death of a server cannot be proven.
 #[derive(Debug)]
-pub enum Doubt {
+pub enum DeathUnproven {
     /// Another process has the lock.
     Held {
         state: PathBuf,
     },
     /// The directory is not the one with which this incarnation registered.
-    Foreign {
+    WrongDirectory {
         state: PathBuf,
         member: Member,
     },
@@ -64,50 +64,54 @@ pub enum Doubt {
     },
 }
 
-impl fmt::Display for Doubt {
+impl fmt::Display for DeathUnproven {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Doubt::Held { state } => {
+            DeathUnproven::Held { state } => {
                 write!(f, "its state directory {} is locked by a running process", state.display())
             }
-            Doubt::Foreign { state, member } => write!(
+            DeathUnproven::WrongDirectory { state, member } => write!(
                 f,
                 "{} is not the state directory of {member}, which may be running on another host \
                  or in another container",
                 state.display()
             ),
-            Doubt::Remote { state } => write!(
+            DeathUnproven::Remote { state } => write!(
                 f,
                 "its state directory {} is on a file system that may not show locks held by other \
                  hosts",
                 state.display()
             ),
-            Doubt::State { error } => write!(f, "{error}"),
+            DeathUnproven::State { error } => write!(f, "{error}"),
         }
     }
 }
 
-impl std::error::Error for Doubt {}
+impl std::error::Error for DeathUnproven {}
 
 /// Proves that `member`, which `process` registered, is dead. While the result is held, no other
 /// process can use the directory.
-pub(super) fn prove_dead(state: &Path, member: Member, process: u32) -> Result<StateDir, Doubt> {
-    let foreign = || Doubt::Foreign { state: state.to_owned(), member };
+pub(super) fn prove_dead(
+    state: &Path,
+    member: Member,
+    process: u32,
+) -> Result<StateDir, DeathUnproven> {
+    let wrong_directory = || DeathUnproven::WrongDirectory { state: state.to_owned(), member };
     if !state.join(LOCK).exists() {
-        return Err(foreign());
+        return Err(wrong_directory());
     }
-    let taken = StateDir::take(state).map_err(|error| Doubt::State { error })?;
-    let lock = taken.ok_or_else(|| Doubt::Held { state: state.to_owned() })?;
+    let taken = StateDir::take(state).map_err(|error| DeathUnproven::State { error })?;
+    let lock = taken.ok_or_else(|| DeathUnproven::Held { state: state.to_owned() })?;
     let holder = ProcessRecord::read(&state.join(PROCESS)).ok().flatten();
     let registered = lock.identity().ok().flatten().map(|it| it.member);
     // A process that died right after its registration has not stored its new incarnation yet.
     let same = registered.is_some_and(|it| it.server == member.server && it >= member)
         || holder.as_ref().is_some_and(|it| it.process == process);
     if !same {
-        return Err(foreign());
+        return Err(wrong_directory());
     }
-    if !is_local(state) && !is_seen_alike(state, holder.as_ref()) {
-        return Err(Doubt::Remote { state: state.to_owned() });
+    if !is_local(state) && !is_same_lock_file(state, holder.as_ref()) {
+        return Err(DeathUnproven::Remote { state: state.to_owned() });
     }
     Ok(lock)
 }
@@ -118,11 +122,11 @@ fn is_local(state: &Path) -> bool {
 }
 
 /// Whether the last holder locked the same file on the same kernel and mount as this process sees.
-pub(super) fn is_seen_alike(state: &Path, holder: Option<&ProcessRecord>) -> bool {
+pub(super) fn is_same_lock_file(state: &Path, holder: Option<&ProcessRecord>) -> bool {
     let path = state.join(LOCK);
-    let here = File::open(&path).ok().and_then(|it| place(&it));
+    let current = File::open(&path).ok().and_then(|it| lock_identity(&it));
     match fs::read_to_string(&path) {
-        Ok(there) if !there.is_empty() => Some(there) == here,
+        Ok(recorded) if !recorded.is_empty() => Some(recorded) == current,
         // The lock was held by a version that writes nothing into it.
         Ok(_) => holder.is_some_and(|it| Some(&it.boot) == boot().ok().as_ref()),
         Err(_) => false,
@@ -130,7 +134,7 @@ pub(super) fn is_seen_alike(state: &Path, holder: Option<&ProcessRecord>) -> boo
 }
 
 /// Identifies the lock among all of this machine; none if that is not possible.
-pub(super) fn place(lock: &File) -> Option<String> {
+pub(super) fn lock_identity(lock: &File) -> Option<String> {
     let (boot, file) = (boot().ok()?, lock.metadata().ok()?);
     Some(format!("boot {boot}\ndevice {}\ninode {}\n", file.dev(), file.ino()))
 }
@@ -143,15 +147,15 @@ pub(super) fn boot() -> io::Result<String> {
 /// Reports once the lock of `state` was free for a moment.
 pub(super) fn until_free(state: &Path) -> io::Result<oneshot::Receiver<()>> {
     let lock = File::options().append(true).open(state.join(LOCK))?;
-    let (free, heard) = oneshot::channel();
+    let (free, receiver) = oneshot::channel();
     // The wait has a thread of its own, because a wait for a lock cannot be cancelled.
     std::thread::Builder::new().name("lock".to_owned()).stack_size(128 << 10).spawn(move || {
         while lock.lock().is_err() {
-            std::thread::sleep(LOCK_AGAIN);
+            std::thread::sleep(LOCK_RETRY);
         }
         unlock(&lock);
         // The receiver may have been dropped.
         let _ = free.send(());
     })?;
-    Ok(heard)
+    Ok(receiver)
 }

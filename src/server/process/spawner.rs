@@ -27,7 +27,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::oneshot;
 
 use super::state_dir::{LOG, LOG_BEFORE, PROCESS, SPAWNED, StateDir, StateError};
-use super::{Doubt, ProcessRecord, notify, proof};
+use super::{DeathUnproven, ProcessRecord, notify, proof};
 
 /// If a server's log is larger than this, it is renamed when the server starts again. It replaces
 /// the log that was renamed before, so a directory has at most two.
@@ -35,7 +35,7 @@ pub(super) const LOG_BYTES_MAX: u64 = 16 << 20;
 
 /// Variables that identify this process and its place. A server that it starts must not inherit
 /// them.
-const OWN_PLACE: [&str; 3] = ["TANDEM_ID", "TANDEM_ADVERTISE", "TANDEM_STATE"];
+const PROCESS_OVERRIDES: [&str; 3] = ["TANDEM_ID", "TANDEM_ADVERTISE", "TANDEM_STATE"];
 
 /// How to start one server.
 #[derive(Clone, Debug)]
@@ -128,13 +128,13 @@ pub(super) fn own_program() -> io::Result<PathBuf> {
 }
 
 /// A process that is watched until its end is reported.
-struct Watch {
+struct WatchedProcess {
     process: u32,
-    end: End,
+    end: ExitSource,
 }
 
 /// How the end of a process is noticed.
-enum End {
+enum ExitSource {
     /// Readable once this child has ended; with its exit status, if that is known already.
     Child(AsyncFd<OwnedFd>, Child, Option<ExitStatus>),
     /// Readable once the process has ended. Another process reaps it.
@@ -148,7 +148,7 @@ enum End {
 /// All methods must be called on a tokio runtime with IO, which may be single-threaded.
 pub struct Spawner {
     launches: BTreeMap<ServerId, Launch>,
-    watches: BTreeMap<ServerId, Watch>,
+    watches: BTreeMap<ServerId, WatchedProcess>,
 }
 
 impl Spawner {
@@ -174,7 +174,7 @@ impl Spawner {
         let seen =
             [PROCESS, SPAWNED].iter().find_map(|name| find(&state.join(name)).ok().flatten());
         let (process, end) = match seen {
-            Some((process, handle)) => (process, End::Other(handle)),
+            Some((process, handle)) => (process, ExitSource::Other(handle)),
             None => {
                 let refused = |error| SpawnError::State { server, error };
                 if !state.is_dir() || StateDir::take(state).map_err(refused)?.is_some() {
@@ -183,10 +183,10 @@ impl Spawner {
                 let holder = ProcessRecord::read(&state.join(PROCESS)).ok().flatten();
                 let held = || SpawnError::Held { server, state: state.clone() };
                 let process = holder.ok_or_else(held)?.process;
-                (process, End::Lock(proof::until_free(state).map_err(|_| held())?))
+                (process, ExitSource::Lock(proof::until_free(state).map_err(|_| held())?))
             }
         };
-        self.watches.insert(server, Watch { process, end });
+        self.watches.insert(server, WatchedProcess { process, end });
         Ok(Some(process))
     }
 
@@ -195,7 +195,7 @@ impl Spawner {
     ///
     /// # Errors
     /// The server may be alive.
-    pub fn prove_dead(&self, member: Member, process: u32) -> Result<StateDir, Doubt> {
+    pub fn prove_dead(&self, member: Member, process: u32) -> Result<StateDir, DeathUnproven> {
         let launch = self.launches.get(&member.server);
         let launch = launch.expect("only servers of the configuration are asked for");
         proof::prove_dead(&launch.state, member, process)
@@ -234,7 +234,7 @@ impl Spawner {
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
             let status = ExitStatus::from_raw(status.as_raw());
             for watch in self.watches.values_mut() {
-                if let End::Child(_, child, ended) = &mut watch.end
+                if let ExitSource::Child(_, child, ended) = &mut watch.end
                     && child.id() == pid.as_raw_nonzero().get().cast_unsigned()
                 {
                     *ended = Some(status);
@@ -260,14 +260,14 @@ impl Spawner {
     }
 }
 
-impl Watch {
+impl WatchedProcess {
     fn poll_ended(&mut self, context: &mut Context<'_>) -> Poll<Option<ExitStatus>> {
         loop {
             let (handle, child) = match &mut self.end {
                 // The waiting thread always reports before it ends.
-                End::Lock(free) => return Pin::new(free).poll(context).map(|_| None),
-                End::Other(handle) => (handle, None),
-                End::Child(handle, child, ended) => (handle, Some((child, ended))),
+                ExitSource::Lock(free) => return Pin::new(free).poll(context).map(|_| None),
+                ExitSource::Other(handle) => (handle, None),
+                ExitSource::Child(handle, child, ended) => (handle, Some((child, ended))),
             };
             let ready = ready!(handle.poll_read_ready(context));
             let mut guard = ready.expect("the runtime outlives its spawner");
@@ -302,10 +302,10 @@ fn watched(handle: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     AsyncFd::with_interest(handle, Interest::READABLE)
 }
 
-fn spawn(launch: &Launch) -> io::Result<Watch> {
+fn spawn(launch: &Launch) -> io::Result<WatchedProcess> {
     let mut command = Command::new(&launch.program);
     command.args(&launch.arguments).stdin(Stdio::null()).process_group(0);
-    for name in notify::ENVIRONMENT.into_iter().chain(OWN_PLACE) {
+    for name in notify::ENVIRONMENT.into_iter().chain(PROCESS_OVERRIDES) {
         command.env_remove(name);
     }
     match open_log(&launch.state).and_then(|log| Ok((log.try_clone()?, log))) {
@@ -320,7 +320,9 @@ fn spawn(launch: &Launch) -> io::Result<Watch> {
     };
     let mut child = command.spawn()?;
     match record(&child, &launch.state) {
-        Ok(handle) => Ok(Watch { process: child.id(), end: End::Child(handle, child, None) }),
+        Ok(handle) => {
+            Ok(WatchedProcess { process: child.id(), end: ExitSource::Child(handle, child, None) })
+        }
         Err(error) => {
             // The end of this child would never be noticed, so it must not run.
             child.kill()?;

@@ -43,7 +43,7 @@ use super::{ProcessRecord, fields, ownership, proof};
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// The mode of a folder with keys and values: only its owner has access.
-const OWN: u32 = 0o700;
+const PRIVATE_MODE: u32 = 0o700;
 
 pub(super) const LOCK: &str = "lock";
 const AGE: &str = "age";
@@ -60,7 +60,7 @@ pub(super) const LOG_BEFORE: &str = "server.log.1";
 /// How often a process that starts tries to take the lock, and the pause between two tries. A
 /// metaserver takes the lock for a moment when it checks that no process has it.
 const LOCK_TRIES: usize = 20;
-const LOCK_PAUSE: Duration = Duration::from_millis(10);
+const LOCK_RETRY: Duration = Duration::from_millis(10);
 
 /// A state directory that this process holds.
 #[derive(Debug)]
@@ -92,9 +92,9 @@ pub enum StateError {
     /// Another process holds the lock.
     InUse { path: PathBuf, holder: Option<u32> },
     /// A file in it is not what this program wrote.
-    Damaged { path: PathBuf },
+    Corrupt { path: PathBuf },
     /// A file in it has what this program knows, and further fields.
-    Foreign { path: PathBuf },
+    UnsupportedFormat { path: PathBuf },
     /// Tandem has never used the directory, and would overwrite or remove this entry of it.
     NotOwned { path: PathBuf },
     /// The disk or the system refused.
@@ -112,13 +112,13 @@ impl fmt::Display for StateError {
                 }
                 f.write_str(": stop that process first, or configure another directory")
             }
-            StateError::Damaged { path } => write!(
+            StateError::Corrupt { path } => write!(
                 f,
                 "the file {} is corrupt: restore an intact copy, or, if you can afford to lose \
                  this server's data, remove its state directory and restart the server",
                 path.display()
             ),
-            StateError::Foreign { path } => write!(
+            StateError::UnsupportedFormat { path } => write!(
                 f,
                 "the file {} was written by another version of Tandem in a format that this \
                  version cannot read: run that version; nothing was changed",
@@ -151,7 +151,7 @@ impl StateDir {
             if taken.is_some() {
                 break;
             }
-            std::thread::sleep(LOCK_PAUSE);
+            std::thread::sleep(LOCK_RETRY);
             taken = StateDir::take(path)?;
         }
         let Some(state) = taken else {
@@ -160,7 +160,7 @@ impl StateDir {
             return Err(StateError::InUse { path: path.to_owned(), holder });
         };
         // A folder that another user owns keeps its mode.
-        let _ = fs::set_permissions(path, Permissions::from_mode(OWN));
+        let _ = fs::set_permissions(path, Permissions::from_mode(PRIVATE_MODE));
         state.renew()?;
         let record = path.join(PROCESS);
         // The record is durable: after a power cut it identifies the directory's holder, if that
@@ -168,7 +168,7 @@ impl StateDir {
         let own = ProcessRecord::own().text();
         persist::replace(&record, &own, Access::All, Lasting::Durable)
             .map_err(|error| failed(&record, error))?;
-        if let Some(place) = proof::place(&state.lock) {
+        if let Some(place) = proof::lock_identity(&state.lock) {
             // Only network file systems need this text, and no text is better than a wrong one.
             let written =
                 state.lock.set_len(0).and_then(|()| (&state.lock).write_all(place.as_bytes()));
@@ -299,7 +299,7 @@ impl StateDir {
         let known = self.read(RESET_SEED, |text| parse_hex(fields(text, ["seed"])?[0]));
         match known {
             Ok(Some(seed)) => return Ok(seed),
-            Ok(None) | Err(StateError::Damaged { .. }) => {}
+            Ok(None) | Err(StateError::Corrupt { .. }) => {}
             Err(error) => return Err(error),
         }
         let seed = random()?;
@@ -323,12 +323,14 @@ impl StateDir {
         match fs::read_to_string(&path) {
             Ok(text) => match parse(&text) {
                 Some(found) => Ok(Some(found)),
-                None if says_more(&text, &parse) => Err(StateError::Foreign { path }),
-                None => Err(StateError::Damaged { path }),
+                None if has_unknown_fields(&text, &parse) => {
+                    Err(StateError::UnsupportedFormat { path })
+                }
+                None => Err(StateError::Corrupt { path }),
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                Err(StateError::Damaged { path })
+                Err(StateError::Corrupt { path })
             }
             Err(error) => Err(failed(&path, error)),
         }
@@ -349,7 +351,7 @@ impl Drop for StateDir {
 
 /// Whether `text` is a file of ours that is followed by further `name value` lines, as a later
 /// version writes it.
-fn says_more<T>(text: &str, parse: impl Fn(&str) -> Option<T>) -> bool {
+fn has_unknown_fields<T>(text: &str, parse: impl Fn(&str) -> Option<T>) -> bool {
     let is_field = |line: &str| line.split_once(' ').is_some_and(|(name, _)| !name.is_empty());
     let ends = text.match_indices('\n').map(|(end, _)| end + 1);
     let known = ends.filter(|&end| end < text.len()).find(|&end| parse(&text[..end]).is_some());

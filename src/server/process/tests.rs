@@ -80,7 +80,7 @@ fn files_of_a_state_directory_survive_a_restart() {
 }
 
 #[test]
-fn the_reset_seed_is_drawn_once_and_only_its_owner_reads_it() {
+fn the_reset_seed_is_generated_once_and_private() {
     let (scratch, other) = (tempdir().expect("a folder"), tempdir().expect("a folder"));
     let state = StateDir::lock(scratch.path()).expect("free");
     let seed = state.reset_seed().expect("drawn");
@@ -98,7 +98,7 @@ fn the_reset_seed_is_drawn_once_and_only_its_owner_reads_it() {
 }
 
 #[test]
-fn a_damaged_file_is_named() {
+fn a_corrupt_file_is_reported_with_its_path() {
     let scratch = tempdir().expect("a folder");
     let state = StateDir::lock(scratch.path()).expect("free");
     let uuid = "00112233-4455-6677-8899-aabbccddeeff";
@@ -117,10 +117,10 @@ fn a_damaged_file_is_named() {
     for text in cases {
         fs::write(&file, &text).expect("writes");
         let error = state.cluster().expect_err(&text);
-        assert!(matches!(&error, StateError::Damaged { path } if *path == file), "{error}");
+        assert!(matches!(&error, StateError::Corrupt { path } if *path == file), "{error}");
     }
     fs::write(&file, [0xff, 0xfe]).expect("writes");
-    assert!(matches!(state.cluster(), Err(StateError::Damaged { .. })));
+    assert!(matches!(state.cluster(), Err(StateError::Corrupt { .. })));
 }
 
 #[test]
@@ -208,7 +208,7 @@ async fn a_second_spawner_adopts_a_process_and_reports_its_exit() {
 }
 
 #[tokio::test]
-async fn a_reused_process_number_is_not_adopted() {
+async fn a_reused_pid_is_not_adopted() {
     let scratch = tempdir().expect("a folder");
     let own = ProcessRecord::of(std::process::id()).expect("reads").expect("alive");
     let mut spawner = sleeper(scratch.path());
@@ -275,13 +275,18 @@ async fn a_free_lock_proves_the_death_of_its_last_holder() {
     let spawner = sleeper(&dir);
     let member = |incarnation| Member { server: SERVER, incarnation: Incarnation(incarnation) };
     let own = std::process::id();
-    let foreign = |word: Result<StateDir, Doubt>| matches!(word, Err(Doubt::Foreign { .. }));
+    let foreign = |result: Result<StateDir, DeathUnproven>| {
+        matches!(result, Err(DeathUnproven::WrongDirectory { .. }))
+    };
     assert!(foreign(spawner.prove_dead(member(3), own)), "no server was ever there");
     assert!(!dir.exists(), "a look makes no directory");
 
     let held = StateDir::lock(&dir).expect("free");
     held.store_identity(OwnIdentity { member: member(3), memory: Incarnation(3) }).expect("writes");
-    assert!(matches!(spawner.prove_dead(member(3), own), Err(Doubt::Held { .. })), "it lives");
+    assert!(
+        matches!(spawner.prove_dead(member(3), own), Err(DeathUnproven::Held { .. })),
+        "it lives"
+    );
     drop(held);
     let proof = spawner.prove_dead(member(3), 0).expect("it is the directory of that incarnation");
     assert!(matches!(StateDir::take(&dir), Ok(None)), "no process gets the lock meanwhile");
@@ -299,13 +304,16 @@ fn a_lock_of_another_machine_is_recognised() {
     let lock = scratch.path().join(LOCK);
     let text = fs::read_to_string(&lock).expect("it was written");
     let own = ProcessRecord::own();
-    assert!(proof::is_seen_alike(scratch.path(), None));
+    assert!(proof::is_same_lock_file(scratch.path(), None));
     fs::write(&lock, text.replace("device ", "device 1")).expect("writes");
-    assert!(!proof::is_seen_alike(scratch.path(), Some(&own)), "it was seen through another mount");
+    assert!(
+        !proof::is_same_lock_file(scratch.path(), Some(&own)),
+        "it was seen through another mount"
+    );
     fs::write(&lock, "").expect("writes");
-    assert!(proof::is_seen_alike(scratch.path(), Some(&own)), "an older version held it");
-    assert!(!proof::is_seen_alike(scratch.path(), Some(&unseen())));
-    assert!(!proof::is_seen_alike(scratch.path(), None));
+    assert!(proof::is_same_lock_file(scratch.path(), Some(&own)), "an older version held it");
+    assert!(!proof::is_same_lock_file(scratch.path(), Some(&unseen())));
+    assert!(!proof::is_same_lock_file(scratch.path(), None));
 }
 
 #[test]
@@ -316,26 +324,26 @@ fn a_service_manager_is_notified_by_path_and_by_abstract_name() {
     let address = SocketAddr::from_abstract_name(&name).expect("short");
     let by_path = UnixDatagram::bind(&path).expect("free");
     let by_name = UnixDatagram::bind_addr(&address).expect("free");
-    for (socket, words) in [(by_path, path.into_os_string()), (by_name, format!("@{name}").into())]
+    for (socket, target) in [(by_path, path.into_os_string()), (by_name, format!("@{name}").into())]
     {
-        notify::send(&words, "READY=1", Duration::ZERO).expect("the socket is open");
-        let mut heard = [0; 64];
-        let length = socket.recv(&mut heard).expect("a datagram");
-        assert_eq!(&heard[..length], b"READY=1");
+        notify::send(&target, "READY=1", Duration::ZERO).expect("the socket is open");
+        let mut received = [0; 64];
+        let length = socket.recv(&mut received).expect("a datagram");
+        assert_eq!(&received[..length], b"READY=1");
     }
 }
 
 #[test]
 fn one_stuck_loop_starves_the_watchdog() {
     let watchdog = Watchdog::every(2, None);
-    assert!(watchdog.all_turned(), "nothing is expected before they begin");
-    let (first, second) = (watchdog.turning(0), watchdog.turning(1));
-    first.note();
-    second.note();
-    assert!(watchdog.all_turned());
-    assert!(!watchdog.all_turned(), "neither has turned since");
-    first.note();
-    assert!(!watchdog.all_turned(), "the second is stuck");
+    assert!(watchdog.all_progressed(), "nothing is expected before they begin");
+    let (first, second) = (watchdog.enter_loop(0), watchdog.enter_loop(1));
+    first.record_progress();
+    second.record_progress();
+    assert!(watchdog.all_progressed());
+    assert!(!watchdog.all_progressed(), "neither has turned since");
+    first.record_progress();
+    assert!(!watchdog.all_progressed(), "the second is stuck");
     drop(second);
-    assert!(watchdog.all_turned(), "what has ended is not stuck");
+    assert!(watchdog.all_progressed(), "what has ended is not stuck");
 }

@@ -15,11 +15,11 @@ use super::*;
 const SET: KeySet = KeySet(1);
 
 /// A generator of test cases (xorshift64*). A seed always names the same case.
-struct Dice(u64);
+struct TestRng(u64);
 
-impl Dice {
-    fn new(seed: u64) -> Dice {
-        Dice(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1)
+impl TestRng {
+    fn new(seed: u64) -> TestRng {
+        TestRng(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1)
     }
 
     fn below(&mut self, limit: u64) -> u64 {
@@ -134,17 +134,17 @@ impl Model {
     }
 }
 
-fn compare(engine: &MemoryEngine, model: &Model, dice: &mut Dice, case: &str) {
+fn compare(engine: &MemoryEngine, model: &Model, rng: &mut TestRng, case: &str) {
     assert_eq!(everything(engine), model.records(), "{case}");
-    let key = dice.key();
+    let key = rng.key();
     let expected = model.records().into_iter().find(|record| record.key == key);
     let expected = expected.map(|record| (record.value, record.revision));
     assert_eq!(engine.get(SET, &key), expected, "{case}: get {key:?}");
 
-    let prefix = if dice.below(2) == 0 { Key::new() } else { dice.key() };
-    let after = dice.bound();
-    let (items_max, bytes_max) = (dice.below(6) as u32, dice.below(24) as u32);
-    let size = PageSize { items_max, bytes_max, keys_alone: dice.below(4) == 0 };
+    let prefix = if rng.below(2) == 0 { Key::new() } else { rng.key() };
+    let after = rng.bound();
+    let (items_max, bytes_max) = (rng.below(6) as u32, rng.below(24) as u32);
+    let size = PageSize { items_max, bytes_max, keys_alone: rng.below(4) == 0 };
     let page = engine.range(SET, &prefix, after.as_deref(), size);
     let expected = model.range(&prefix, after.as_deref(), size);
     assert_eq!(page, expected, "{case}: range {prefix:?} after {after:?}, {size:?}");
@@ -160,12 +160,12 @@ fn compare(engine: &MemoryEngine, model: &Model, dice: &mut Dice, case: &str) {
 #[test]
 fn random_operations_equal_the_model() {
     for seed in 0..200 {
-        let mut dice = Dice::new(seed);
+        let mut rng = TestRng::new(seed);
         let mut engine = MemoryEngine::new(3);
         let mut model = Model::default();
         for step in 0..150 {
-            let at = revision(dice.below(40) + 1);
-            match dice.below(20) {
+            let at = revision(rng.below(40) + 1);
+            match rng.below(20) {
                 0 => {
                     engine.clear(SET, Op(0));
                     model.0.clear();
@@ -175,24 +175,24 @@ fn random_operations_equal_the_model() {
                     model.0.retain(|row| row.1.is_some());
                 }
                 2..6 => {
-                    let (after, through) = (dice.bound(), dice.bound());
+                    let (after, through) = (rng.bound(), rng.bound());
                     let range = ChunkRange { after: after.as_deref(), through: through.as_deref() };
-                    let keys: BTreeSet<Key> = (0..dice.below(6)).map(|_| dice.key()).collect();
+                    let keys: BTreeSet<Key> = (0..rng.below(6)).map(|_| rng.key()).collect();
                     let records: Vec<Record> = keys
                         .into_iter()
-                        .map(|key| Record { key, value: dice.value(), revision: at })
+                        .map(|key| Record { key, value: rng.value(), revision: at })
                         .collect();
                     engine.store_chunk(SET, range, at, &records);
                     model.store_chunk(range, at, &records);
                 }
                 _ => {
-                    let entry = entry(at.op.0, dice.key(), dice.change());
-                    let keep_tombstone = dice.below(2) == 0;
+                    let entry = entry(at.op.0, rng.key(), rng.change());
+                    let keep_tombstone = rng.below(2) == 0;
                     engine.apply(SET, at, &entry, keep_tombstone);
                     model.apply(at, &entry, keep_tombstone);
                 }
             }
-            compare(&engine, &model, &mut dice, &format!("seed {seed}, step {step}"));
+            compare(&engine, &model, &mut rng, &format!("seed {seed}, step {step}"));
         }
     }
 }
@@ -208,28 +208,28 @@ struct Chunk {
 /// Copies a primary's set, chunk by chunk, to a learner that begins with `stale` content,
 /// while the primary goes on writing; returns both in the end.
 fn race(seed: u64) -> (MemoryEngine, MemoryEngine) {
-    let mut dice = Dice::new(seed);
+    let mut rng = TestRng::new(seed);
     let mut primary = MemoryEngine::new(2);
     let mut learner = MemoryEngine::new(2);
     let mut log: Vec<Entry> = Vec::new();
     let mut chunks: Vec<Chunk> = Vec::new();
-    let before_run = dice.below(30);
+    let before_run = rng.below(30);
     let (mut fed, mut stored) = (usize::MAX, 0);
     let mut cursor: Option<Option<Key>> = Some(None);
     while cursor.is_some() || stored < chunks.len() || fed < log.len() {
         let op = log.len() as u64 + 1;
         if fed == usize::MAX && op > before_run {
             // The learner once had the set, up to some op; the run starts with the window.
-            for old in log.iter().take(dice.below(op) as usize) {
+            for old in log.iter().take(rng.below(op) as usize) {
                 learner.apply(SET, revision(old.op.0), old, false);
             }
-            fed = log.len().saturating_sub(dice.below(4) as usize);
+            fed = log.len().saturating_sub(rng.below(4) as usize);
         }
         let running = fed != usize::MAX;
-        match dice.below(4) {
+        match rng.below(4) {
             0 if running && cursor.is_some() => {
                 let after = cursor.take().flatten();
-                let items = dice.below(3) as u32 + 1;
+                let items = rng.below(3) as u32 + 1;
                 let size = PageSize::new(items, u32::MAX);
                 let Page { records, through } = primary.range(SET, b"", after.as_deref(), size);
                 cursor = through.clone().map(Some);
@@ -248,7 +248,7 @@ fn race(seed: u64) -> (MemoryEngine, MemoryEngine) {
                 fed += 1;
             }
             _ if log.len() < 80 => {
-                let entry = entry(op, dice.key(), dice.change());
+                let entry = entry(op, rng.key(), rng.change());
                 primary.apply(SET, revision(op), &entry, false);
                 log.push(entry);
             }
@@ -347,5 +347,5 @@ fn prefetching_any_keys_changes_nothing() {
 #[test]
 fn a_slot_of_a_record_takes_32_bytes() {
     // With ten million keys, each further byte costs ten million bytes a copy.
-    assert_eq!(size_of::<Stored>(), 32);
+    assert_eq!(size_of::<StoredRecord>(), 32);
 }

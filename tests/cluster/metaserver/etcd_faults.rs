@@ -14,7 +14,7 @@ use tandem_disk::rows::MetaStore;
 use tandem_local::{Plan, Role};
 use tandem_protocol::records::{DrainRow, MetaRecord};
 use tandem_protocol::types::ServerId;
-use tandem_server::etcd::{EtcdRows, News};
+use tandem_server::etcd::{ElectionStatus, EtcdRows};
 
 use crate::cluster::harness::etcd::fake::{Failure, FakeEtcd};
 use crate::cluster::harness::etcd::{PASSWORD, USER};
@@ -53,7 +53,7 @@ impl Setup {
         self.open_with(|_| {})
     }
 
-    fn open_with(&self, mut on_news: impl FnMut(News)) -> EtcdRows {
+    fn open_with(&self, mut on_news: impl FnMut(ElectionStatus)) -> EtcdRows {
         let mut attempts = 0;
         let report = |news| {
             on_news(news);

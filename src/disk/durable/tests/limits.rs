@@ -9,34 +9,34 @@ use tandem_protocol::limits::KEY_BYTES_MAX;
 use tandem_protocol::types::{Incarnation, KeySet, LossEpoch, Op, Revision};
 use tempfile::{TempDir, tempdir};
 
-use super::super::base::{Base as _, Meta, Reach};
-use super::super::merges::RUNS_MAX;
+use super::super::base::{BaseStore as _, CheckpointMeta, ScanLimit};
 use super::super::store::Store;
-use super::super::tables::Tables;
 use super::model::Model;
-use super::torn::Torn;
-use super::{FILE_BYTES, KEY_SETS, MEANS, Overlay};
+use super::{FILE_BYTES, KEY_SETS, Overlay, RESOURCES};
+use crate::durable::store::compaction::RUNS_MAX;
+use crate::durable::store::tables::Tables;
+use crate::durable::tests::sim_disk::SimDisk;
 
 #[test]
 fn the_longest_keys_are_kept() {
-    let folder = tempdir().expect("a folder");
+    let directory = tempdir().expect("a folder");
     let longest = |last| [vec![0xff; KEY_BYTES_MAX as usize - 1], vec![last]].concat();
     let keys: Vec<_> = (0..4).map(longest).collect();
     let revision = |op| Revision { loss_epoch: LossEpoch(0), op: Op(op) };
-    let store = Store::open(folder.path(), MEANS).expect("a folder of its own");
+    let store = Store::open(directory.path(), RESOURCES).expect("a folder of its own");
     for (key, op) in keys.iter().zip(1..) {
         let mut changes = Overlay::new(1);
         changes.put(KeySet(0), key, Some(b"value"), revision(op));
-        store.checkpoint(&changes, &Meta::default()).expect("a checkpoint");
+        store.checkpoint(&changes, &CheckpointMeta::default()).expect("a checkpoint");
     }
     store.reclaim().expect("there is room");
     drop(store);
-    let store = Store::open(folder.path(), MEANS).expect("it was written by the store");
+    let store = Store::open(directory.path(), RESOURCES).expect("it was written by the store");
     for (key, op) in keys.iter().zip(1..) {
         let found = store.get(KeySet(0), key).expect("it can be read");
         assert_eq!(found.map(|(_, revision)| revision), Some(revision(op)));
     }
-    let page = store.range(KeySet(0), Bound::Unbounded, Reach::ALL).expect("it can be read");
+    let page = store.range(KeySet(0), Bound::Unbounded, ScanLimit::ALL).expect("it can be read");
     assert!(page.records.iter().map(|record| &record.key[..]).eq(keys.iter().map(|key| &key[..])));
 }
 
@@ -50,10 +50,10 @@ fn changes(number: u64) -> Overlay {
 }
 
 /// Checks that all of `count` changes are there, and that reads see the latest.
-fn check_whole(store: &Store, count: u64) {
+fn check_complete(store: &Store, count: u64) {
     let found = store.get(KeySet(0), b"every").expect("it can be read").map(|it| it.1.op);
     assert_eq!(found, Some(Op(count)));
-    let page = store.range(KeySet(0), Bound::Unbounded, Reach::ALL).expect("it can be read");
+    let page = store.range(KeySet(0), Bound::Unbounded, ScanLimit::ALL).expect("it can be read");
     assert_eq!(page.records.len() as u64, count + 1);
     for number in 1..=count {
         let found = store.get(KeySet(0), &number.to_be_bytes()).expect("it can be read");
@@ -63,55 +63,55 @@ fn check_whole(store: &Store, count: u64) {
 
 /// A store without merges, as earlier versions could leave it.
 fn unmerged(count: u64) -> TempDir {
-    let folder = tempdir().expect("a folder");
-    let (tables, _) = Tables::open(folder.path(), MEANS).expect("a folder of its own");
+    let directory = tempdir().expect("a folder");
+    let (tables, _) = Tables::open(directory.path(), RESOURCES).expect("a folder of its own");
     for number in 1..=count {
-        tables.checkpoint(&changes(number), &Meta::default()).expect("a checkpoint");
+        tables.checkpoint(&changes(number), &CheckpointMeta::default()).expect("a checkpoint");
     }
     assert_eq!(tables.runs() as u64, count);
-    folder
+    directory
 }
 
 #[test]
-fn runs_that_an_earlier_version_left_are_merged() {
+fn runs_left_by_an_earlier_version_are_compacted() {
     const COUNT: u64 = u8::MAX as u64;
-    let folder = unmerged(COUNT);
-    let store = Store::open(folder.path(), MEANS).expect("their number can be written");
-    check_whole(&store, COUNT);
+    let directory = unmerged(COUNT);
+    let store = Store::open(directory.path(), RESOURCES).expect("their number can be written");
+    check_complete(&store, COUNT);
     store.merge().expect("there is room");
     assert!(store.runs() < RUNS_MAX / 2, "{} runs are left", store.runs());
-    check_whole(&store, COUNT);
+    check_complete(&store, COUNT);
 }
 
 #[test]
-fn more_runs_than_can_be_written_are_found_again() {
+fn a_manifest_with_an_overflowed_run_count_is_repaired() {
     for count in [256, 300, 520] {
-        let folder = unmerged(count);
-        let store = Store::open(folder.path(), MEANS).expect("the list explains itself");
-        check_whole(&store, count);
+        let directory = unmerged(count);
+        let store = Store::open(directory.path(), RESOURCES).expect("the list explains itself");
+        check_complete(&store, count);
         store.merge().expect("there is room");
-        check_whole(&store, count);
+        check_complete(&store, count);
         drop(store);
-        let store = Store::open(folder.path(), MEANS).expect("it was written by the store");
-        check_whole(&store, count);
+        let store = Store::open(directory.path(), RESOURCES).expect("it was written by the store");
+        check_complete(&store, count);
     }
 }
 
 #[test]
-fn a_checkpoint_merges_where_nobody_else_does() {
+fn a_checkpoint_compacts_if_no_other_thread_does() {
     const COUNT: u64 = 3 * RUNS_MAX as u64;
-    let folder = tempdir().expect("a folder");
-    let store = Store::open(folder.path(), MEANS).expect("a folder of its own");
+    let directory = tempdir().expect("a folder");
+    let store = Store::open(directory.path(), RESOURCES).expect("a folder of its own");
     for number in 1..=COUNT {
-        store.checkpoint(&changes(number), &Meta::default()).expect("a checkpoint");
+        store.checkpoint(&changes(number), &CheckpointMeta::default()).expect("a checkpoint");
         assert!(store.runs() <= RUNS_MAX, "{} runs after {number}", store.runs());
     }
-    check_whole(&store, COUNT);
+    check_complete(&store, COUNT);
 }
 
 #[test]
-fn writers_are_held_back_while_a_checkpoint_waits() {
-    let found = super::open(&Torn::default()).expect("an empty disk");
+fn writers_are_throttled_while_a_checkpoint_waits() {
+    let found = super::open(&SimDisk::default()).expect("an empty disk");
     let mut engine = found.engine;
     engine.become_incarnation(Incarnation(1));
     let (_, waits) = engine.begin_checkpoint(Model::new(KEY_SETS).holdings());
@@ -133,16 +133,16 @@ fn writers_are_held_back_while_a_checkpoint_waits() {
 }
 
 #[test]
-fn small_checkpoints_over_a_large_store_are_merged_among_themselves() {
-    let folder = tempdir().expect("a folder");
-    let store = Store::open(folder.path(), MEANS).expect("a folder of its own");
+fn small_checkpoints_over_a_large_store_are_compacted_within_level_0() {
+    let directory = tempdir().expect("a folder");
+    let store = Store::open(directory.path(), RESOURCES).expect("a folder of its own");
     let mut large = changes(1);
     let revision = Revision { loss_epoch: LossEpoch(0), op: Op(1) };
     large.put(KeySet(0), b"large", Some(&vec![1; 8 << 20]), revision);
-    store.checkpoint(&large, &Meta::default()).expect("a checkpoint");
+    store.checkpoint(&large, &CheckpointMeta::default()).expect("a checkpoint");
     store.reclaim().expect("there is room");
     for number in 2..=100 {
-        store.checkpoint(&changes(number), &Meta::default()).expect("a checkpoint");
+        store.checkpoint(&changes(number), &CheckpointMeta::default()).expect("a checkpoint");
         store.merge().expect("there is room");
         assert!(store.runs() <= RUNS_MAX / 2, "{} runs after {number}", store.runs());
         let found = store.get(KeySet(0), b"every").expect("it can be read").map(|it| it.1.op);

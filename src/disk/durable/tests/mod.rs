@@ -8,16 +8,16 @@
 //! only, so a store of complete files replaces it here; `store_and_model_agree` compares the
 //! library with the model.
 
-mod apart;
-mod base;
+mod async_reads;
+mod crash_cycles;
 mod golden;
+mod interrupted_creation;
 mod limits;
-mod lives;
+mod log_recovery;
 mod model;
-mod opening;
+mod sim_disk;
+mod sim_store;
 mod sizes;
-mod torn;
-mod unfinished;
 
 use std::cell::Cell;
 use std::ops::Bound;
@@ -27,24 +27,24 @@ use tandem_protocol::limits::Limits;
 use tandem_protocol::types::{KeySet, LossEpoch, Op, Revision};
 use tempfile::{TempDir, tempdir};
 
-use self::lives::{Kind, Life, lives, open};
-use self::model::{Generator, KINDS, KINDS_WITHOUT_CHANGES, Model};
-use self::torn::Torn;
-use super::base::{Base, Meta, Reach};
+use self::crash_cycles::{FaultMode, WorkerRun, open, run_crash_cycles};
+use self::model::{EffectGenerator, KINDS, KINDS_WITHOUT_CHANGES, Model};
+use self::sim_disk::SimDisk;
+use super::base::{BaseStore, CheckpointMeta, ScanLimit};
 use super::files::Directory;
 use super::log::{Bug, Log, LogError};
 use super::store::Store;
-use super::{DurableEngine, Found, Means, Overlay};
+use super::{DurableEngine, Overlay, RecoveredEngine, StoreResources};
 
 const KEY_SETS: u16 = 3;
-const MEANS: Means = Means { cache_bytes: 1 << 20, files: 32 };
+const RESOURCES: StoreResources = StoreResources { cache_bytes: 1 << 20, files: 32 };
 /// Small, so that there are many files.
 const FILE_BYTES: u64 = 4 << 10;
 
 /// Random numbers that are the same for the same seed (splitmix64).
-pub struct Dice(u64);
+pub struct TestRng(u64);
 
-impl Dice {
+impl TestRng {
     pub fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -64,35 +64,37 @@ pub(super) fn is_planted(bug: Bug) -> bool {
 
 /// How many lives of a worker to run, each of some dozen writes, syncs and checkpoints.
 /// `TANDEM_POWER_CUTS` sets another number.
-fn wanted(usual: u64) -> u64 {
-    let wanted = std::env::var("TANDEM_POWER_CUTS").ok();
-    wanted.and_then(|it| it.parse().ok()).unwrap_or(usual)
+fn cycle_count(default: u64) -> u64 {
+    let cycle_count = std::env::var("TANDEM_POWER_CUTS").ok();
+    cycle_count.and_then(|it| it.parse().ok()).unwrap_or(default)
 }
 
 #[test]
 fn synced_data_survives_power_cuts() {
-    for seed in 0..wanted(400) / 4 {
-        lives(seed, Kind::Honest, KINDS).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+    for seed in 0..cycle_count(400) / 4 {
+        run_crash_cycles(seed, FaultMode::PowerFailures, KINDS)
+            .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     }
 }
 
 #[test]
-fn a_disk_that_is_full_at_times_loses_nothing() {
-    for seed in 0..wanted(400) / 4 {
-        lives(seed, Kind::Filling, KINDS).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+fn an_intermittently_full_disk_loses_nothing() {
+    for seed in 0..cycle_count(400) / 4 {
+        run_crash_cycles(seed, FaultMode::FullDisk, KINDS)
+            .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     }
 }
 
 /// All kinds of ends: kills that leave the cache alone, failed syncs that leave it clean, full
 /// disks, power cuts.
 #[test]
-fn what_a_process_went_on_from_outlives_everything() {
+fn recovered_state_survives_every_kind_of_failure() {
     let threads = std::thread::available_parallelism().map_or(1, |it| it.get() as u64);
     std::thread::scope(|scope| {
         for first in 0..threads {
             scope.spawn(move || {
-                for seed in (first..wanted(2_000) / 4).step_by(threads as usize) {
-                    let kept = lives(seed, Kind::Cached, KINDS);
+                for seed in (first..cycle_count(2_000) / 4).step_by(threads as usize) {
+                    let kept = run_crash_cycles(seed, FaultMode::AllFaults, KINDS);
                     kept.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
                 }
             });
@@ -104,7 +106,8 @@ fn what_a_process_went_on_from_outlives_everything() {
 fn planted_bugs_are_found() {
     for bug in [Bug::NotSyncedAtOpen, Bug::SyncTriedAgain] {
         PLANTED.set(Some(bug));
-        let found = (0..1_000).find(|&seed| lives(seed, Kind::Cached, KINDS).is_err());
+        let found =
+            (0..1_000).find(|&seed| run_crash_cycles(seed, FaultMode::AllFaults, KINDS).is_err());
         PLANTED.set(None);
         assert!(found.is_some(), "{bug:?} was not found");
     }
@@ -115,41 +118,46 @@ fn planted_bugs_are_found() {
 /// chunks of that run cannot arrive.
 #[test]
 fn regression_seeds() {
-    lives(574, Kind::Honest, KINDS_WITHOUT_CHANGES)
+    run_crash_cycles(574, FaultMode::PowerFailures, KINDS_WITHOUT_CHANGES)
         .unwrap_or_else(|error| panic!("seed 574: {error}"));
-    for (seed, kind) in [(1380, Kind::Honest), (2204, Kind::Filling)] {
-        lives(seed, kind, KINDS).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+    for (seed, kind) in [(1380, FaultMode::PowerFailures), (2204, FaultMode::FullDisk)] {
+        run_crash_cycles(seed, kind, KINDS).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     }
 }
 
 #[test]
 fn a_disk_that_ignores_syncs_is_detected() {
-    let found_out = (0..40).filter(|&seed| lives(seed, Kind::Lying, KINDS).is_err()).count();
+    let found_out = (0..40)
+        .filter(|&seed| run_crash_cycles(seed, FaultMode::IgnoredSyncs, KINDS).is_err())
+        .count();
     assert!(found_out > 20, "only {found_out} of 40 lying disks were found out");
 }
 
 #[test]
-fn damaged_data_is_never_served() {
+fn corrupt_data_is_never_served() {
     let mut found = 0;
-    for seed in 0..wanted(200) / 2 {
-        let mut dice = Dice(seed);
-        let disk = Torn::default();
-        let Found { engine, log, .. } = open(&disk).expect("an empty disk opens");
+    for seed in 0..cycle_count(200) / 2 {
+        let mut rng = TestRng(seed);
+        let disk = SimDisk::default();
+        let RecoveredEngine { engine, log, .. } = open(&disk).expect("an empty disk opens");
         let mut all = Model::new(KEY_SETS);
-        let mut generator = Generator::of(&all, KINDS);
-        let mut run = Life::of(engine, log);
+        let mut generator = EffectGenerator::of(&all, KINDS);
+        let mut run = WorkerRun::of(engine, log);
         for _ in 0..80 {
-            assert!(run.step(&mut dice, &mut generator, &mut all).is_ok(), "the disk is sound");
+            assert!(run.step(&mut rng, &mut generator, &mut all).is_ok(), "the disk is sound");
         }
         let batch = run.engine.take_batch();
         assert!(run.write_batch(batch).is_ok(), "the disk is sound");
         run.log.sync().expect("this disk refuses nothing");
         drop(run);
-        let place = disk.flip(&mut dice);
+        let place = disk.flip(&mut rng);
         match open(&disk) {
             Err(_) => found += 1,
             Ok(opened) => {
-                assert!(all.is_found(&opened), "seed {seed}: {place} changed what is found");
+                assert!(
+                    all.matches_recovered(&opened),
+                    "seed {seed}: {place} changed what is found"
+                );
             }
         }
     }
@@ -159,23 +167,23 @@ fn damaged_data_is_never_served() {
 /// The real store in a folder of its own, reopened again and again.
 #[test]
 fn store_and_model_agree() {
-    let folder = tempdir().expect("a folder");
-    let place = folder.path();
-    let mut dice = Dice(7);
+    let directory = tempdir().expect("a folder");
+    let place = directory.path();
+    let mut rng = TestRng(7);
     let mut all = Model::new(KEY_SETS);
     for _ in 0..6 {
-        let store = Store::open(&place.join("store"), MEANS).expect("a store opens again");
-        let folder = Directory::open(&place.join("log")).expect("a folder can be made");
+        let store = Store::open(&place.join("store"), RESOURCES).expect("a store opens again");
+        let directory = Directory::open(&place.join("log")).expect("a folder can be made");
         let limits = Limits::default();
-        let (folder, store) = (Box::new(folder), Arc::new(store));
-        let found = DurableEngine::open(folder, store, KEY_SETS, &limits, FILE_BYTES);
+        let (directory, store) = (Box::new(directory), Arc::new(store));
+        let found = DurableEngine::open(directory, store, KEY_SETS, &limits, FILE_BYTES);
         let found = found.expect("it is what was written");
-        assert!(all.is_found(&found), "a restart finds what was synced");
-        let Found { engine, log, .. } = found;
-        let mut run = Life::of(engine, log);
-        let mut generator = Generator::of(&all, KINDS);
+        assert!(all.matches_recovered(&found), "a restart finds what was synced");
+        let RecoveredEngine { engine, log, .. } = found;
+        let mut run = WorkerRun::of(engine, log);
+        let mut generator = EffectGenerator::of(&all, KINDS);
         for _ in 0..200 {
-            assert!(run.step(&mut dice, &mut generator, &mut all).is_ok(), "the disk is sound");
+            assert!(run.step(&mut rng, &mut generator, &mut all).is_ok(), "the disk is sound");
         }
         let batch = run.engine.take_batch();
         assert!(run.write_batch(batch).is_ok(), "the disk is sound");
@@ -187,7 +195,7 @@ fn store_and_model_agree() {
 /// batch can be appended when there is space again.
 #[test]
 fn a_full_disk_refuses_whole_batches_and_loses_none() {
-    let disk = Torn::default();
+    let disk = SimDisk::default();
     let open = || {
         let mut found = Vec::new();
         let log = Log::open(Box::new(disk.clone()), 1, FILE_BYTES, |payload| {
@@ -218,23 +226,23 @@ fn a_full_disk_refuses_whole_batches_and_loses_none() {
 
 /// A store of 200 records of 4 KiB in each of two key sets, in a folder of its own.
 fn filled_store() -> (TempDir, Store) {
-    let folder = tempdir().expect("a folder");
-    let store = Store::open(folder.path(), MEANS).expect("a folder of its own");
+    let directory = tempdir().expect("a folder");
+    let store = Store::open(directory.path(), RESOURCES).expect("a folder of its own");
     let mut changes = Overlay::new(2);
-    let mut dice = Dice(1);
+    let mut rng = TestRng(1);
     for number in 0..400_u64 {
-        let value: Vec<u8> = (0..512).flat_map(|_| dice.below(u64::MAX).to_le_bytes()).collect();
+        let value: Vec<u8> = (0..512).flat_map(|_| rng.below(u64::MAX).to_le_bytes()).collect();
         let revision = Revision { loss_epoch: LossEpoch(0), op: Op(number + 1) };
         let key = number.to_be_bytes();
         changes.put(KeySet((number % 2) as u16), &key, Some(&value), revision);
     }
-    store.checkpoint(&changes, &Meta::default()).expect("a checkpoint");
-    (folder, store)
+    store.checkpoint(&changes, &CheckpointMeta::default()).expect("a checkpoint");
+    (directory, store)
 }
 
 #[test]
 fn reclaim_frees_the_space_of_deleted_records() {
-    let (_folder, store) = filled_store();
+    let (_directory, store) = filled_store();
     let before = store.bytes();
     let mut changes = Overlay::new(2);
     changes.clear(KeySet(0));
@@ -242,52 +250,52 @@ fn reclaim_frees_the_space_of_deleted_records() {
     for number in (1..200_u64).step_by(2) {
         changes.put(KeySet(1), &number.to_be_bytes(), None, at);
     }
-    store.checkpoint(&changes, &Meta::default()).expect("a checkpoint");
+    store.checkpoint(&changes, &CheckpointMeta::default()).expect("a checkpoint");
     assert!(store.bytes() >= before, "deletes are rows too");
     store.reclaim().expect("there is room");
     let after = store.bytes();
     assert!(after < before / 3, "a quarter of {before} bytes is left: {after}");
-    let left = |set| store.range(KeySet(set), Bound::Unbounded, Reach::ALL).expect("records");
+    let left = |set| store.range(KeySet(set), Bound::Unbounded, ScanLimit::ALL).expect("records");
     assert_eq!(left(1).records.len(), 100);
     assert_eq!(left(0).records, []);
 }
 
 #[test]
-fn merges_leave_no_files_behind() {
-    let (folder, store) = filled_store();
+fn compactions_leave_no_files_behind() {
+    let (directory, store) = filled_store();
     for _ in 0..10 {
         store.reclaim().expect("there is room");
     }
-    let (stored, held) = (store.bytes(), super::files::held(folder.path()).expect("a folder"));
+    let (stored, held) = (store.bytes(), super::files::held(directory.path()).expect("a folder"));
     assert!(held < stored * 3 / 2, "{held} bytes on the disk for {stored}");
 }
 
 #[test]
 fn tables_of_a_cleared_key_set_are_removed_at_once() {
     const LARGE: usize = 1 << 20;
-    let folder = tempdir().expect("a folder");
-    let store = Store::open(folder.path(), MEANS).expect("a folder of its own");
+    let directory = tempdir().expect("a folder");
+    let store = Store::open(directory.path(), RESOURCES).expect("a folder of its own");
     let mut changes = Overlay::new(3);
-    let mut dice = Dice(2);
+    let mut rng = TestRng(2);
     let revision = Revision { loss_epoch: LossEpoch(0), op: Op(1) };
     for (set, count) in [(0, 4_u64), (1, 150), (2, 4)] {
         for number in 0..count {
-            let words = (0..LARGE / 8).flat_map(|_| dice.below(u64::MAX).to_le_bytes());
-            let value: Vec<u8> = words.collect();
+            let text = (0..LARGE / 8).flat_map(|_| rng.below(u64::MAX).to_le_bytes());
+            let value: Vec<u8> = text.collect();
             changes.put(KeySet(set), &number.to_be_bytes(), Some(&value), revision);
         }
     }
-    store.checkpoint(&changes, &Meta::default()).expect("a checkpoint");
+    store.checkpoint(&changes, &CheckpointMeta::default()).expect("a checkpoint");
     let before = store.bytes();
     let mut changes = Overlay::new(3);
     changes.clear(KeySet(1));
-    store.checkpoint(&changes, &Meta::default()).expect("a checkpoint");
+    store.checkpoint(&changes, &CheckpointMeta::default()).expect("a checkpoint");
     let after = store.bytes();
     assert!(after < before * 7 / 10, "{before} bytes became {after}");
-    let held = super::files::held(folder.path()).expect("a folder");
+    let held = super::files::held(directory.path()).expect("a folder");
     assert!(held < before * 7 / 10, "{held} bytes on the disk");
     for (set, count) in [(0, 4), (1, 0), (2, 4)] {
-        let left = store.range(KeySet(set), Bound::Unbounded, Reach::ALL).expect("records");
+        let left = store.range(KeySet(set), Bound::Unbounded, ScanLimit::ALL).expect("records");
         assert_eq!(left.records.len(), count, "of key set {set}");
     }
 }

@@ -12,32 +12,32 @@ use tandem_protocol::types::{
 };
 use tandem_replication::effect::{PageSize, StoreEffect};
 use tandem_replication::recovered_replica::{Holdings, PersistentState, RecoveredReplica};
-use tandem_store::kept::Kept;
+use tandem_store::stored_replica::StoredReplica;
 use tandem_store::{ChunkRange, MemoryEngine};
 
-use super::super::Found;
-use super::{Dice, KEY_SETS};
+use super::super::RecoveredEngine;
+use super::{KEY_SETS, TestRng};
 
 /// The state that effects lead to.
 #[derive(Clone)]
 pub struct Model {
-    kept: Vec<Kept>,
+    kept: Vec<StoredReplica>,
     pub store: MemoryEngine,
 }
 
 impl Model {
     pub fn new(key_sets: u16) -> Model {
         Model {
-            kept: vec![Kept::default(); usize::from(key_sets)],
+            kept: vec![StoredReplica::default(); usize::from(key_sets)],
             store: MemoryEngine::new(key_sets),
         }
     }
 
-    fn kept(&mut self, set: KeySet) -> &mut Kept {
+    fn kept(&mut self, set: KeySet) -> &mut StoredReplica {
         &mut self.kept[usize::from(set.0)]
     }
 
-    pub fn carry_out(&mut self, effect: &StoreEffect) {
+    pub fn apply(&mut self, effect: &StoreEffect) {
         match effect.clone() {
             StoreEffect::Append { set, entries } => self.kept(set).append(entries),
             StoreEffect::Cut { set, through } => self.kept(set).cut(through),
@@ -69,27 +69,27 @@ impl Model {
         }
     }
 
-    pub fn inheritances(&self) -> impl Iterator<Item = RecoveredReplica> {
+    pub fn recovered_replicas(&self) -> impl Iterator<Item = RecoveredReplica> {
         (0..).map(KeySet).zip(&self.kept).map(|(set, kept)| kept.recovered_replica(set))
     }
 
     /// What the replicas of a worker would pass to a checkpoint.
     pub fn holdings(&self) -> Holdings {
-        Holdings::of_model(self.inheritances())
+        Holdings::of_model(self.recovered_replicas())
     }
 
     /// Whether a restart found the state of this model.
-    pub fn is_found(&self, found: &Found) -> bool {
-        let kept = self.inheritances().eq(found.recovered_replica.iter().cloned());
+    pub fn matches_recovered(&self, found: &RecoveredEngine) -> bool {
+        let kept = self.recovered_replicas().eq(found.recovered_replica.iter().cloned());
         kept && (0..KEY_SETS).map(KeySet).all(|set| {
-            let own = self.store.range(set, b"", None, PageSize::ALL);
+            let expected = self.store.range(set, b"", None, PageSize::ALL);
             let layers = &found.engine.layers;
-            let there = layers.range(set, b"", None, PageSize::ALL).expect("it is readable");
+            let recovered = layers.range(set, b"", None, PageSize::ALL).expect("it is readable");
             let point = |record: &Record| {
                 layers.get(set, &record.key).expect("it is readable")
                     == Some((record.value.clone(), record.revision))
             };
-            own == there && own.records.iter().all(point)
+            expected == recovered && expected.records.iter().all(point)
         })
     }
 }
@@ -101,30 +101,30 @@ impl Model {
     }
 
     /// Describes how the state that a restart found differs from this model.
-    pub fn differences(&self, found: &Found) -> String {
-        let mut words = String::new();
-        for (own, there) in self.inheritances().zip(&found.recovered_replica) {
-            if own != *there {
-                words += &format!("\n own   {own:?}\n found {there:?}");
+    pub fn differences(&self, found: &RecoveredEngine) -> String {
+        let mut text = String::new();
+        for (expected, recovered) in self.recovered_replicas().zip(&found.recovered_replica) {
+            if expected != *recovered {
+                text += &format!("\n own   {expected:?}\n found {recovered:?}");
             }
         }
         for set in (0..KEY_SETS).map(KeySet) {
-            let own = self.store.range(set, b"", None, PageSize::ALL).records;
-            let there = found.engine.layers.range(set, b"", None, PageSize::ALL);
-            let there = there.expect("it is readable").records;
+            let expected = self.store.range(set, b"", None, PageSize::ALL).records;
+            let recovered = found.engine.layers.range(set, b"", None, PageSize::ALL);
+            let recovered = recovered.expect("it is readable").records;
             let short = |it: &Record| (it.key.clone(), it.revision, it.value.len());
-            let (own, there): (Vec<_>, Vec<_>) =
-                (own.iter().map(short).collect(), there.iter().map(short).collect());
-            if own != there {
-                words += &format!("\n own   {own:?}\n found {there:?}");
+            let (expected, recovered): (Vec<_>, Vec<_>) =
+                (expected.iter().map(short).collect(), recovered.iter().map(short).collect());
+            if expected != recovered {
+                text += &format!("\n own   {expected:?}\n found {recovered:?}");
             }
         }
-        words
+        text
     }
 }
 
 /// Generates what a replica of each key set would do next.
-pub struct Generator {
+pub struct EffectGenerator {
     sets: Vec<Progress>,
     numbers: u64,
     /// Number of kinds of effects; the last kinds belong to copies by difference.
@@ -143,29 +143,33 @@ struct Progress {
     copying: bool,
 }
 
-impl Generator {
+impl EffectGenerator {
     /// Continues from the state that a restart found.
-    pub fn of(model: &Model, kinds: u64) -> Generator {
+    pub fn of(model: &Model, kinds: u64) -> EffectGenerator {
         let progress = |it: RecoveredReplica| Progress {
             epoch: it.window.last().map_or(it.committed_epoch, |entry| entry.epoch).0 + 1,
             committed: it.committed.0,
             window: it.window,
             copying: false,
         };
-        Generator { sets: model.inheritances().map(progress).collect(), numbers: 0, kinds }
+        EffectGenerator {
+            sets: model.recovered_replicas().map(progress).collect(),
+            numbers: 0,
+            kinds,
+        }
     }
 
-    pub fn effect(&mut self, dice: &mut Dice) -> StoreEffect {
-        let index = dice.below(u64::from(KEY_SETS)) as usize;
+    pub fn effect(&mut self, rng: &mut TestRng) -> StoreEffect {
+        let index = rng.below(u64::from(KEY_SETS)) as usize;
         let set = KeySet(index as u16);
         self.numbers += 1;
         let number = self.numbers;
         let progress = &mut self.sets[index];
-        match dice.below(self.kinds) {
-            0..=5 => progress.append(dice, set, number, self.kinds == KINDS),
+        match rng.below(self.kinds) {
+            0..=5 => progress.append(rng, set, number, self.kinds == KINDS),
             6..=10 if !progress.window.is_empty() => progress.apply(set),
             11 => {
-                let keep = dice.below(progress.window.len() as u64 + 1) as usize;
+                let keep = rng.below(progress.window.len() as u64 + 1) as usize;
                 progress.window.truncate(keep);
                 progress.epoch += 1;
                 StoreEffect::Cut { set, through: Op(progress.committed + keep as u64) }
@@ -173,27 +177,27 @@ impl Generator {
             12 => {
                 *progress = Progress { copying: true, ..progress.clone() };
                 progress.window.clear();
-                progress.committed += dice.below(3);
-                let dedup = DedupSnapshot { horizon: Op(dice.below(3)), records: Vec::new() };
+                progress.committed += rng.below(3);
+                let dedup = DedupSnapshot { horizon: Op(rng.below(3)), records: Vec::new() };
                 StoreEffect::Clear { set, at: Op(progress.committed), dedup }
             }
             16 if progress.window.is_empty() => {
                 *progress = Progress { copying: true, ..progress.clone() };
-                progress.committed += dice.below(3);
-                let dedup = DedupSnapshot { horizon: Op(dice.below(3)), records: Vec::new() };
+                progress.committed += rng.below(3);
+                let dedup = DedupSnapshot { horizon: Op(rng.below(3)), records: Vec::new() };
                 StoreEffect::Rebase { set, at: Op(progress.committed), dedup }
             }
             17 if progress.copying && progress.window.is_empty() => {
-                StoreEffect::Expire { set, keys: vec![(key(dice), Expiry(number))] }
+                StoreEffect::Expire { set, keys: vec![(key(rng), Expiry(number))] }
             }
-            17 | 18 if progress.copying => progress.changes(dice, set),
-            13 | 14 if progress.copying => progress.chunk(dice, set),
+            17 | 18 if progress.copying => progress.changes(rng, set),
+            13 | 14 if progress.copying => progress.chunk(rng, set),
             15 if progress.copying => {
                 progress.copying = false;
                 StoreEffect::DropTombstones { set }
             }
             _ => {
-                let whole_from = (dice.below(2) == 0).then(|| Op(dice.below(50)));
+                let whole_from = (rng.below(2) == 0).then(|| Op(rng.below(50)));
                 let persistent_state = PersistentState { whole_from, ..PersistentState::default() };
                 StoreEffect::Remember { set, number, persistent_state }
             }
@@ -201,17 +205,17 @@ impl Generator {
     }
 }
 
-fn key(dice: &mut Dice) -> Bytes {
-    Bytes::from(format!("key {:02}", dice.below(24)))
+fn key(rng: &mut TestRng) -> Bytes {
+    Bytes::from(format!("key {:02}", rng.below(24)))
 }
 
-fn value(dice: &mut Dice) -> Bytes {
-    let bytes = match dice.below(4) {
+fn value(rng: &mut TestRng) -> Bytes {
+    let bytes = match rng.below(4) {
         0 => 0,
-        1 => dice.below(1_500) as usize,
-        _ => dice.below(60) as usize,
+        1 => rng.below(1_500) as usize,
+        _ => rng.below(60) as usize,
     };
-    let fill = dice.below(4) as u8 * 60;
+    let fill = rng.below(4) as u8 * 60;
     Bytes::from(vec![fill; bytes])
 }
 
@@ -221,35 +225,41 @@ impl Progress {
     }
 
     /// Appends the next entries, or replaces a part of the window.
-    fn append(&mut self, dice: &mut Dice, set: KeySet, number: u64, expiring: bool) -> StoreEffect {
-        if dice.below(4) == 0 {
-            self.window.truncate(dice.below(self.window.len() as u64 + 1) as usize);
+    fn append(
+        &mut self,
+        rng: &mut TestRng,
+        set: KeySet,
+        number: u64,
+        expiring: bool,
+    ) -> StoreEffect {
+        if rng.below(4) == 0 {
+            self.window.truncate(rng.below(self.window.len() as u64 + 1) as usize);
             self.epoch += 1;
         }
         let first = self.window.len();
-        for _ in 0..=dice.below(3) {
+        for _ in 0..=rng.below(3) {
             let op = Op(self.committed + self.window.len() as u64 + 1);
-            let delete = dice.below(4) == 0;
+            let delete = rng.below(4) == 0;
             let change = match (delete, expiring && number.is_multiple_of(3)) {
                 (true, _) => Change::Delete,
-                (false, true) => Change::Expiring(value(dice), Expiry(number)),
-                (false, false) => Change::Put(value(dice)),
+                (false, true) => Change::Expiring(value(rng), Expiry(number)),
+                (false, false) => Change::Put(value(rng)),
             };
             let several = number.is_multiple_of(7).then(|| {
-                let mut keys: Vec<Bytes> = (0..3).map(|_| key(dice)).collect();
+                let mut keys: Vec<Bytes> = (0..3).map(|_| key(rng)).collect();
                 keys.sort_unstable();
                 keys.dedup();
                 let part = |key| {
-                    let value = (dice.below(3) > 0).then(|| value(dice));
+                    let value = (rng.below(3) > 0).then(|| value(rng));
                     Part { key, value, expiry: None }
                 };
                 keys.into_iter().map(part).collect()
             });
             let change = several.map_or(change, Change::Several);
-            let origin = (dice.below(3) > 0).then(|| Origin {
-                session: SessionId(u128::from(dice.below(5))),
+            let origin = (rng.below(3) > 0).then(|| Origin {
+                session: SessionId(u128::from(rng.below(5))),
                 number: RequestNumber(number * 4 + self.window.len() as u64 % 4),
-                answered_below: RequestNumber(number.saturating_sub(dice.below(9)) * 4),
+                answered_below: RequestNumber(number.saturating_sub(rng.below(9)) * 4),
                 base: Revision::default(),
             });
             self.window.push(Rc::new(Entry {
@@ -257,7 +267,7 @@ impl Progress {
                 born: Epoch(self.epoch),
                 op,
                 origin,
-                key: key(dice),
+                key: key(rng),
                 change,
                 written: Written::Stored,
             }));
@@ -273,32 +283,32 @@ impl Progress {
     }
 
     /// Records as of an op, and the revision of that op.
-    fn records(&self, dice: &mut Dice) -> (Vec<Record>, Revision) {
-        let read_at = self.committed.saturating_sub(dice.below(4));
+    fn records(&self, rng: &mut TestRng) -> (Vec<Record>, Revision) {
+        let read_at = self.committed.saturating_sub(rng.below(4));
         let read_at = Revision { loss_epoch: LossEpoch(0), op: Op(read_at) };
-        let mut keys: Vec<Bytes> = (0..dice.below(5)).map(|_| key(dice)).collect();
+        let mut keys: Vec<Bytes> = (0..rng.below(5)).map(|_| key(rng)).collect();
         keys.sort_unstable();
         keys.dedup();
         let records = keys.into_iter().map(|key| {
-            let revision = Revision { op: Op(dice.below(read_at.op.0 + 1)), ..read_at };
-            Record { key, value: value(dice), revision }
+            let revision = Revision { op: Op(rng.below(read_at.op.0 + 1)), ..read_at };
+            Record { key, value: value(rng), revision }
         });
         (records.collect(), read_at)
     }
 
-    fn changes(&self, dice: &mut Dice, set: KeySet) -> StoreEffect {
-        let (records, read_at) = self.records(dice);
-        let drawn = (0..dice.below(4)).map(|_| key(dice));
+    fn changes(&self, rng: &mut TestRng, set: KeySet) -> StoreEffect {
+        let (records, read_at) = self.records(rng);
+        let drawn = (0..rng.below(4)).map(|_| key(rng));
         let deleted = drawn.filter(|key| records.iter().all(|it| it.key != key)).collect();
         let (run, through) = (RunId(1), None);
         StoreEffect::StoreChanges { set, run, through, read_at, records, deleted }
     }
 
-    fn chunk(&self, dice: &mut Dice, set: KeySet) -> StoreEffect {
-        let mut ends = [key(dice), key(dice)];
+    fn chunk(&self, rng: &mut TestRng, set: KeySet) -> StoreEffect {
+        let mut ends = [key(rng), key(rng)];
         ends.sort_unstable();
-        let [after, through] = ends.map(|end| (dice.below(4) > 0).then_some(end));
-        let (records, read_at) = self.records(dice);
+        let [after, through] = ends.map(|end| (rng.below(4) > 0).then_some(end));
+        let (records, read_at) = self.records(rng);
         StoreEffect::StoreChunk { set, run: RunId(1), after, through, read_at, records }
     }
 }

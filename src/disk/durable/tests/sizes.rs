@@ -14,11 +14,11 @@ use tempfile::tempdir;
 
 use super::super::files::Directory;
 use super::super::store::Store;
-use super::super::{DurableEngine, Found};
-use super::lives::{Life, open};
-use super::model::{Generator, KINDS, Model};
-use super::torn::Torn;
-use super::{Dice, FILE_BYTES, KEY_SETS, MEANS};
+use super::super::{DurableEngine, RecoveredEngine};
+use super::model::{EffectGenerator, KINDS, Model};
+use super::{FILE_BYTES, KEY_SETS, RESOURCES, TestRng};
+use crate::durable::tests::crash_cycles::{WorkerRun, open};
+use crate::durable::tests::sim_disk::SimDisk;
 
 const SET: KeySet = KeySet(0);
 
@@ -32,16 +32,17 @@ fn recount(engine: &mut DurableEngine, set: KeySet) {
 fn sizes_agree_with_the_model_across_restarts_and_concurrent_writes() {
     let mut unknown = 0;
     for seed in 0..30 {
-        let (disk, mut dice, mut model) = (Torn::default(), Dice(seed), Model::new(KEY_SETS));
+        let (disk, mut rng, mut model) = (SimDisk::default(), TestRng(seed), Model::new(KEY_SETS));
         for _ in 0..4 {
-            let Found { engine, log, .. } = open(&disk).expect("the disk is sound");
+            let RecoveredEngine { engine, log, .. } = open(&disk).expect("the disk is sound");
             model.restart();
-            let (mut life, mut generator) = (Life::of(engine, log), Generator::of(&model, KINDS));
+            let (mut life, mut generator) =
+                (WorkerRun::of(engine, log), EffectGenerator::of(&model, KINDS));
             let mut in_flight = None;
             for _ in 0..200 {
-                assert!(life.step(&mut dice, &mut generator, &mut model).is_ok());
-                let set = KeySet(dice.below(KEY_SETS.into()) as u16);
-                if dice.below(20) == 0 {
+                assert!(life.step(&mut rng, &mut generator, &mut model).is_ok());
+                let set = KeySet(rng.below(KEY_SETS.into()) as u16);
+                if rng.below(20) == 0 {
                     match in_flight.take() {
                         Some(page) => life.engine.count_page(page),
                         None => {
@@ -68,9 +69,9 @@ fn sizes_agree_with_the_model_across_restarts_and_concurrent_writes() {
 }
 
 fn open_real(path: &Path) -> DurableEngine {
-    let store = Arc::new(Store::open(&path.join("store"), MEANS).expect("a store"));
-    let folder = Box::new(Directory::open(&path.join("log")).expect("a folder"));
-    let found = DurableEngine::open(folder, store, KEY_SETS, &Limits::default(), FILE_BYTES);
+    let store = Arc::new(Store::open(&path.join("store"), RESOURCES).expect("a store"));
+    let directory = Box::new(Directory::open(&path.join("log")).expect("a folder"));
+    let found = DurableEngine::open(directory, store, KEY_SETS, &Limits::default(), FILE_BYTES);
     found.expect("the state is intact").engine
 }
 
@@ -93,8 +94,8 @@ fn checkpoint(engine: &mut DurableEngine) {
 
 #[test]
 fn a_large_key_set_is_estimated_and_becomes_exact_again_after_deletes() {
-    let folder = tempdir().expect("a folder");
-    let mut engine = open_real(folder.path());
+    let directory = tempdir().expect("a folder");
+    let mut engine = open_real(directory.path());
     let put = Change::Put(Value::from_static(b"12"));
     apply(&mut engine, 0..12_000, &put);
     checkpoint(&mut engine);
@@ -102,7 +103,7 @@ fn a_large_key_set_is_estimated_and_becomes_exact_again_after_deletes() {
     assert!(estimate.keys.abs_diff(12_000) < 600 && estimate.bytes.abs_diff(120_000) < 6_000);
     drop(engine);
 
-    let mut engine = open_real(folder.path());
+    let mut engine = open_real(directory.path());
     assert_eq!(engine.layers.size(SET), None);
     recount(&mut engine, SET);
     assert_eq!(engine.layers.size(SET), Some(estimate));

@@ -173,7 +173,7 @@ impl WorkerStorage {
                 Ok(Vec::new())
             }
             Told::Found(rows) => {
-                let done = engine.found(rows)?;
+                let done = engine.on_disk_read(rows)?;
                 disk.look_up(engine.next_lookup())?;
                 Ok(done)
             }
@@ -191,7 +191,7 @@ mod tests {
     use std::rc::Rc;
     use std::time::Duration;
 
-    use tandem_disk::durable::Found;
+    use tandem_disk::durable::RecoveredEngine;
     use tandem_protocol::limits::Limits;
     use tandem_protocol::message::Registration;
     use tandem_protocol::time::Time;
@@ -211,7 +211,7 @@ mod tests {
     const KEY_SETS: u16 = 2;
     const FILE_BYTES: u64 = 4 << 10;
 
-    fn open(folder: &std::path::Path) -> Found {
+    fn open(folder: &std::path::Path) -> RecoveredEngine {
         let opened = opening::open(folder, KEY_SETS, &Limits::default(), FILE_BYTES, 32);
         opened.expect("a folder of its own")
     }
@@ -226,7 +226,7 @@ mod tests {
     #[test]
     fn a_checkpoint_waits_for_the_replicas() {
         let folder = tempdir().expect("a folder");
-        let Found { mut engine, mut log, .. } = open(folder.path());
+        let RecoveredEngine { mut engine, mut log, .. } = open(folder.path());
         engine.become_incarnation(Incarnation(1));
         for op in 1..=12 {
             let effect = StoreEffect::Append { set: KeySet(1), entries: vec![entry(op)] };
@@ -237,7 +237,7 @@ mod tests {
         log.sync().expect("this disk refuses nothing");
         drop((engine, log));
 
-        let Found { engine, log, recovered_replica, .. } = open(folder.path());
+        let RecoveredEngine { engine, log, recovered_replica, .. } = open(folder.path());
         let (told, mut heard) = queue::unbounded_channel();
         let disk = Disk::start(log, engine.base(), told, Duration::ZERO, Default::default())
             .expect("a thread");

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use tandem_config as config;
-use tandem_disk::durable::Found;
+use tandem_disk::durable::RecoveredEngine;
 use tandem_protocol::message::StoredSet;
 use tandem_protocol::types::{Incarnation, WorkerId};
 use tandem_replication::recovered_replica::RecoveredReplica;
@@ -20,7 +20,7 @@ use super::writer::{Disk, Told};
 pub enum Memory {
     /// An empty engine in memory.
     Empty(MemoryEngine),
-    Found(Box<Found>),
+    Found(Box<RecoveredEngine>),
 }
 
 /// An engine, what it recovered of each key set, and the outcomes of its disk's work.
@@ -76,7 +76,7 @@ impl Memory {
         match self {
             Memory::Empty(engine) => Ok((WorkerStorage::Memory(engine), Vec::new(), None)),
             Memory::Found(found) => {
-                let Found { mut engine, log, recovered_replica, identity } = *found;
+                let RecoveredEngine { mut engine, log, recovered_replica, identity } = *found;
                 engine.allow_lag(plan.log_lag_bytes);
                 let (told, heard) = queue::unbounded_channel();
                 let syncs = plan.figures[0].syncs();

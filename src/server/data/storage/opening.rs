@@ -8,7 +8,7 @@ use anyhow::{Context, Error, Result};
 use tandem_disk::durable::files::Directory;
 use tandem_disk::durable::log::{LogError, RESERVE_NAME, is_full};
 use tandem_disk::durable::store::Store;
-use tandem_disk::durable::{DurableEngine, DurableError, Found, Means};
+use tandem_disk::durable::{DurableEngine, DurableError, RecoveredEngine, StoreResources};
 use tandem_os::persist;
 use tandem_protocol::limits::Limits;
 
@@ -34,7 +34,7 @@ pub fn open(
     limits: &Limits,
     file_bytes: u64,
     files: usize,
-) -> Result<Found> {
+) -> Result<RecoveredEngine> {
     if folder.join(CONDEMNED).exists() {
         let directory = folder.display();
         tracing::error!(%directory, "corrupt data quarantined; resyncing from other replicas");
@@ -91,7 +91,7 @@ pub fn open_once(
     limits: &Limits,
     file_bytes: u64,
     files: usize,
-) -> Result<Found, DurableError> {
+) -> Result<RecoveredEngine, DurableError> {
     let log_folder = folder.join("log");
     let log = Directory::open(&log_folder).map_err(|error| {
         let file = log_folder.display().to_string();
@@ -101,8 +101,10 @@ pub fn open_once(
             LogError::Io { file, error }
         }
     })?;
-    let store =
-        Arc::new(Store::open(&folder.join("store"), Means { cache_bytes: CACHE_BYTES, files })?);
+    let store = Arc::new(Store::open(
+        &folder.join("store"),
+        StoreResources { cache_bytes: CACHE_BYTES, files },
+    )?);
     DurableEngine::open(Box::new(log), store, key_sets, limits, file_bytes)
 }
 

@@ -19,9 +19,9 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use anyhow::{Context, Error, Result};
-use tandem_disk::durable::base::{Base, BaseError};
+use tandem_disk::durable::base::{BaseError, BaseStore};
 use tandem_disk::durable::log::{Log, LogError};
-use tandem_disk::durable::{Batch, Checkpoint, Lookup, Overlay, Rows};
+use tandem_disk::durable::{Batch, Checkpoint, DiskRead, DiskReadResult, Overlay};
 use tandem_os::clock;
 use tokio::sync::mpsc as queue;
 
@@ -50,7 +50,7 @@ pub enum Told {
     /// The checkpoint is durable, and covers the log before this file.
     Checkpointed(u64),
     /// The rows that a read waits for.
-    Found(Rows),
+    Found(DiskReadResult),
     /// The state of the disk is unknown: the process must end.
     Failed(Error),
 }
@@ -68,7 +68,7 @@ impl Disk {
     /// their outcomes on `told`. The writer notes in `syncs` how long batches take.
     pub fn start(
         log: Log,
-        base: Arc<dyn Base>,
+        base: Arc<dyn BaseStore>,
         told: queue::UnboundedSender<Told>,
         hold_max: Duration,
         syncs: Waits,
@@ -104,7 +104,7 @@ impl Disk {
     }
 
     /// Runs a read on its own thread, so that the worker does not wait for it.
-    pub fn look_up(&self, lookup: Option<Lookup>) -> Result<()> {
+    pub fn look_up(&self, lookup: Option<DiskRead>) -> Result<()> {
         let Some(lookup) = lookup else { return Ok(()) };
         let told = self.told.clone();
         let read = move || {
@@ -136,7 +136,11 @@ impl Work {
 
 /// Merges tables at the start and after every checkpoint. For each checkpoint `awaited` receives
 /// whether it was made to free space.
-fn merge(base: &dyn Base, awaited: &mpsc::Receiver<bool>, told: &queue::UnboundedSender<Told>) {
+fn merge(
+    base: &dyn BaseStore,
+    awaited: &mpsc::Receiver<bool>,
+    told: &queue::UnboundedSender<Told>,
+) {
     let mut reclaims = false;
     loop {
         let reclaimed = if reclaims { base.reclaim() } else { Ok(()) };

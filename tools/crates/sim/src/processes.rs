@@ -100,7 +100,8 @@ impl World {
         node.running = Some(ServerProcess {
             number,
             worker: Worker::new(settings, node.host.clock.read(at)),
-            engine: engine.unwrap_or_else(|| MemoryEngine::with_trail(key_sets, TRAIL_BYTES_MAX)),
+            engine: engine
+                .unwrap_or_else(|| MemoryEngine::with_change_log(key_sets, TRAIL_BYTES_MAX)),
             member: None,
             view: View::default(),
             wanted: BTreeMap::new(),

@@ -17,7 +17,7 @@ use tandem_protocol::limits::Limits;
 use tandem_protocol::types::{Age, Incarnation, KeySet, Op};
 use tandem_replication::effect::StoreEffect;
 use tandem_replication::recovered_replica::RecoveredReplica;
-use tandem_store::kept::Kept;
+use tandem_store::stored_replica::StoredReplica;
 use tandem_store::{ChunkRange, MemoryEngine};
 
 use super::TRAIL_BYTES_MAX;
@@ -31,7 +31,7 @@ pub struct ServerDisk {
     pub incarnation: Option<Incarnation>,
     /// The age of the disk (rule 10).
     pub age: Age,
-    sets: Vec<Kept>,
+    sets: Vec<StoredReplica>,
     store: MemoryEngine,
     dedup_records_max: usize,
     on_their_way: VecDeque<StoreEffect>,
@@ -46,8 +46,8 @@ impl ServerDisk {
         ServerDisk {
             incarnation: None,
             age: Age(0),
-            sets: vec![Kept::default(); usize::from(key_sets)],
-            store: MemoryEngine::with_trail(key_sets, TRAIL_BYTES_MAX),
+            sets: vec![StoredReplica::default(); usize::from(key_sets)],
+            store: MemoryEngine::with_change_log(key_sets, TRAIL_BYTES_MAX),
             dedup_records_max: limits.dedup_records_max,
             on_their_way: VecDeque::new(),
             written: 0,
@@ -88,7 +88,7 @@ impl ServerDisk {
         self.written = self.synced;
     }
 
-    fn kept(&mut self, set: KeySet) -> &mut Kept {
+    fn kept(&mut self, set: KeySet) -> &mut StoredReplica {
         &mut self.sets[usize::from(set.0)]
     }
 

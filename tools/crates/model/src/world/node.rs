@@ -57,7 +57,7 @@ impl Hash for Node {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         let Node { member, process, worker, engine, server_disk: _, .. } = self;
         (member, process, worker, engine).hash(hasher);
-        engine.trails().for_each(|trail| trail.hash(hasher));
+        engine.change_logs().for_each(|trail| trail.hash(hasher));
         (&self.wanted, &self.unanswered, self.viewed, &self.reading).hash(hasher);
     }
 }

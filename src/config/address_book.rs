@@ -1,0 +1,132 @@
+//! The current addresses of a cluster's processes, for a process that runs while others move.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tandem_protocol::types::ServerId;
+
+use super::{Address, ClusterConfig, Stamp};
+
+/// A process whose address can be looked up in an [`AddressBook`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Party {
+    /// The metaserver's port for servers.
+    Meta,
+    /// The metaserver's port for clients.
+    MetaForClients,
+    /// The first worker of a server.
+    Server(ServerId),
+}
+
+/// The addresses in a `cluster.toml`. The file is reloaded when it changes.
+#[derive(Debug)]
+pub struct AddressBook {
+    path: PathBuf,
+    known: Mutex<Loaded>,
+}
+
+#[derive(Debug)]
+struct Loaded {
+    /// The stamp of the file when it was last read.
+    stamp: Option<Stamp>,
+    config: ClusterConfig,
+}
+
+impl AddressBook {
+    #[must_use]
+    pub fn new(config: &ClusterConfig) -> AddressBook {
+        let path = config.path().to_path_buf();
+        let known = Loaded { stamp: Stamp::of(&path), config: config.clone() };
+        AddressBook { path, known: Mutex::new(known) }
+    }
+
+    /// The advertised address of `party`, or `None` if it is not listed. If the file has become
+    /// invalid or names a different cluster, the previous addresses remain in use.
+    #[must_use]
+    pub fn find(&self, party: Party) -> Option<Address> {
+        self.find_all(party).into_iter().next()
+    }
+
+    /// Like [`find`](Self::find), but includes standby metaservers. Only the active one responds.
+    #[must_use]
+    pub fn find_all(&self, party: Party) -> Vec<Address> {
+        let known = self.current();
+        let addresses = known.config.addresses();
+        let metaservers = || {
+            let standbys = known.config.standbys().iter().map(|it| &it.addresses);
+            std::iter::once(&addresses.meta).chain(standbys)
+        };
+        match party {
+            Party::Meta => metaservers().map(|it| it.advertise.clone()).collect(),
+            Party::MetaForClients => metaservers().map(|it| it.client_advertise.clone()).collect(),
+            Party::Server(id) => {
+                let server = addresses.servers.get(&id);
+                server.and_then(|it| it.advertise.first()).cloned().into_iter().collect()
+            }
+        }
+    }
+
+    /// The listed name to dial instead of `advertised`, if server `id` advertises a loopback
+    /// address. That address is what the name means on the server's machine, not on this one.
+    #[doc(hidden)]
+    pub fn name_for_loopback(&self, id: ServerId, advertised: SocketAddr) -> Option<Address> {
+        if !advertised.ip().is_loopback() {
+            return None;
+        }
+        let known = self.current();
+        let listed = &known.config.addresses().servers.get(&id)?.advertise;
+        listed.iter().find(|it| it.may_be_remote_name() && it.port() == advertised.port()).cloned()
+    }
+
+    /// The configuration, reloaded if the file has changed.
+    fn current(&self) -> MutexGuard<'_, Loaded> {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let stamp = Stamp::of(&self.path);
+        if stamp.is_some() && stamp != known.stamp {
+            known.stamp = stamp;
+            if let Ok(config) = ClusterConfig::load(&self.path)
+                && config.name() == known.config.name()
+            {
+                known.config = config;
+            }
+        }
+        known
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a process that moved is found at its new address in the file; a file that is broken,
+    //! gone or of another cluster changes nothing. Method: one file, written again and again.
+
+    use super::*;
+
+    fn text(name: &str, meta: &str) -> String {
+        format!(
+            "[cluster]\nname = \"{name}\"\nreplicas = 1\n[meta]\nlisten = \"{meta}\"\n\
+             client_listen = \"127.0.0.1:5\"\n[[server]]\nid = 1\nworkers = [\"127.0.0.1:6\"]\n"
+        )
+    }
+
+    #[test]
+    fn a_changed_file_is_read_again() {
+        let directory = tempfile::tempdir().expect("a folder");
+        let path = directory.path().join("cluster.toml");
+        let write = |text: &str| std::fs::write(&path, text).expect("it can be written");
+        write(&text("one", "127.0.0.1:4"));
+        let book = AddressBook::new(&ClusterConfig::load(&path).expect("it is right"));
+        let meta = || book.find(Party::Meta).expect("it is listed").to_string();
+        assert_eq!(meta(), "127.0.0.1:4");
+        write(&text("one", "moved.example.org:40"));
+        assert_eq!(meta(), "moved.example.org:40");
+        for useless in [&text("another", "127.0.0.1:400"), "not a cluster"] {
+            write(useless);
+            assert_eq!(meta(), "moved.example.org:40");
+        }
+        std::fs::remove_file(&path).expect("it is there");
+        assert_eq!(meta(), "moved.example.org:40");
+        let server = |id| book.find(Party::Server(ServerId(id))).map(|it| it.to_string());
+        assert_eq!((server(1), server(2)), (Some("127.0.0.1:6".to_owned()), None));
+    }
+}

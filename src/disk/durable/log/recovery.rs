@@ -1,0 +1,189 @@
+//! Opening a log: reads its files, and makes them durable again.
+//!
+//! A file is *settled* if the header of the next file has the mark for it: the process that wrote
+//! that header had synced the file. The newest file is never settled. Neither is a file that is
+//! followed by one of a version that did not write the mark. Such files may be in the page cache
+//! only (see `persist`), so their bytes are written over themselves and synced before anything
+//! depends on them. Nothing is written before the whole log was read.
+
+use std::collections::VecDeque;
+
+use tandem_os::persist::written;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::frames::{Frame, HEADER_BYTES, Predecessor, frame, header, read_header, unmask};
+use crate::durable::files::LogDirectory;
+use crate::durable::log::{LogError, ReplayError, io_error, name_of};
+
+/// A file that was read.
+#[derive(Debug)]
+pub struct LogSegment {
+    pub number: u64,
+    /// The end of its frames.
+    pub end: u64,
+    /// Its length.
+    pub bytes: u64,
+    predecessor: Predecessor,
+    /// Checksum of the bytes before `end`.
+    checksum: u64,
+}
+
+/// The log from one file on.
+#[derive(Debug, Default)]
+pub struct RecoveredLog {
+    pub segments: Vec<LogSegment>,
+    /// Empty files that follow a file that lost its end.
+    discarded: Vec<u64>,
+}
+
+struct LoadedFile {
+    name: String,
+    number: u64,
+    bytes: Vec<u8>,
+    predecessor: Predecessor,
+}
+
+fn read(directory: &dyn LogDirectory, number: u64) -> Result<LoadedFile, LogError> {
+    let name = name_of(number);
+    let bytes = directory.read(&name).map_err(|error| io_error(&name, error))?;
+    let predecessor = read_header(&name, number, &bytes)?;
+    Ok(LoadedFile { name, number, bytes, predecessor })
+}
+
+impl RecoveredLog {
+    /// Reads the files `numbers`, and passes their payloads to `found`, oldest first.
+    pub fn read(
+        directory: &dyn LogDirectory,
+        numbers: &[u64],
+        mut replay_payload: impl FnMut(&[u8]) -> Result<(), ReplayError>,
+    ) -> Result<RecoveredLog, LogError> {
+        let mut opened = RecoveredLog::default();
+        let mut later: VecDeque<u64> = numbers.iter().copied().collect();
+        let mut next = later.pop_front().map(|it| read(directory, it)).transpose()?;
+        while let Some(file) = next {
+            next = later.pop_front().map(|it| read(directory, it)).transpose()?;
+            let until = next.as_ref().map(|it| it.predecessor);
+            let lost = |at| match &next {
+                Some(next) => is_discardable(directory, next, &later).map(|it| it.then_some(at)),
+                None => Ok(Some(at)),
+            };
+            let end = replay(&file, until, lost, &mut replay_payload)?;
+            opened.segments.push(LogSegment {
+                number: file.number,
+                end: end as u64,
+                bytes: file.bytes.len() as u64,
+                predecessor: file.predecessor,
+                checksum: xxh3_64(&file.bytes[..end]),
+            });
+            if until.is_some_and(|until| until.end != end as u64) {
+                opened.discarded.extend(next.iter().map(|it| it.number).chain(later));
+                break;
+            }
+        }
+        Ok(opened)
+    }
+
+    /// Makes all files durable and removes torn frames.
+    pub fn make_durable(&mut self, directory: &dyn LogDirectory) -> Result<(), LogError> {
+        // Newest first, so that there is never a gap between two files.
+        for name in std::mem::take(&mut self.discarded).into_iter().rev().map(name_of) {
+            let removed = directory.remove(&name).and_then(|()| directory.sync());
+            removed.map_err(|error| io_error(&name, error))?;
+        }
+        let mut synced_before = true;
+        for (index, segment) in self.segments.iter().enumerate() {
+            let next = self.segments.get(index + 1);
+            let synced = next.is_some_and(|next| next.predecessor.synced);
+            if !synced || !synced_before {
+                let name = name_of(segment.number);
+                let predecessor = Predecessor {
+                    synced: segment.predecessor.synced || index > 0,
+                    ..segment.predecessor
+                };
+                let rewritten = segment.rewrite(directory, predecessor, next.is_none());
+                rewritten.map_err(|error| io_error(&name, error))?;
+            }
+            synced_before = synced;
+        }
+        directory.sync().map_err(|error| io_error("(log directory)", error))
+    }
+}
+
+impl LogSegment {
+    /// Writes the file over itself. `before` is what its header says about the files before it.
+    fn rewrite(
+        &self,
+        directory: &dyn LogDirectory,
+        predecessor: Predecessor,
+        is_newest: bool,
+    ) -> std::io::Result<()> {
+        let name = name_of(self.number);
+        let mut bytes = directory.read(&name)?;
+        let end = usize::try_from(self.end).unwrap_or(usize::MAX);
+        // Pages that are not in the cache are read from the disk, and may differ.
+        if bytes.get(..end).is_none_or(|it| xxh3_64(it) != self.checksum) {
+            return Err(std::io::Error::other("the file changed while it was being read"));
+        }
+        bytes[..HEADER_BYTES].copy_from_slice(&header(self.number, predecessor));
+        let until = if is_newest { written(&bytes).max(end) } else { end };
+        bytes[end..until].fill(0);
+        let mut file = directory.open(&name)?;
+        file.write_at(0, &bytes[..until])?;
+        file.sync()
+    }
+}
+
+/// Whether nothing depends on the data before `next`: neither `next` nor a later file has a frame,
+/// and the processes that created them had not synced that data.
+fn is_discardable(
+    directory: &dyn LogDirectory,
+    next: &LoadedFile,
+    later: &VecDeque<u64>,
+) -> Result<bool, LogError> {
+    let is_empty = |it: &LoadedFile| {
+        let first = frame(it.number, &it.bytes, HEADER_BYTES);
+        !it.predecessor.synced && !matches!(first, Frame::Intact(_) | Frame::Corrupt)
+    };
+    if !is_empty(next) {
+        return Ok(false);
+    }
+    for &number in later {
+        if !is_empty(&read(directory, number)?) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Passes a file's payloads to `found`, and returns where they end. `until` is what the next file
+/// says about that end. It is none for the newest file, which may end in a torn write. `lost`
+/// returns the end of a file that was cut short, if that is allowed.
+fn replay(
+    file: &LoadedFile,
+    until: Option<Predecessor>,
+    lost: impl FnOnce(usize) -> Result<Option<usize>, LogError>,
+    replay_payload: &mut impl FnMut(&[u8]) -> Result<(), ReplayError>,
+) -> Result<usize, LogError> {
+    let LoadedFile { name, number, bytes, .. } = file;
+    let limit = until.map_or(bytes.len() as u64, |it| it.end);
+    let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+    let Some(bytes) = bytes.get(..limit) else {
+        let detail = format!("the file is truncated: {limit} bytes were written");
+        return Err(LogError::corrupt(name, detail));
+    };
+    let mut at = HEADER_BYTES;
+    loop {
+        match frame(*number, bytes, at) {
+            Frame::Intact(payload) => {
+                replay_payload(&unmask(payload)).map_err(|refused| refused.at(name, at))?;
+                at += usize::try_from(super::frames::frame_bytes(payload.len())).unwrap_or(0);
+            }
+            Frame::End if until.is_none() || at == limit => return Ok(at),
+            torn => {
+                let end = if matches!(torn, Frame::Corrupt) { None } else { lost(at)? };
+                let detail = || format!("incomplete record at byte {at}");
+                return end.ok_or_else(|| LogError::corrupt(name, detail()));
+            }
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! The sizes of a worker's key sets in the durable engine.
+//!
+//! Every write updates a sample in memory (`sample`). Samples are not stored, so a **recount**
+//! builds one after a restart, and again when deletes have depleted it:
+//!
+//! ```text
+//!   begin: the changes in memory --+
+//!   every later write -------------+--> new sample --after the last page--> replaces the old one
+//!   pages of the store ------------+    (read on another thread; changes in memory win)
+//! ```
+
+mod sample;
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use tandem_protocol::space::DataSize;
+use tandem_protocol::types::{Key, KeySet};
+
+use super::base::{BaseError, BaseStore, ScanLimit};
+use super::layers::Layers;
+use super::overlay::SetChanges;
+use crate::durable::sizes::sample::SizeSample;
+
+/// Sampled keys of all key sets together, and the range for a single key set. Each takes up to 140
+/// bytes.
+const SAMPLED_KEYS: usize = 1 << 18;
+const CAPACITY_MIN: usize = 256;
+const CAPACITY_MAX: usize = 4_096;
+
+/// Small, because the end of a checkpoint waits for a running read, and requests wait behind it.
+const PAGE: ScanLimit = ScanLimit { rows: 1_024, bytes: 128 << 10 };
+
+pub struct SetSizes {
+    sets: Vec<SetSize>,
+    capacity: usize,
+    /// Changes when pages that are being read become stale.
+    generation: u64,
+}
+
+#[derive(Clone)]
+struct SetSize {
+    /// None until the first recount ends.
+    sample: Option<SizeSample>,
+    recount: Option<Recount>,
+}
+
+#[derive(Clone)]
+struct Recount {
+    sample: SizeSample,
+    /// Where the next page of the store begins.
+    from: Bound<Key>,
+}
+
+/// A page of a recount, to be read outside the worker's thread.
+pub struct PageToCount {
+    base: Arc<dyn BaseStore>,
+    set: KeySet,
+    from: Bound<Key>,
+    generation: u64,
+}
+
+/// The keys of such a page, with the lengths of their values.
+pub struct CountedPage {
+    set: KeySet,
+    generation: u64,
+    lengths: Vec<(Key, usize)>,
+    through: Option<Key>,
+}
+
+impl PageToCount {
+    /// # Errors
+    /// The store cannot be read.
+    pub fn read(self) -> Result<CountedPage, BaseError> {
+        let PageToCount { base, set, from, generation } = self;
+        let page = base.range(set, from.as_ref().map(|key| &key[..]), PAGE)?;
+        let lengths = page.records.into_iter().map(|it| (it.key, it.value.len())).collect();
+        Ok(CountedPage { set, generation, lengths, through: page.through })
+    }
+}
+
+impl SetSizes {
+    /// Starts with a recount of every key set, unless the store `is_empty`.
+    pub fn new(key_sets: usize, is_empty: bool) -> SetSizes {
+        let capacity = (SAMPLED_KEYS / key_sets.max(1)).clamp(CAPACITY_MIN, CAPACITY_MAX);
+        let sample = SizeSample::new(capacity);
+        let set = match is_empty {
+            true => SetSize { sample: Some(sample), recount: None },
+            false => {
+                SetSize { sample: None, recount: Some(Recount { sample, from: Bound::Unbounded }) }
+            }
+        };
+        SetSizes { sets: vec![set; key_sets], capacity, generation: 0 }
+    }
+
+    /// Records a write; none = a delete.
+    pub fn record_write(&mut self, set: KeySet, key: &[u8], value_bytes: Option<usize>) {
+        let SetSize { sample, recount } = &mut self.sets[usize::from(set.0)];
+        for sample in sample.iter_mut().chain(recount.as_mut().map(|it| &mut it.sample)) {
+            sample.set(key, value_bytes);
+        }
+    }
+
+    pub fn clear(&mut self, set: KeySet) {
+        let sample = Some(SizeSample::new(self.capacity));
+        self.sets[usize::from(set.0)] = SetSize { sample, recount: None };
+        self.invalidate_pages();
+    }
+
+    /// A checkpoint has moved changes from memory to the store. Earlier pages may lack them.
+    pub fn invalidate_pages(&mut self) {
+        self.generation += 1;
+    }
+}
+
+impl Layers {
+    /// The size of `set`; none until it has been counted after a restart.
+    #[must_use]
+    pub fn size(&self, set: KeySet) -> Option<DataSize> {
+        self.sizes.sets[usize::from(set.0)].sample.as_ref().map(SizeSample::estimate)
+    }
+
+    /// The next page that a recount of `set` needs; none if its size is up to date.
+    pub fn page_to_count(&mut self, set: KeySet) -> Option<PageToCount> {
+        let size = &self.sizes.sets[usize::from(set.0)];
+        if size.recount.is_none() && size.sample.as_ref().is_some_and(SizeSample::is_depleted) {
+            self.begin_recount(set);
+        }
+        let from = self.sizes.sets[usize::from(set.0)].recount.as_ref()?.from.clone();
+        Some(PageToCount { base: self.base.clone(), set, from, generation: self.sizes.generation })
+    }
+
+    fn begin_recount(&mut self, set: KeySet) {
+        let mut sample = SizeSample::new(self.sizes.capacity);
+        let recent = self.recent.set(set);
+        let frozen = self.frozen.as_deref().map(|it| it.set(set)).filter(|_| !recent.cleared);
+        let older = frozen.into_iter().flat_map(SetChanges::iter);
+        let older = older.filter(|(key, it)| it.value.is_some() && recent.get(key).is_none());
+        for (key, changed) in older.chain(recent.iter()) {
+            if let Some(value) = &changed.value {
+                sample.set(key, Some(value.len()));
+            }
+        }
+        let recount = Recount { sample, from: Bound::Unbounded };
+        self.sizes.sets[usize::from(set.0)].recount = Some(recount);
+    }
+
+    /// Adds a page to its recount. A stale page is ignored, and `page_to_count` repeats it.
+    pub fn count_page(&mut self, page: CountedPage) {
+        let CountedPage { set, generation, lengths, through } = page;
+        let size = &mut self.sizes.sets[usize::from(set.0)];
+        let is_current = generation == self.sizes.generation;
+        let Some(recount) = size.recount.as_mut().filter(|_| is_current) else { return };
+        let overlays = [Some(self.recent.set(set)), self.frozen.as_deref().map(|it| it.set(set))];
+        let is_cleared = overlays.iter().flatten().any(|it| it.cleared);
+        for (key, value_bytes) in lengths.iter().filter(|_| !is_cleared) {
+            if overlays.iter().flatten().all(|it| it.get(key).is_none()) {
+                recount.sample.set(key, Some(*value_bytes));
+            }
+        }
+        match through.filter(|_| !is_cleared) {
+            Some(key) => recount.from = Bound::Excluded(key),
+            None => size.sample = size.recount.take().map(|it| it.sample),
+        }
+    }
+}

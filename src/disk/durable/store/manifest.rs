@@ -1,0 +1,163 @@
+//! `lsm-tree`'s list of the store's tables, and the repair of lists with a wrong number of runs.
+//!
+//! The list has one byte for the number of runs of a level. A store with 256 runs or more in a
+//! level has all its data, but a list that `lsm-tree` cannot read. The list's length shows how many
+//! runs there really are. The repair moves the surplus to the next level, where it is still above
+//! older data. `lsm-tree` does not expect several runs there, so they are merged at once
+//! (`Tables::even_out`).
+//!
+//! ```text
+//!   current   number of the list (u64), its checksum (u128), kind of that (u8)
+//!   vN        sections, their table of contents, its place and length at the end
+//!   "tables"  levels (u8); each: runs (u8); each: tables (u32); each: 33 bytes, kind at the 9th
+//! ```
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::Path;
+
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::durable::base::BaseError;
+use crate::durable::store::error::io;
+
+const TABLE_BYTES: usize = 33;
+/// Offset of the checksum's kind in a table's entry. The kind is always 0.
+const KIND_AT: usize = 8;
+/// The highest number of runs that a list can record for a level.
+const RUNS_WRITTEN_MAX: usize = u8::MAX as usize;
+
+/// The number of runs in the first level of a worker's store, read from its folder. None if the
+/// list cannot be read, for example because it is being written.
+#[must_use]
+pub fn runs_on_disk(worker: &Path) -> Option<usize> {
+    let tree = worker.join("store").join("keyspaces").join("1");
+    let (_, manifest) = current(&tree).ok()??;
+    let (start, end) = tables_section(&manifest)?;
+    levels(&manifest[start..end]).map(|levels| levels[0].len())
+}
+
+/// Repairs the lists of all trees below `keyspaces`, if there are any.
+///
+/// # Errors
+/// The disk cannot be read or written.
+pub fn repair(keyspaces: &Path) -> Result<(), BaseError> {
+    let directories = match fs::read_dir(keyspaces) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        directories => directories.map_err(io)?,
+    };
+    for directory in directories {
+        repair_tree(&directory.map_err(io)?.path()).map_err(io)?;
+    }
+    Ok(())
+}
+
+/// Leaves a file alone that is not a list: the library reports it.
+fn repair_tree(directory: &Path) -> io::Result<()> {
+    let Some((number, mut manifest)) = current(directory)? else { return Ok(()) };
+    let Some((start, end)) = tables_section(&manifest) else { return Ok(()) };
+    let Some(repaired) = redistribute_runs(&manifest[start..end]) else { return Ok(()) };
+    tracing::warn!(
+        directory = %directory.display(),
+        "the store has more table runs than its manifest can record; compacting them \
+         first. No data is lost, and no action is needed"
+    );
+    manifest[start..end].copy_from_slice(&repaired);
+    let next = number + 1;
+    write_synced(&directory.join(format!("v{next}")), &manifest)?;
+    let named = [&next.to_le_bytes()[..], &xxh3_128(&manifest).to_le_bytes(), &[0]].concat();
+    let fresh = directory.join("current.new");
+    write_synced(&fresh, &named)?;
+    fs::rename(fresh, directory.join("current"))?;
+    File::open(directory)?.sync_all()
+}
+
+/// The current list with its number, if there is one.
+fn current(directory: &Path) -> io::Result<Option<(u64, Vec<u8>)>> {
+    let read = |name: &str| match fs::read(directory.join(name)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some),
+    };
+    let Some(number) = read("current")?.and_then(|it| read_u64(&it, 0)) else { return Ok(None) };
+    Ok(read(&format!("v{number}"))?.map(|manifest| (number, manifest)))
+}
+
+fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut file = File::create(path)?;
+    file.write_all(bytes)?;
+    file.sync_all()
+}
+
+fn read_u64(bytes: &[u8], at: usize) -> Option<u64> {
+    Some(u64::from_le_bytes(bytes.get(at..at.checked_add(8)?)?.try_into().ok()?))
+}
+
+/// Start and end of the section with the tables, from the list's table of contents.
+fn tables_section(manifest: &[u8]) -> Option<(usize, usize)> {
+    let contents = usize::try_from(read_u64(manifest, manifest.len().checked_sub(16)?)?).ok()?;
+    // After a mark and the number of sections: place, length, length of the name, name of each.
+    let mut at = contents.checked_add(8)?;
+    loop {
+        let (start, bytes) = (read_u64(manifest, at)?, read_u64(manifest, at + 8)?);
+        let name_bytes = manifest.get(at + 16..at + 18)?;
+        let name_end = at + 18 + usize::from(u16::from_le_bytes(name_bytes.try_into().ok()?));
+        if manifest.get(at + 18..name_end)? == b"tables" {
+            let end = usize::try_from(start.checked_add(bytes)?).ok()?;
+            return (end <= manifest.len()).then_some((usize::try_from(start).ok()?, end));
+        }
+        at = name_end;
+    }
+}
+
+/// The same runs in the same order, with at most `RUNS_WRITTEN_MAX` in a level. None if the first
+/// level has no more than that, or if the section has another structure.
+fn redistribute_runs(section: &[u8]) -> Option<Vec<u8>> {
+    let mut levels = levels(section)?;
+    if levels[0].len() <= RUNS_WRITTEN_MAX {
+        return None;
+    }
+    for upper in 0..levels.len() - 1 {
+        let kept = levels[upper].len().min(RUNS_WRITTEN_MAX);
+        let moved = levels[upper].split_off(kept);
+        levels[upper + 1].splice(0..0, moved);
+    }
+    let mut repaired = vec![section[0]];
+    for level in &levels {
+        repaired.push(u8::try_from(level.len()).ok()?);
+        level.iter().for_each(|run| repaired.extend_from_slice(run));
+    }
+    Some(repaired)
+}
+
+/// The runs of each level. The recorded number of the first level may lack a multiple of 256.
+fn levels(section: &[u8]) -> Option<Vec<Vec<&[u8]>>> {
+    let recorded = usize::from(*section.get(1)?);
+    let mut counts = (recorded..section.len()).step_by(RUNS_WRITTEN_MAX + 1);
+    counts.find_map(|runs| read(section, runs)).filter(|levels| !levels.is_empty())
+}
+
+/// The runs of each level if the first one has `first` runs. None if that does not explain every
+/// byte.
+fn read(section: &[u8], first: usize) -> Option<Vec<Vec<&[u8]>>> {
+    let mut levels = Vec::new();
+    let mut at = 1;
+    for level in 0..*section.first()? {
+        let runs = if level == 0 { first } else { usize::from(*section.get(at)?) };
+        at += 1;
+        let mut found = Vec::new();
+        for _ in 0..runs {
+            let count = section.get(at..at + 4)?;
+            let tables = u32::from_le_bytes(count.try_into().ok()?) as usize;
+            let end = at.checked_add(4)?.checked_add(tables.checked_mul(TABLE_BYTES)?)?;
+            let run = section.get(at..end)?;
+            let is_valid = run[4..].chunks(TABLE_BYTES).all(|table| table[KIND_AT] == 0);
+            if tables == 0 || !is_valid {
+                return None;
+            }
+            found.push(run);
+            at = end;
+        }
+        levels.push(found);
+    }
+    (at == section.len()).then_some(levels)
+}

@@ -1,0 +1,330 @@
+//! The rows of a store: how they encode records, and how a checkpoint's changes become rows.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use fjall::Slice;
+use tandem_protocol::limits::{KEY_BYTES_MAX, LARGE_BYTES};
+use tandem_protocol::types::{KeySet, LossEpoch, Op, Record, Revision, Value};
+use tandem_store::Page;
+
+use super::view::StoreView;
+use crate::durable::base::{BaseError, ScanLimit};
+use crate::durable::overlay::{KeyVersion, SetChanges};
+use crate::durable::store::error::storage;
+
+/// Size of the key set, which comes before a record's key.
+const KEY_SET_BYTES: usize = size_of::<u16>();
+
+/// `lsm-tree` ends the process at a key whose length does not fit into 16 bits.
+const _: () = assert!(KEY_SET_BYTES + KEY_BYTES_MAX as usize <= u16::MAX as usize);
+
+/// The longest key that a row can have, without its key set.
+pub const KEY_MAX: usize = KEY_BYTES_MAX as usize;
+
+/// Size of the loss epoch and the op, which come before a record's value.
+const REVISION_BYTES: usize = 16;
+
+/// How much is read at a time while a void key set is emptied.
+const STEP: ScanLimit = ScanLimit { rows: 1_024, bytes: 16 << 20 };
+
+/// Writes the changes of one key set over its existing rows, in the order of their keys.
+pub fn ingest(
+    before: &StoreView,
+    write: &mut impl FnMut(Vec<u8>, Option<&[u8]>) -> Result<(), BaseError>,
+    set: KeySet,
+    changes: &SetChanges,
+) -> Result<(), BaseError> {
+    let mut encoded = Vec::new();
+    let mut outdated = ClearedKeys::new(before, set, changes.cleared);
+    let storable = changes.iter().filter(|(key, _)| key.len() <= KEY_MAX);
+    for (key, KeyVersion { revision, value }) in storable {
+        while let Some(old) = outdated.next_below(key)? {
+            write(row_key(set, &old), None)?;
+        }
+        match value {
+            Some(value) => {
+                encode(&mut encoded, value, *revision);
+                write(row_key(set, key), Some(&encoded))?;
+            }
+            None => write(row_key(set, key), None)?,
+        }
+    }
+    while let Some(old) = outdated.next()? {
+        write(row_key(set, &old), None)?;
+    }
+    Ok(())
+}
+
+/// The keys of a key set that was cleared, ascending.
+struct ClearedKeys<'a> {
+    view: &'a StoreView,
+    set: KeySet,
+    found: std::iter::Peekable<std::vec::IntoIter<Record>>,
+    from: Option<Bound<Bytes>>,
+}
+
+impl ClearedKeys<'_> {
+    fn new(view: &StoreView, set: KeySet, cleared: bool) -> ClearedKeys<'_> {
+        let found = Vec::new().into_iter().peekable();
+        ClearedKeys { view, set, found, from: cleared.then_some(Bound::Unbounded) }
+    }
+
+    fn peek(&mut self) -> Result<Option<&Record>, BaseError> {
+        while self.found.peek().is_none()
+            && let Some(from) = self.from.take()
+        {
+            let from = from.as_ref().map(|key| &key[..]);
+            let found = page(self.view, self.set, from, STEP)?;
+            self.from = found.through.map(Bound::Excluded);
+            self.found = found.records.into_iter().peekable();
+        }
+        Ok(self.found.peek())
+    }
+
+    fn next(&mut self) -> Result<Option<Bytes>, BaseError> {
+        self.peek()?;
+        Ok(self.found.next().map(|record| record.key))
+    }
+
+    /// The next key below `key`; `key` itself is skipped.
+    fn next_below(&mut self, key: &[u8]) -> Result<Option<Bytes>, BaseError> {
+        let Some(next) = self.peek()? else { return Ok(None) };
+        match next.key[..].cmp(key) {
+            std::cmp::Ordering::Less => self.next(),
+            std::cmp::Ordering::Equal => {
+                self.next()?;
+                Ok(None)
+            }
+            std::cmp::Ordering::Greater => Ok(None),
+        }
+    }
+}
+
+/// The records of a key set from a bound on, within `reach`.
+pub fn page(
+    view: &StoreView,
+    set: KeySet,
+    from: Bound<&[u8]>,
+    limit: ScanLimit,
+) -> Result<Page, BaseError> {
+    let from = match from {
+        Bound::Unbounded => Bound::Included(row_key(set, b"")),
+        // The key is longer than any row's. The rows after it are those after its first `KEY_MAX`
+        // bytes.
+        Bound::Included(key) | Bound::Excluded(key) if key.len() > KEY_MAX => {
+            Bound::Excluded(row_key(set, &key[..KEY_MAX]))
+        }
+        bound => bound.map(|key| row_key(set, key)),
+    };
+    let until = Bound::Excluded(row_key(KeySet(set.0 + 1), b""));
+    let (mut page, mut bytes) = (Page::default(), 0);
+    for (rows, row) in (1..).zip(view.range((from, until))) {
+        let (key, stored) = row.map_err(storage)?;
+        let key = || Bytes::copy_from_slice(&key[KEY_SET_BYTES..]);
+        if let Some(stored) = stored {
+            let (value, revision) = decode(set, &stored)?;
+            let record = Record { key: key(), value, revision };
+            bytes += record.key.len() + record.value.len();
+            page.records.push(record);
+        }
+        if rows >= limit.rows || bytes >= limit.bytes {
+            page.through = Some(key());
+            break;
+        }
+    }
+    Ok(page)
+}
+
+pub fn row_key(set: KeySet, key: &[u8]) -> Vec<u8> {
+    [&set.0.to_be_bytes()[..], key].concat()
+}
+
+fn encode(into: &mut Vec<u8>, value: &[u8], revision: Revision) {
+    into.clear();
+    into.extend_from_slice(&u64::from(revision.loss_epoch.0).to_le_bytes());
+    into.extend_from_slice(&revision.op.0.to_le_bytes());
+    into.extend_from_slice(value);
+}
+
+/// Decodes a row. A large value shares the row's memory.
+pub fn decode(set: KeySet, stored: &Slice) -> Result<(Value, Revision), BaseError> {
+    let corrupt = || BaseError::Corrupt(format!("a record of key set {set} has no revision"));
+    let (head, value) = stored.split_at_checked(REVISION_BYTES).ok_or_else(corrupt)?;
+    let read_u64 = |at: usize| {
+        let mut read_u64 = [0; 8];
+        read_u64.copy_from_slice(&head[at..at + 8]);
+        u64::from_le_bytes(read_u64)
+    };
+    let loss_epoch = LossEpoch(read_u64(0).try_into().map_err(|_| corrupt())?);
+    let value = if value.len() > LARGE_BYTES {
+        Value::from_owner(stored.clone()).slice(REVISION_BYTES..)
+    } else {
+        Value::copy_from_slice(value)
+    };
+    Ok((value, Revision { loss_epoch, op: Op(read_u64(8)) }))
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a key that the library does not take never ends the process, and existing records with
+    //! such keys stay; large records are read a few at a time.
+    //! Method: a real store, with keys around the longest that it takes, over two checkpoints and a
+    //! restart.
+
+    use std::sync::Arc;
+
+    use tandem_replication::effect::PageSize;
+    use tempfile::{TempDir, tempdir};
+
+    use super::super::tables::StoreResources;
+    use super::*;
+    use crate::durable::base::{BaseStore as _, CheckpointMeta};
+    use crate::durable::layers::Layers;
+    use crate::durable::store::Store;
+
+    const SET: KeySet = KeySet(0);
+
+    fn open(directory: &TempDir) -> Arc<Store> {
+        let resources = StoreResources { cache_bytes: 1 << 20, files: 64 };
+        Arc::new(Store::open(directory.path(), resources).expect("a folder of its own"))
+    }
+
+    fn revision(op: u64) -> Revision {
+        Revision { loss_epoch: LossEpoch(0), op: Op(op) }
+    }
+
+    fn checkpoint(store: &Store, layers: &mut Layers) {
+        let changes = layers.freeze();
+        store.checkpoint(&changes, &CheckpointMeta::default()).expect("a checkpoint");
+        layers.frozen = None;
+    }
+
+    #[test]
+    fn oversized_keys_survive_checkpoints_and_restarts() {
+        let directory = tempdir().expect("a folder");
+        let keys = [KEY_MAX - 1, KEY_MAX, KEY_MAX + 1, KEY_MAX + 3];
+        let keys = keys.map(|bytes| vec![b'k'; bytes]);
+        let whole = |layers: &Layers| {
+            let page =
+                layers.range(SET, b"k", None, PageSize::new(9, u32::MAX)).expect("it is readable");
+            let found: Vec<_> = page.records.iter().map(|it| &it.key[..]).collect();
+            assert_eq!(found, keys.each_ref().map(|key| &key[..]));
+            for (op, key) in (1..).zip(&keys) {
+                let found = layers.get(SET, key).expect("it is readable");
+                assert_eq!(found, Some((Value::from("v"), revision(op))), "{}", key.len());
+            }
+        };
+        let store = open(&directory);
+        let mut layers = Layers::new(1, store.clone());
+        for (op, key) in (1..).zip(&keys) {
+            layers.recent.put(SET, key, Some(b"v"), revision(op));
+        }
+        for _ in 0..2 {
+            checkpoint(&store, &mut layers);
+            whole(&layers);
+        }
+        drop((layers, store));
+        let store = open(&directory);
+        let mut layers = Layers::new(1, store.clone());
+        layers.restore_oversized().expect("it is readable");
+        whole(&layers);
+        for (op, key) in (9..).zip(&keys) {
+            layers.recent.put(SET, key, None, revision(op));
+        }
+        checkpoint(&store, &mut layers);
+        assert_eq!(store.oversized().expect("it is readable"), []);
+        assert_eq!(
+            layers.range(SET, b"", None, PageSize::new(9, 99)).expect("it is readable").records,
+            []
+        );
+    }
+
+    #[test]
+    fn a_range_after_an_overlong_key_finds_the_next_records() {
+        let directory = tempdir().expect("a folder");
+        let store = open(&directory);
+        let mut layers = Layers::new(1, store.clone());
+        layers.recent.put(SET, &vec![b'k'; KEY_MAX], Some(b"1"), revision(1));
+        layers.recent.put(SET, b"l", Some(b"2"), revision(2));
+        checkpoint(&store, &mut layers);
+        for bytes in [KEY_MAX + 1, 70_000, 1 << 20] {
+            let long = vec![b'k'; bytes];
+            assert_eq!(layers.get(SET, &long).expect("it is readable"), None);
+            let page =
+                layers.range(SET, &long, None, PageSize::new(9, 99)).expect("it is readable");
+            assert_eq!(page.records, []);
+            let page =
+                layers.range(SET, b"", Some(&long), PageSize::new(9, 99)).expect("it is readable");
+            assert_eq!(page.records.iter().map(|it| &it.key[..]).collect::<Vec<_>>(), [b"l"]);
+        }
+    }
+
+    #[test]
+    fn a_page_ends_after_many_deleted_rows() {
+        const DELETED: u32 = 10_000;
+        let directory = tempdir().expect("a folder");
+        let store = open(&directory);
+        let mut layers = Layers::new(1, store.clone());
+        for number in 0..=DELETED {
+            layers.recent.put(SET, &number.to_be_bytes(), Some(b"v"), revision(1));
+        }
+        checkpoint(&store, &mut layers);
+        // Half of the deletes are rows of the store, the others changes above it.
+        for halves in [0..DELETED / 2, DELETED / 2..DELETED] {
+            checkpoint(&store, &mut layers);
+            for number in halves {
+                layers.recent.put(SET, &number.to_be_bytes(), None, revision(2));
+            }
+        }
+        let (mut after, mut pages) = (None, 0);
+        let found = loop {
+            let size = PageSize::new(9, u32::MAX);
+            let page = layers.range(SET, b"", after.as_deref(), size).expect("it is readable");
+            pages += 1;
+            if !page.records.is_empty() {
+                break page;
+            }
+            assert!(page.through > after, "it stands still at {after:?}");
+            after = page.through;
+        };
+        assert!((8..=12).contains(&pages), "{pages} pages");
+        let keys: Vec<_> = found.records.iter().map(|it| &it.key[..]).collect();
+        assert_eq!((keys, found.through), (vec![&DELETED.to_be_bytes()[..]], None));
+    }
+
+    #[test]
+    fn a_keys_only_page_is_limited_by_the_skipped_values() {
+        let directory = tempdir().expect("a folder");
+        let store = open(&directory);
+        let mut layers = Layers::new(1, store.clone());
+        for (value, keys) in [(1_000, 0..100_u8), (500_000, 100..110)] {
+            for key in keys {
+                layers.recent.put(SET, &[key], Some(&vec![key; value]), revision(1));
+            }
+        }
+        checkpoint(&store, &mut layers);
+        let size = PageSize { keys_alone: true, ..PageSize::new(1_000, 1_000) };
+        let page = layers.range(SET, b"", None, size).expect("it is readable");
+        assert_eq!(page.records.len(), 102, "a megabyte was looked at");
+        assert!(page.records.iter().all(|it| it.value.is_empty()));
+        assert_eq!(page.through, page.records.last().map(|it| it.key.clone()));
+    }
+
+    #[test]
+    fn large_records_are_read_a_few_at_a_time() {
+        let directory = tempdir().expect("a folder");
+        let store = open(&directory);
+        let mut layers = Layers::new(1, store.clone());
+        let value = vec![7; STEP.bytes / 2];
+        for number in 0..5_u8 {
+            layers.recent.put(SET, &[number], Some(&value), revision(u64::from(number)));
+        }
+        checkpoint(&store, &mut layers);
+        let page = store.range(SET, Bound::Unbounded, STEP).expect("it is readable");
+        assert_eq!((page.records.len(), page.through), (2, Some(Bytes::from_static(&[1]))));
+        let page =
+            layers.range(SET, b"", None, PageSize::new(100, u32::MAX)).expect("it is readable");
+        assert_eq!(page.records.len(), 5, "what comes behind the first of them is found too");
+    }
+}

@@ -1,0 +1,243 @@
+//! Lives of one worker on a disk with a cache. Each life ends by a kill, a failed sync or a power
+//! cut.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use tandem_protocol::limits::Limits;
+use tandem_protocol::types::Incarnation;
+use tandem_replication::effect::StoreEffect;
+
+use super::super::base::BaseError;
+use super::super::log::{Log, LogError};
+use super::super::{Batch, Checkpoint, DurableEngine, DurableError, RecoveredEngine};
+use super::model::{EffectGenerator, Model};
+use super::{FILE_BYTES, KEY_SETS, TestRng};
+use crate::durable::tests::sim_disk::SimDisk;
+use crate::durable::tests::sim_store::SimStore;
+
+pub fn open(disk: &SimDisk) -> Result<RecoveredEngine, DurableError> {
+    let base = SimStore::open(disk.clone())?;
+    let directory = Box::new(disk.clone());
+    DurableEngine::open(directory, Arc::new(base), KEY_SETS, &Limits::default(), FILE_BYTES)
+}
+
+/// The disk failed: the process ends.
+pub struct DiskFailure;
+
+/// One life of a worker: the effects that it performed, and how many of them are known to be
+/// durable.
+pub struct WorkerRun {
+    pub engine: DurableEngine,
+    pub log: Log,
+    effects: Vec<StoreEffect>,
+    /// The number of effects up to the end of each batch written so far.
+    written: Vec<usize>,
+    /// The number of effects that are known to be durable.
+    synced: usize,
+    checkpoint: Option<(Checkpoint, u64)>,
+    /// Work that waits for space.
+    pending: VecDeque<PendingWork>,
+}
+
+/// Work for the log, in order.
+enum PendingWork {
+    /// With the number of effects up to its end.
+    Batch(Batch, usize),
+    Cut(Checkpoint),
+}
+
+impl WorkerRun {
+    pub fn of(engine: DurableEngine, log: Log) -> WorkerRun {
+        let (effects, written, pending) = (Vec::new(), Vec::new(), VecDeque::new());
+        WorkerRun { engine, log, effects, written, synced: 0, checkpoint: None, pending }
+    }
+
+    pub fn write_batch(&mut self, batch: Batch) -> Result<(), DiskFailure> {
+        self.pending.push_back(PendingWork::Batch(batch, self.effects.len()));
+        self.write_pending()
+    }
+
+    /// Does the waiting work, as far as there is space.
+    fn write_pending(&mut self) -> Result<(), DiskFailure> {
+        while let Some(pending) = self.pending.pop_front() {
+            let done = match &pending {
+                PendingWork::Batch(batch, _) => {
+                    self.log.append(&batch.payload.joined()).map(|()| 0)
+                }
+                PendingWork::Cut(_) => self.log.cut(),
+            };
+            match (done, pending) {
+                (Err(LogError::Full { .. }), pending) => {
+                    self.pending.push_front(pending);
+                    return Ok(());
+                }
+                (Err(_), _) => return Err(DiskFailure),
+                (Ok(_), PendingWork::Batch(_, point)) => self.written.push(point),
+                (Ok(from), PendingWork::Cut(checkpoint)) => {
+                    self.synced = self.written.last().copied().unwrap_or(0);
+                    self.checkpoint = Some((checkpoint, from));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn is_cutting(&self) -> bool {
+        self.pending.iter().any(|it| matches!(it, PendingWork::Cut(_)))
+    }
+
+    /// Does one thing that a worker's threads may do at this point.
+    pub fn step(
+        &mut self,
+        rng: &mut TestRng,
+        generator: &mut EffectGenerator,
+        all: &mut Model,
+    ) -> Result<(), DiskFailure> {
+        self.write_pending()?;
+        match rng.below(12) {
+            0..=6 => {
+                let effect = generator.effect(rng);
+                all.apply(&effect);
+                self.effects.push(effect.clone());
+                self.engine.perform(effect).expect("this disk can be read");
+            }
+            7 | 8 => {
+                if let Some(batch) = self.engine.next_batch() {
+                    self.write_batch(batch)?;
+                }
+            }
+            9 => {
+                self.log.sync().map_err(|_| DiskFailure)?;
+                self.synced = self.written.last().copied().unwrap_or(0);
+                let batches = self.written.len() as u64;
+                self.engine.synced(batches).for_each(drop);
+            }
+            10 if self.checkpoint.is_none() && !self.is_cutting() => {
+                let (batch, checkpoint) = self.engine.begin_checkpoint(all.holdings());
+                self.write_batch(batch)?;
+                self.pending.push_back(PendingWork::Cut(checkpoint));
+                self.write_pending()?;
+            }
+            _ => {
+                if let Some((mut checkpoint, from)) = self.checkpoint.take() {
+                    match checkpoint.write(from) {
+                        Ok(()) => {}
+                        Err(BaseError::Full(_)) => {
+                            self.checkpoint = Some((checkpoint, from));
+                            return Ok(());
+                        }
+                        Err(_) => return Err(DiskFailure),
+                    }
+                    let below = self.engine.end_checkpoint(from);
+                    self.log.forget_below(below).map_err(|_| DiskFailure)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The failures of the disk.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub enum FaultMode {
+    /// Power cuts.
+    PowerFailures,
+    /// Syncs do nothing.
+    IgnoredSyncs,
+    /// The disk is full at times.
+    FullDisk,
+    /// All of these: kills, failed syncs, a full disk, power cuts.
+    AllFaults,
+}
+
+/// Opens the worker's state. Repeats that while a sync fails during it.
+fn restart(
+    disk: &SimDisk,
+    kind: FaultMode,
+    fault_rng: &mut TestRng,
+) -> Result<RecoveredEngine, String> {
+    loop {
+        if kind == FaultMode::AllFaults {
+            disk.fill(fault_rng.below(4) == 0);
+            if fault_rng.below(4) == 0 {
+                disk.fail_sync_after(fault_rng.below(8));
+            }
+        }
+        match open(disk) {
+            Err(
+                DurableError::Log(LogError::Io { .. }) | DurableError::BaseStore(BaseError::Io(_)),
+            ) if kind == FaultMode::AllFaults => {
+                end(disk, kind, fault_rng);
+            }
+            // There is no space yet.
+            Err(error) if kind == FaultMode::AllFaults && error.is_full() => {}
+            found => return found.map_err(|error| error.to_string()),
+        }
+    }
+}
+
+fn end(disk: &SimDisk, kind: FaultMode, rng: &mut TestRng) {
+    if kind == FaultMode::AllFaults && rng.below(3) > 0 { disk.kill(rng) } else { disk.crash(rng) }
+}
+
+/// Runs several lives of one worker. It is an error if the state after a restart matches no prefix
+/// of the worker's effects, or lacks effects that were durable or that an earlier life continued
+/// from.
+pub fn run_crash_cycles(seed: u64, kind: FaultMode, kinds: u64) -> Result<(), String> {
+    let mut rng = TestRng(seed);
+    // A generator of its own, so that lives of all kinds otherwise take the same course.
+    let mut fault_rng = TestRng(!seed);
+    let disk = SimDisk::default();
+    let mut known = Model::new(KEY_SETS);
+    let mut effects: Vec<StoreEffect> = Vec::new();
+    let mut points = vec![0];
+    for cycle in 0..4 {
+        disk.fill(false);
+        let found = restart(&disk, kind, &mut fault_rng)?;
+        let mut candidates = vec![known.clone()];
+        let mut done = 0;
+        for &point in &points {
+            effects[done..point].iter().for_each(|effect| known.apply(effect));
+            done = point;
+            candidates.push(known.clone());
+        }
+        let last = candidates.last().map(|it| it.differences(&found)).unwrap_or_default();
+        let matching = candidates.into_iter().rev().find(|it| it.matches_recovered(&found));
+        known = matching.ok_or_else(|| {
+            format!("life {cycle}: no prefix explains what is found; last: {last}")
+        })?;
+        known.restart();
+        if kind == FaultMode::IgnoredSyncs {
+            disk.ignore_syncs();
+        }
+        let mut all = known.clone();
+        let mut generator = EffectGenerator::of(&all, kinds);
+        let RecoveredEngine { mut engine, log, .. } = found;
+        let incarnation = Incarnation(cycle + 1);
+        engine.become_incarnation(incarnation);
+        let mut run = WorkerRun::of(engine, log);
+        if kind == FaultMode::AllFaults && fault_rng.below(2) == 0 {
+            disk.fail_sync_after(fault_rng.below(10));
+        }
+        for _ in 0..rng.below(120) {
+            if matches!(kind, FaultMode::FullDisk | FaultMode::AllFaults) && fault_rng.below(8) == 0
+            {
+                disk.fill(fault_rng.below(3) > 0);
+            }
+            if run.step(&mut rng, &mut generator, &mut all).is_err() {
+                break;
+            }
+        }
+        let WorkerRun { effects: performed, written, synced, .. } = run;
+        effects = performed;
+        points = vec![synced];
+        points.extend(written.into_iter().filter(|&point| point > synced));
+        // The synced effects are on the disk, so the model starts from them.
+        effects[..synced].iter().for_each(|effect| known.apply(effect));
+        effects.drain(..synced);
+        points.iter_mut().for_each(|point| *point -= synced);
+        end(&disk, kind, if kind == FaultMode::AllFaults { &mut fault_rng } else { &mut rng });
+    }
+    Ok(())
+}

@@ -1,0 +1,116 @@
+//! Goal: a store whose creation was interrupted is created again, wherever that happened. A
+//! complete store is never taken for such a one.
+//! Method: a store as the library creates it, cut off after each of its files.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use fjall::{Database, KeyspaceCreateOptions};
+use tandem_protocol::types::{KeySet, LossEpoch, Op, Revision};
+use tempfile::tempdir;
+
+use super::super::base::{BaseError, BaseStore, CheckpointMeta};
+use super::super::overlay::Overlay;
+use super::super::store::Store;
+use super::RESOURCES;
+
+/// Everything below `folder`, in the order in which the library creates it: two trees, and then the
+/// entry of the second in the first.
+fn list(directory: &Path) -> Vec<PathBuf> {
+    let mut found = vec![directory.to_path_buf()];
+    let mut index = 0;
+    while index < found.len() {
+        let below = fs::read_dir(&found[index]).into_iter().flatten().flatten();
+        found.extend(below.map(|it| it.path()).collect::<Vec<_>>());
+        index += 1;
+    }
+    found.remove(0);
+    found.sort_by_key(|path| {
+        let name = path.strip_prefix(directory).expect("it is below").display().to_string();
+        let first = ["lock", "keyspaces", "0.jnl", "version"].iter().position(|it| *it == name);
+        let part = name.get(12..).unwrap_or_default();
+        let tree = ["", "tables", "v0", "current"].iter().position(|it| *it == part);
+        let place = match (first, tree, name.get(10..11)) {
+            (Some(place), ..) => place,
+            (None, Some(place), Some("0")) => 10 + place,
+            (None, Some(place), _) => 20 + place,
+            (None, None, _) => 30,
+        };
+        (place, name)
+    });
+    found
+}
+
+/// Lets `current` of each tree name the list of tables that it has at that time: the latest
+/// complete one.
+fn name_latest(part: &Path) {
+    for tree in ["keyspaces/0", "keyspaces/1"].map(|it| part.join(it)) {
+        let is_whole =
+            |it: &u64| fs::metadata(tree.join(format!("v{it}"))).is_ok_and(|file| file.len() > 0);
+        if tree.join("current").exists() {
+            let latest = (0..9_u64).rfind(is_whole).expect("it was made before");
+            let content = [&latest.to_le_bytes()[..], &[0; 17]].concat();
+            fs::write(tree.join("current"), content).expect("it writes");
+        }
+    }
+}
+
+fn check_use(path: &Path, at: &str) {
+    let store = Store::open(path, RESOURCES).unwrap_or_else(|error| panic!("{at}: {error}"));
+    let revision = Revision { loss_epoch: LossEpoch(0), op: Op(1) };
+    let mut changes = Overlay::new(1);
+    changes.put(KeySet(0), b"key", Some(b"value"), revision);
+    store
+        .checkpoint(&changes, &CheckpointMeta::default())
+        .unwrap_or_else(|error| panic!("{at}: {error}"));
+    drop(store);
+    let store = Store::open(path, RESOURCES).unwrap_or_else(|error| panic!("{at}: {error}"));
+    assert!(store.get(KeySet(0), b"key").is_ok_and(|it| it.is_some()), "{at}");
+}
+
+#[test]
+fn an_incompletely_created_store_is_created_again() {
+    let directory = tempdir().expect("a folder");
+    let (whole, part) = (directory.path().join("whole"), directory.path().join("part"));
+    let database = Database::builder(&whole).open().expect("a folder of its own");
+    drop(database.keyspace("rows", KeyspaceCreateOptions::default).expect("a keyspace"));
+    drop(database);
+    let files = list(&whole);
+    assert!(files.len() > 12, "{files:?}");
+    for count in 0..=files.len() {
+        // The last file exists, but its content may not be written yet.
+        let has_content = count > 0 && files[count - 1].is_file();
+        for is_empty in [false, true].into_iter().take(1 + usize::from(has_content)) {
+            let _ = fs::remove_dir_all(&part);
+            fs::create_dir_all(&part).expect("a folder of its own");
+            for (index, file) in files[..count].iter().enumerate() {
+                let to = part.join(file.strip_prefix(&whole).expect("it is below"));
+                if file.is_dir() {
+                    fs::create_dir(&to).expect("it is not there");
+                } else if is_empty && index + 1 == count && !file.ends_with("current") {
+                    let begun = if file.ends_with("version") { "FJL" } else { "" };
+                    fs::write(&to, begun).expect("it writes");
+                } else if file.extension().is_some_and(|it| it == "jnl") {
+                    // The file is large, and all of it is a hole.
+                    let bytes = fs::metadata(file).expect("it is there").len();
+                    fs::File::create(&to).and_then(|it| it.set_len(bytes)).expect("it writes");
+                } else {
+                    fs::copy(file, &to).expect("it copies");
+                }
+            }
+            name_latest(&part);
+            check_use(&part, &format!("{:?}, empty: {is_empty}", &files[..count].last()));
+        }
+    }
+}
+
+#[test]
+fn a_store_without_its_version_file_is_corrupt() {
+    let scratch = tempdir().expect("a folder");
+    let directory = scratch.path();
+    check_use(directory, "a new one");
+    fs::write(directory.join("version"), "").expect("it is there");
+    let error = Store::open(directory, RESOURCES).err().expect("it is not whole");
+    assert!(matches!(error, BaseError::Corrupt(_)), "{error}");
+    assert!(directory.join("keyspaces/1").exists(), "nothing was removed");
+}

@@ -1,0 +1,166 @@
+//! Goal: files that another version of the program wrote are refused and left alone. If an earlier
+//! version left files that may not be durable, they are durable after an open, and a torn write at
+//! their end is no damage.
+//! Method: files written by hand, on a disk with a cache.
+
+use super::super::files::LogDirectory;
+use super::super::log::{Log, LogError, ReplayError};
+use super::{FILE_BYTES, TestRng};
+use crate::durable::log::frames::{HEADER_BYTES, encode, header_with_flags};
+use crate::durable::tests::crash_cycles;
+use crate::durable::tests::sim_disk::SimDisk;
+
+/// A file of the version that did not mark what it had synced.
+fn put_old_file(disk: &SimDisk, number: u64, end_before: u64, payloads: &[&[u8]]) -> u64 {
+    let mut file = disk.create("new", FILE_BYTES).expect("there is room");
+    file.write_at(0, &header_with_flags(number, end_before, 0)).expect("it writes");
+    file.sync().expect("it syncs");
+    disk.rename("new", &format!("{number:016x}.log")).expect("it is there");
+    LogDirectory::sync(disk).expect("it syncs");
+    let mut end = HEADER_BYTES as u64;
+    for payload in payloads {
+        let frame = encode(number, end, payload);
+        file.write_at(end, &frame).expect("it writes");
+        end += frame.len() as u64;
+    }
+    end
+}
+
+fn sync(disk: &SimDisk, number: u64) {
+    disk.open(&format!("{number:016x}.log")).and_then(|mut it| it.sync()).expect("it syncs");
+}
+
+fn read(disk: &SimDisk) -> Result<Vec<Vec<u8>>, LogError> {
+    let mut found = Vec::new();
+    let directory = Box::new(disk.clone());
+    Log::open(directory, 1, FILE_BYTES, |payload| {
+        found.push(payload.to_vec());
+        Ok(())
+    })?;
+    Ok(found)
+}
+
+const PAYLOADS: [&[u8]; 3] = [b"one", b"two", b"three"];
+
+#[test]
+fn unsynced_files_of_an_earlier_version_are_durable_after_an_open() {
+    for seed in 0..50 {
+        let disk = SimDisk::default();
+        let end = put_old_file(&disk, 1, 0, &PAYLOADS[..2]);
+        put_old_file(&disk, 2, end, &PAYLOADS[2..]);
+        assert_eq!(read(&disk).expect("it is whole"), PAYLOADS);
+        disk.crash(&mut TestRng(seed));
+        assert_eq!(read(&disk).expect("it is whole"), PAYLOADS, "seed {seed}");
+    }
+}
+
+/// A power cut after an earlier version had begun a file while the one before was in the cache
+/// only.
+#[test]
+fn a_truncated_file_is_not_corrupt_if_nothing_depends_on_it() {
+    let mut cut = 0;
+    for seed in 0..50 {
+        let disk = SimDisk::default();
+        put_old_file(&disk, 1, 0, &PAYLOADS[..1]);
+        sync(&disk, 1);
+        let mut file = disk.open("0000000000000001.log").expect("it is there");
+        let first = HEADER_BYTES as u64 + encode(1, 40, PAYLOADS[0]).len() as u64;
+        let large = vec![7; 1_500];
+        file.write_at(first, &encode(1, first, &large)).expect("it writes");
+        let end = first + encode(1, first, &large).len() as u64;
+        put_old_file(&disk, 2, end, &[]);
+        put_old_file(&disk, 3, HEADER_BYTES as u64, &[]);
+        disk.crash(&mut TestRng(seed));
+        let found = read(&disk).expect("only its end is gone");
+        assert_eq!(found[0], PAYLOADS[0]);
+        cut += usize::from(found.len() == 1);
+        assert_eq!(read(&disk).expect("it opens again"), found);
+    }
+    assert!(cut > 10, "the second was lost {cut} times only");
+}
+
+#[test]
+fn a_hole_in_synced_data_is_corruption() {
+    let disk = SimDisk::default();
+    let directory = Box::new(disk.clone());
+    let mut log = Log::open(directory, 1, FILE_BYTES, |_| Ok(())).expect("a new one");
+    log.append(&[7; 1_500]).expect("there is room");
+    log.cut().expect("there is room");
+    drop(log);
+    let mut file = disk.open("0000000000000001.log").expect("it is there");
+    file.write_at(512, &[0; 512]).expect("it writes");
+    let error = read(&disk).expect_err("a hole");
+    assert!(matches!(error, LogError::Corrupt { .. }), "{error}");
+}
+
+#[test]
+fn files_of_a_later_version_are_refused_and_unchanged() {
+    let unknown = |payload: &[u8]| match payload {
+        b"later" => Err(ReplayError::Unknown("a record".to_owned())),
+        _ => Ok(()),
+    };
+    for flags in [1, 3] {
+        let disk = SimDisk::default();
+        let directory = || Box::new(disk.clone());
+        let mut log = Log::open(directory(), 1, FILE_BYTES, |_| Ok(())).expect("a new one");
+        log.append(b"known").expect("there is room");
+        log.append(if flags == 1 { b"later" } else { b"known" }).expect("there is room");
+        log.sync().expect("it syncs");
+        drop(log);
+        let mut file = disk.open("0000000000000001.log").expect("it is there");
+        file.write_at(0, &header_with_flags(1, 0, flags)).expect("it writes");
+        let content = || {
+            let names = disk.names().expect("names");
+            names.into_iter().map(|name| (disk.read(&name).expect("reads"), name)).collect()
+        };
+        let before: Vec<_> = content();
+        let error = Log::open(directory(), 1, FILE_BYTES, unknown).expect_err("it is not known");
+        assert!(matches!(error, LogError::Unknown { .. }), "{error}");
+        assert!(error.to_string().contains("run that version"), "{error}");
+        assert_eq!(content(), before);
+    }
+}
+
+#[test]
+fn a_record_of_a_later_version_is_not_corruption() {
+    let disk = SimDisk::default();
+    let mut found = crash_cycles::open(&disk).expect("a new one");
+    found.log.append(&[11, 0, 0]).expect("there is room");
+    found.log.sync().expect("it syncs");
+    drop(found);
+    let error = crash_cycles::open(&disk).err().expect("a kind that is not known");
+    assert!(!error.is_damage() && !error.is_full(), "{error}");
+    assert!(error.to_string().contains("another version of Tandem"), "{error}");
+}
+
+/// Start after start on the same full disk. The log uses the file that was allocated ahead, then
+/// the space in the newest file, then the reserve. Nothing that was written is lost, and a log
+/// without any space opens too.
+#[test]
+fn a_log_reopens_repeatedly_on_a_full_disk() {
+    let disk = SimDisk::default();
+    let mut expected: Vec<Vec<u8>> = Vec::new();
+    read(&disk).expect("a new one");
+    disk.fill(true);
+    for start in 0..200_u8 {
+        let mut found = Vec::new();
+        let log = Log::open(Box::new(disk.clone()), 1, FILE_BYTES, |payload| {
+            found.push(payload.to_vec());
+            Ok(())
+        });
+        let mut log = log.unwrap_or_else(|error| panic!("start {start}: {error}"));
+        assert_eq!(found, expected, "start {start}");
+        let payload = vec![start; if start < 30 { 300 } else { 3_000 }];
+        match log.append(&payload) {
+            Ok(()) => expected.push(payload),
+            Err(LogError::Full { .. }) => assert!(start > 50, "start {start} has no room"),
+            Err(error) => panic!("start {start}: {error}"),
+        }
+        log.sync().expect("it syncs");
+    }
+    assert!(expected.len() < 200, "the disk is full");
+    disk.fill(false);
+    assert_eq!(read(&disk).expect("there is room"), expected);
+    let reserve = disk.length("reserve").expect("it is taken back");
+    assert!(reserve > FILE_BYTES);
+}

@@ -1,0 +1,117 @@
+//! The HTTP endpoint of a metaserver, which serves probes and metrics on a standby too.
+//!
+//! Metaservers on one machine may share a metrics address, which then belongs to the active one.
+//! The active metaserver claims it by binding an abstract Unix socket that is named after the
+//! address. Like a TCP port, that name is private to a network namespace and is released when the
+//! process ends. A standby closes its listener while another process holds the claim.
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{self, UnixDatagram};
+use std::sync::{Arc, OnceLock};
+use std::thread;
+use std::time::Duration;
+
+use tandem_config::ClusterConfig;
+
+use crate::https::TlsIdentity;
+use crate::meta::figures::Cluster;
+use crate::metrics::{self, MetricsSource, Sheet};
+use crate::process_config;
+
+/// The interval between checks of the claim, and between attempts to listen.
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// Answers as a standby until `activate`. A metaserver that steps down restarts, so there is no way
+/// back. Clones share the state.
+#[derive(Clone, Default)]
+pub struct HttpEndpoint(Arc<OnceLock<Cluster>>);
+
+impl HttpEndpoint {
+    /// Starts to serve if this metaserver may have to stand by.
+    pub fn start(config: &ClusterConfig) -> io::Result<HttpEndpoint> {
+        let probes = HttpEndpoint::default();
+        if let Some(address) = config.metrics().filter(|_| config.is_meta_in_etcd()) {
+            let claim = net::SocketAddr::from_abstract_name(format!("tandem/metrics/{address}"))?;
+            let (source, tls) = (probes.clone(), process_config::metrics_tls(config));
+            let serve = move || source.share_address(address, &claim, tls.as_ref());
+            thread::Builder::new().name("probes".to_owned()).spawn(serve)?;
+        }
+        Ok(probes)
+    }
+
+    /// Serves as the active metaserver.
+    pub fn activate(self, config: &ClusterConfig, cluster: Cluster) {
+        self.0.get_or_init(|| cluster);
+        if let Some(address) = config.metrics().filter(|_| !config.is_meta_in_etcd()) {
+            metrics::start(address, process_config::metrics_tls(config), self);
+        }
+    }
+
+    /// Listens whenever this metaserver is entitled to the address, until the process ends.
+    fn share_address(
+        &self,
+        address: SocketAddr,
+        claim: &net::SocketAddr,
+        tls: Option<&TlsIdentity>,
+    ) {
+        let (mut listener, mut own_claim, mut failures) = (None, None, 0_u32);
+        loop {
+            let is_active = self.0.get().is_some();
+            if is_active && own_claim.is_none() {
+                own_claim = UnixDatagram::bind_addr(claim).ok();
+            }
+            if !is_active && UnixDatagram::unbound().and_then(|it| it.connect_addr(claim)).is_ok() {
+                if listener.take().is_some() {
+                    tracing::info!(%address, "serving the active metaserver's metrics");
+                }
+            } else if listener.is_none() {
+                let started = metrics::listen(address, tls.cloned(), self.clone());
+                failures = if started.is_ok() { 0 } else { failures.saturating_add(1) };
+                // A standby needs up to two intervals to release the address.
+                if let (Err(error), 4) = (&started, failures) {
+                    tracing::error!(
+                        "metrics are unavailable: cannot listen on {address}: {error}; retrying"
+                    );
+                }
+                listener = started.ok();
+            }
+            if listener.is_some() && own_claim.is_some() {
+                thread::park();
+            } else {
+                thread::sleep(INTERVAL);
+            }
+        }
+    }
+}
+
+impl MetricsSource for HttpEndpoint {
+    async fn sheet(&self) -> Sheet {
+        let active = self.0.get();
+        let mut sheet = match active {
+            Some(cluster) => cluster.sheet().await,
+            None => Sheet::default(),
+        };
+        let help = "1 if this metaserver is active, 0 if it is a standby";
+        sheet.gauge("metaserver_active", help, f64::from(u8::from(active.is_some())));
+        sheet
+    }
+
+    async fn readiness(&self) -> Result<(), String> {
+        self.0.get().ok_or("this metaserver is a standby")?.readiness().await
+    }
+
+    async fn stop_safety(&self) -> Option<Result<(), String>> {
+        self.0.get()?.stop_safety().await
+    }
+
+    const HAS_PAGE: bool = true;
+
+    async fn overview(&self) -> Option<String> {
+        match self.0.get() {
+            Some(cluster) => cluster.overview().await,
+            None => Some(r#"{"standby":true}"#.to_owned()),
+        }
+    }
+}

@@ -1,0 +1,6 @@
+//! Data for `status`, the metrics and the health probes. No decision depends on these modules.
+
+pub(super) mod backups;
+pub(super) mod certificates;
+pub(super) mod http;
+pub(super) mod standbys;

@@ -1,0 +1,202 @@
+//! Tracks which metaservers run, for `status` and the metrics.
+//!
+//! One thread registers this process in etcd while it is a standby. After a takeover, the same
+//! thread reads the other standbys' registrations, so that no request waits for etcd.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use tandem_config::{ClusterConfig, Stamp};
+use tandem_os::clock;
+use tandem_protocol::message::{MetaserverState, MetaserverStatus};
+use tandem_protocol::time::{Span, Time};
+
+use crate::etcd::{StandbyRegistration, StandbyRegistry};
+
+/// The interval between renewals of the registration, and between reads of the registry.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The standbys' state is unknown once the last successful read is this old.
+const STALE_AFTER: Span = Span::from_millis(5_000);
+
+/// The pause after etcd has refused to report its alarms.
+const ALARM_BACKOFF: Span = Span::from_millis(30_000);
+
+/// The metaservers of this cluster. Clones share the state.
+#[derive(Clone, Default)]
+pub struct Standbys {
+    /// `None` if the metaserver's state is in a file, which allows no standby.
+    known: Option<Arc<Mutex<StandbyState>>>,
+}
+
+/// Keeps this process registered as a standby until it is dropped.
+pub struct StandbyGuard {
+    _registered: Option<mpsc::Sender<()>>,
+}
+
+struct StandbyState {
+    own: StandbyRegistration,
+    /// The addresses in `cluster.toml`, by metaserver ID.
+    listed: BTreeMap<u16, String>,
+    /// The last successful read of the registry, and its time.
+    registered: Option<(Vec<StandbyRegistration>, Time)>,
+    is_etcd_full: bool,
+}
+
+impl Standbys {
+    /// Registers this process as the standby `id`.
+    pub fn start(config: &ClusterConfig, id: Option<u16>) -> io::Result<(Standbys, StandbyGuard)> {
+        let Some(etcd) = config.etcd().filter(|_| config.is_meta_in_etcd()) else {
+            return Ok((Standbys::default(), StandbyGuard { _registered: None }));
+        };
+        let listed = listed(config);
+        let id = id.filter(|it| listed.contains_key(it)).unwrap_or(1);
+        let own = StandbyRegistration { id, process: std::process::id() };
+        let known = Arc::new(Mutex::new(StandbyState {
+            own: own.clone(),
+            listed,
+            registered: None,
+            is_etcd_full: false,
+        }));
+        let (registered, takeover) = mpsc::channel();
+        let (shared, config) = (known.clone(), config.clone());
+        let etcd = etcd.clone();
+        thread::Builder::new().name("standbys".to_owned()).spawn(move || {
+            // Opening the rows reports unusable certificate files.
+            let mut registry = loop {
+                match StandbyRegistry::new(&config, &etcd) {
+                    Ok(registry) => break registry,
+                    Err(_) => thread::sleep(INTERVAL),
+                }
+            };
+            stay_registered(&mut registry, &own, &takeover);
+            registry.withdraw();
+            follow(&registry, &config, &shared);
+        })?;
+        Ok((Standbys { known: Some(known) }, StandbyGuard { _registered: Some(registered) }))
+    }
+
+    /// Whether etcd reports its NOSPACE alarm. An idle metaserver has no write that could fail.
+    pub fn is_etcd_full(&self) -> bool {
+        self.known.as_ref().is_some_and(|it| lock(it).is_etcd_full)
+    }
+
+    /// All metaservers, ordered by ID. Only the active metaserver may call this.
+    pub fn report(&self) -> Vec<MetaserverStatus> {
+        self.known.as_ref().map(|it| lock(it).report(clock::now())).unwrap_or_default()
+    }
+}
+
+impl StandbyState {
+    fn report(&self, now: Time) -> Vec<MetaserverStatus> {
+        let status = |id, state, process| {
+            let address = self.listed.get(&id).cloned();
+            MetaserverStatus { id, address, state, process }
+        };
+        let (registered, others) = match &self.registered {
+            Some((all, at)) if now.since(*at) < STALE_AFTER => (&all[..], MetaserverState::Missing),
+            _ => (&[][..], MetaserverState::Unknown),
+        };
+        let mut all = vec![status(self.own.id, MetaserverState::Active, Some(self.own.process))];
+        // A registration under this metaserver's ID is left over from before the takeover.
+        for standby in registered.iter().filter(|it| it.id != self.own.id) {
+            all.push(status(standby.id, MetaserverState::Standby, Some(standby.process)));
+        }
+        for &id in self.listed.keys() {
+            if all.iter().all(|it| it.id != id) {
+                all.push(status(id, others, None));
+            }
+        }
+        all.sort_by_key(|it| it.id);
+        all
+    }
+}
+
+fn stay_registered(
+    registry: &mut StandbyRegistry,
+    own: &StandbyRegistration,
+    takeover: &mpsc::Receiver<()>,
+) {
+    let mut is_failing = false;
+    loop {
+        let outcome = registry.renew(own);
+        if let Some(error) = outcome.as_ref().err().filter(|_| !is_failing) {
+            tracing::warn!("cannot register as a standby: {error}; retrying");
+        }
+        is_failing = outcome.is_err();
+        if takeover.recv_timeout(INTERVAL) != Err(RecvTimeoutError::Timeout) {
+            return;
+        }
+    }
+}
+
+/// Follows the registry, etcd's alarm and the `[[standby]]` sections until the process ends.
+fn follow(registry: &StandbyRegistry, config: &ClusterConfig, known: &Mutex<StandbyState>) {
+    let (mut loaded, mut is_failing) = (None, false);
+    let mut alarm_due = clock::now();
+    loop {
+        let current = Stamp::of(config.path());
+        // An invalid file changes nothing, and `listing` reports it.
+        if std::mem::replace(&mut loaded, current) != current
+            && let Ok(file) = ClusterConfig::load(config.path())
+            && file.name() == config.name()
+        {
+            lock(known).listed = listed(&file);
+        }
+        let outcome = registry.list();
+        if let Some(error) = outcome.as_ref().err().filter(|_| !is_failing) {
+            tracing::warn!("cannot list the standbys in etcd: {error}; retrying");
+        }
+        is_failing = outcome.is_err();
+        if let Ok(registered) = outcome {
+            lock(known).registered = Some((registered, clock::now()));
+            if clock::now() >= alarm_due {
+                let is_full = registry.is_etcd_full().unwrap_or_else(|error| {
+                    tracing::debug!("cannot read etcd's alarms: {error}");
+                    alarm_due = clock::now() + ALARM_BACKOFF;
+                    false
+                });
+                lock(known).is_etcd_full = is_full;
+            }
+        }
+        thread::sleep(INTERVAL);
+    }
+}
+
+fn listed(config: &ClusterConfig) -> BTreeMap<u16, String> {
+    let standbys = config.standbys().iter().map(|it| (it.id, &it.addresses));
+    let all = standbys.chain([(1, &config.addresses().meta)]);
+    all.map(|(id, addresses)| (id, addresses.advertise.to_string())).collect()
+}
+
+fn lock(known: &Mutex<StandbyState>) -> MutexGuard<'_, StandbyState> {
+    known.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: each metaserver is reported once, and an outdated read is not presented as current.
+    //! Method: one read of the registry, reported at two times.
+
+    use super::*;
+    use MetaserverState::{Active, Missing, Standby, Unknown};
+
+    #[test]
+    fn standbys_are_unknown_while_the_registry_cannot_be_read() {
+        let running = |id| StandbyRegistration { id, process: 7 };
+        let read_at = Time(0);
+        let known = StandbyState {
+            own: running(2),
+            listed: [1, 2, 3].map(|id| (id, format!("meta-{id}:4700"))).into(),
+            registered: Some((vec![running(2), running(3), running(4)], read_at)),
+            is_etcd_full: false,
+        };
+        let states = |now| known.report(now).iter().map(|it| (it.id, it.state)).collect::<Vec<_>>();
+        assert_eq!(states(read_at), [(1, Missing), (2, Active), (3, Standby), (4, Standby)]);
+        assert_eq!(states(read_at + STALE_AFTER), [(1, Unknown), (2, Active), (3, Unknown)]);
+    }
+}

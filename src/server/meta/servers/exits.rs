@@ -1,0 +1,84 @@
+//! Records how the servers that the metaserver started have ended, so that `status` can say why one
+//! is missing.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tandem_protocol::message::Ending;
+use tandem_protocol::types::ServerId;
+
+/// Bytes that are read from a log's end, and characters of its last line that are reported.
+const TAIL_BYTES: u64 = 4 << 10;
+const LINE_CHARS_MAX: usize = 400;
+
+/// How the last process of each server without a link has ended. Clones share their content.
+#[derive(Clone, Default)]
+pub struct ExitReports(Arc<Mutex<BTreeMap<ServerId, Ending>>>);
+
+impl ExitReports {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<ServerId, Ending>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn on_end(&self, ending: Ending) {
+        self.all().insert(ending.server, ending);
+    }
+
+    /// The server has a link, so the end of an earlier process explains nothing.
+    pub fn on_connect(&self, server: ServerId) {
+        self.all().remove(&server);
+    }
+
+    pub fn report(&self) -> Vec<Ending> {
+        self.all().values().cloned().collect()
+    }
+}
+
+/// The last line of a process's log, as far as it can be read.
+pub fn last_log_line(log: &Path) -> String {
+    let read = || -> io::Result<Vec<u8>> {
+        let mut file = File::open(log)?;
+        let length = file.metadata()?.len();
+        file.seek(SeekFrom::Start(length.saturating_sub(TAIL_BYTES)))?;
+        let mut end = Vec::new();
+        file.take(TAIL_BYTES).read_to_end(&mut end)?;
+        Ok(end)
+    };
+    let end = read().unwrap_or_default();
+    let text = String::from_utf8_lossy(&end);
+    let plain = |line: &str| line.chars().filter(|it| !it.is_control()).collect::<String>();
+    let last = text.lines().rev().map(plain).find(|line| !line.trim().is_empty());
+    last.unwrap_or_default().trim().chars().take(LINE_CHARS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: the last line of any log is reported as plain text.
+    //! Method: small files, a long one, and none.
+
+    use super::*;
+
+    #[test]
+    fn the_last_line_is_reported_as_plain_text() {
+        let directory = tempfile::tempdir().expect("a folder");
+        let log = directory.path().join("log");
+        assert_eq!(last_log_line(&log), "", "there is none");
+        let long = format!("{}\nlast\n", "x".repeat(10_000));
+        let cases = [
+            ("first\nwhy it ended\n\n", "why it ended"),
+            ("no end of line", "no end of line"),
+            ("\u{1b}[31mred\u{1b}[0m \u{7}\r\n", "[31mred[0m"),
+            ("", ""),
+            (&long, "last"),
+        ];
+        for (text, expected) in cases {
+            std::fs::write(&log, text).expect("a small file");
+            assert_eq!(last_log_line(&log), expected);
+        }
+        std::fs::write(&log, "y".repeat(10_000)).expect("a small file");
+        assert_eq!(last_log_line(&log).len(), LINE_CHARS_MAX);
+    }
+}

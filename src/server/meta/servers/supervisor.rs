@@ -1,0 +1,194 @@
+//! The spawner's task: starts servers, adopts those that run, and proves the death of those that
+//! have ended.
+//!
+//! The task reports a death to the machine only while it holds the dead server's state directory,
+//! so that no new process can run in it. If it can prove neither life nor death, only the server's
+//! heartbeats count, and the task checks the server again every second.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use tandem_config::ClusterConfig;
+use tandem_metaserver::effect::MetaInput;
+use tandem_protocol::message::Ending;
+use tandem_protocol::types::ServerId;
+use tokio::signal::unix::Signal;
+use tokio::sync::mpsc;
+
+use crate::meta::control::Driver;
+use crate::meta::servers::exits::{ExitReports, last_log_line};
+use crate::process::{Exited, Launch, Spawner, log_in, notify};
+
+/// How often the task checks servers that may or may not run.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The servers with `spawn = true`.
+pub struct Supervisor {
+    driver: Driver,
+    spawner: Spawner,
+    /// The servers that are started here, and the log of each.
+    logs: BTreeMap<ServerId, PathBuf>,
+    endings: ExitReports,
+    /// Servers that may or may not run, and why that is unclear.
+    unclear: BTreeMap<ServerId, String>,
+}
+
+impl Supervisor {
+    pub fn new(driver: Driver, config: &ClusterConfig, endings: ExitReports) -> Result<Supervisor> {
+        let (spawner, unclear) = (Spawner::new(BTreeMap::new()), BTreeMap::new());
+        let mut servers = Supervisor { driver, spawner, logs: BTreeMap::new(), endings, unclear };
+        servers.list(config)?;
+        Ok(servers)
+    }
+
+    /// Takes in the servers of a file. Those that are not in it any more are still watched.
+    fn list(&mut self, config: &ClusterConfig) -> Result<()> {
+        for server in config.servers().iter().filter(|it| it.spawn) {
+            let launch = Launch::server(config.path(), server.id, server.state.clone())
+                .context("cannot locate the tandem binary, which is needed to spawn servers")?;
+            self.spawner.list(server.id, launch);
+            self.logs.insert(server.id, log_in(&server.state));
+        }
+        Ok(())
+    }
+
+    /// Tells the machine which servers run already and which are dead, before its first tick.
+    pub fn find(&mut self) {
+        if !self.logs.is_empty() && notify::children_are_killed_on_exit() {
+            tracing::warn!(
+                "servers with `spawn = true` may be killed when this metaserver exits, because \
+                 they share its systemd service or container: set `spawn = false` and run each \
+                 server as its own service (see docs/deploy.md)"
+            );
+        }
+        for server in self.logs.keys().copied().collect::<Vec<_>>() {
+            self.check(server);
+        }
+    }
+
+    /// Starts servers on request and reports their ends, for ever. `child_ended` is given in a
+    /// process whose children are all reaped by this task.
+    pub async fn run(
+        mut self,
+        mut requests: mpsc::UnboundedReceiver<ServerId>,
+        mut listed: mpsc::UnboundedReceiver<ClusterConfig>,
+        mut child_ended: Option<Signal>,
+    ) {
+        let mut again = tokio::time::interval(RECHECK_INTERVAL);
+        if child_ended.is_some() {
+            // Some children may have ended before this task listened for the signal.
+            self.spawner.reap();
+        }
+        loop {
+            let reaps = async {
+                match &mut child_ended {
+                    Some(signal) => signal.recv().await,
+                    None => pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                exited = self.spawner.exited() => self.on_exited(exited),
+                Some(()) = reaps => self.spawner.reap(),
+                Some(config) = listed.recv() => {
+                    if let Err(error) = self.list(&config) {
+                        tracing::error!("cannot spawn newly added servers: {error:#}");
+                    }
+                }
+                Some(server) = requests.recv() => self.start(server),
+                _ = again.tick(), if !self.unclear.is_empty() => {
+                    for server in self.unclear.keys().copied().collect::<Vec<_>>() {
+                        self.check(server);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Finds out whether `server` runs, or is proven dead.
+    fn check(&mut self, server: ServerId) {
+        let registered = self.driver.with(|machine, _| machine.registered(server));
+        let unclear = match (self.spawner.adopt(server), registered) {
+            (Ok(Some(process)), _) => {
+                tracing::info!(server = server.0, process, "adopted a running server");
+                self.driver.submit(MetaInput::ProcessStarted { server, process });
+                None
+            }
+            (Ok(None), None) => None,
+            (Ok(None), Some((member, process))) => match self.spawner.prove_dead(member, process) {
+                Ok(_proof) => {
+                    self.driver.submit(MetaInput::ProcessExited { server, process });
+                    None
+                }
+                Err(reason) => Some(reason.to_string()),
+            },
+            (Err(error), _) => Some(error.to_string()),
+        };
+        let Some(why) = unclear else {
+            self.unclear.remove(&server);
+            return;
+        };
+        if self.unclear.get(&server) != Some(&why) {
+            tracing::warn!(
+                "server {id} may still be running, so the metaserver neither declares it dead nor \
+                 restarts it: {why}. Failure detection relies on heartbeats; if the process has \
+                 exited, run `tandem --role server --id {id}` on the host that has its state \
+                 directory",
+                id = server.0
+            );
+            self.unclear.insert(server, why);
+        }
+    }
+
+    fn on_exited(&mut self, exited: Exited) {
+        let Exited { server, process, status } = exited;
+        let was_asked = self.driver.with(|machine, _| machine.was_asked_to_stop(server, process));
+        let is_planned = was_asked && status.is_none_or(|it| it.success());
+        let status = status.map_or("ended".to_owned(), |status| status.to_string());
+        if is_planned {
+            tracing::info!(
+                server = server.0,
+                process,
+                status,
+                "server process exited after a graceful stop"
+            );
+        } else {
+            self.record_exit(server, process, status);
+        }
+        // If another process holds the directory, the registered process may be that one, and is
+        // not proven dead. In its own container it may even have the same process number.
+        let held = self.spawner.hold(server);
+        if !matches!(held, Ok(None)) {
+            self.driver.submit(MetaInput::ProcessExited { server, process });
+        }
+        drop(held);
+        // Another process may have run here since this one was found, and may have ended as well.
+        self.check(server);
+    }
+
+    /// Logs how a process ended, and shows it in the status until the server connects.
+    fn record_exit(&self, server: ServerId, process: u32, status: String) {
+        let log = self.logs.get(&server).cloned().unwrap_or_default();
+        // A process that never ran wrote nothing.
+        let words = if process == 0 { String::new() } else { last_log_line(&log) };
+        let log = log.display().to_string();
+        tracing::warn!(server = server.0, process, status, log, "server process exited: {words}");
+        self.endings.on_end(Ending { server, process, status, words, log });
+    }
+
+    fn start(&mut self, server: ServerId) {
+        match self.spawner.start(server) {
+            Ok(process) => {
+                tracing::info!(server = server.0, process, "started a server");
+                self.driver.submit(MetaInput::ProcessStarted { server, process });
+            }
+            Err(error) => {
+                self.record_exit(server, 0, format!("failed to start: {error}"));
+                self.driver.submit(MetaInput::ProcessExited { server, process: 0 });
+            }
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! Watches the active metaserver's `cluster.toml`, and hands its cluster settings to the state
+//! machine, which decides what is an edit (rule 34).
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tandem_config::{ClusterConfig, Stamp};
+use tandem_metaserver::effect::{MetaInput, SettingsCause};
+use tandem_protocol::settings::{Difference, FileOrigin, SettingsFile};
+use tandem_protocol::types::ServerId;
+use tokio::sync::mpsc;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::open_writer::OpenWriter;
+use crate::meta::control::Driver;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A changed file is read once it has been stable for this long. A half-written file can be valid
+/// and lack `[access]`.
+const DEBOUNCE: Duration = Duration::from_millis(100);
+
+/// While its writer keeps it open, the file has to be stable for this many `DEBOUNCE` periods.
+const DEBOUNCES_MAX: u32 = 100;
+
+/// The most entries of one change that are logged.
+const LOGGED_MAX: usize = 50;
+
+/// Clones share their state.
+#[derive(Clone)]
+pub struct FileWatcher {
+    driver: Driver,
+    metaserver: u64,
+    last: Rc<RefCell<LastRead>>,
+    /// The spawner gets a new file first, because the machine may ask it for a new server at once.
+    spawner: mpsc::UnboundedSender<ClusterConfig>,
+}
+
+struct LastRead {
+    stamp: Option<Stamp>,
+    /// The last valid content.
+    config: ClusterConfig,
+}
+
+impl FileWatcher {
+    /// Hands the file to the machine. It is read again, because a standby may have waited for long.
+    pub fn start(
+        driver: Driver,
+        config: &ClusterConfig,
+        reset_seed: &[u8],
+        spawner: mpsc::UnboundedSender<ClusterConfig>,
+    ) -> FileWatcher {
+        // A state directory that moves to another machine meets another file there.
+        let machine = std::fs::read("/etc/machine-id").unwrap_or_default();
+        let metaserver = xxh3_64(&[reset_seed, &machine].concat());
+        let last = LastRead { stamp: Stamp::of(config.path()), config: config.clone() };
+        let watcher =
+            FileWatcher { driver, metaserver, last: Rc::new(RefCell::new(last)), spawner };
+        let loaded = watcher.load();
+        // The content from the start of the process is outdated. It must not become the baseline,
+        // and serves only where there are no settings yet.
+        if loaded.is_ok() || watcher.driver.with(|machine, _| machine.cluster_settings().is_none())
+        {
+            watcher.driver.input(watcher.input());
+        }
+        if let Err(error) = loaded {
+            watcher.driver.input(MetaInput::SettingsFile(Err(error)));
+        }
+        watcher
+    }
+
+    /// Polls the file until the process exits.
+    pub async fn watch(self) {
+        let path = self.last.borrow().config.path().to_owned();
+        let mut writer = OpenWriter::watch(&path);
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            writer.poll(&path);
+            let stamp = self.stamp();
+            if stamp == self.last.borrow().stamp {
+                continue;
+            }
+            for _ in 0..DEBOUNCES_MAX {
+                tokio::time::sleep(DEBOUNCE).await;
+                if !writer.poll(&path) || stamp != self.stamp() {
+                    break;
+                }
+            }
+            if stamp == self.stamp() {
+                self.reload();
+            }
+        }
+    }
+
+    /// A server has connected. If it was listed just now, the machine has to know that first.
+    pub fn on_connect(&self, server: ServerId) {
+        let is_listed = || self.last.borrow().config.server(server).is_some();
+        if !is_listed() && self.stamp() != self.last.borrow().stamp {
+            self.reload();
+        }
+        if !is_listed() {
+            tracing::warn!(%server, "server is not listed in cluster.toml; if it is permanent, add \
+                it before any rebuild");
+        }
+    }
+
+    fn stamp(&self) -> Option<Stamp> {
+        Stamp::of(self.last.borrow().config.path())
+    }
+
+    fn reload(&self) {
+        let input = match self.load() {
+            Ok(()) => self.input(),
+            Err(error) => MetaInput::SettingsFile(Err(error)),
+        };
+        self.driver.submit(input);
+    }
+
+    /// Reads the file. One that is invalid, missing or of another cluster changes nothing.
+    fn load(&self) -> Result<(), String> {
+        let stamp = self.stamp();
+        let last = &mut *self.last.borrow_mut();
+        last.stamp = stamp;
+        let config = ClusterConfig::load(last.config.path()).map_err(|error| error.to_string())?;
+        if config.name() != last.config.name() {
+            let (path, name) = (config.path().display(), config.name());
+            return Err(format!("the cluster name in {path} has changed to '{name}'"));
+        }
+        // The spawner's task ends only with this process.
+        let _ = self.spawner.send(config.clone());
+        last.config = config;
+        Ok(())
+    }
+
+    fn input(&self) -> MetaInput {
+        let LastRead { stamp, config } = &*self.last.borrow();
+        let modified_ms = stamp.map_or(0, |it| it.modified_ms);
+        MetaInput::SettingsFile(Ok(Box::new(SettingsFile {
+            origin: FileOrigin { metaserver: self.metaserver, modified_ms },
+            settings: config.cluster_settings(),
+            spawn: config.servers().iter().filter(|it| it.spawn).map(|it| it.id).collect(),
+        })))
+    }
+}
+
+/// Logs a new version of the cluster settings.
+pub fn log_change(version: u64, cause: SettingsCause, changes: &Difference) {
+    let source = match cause {
+        SettingsCause::File => "cluster.toml".to_owned(),
+        SettingsCause::Apply => "admin config apply".to_owned(),
+        SettingsCause::Revoke => "admin revoke".to_owned(),
+        SettingsCause::Server(server) => format!("recovered from server {}", server.0),
+    };
+    if changes.added.iter().any(|it| it.starts_with("access = off")) {
+        tracing::warn!(version, "[access] was removed: every client can read and write every key");
+    }
+    tracing::info!(version, source, "cluster settings changed: {}", listed(changes));
+}
+
+pub fn log_ignored(changes: &Difference) {
+    tracing::warn!(
+        "cluster.toml differs from the cluster settings, which remain in effect: {}. If the file \
+         is out of date, update it; otherwise run `tandem admin config apply`",
+        listed(changes)
+    );
+}
+
+fn listed(changes: &Difference) -> String {
+    let mut lines: Vec<String> = changes.lines().take(LOGGED_MAX).collect();
+    if changes.len() > LOGGED_MAX {
+        lines.push(format!("and {} more", changes.len() - LOGGED_MAX));
+    }
+    if lines.is_empty() { "no differences".to_owned() } else { lines.join("; ") }
+}

@@ -1,0 +1,107 @@
+//! Adds up what workers report of each client's stored bytes, and compares it with the quotas of
+//! `[access]` (rule 25).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tandem_protocol::message::Access;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::LinkId;
+
+/// After a start or the end of a link, sums are too low until the primaries have reported again.
+const REPORT_GRACE: Span = Span::from_millis(3_000);
+
+#[derive(Debug, Default)]
+pub struct QuotaTracker {
+    /// The last report on each link.
+    reports: BTreeMap<LinkId, BTreeMap<String, u64>>,
+    /// Their sums, by entry.
+    stored: BTreeMap<String, u128>,
+    /// The entries that have stored all that they may; none until that is known.
+    over: Option<BTreeSet<String>>,
+    /// Until then no entry leaves `over`.
+    settled_at: Time,
+}
+
+impl QuotaTracker {
+    pub fn new(now: Time) -> QuotaTracker {
+        QuotaTracker { settled_at: now + REPORT_GRACE, ..QuotaTracker::default() }
+    }
+
+    pub fn over(&self) -> Option<&BTreeSet<String>> {
+        self.over.as_ref()
+    }
+
+    pub fn on_disconnect(&mut self, now: Time, link: LinkId) {
+        if self.reports.contains_key(&link) {
+            self.settled_at = now + REPORT_GRACE;
+            self.report(link, BTreeMap::new());
+        }
+    }
+
+    /// Replaces the report of a link.
+    pub fn report(&mut self, link: LinkId, report: BTreeMap<String, u64>) {
+        for (name, bytes) in self.reports.remove(&link).unwrap_or_default() {
+            self.stored.entry(name).and_modify(|sum| *sum -= u128::from(bytes));
+        }
+        for (name, &bytes) in &report {
+            *self.stored.entry(name.clone()).or_default() += u128::from(bytes);
+        }
+        self.stored.retain(|_, sum| *sum > 0);
+        if !report.is_empty() {
+            self.reports.insert(link, report);
+        }
+    }
+
+    /// Brings `over` up to date; true if it has changed.
+    pub fn evaluate(&mut self, now: Time, access: &Access) -> bool {
+        let is_incomplete = now < self.settled_at && access.quotas().next().is_some();
+        if is_incomplete && self.over.is_none() {
+            // Servers keep what the last metaserver told them.
+            return false;
+        }
+        let before = self.over.clone().unwrap_or_default();
+        let over = access.quotas().filter(|(name, grant)| {
+            self.stored.get(*name).copied() >= grant.stored.map(u128::from)
+                || is_incomplete && before.contains(*name)
+        });
+        let over: BTreeSet<String> = over.map(|(name, _)| name.clone()).collect();
+        for client in over.difference(&before) {
+            let bytes = self.stored.get(client);
+            tracing::warn!(client, bytes, "storage quota exceeded");
+        }
+        for client in before.difference(&over) {
+            tracing::info!(client, "storage usage is within the quota again");
+        }
+        self.over.replace(over) != self.over
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: neither a start nor a failover lets a client store more for a while.
+    //! Method: two links report half of a quota each.
+
+    use tandem_protocol::message::Grant;
+
+    use super::*;
+
+    #[test]
+    fn a_quota_holds_while_reports_are_missing() {
+        let grant = Grant { stored: Some(100), ..Grant::default() };
+        let access = Access { grants: Some([("app".to_owned(), grant)].into()) };
+        let half = || BTreeMap::from([("app".to_owned(), 50)]);
+        let at = |second: u64| Time(second * 1_000_000_000);
+        let over = |quotas: &mut QuotaTracker, second| {
+            quotas.evaluate(at(second), &access);
+            quotas.over().map(BTreeSet::len)
+        };
+        let mut quotas = QuotaTracker::new(at(0));
+        quotas.report(LinkId(1), half());
+        assert_eq!(over(&mut quotas, 1), None);
+        quotas.report(LinkId(2), half());
+        assert_eq!(over(&mut quotas, 3), Some(1));
+        quotas.on_disconnect(at(10), LinkId(2));
+        assert_eq!(over(&mut quotas, 11), Some(1));
+        assert_eq!(over(&mut quotas, 13), Some(0), "no other primary has reported these bytes");
+    }
+}

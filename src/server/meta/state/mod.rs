@@ -1,0 +1,143 @@
+//! Opens the metaserver's durable rows: in its state directory, or in etcd, where it may have to
+//! wait until it is the active metaserver.
+
+pub(super) mod writer;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use tandem_config::ClusterConfig;
+use tandem_disk::durable::log;
+use tandem_disk::journal::{Journal, JournalError, release_reserve};
+use tandem_disk::rows::MetaStore;
+use tandem_protocol::records::MetaRecord;
+
+use crate::etcd::{self, ElectionStatus, EtcdRows, Term};
+use crate::process::{self, StateDir, StateError, notify};
+
+/// The pause after etcd has refused a metaserver that must keep running.
+const REFUSED_RETRY: Duration = Duration::from_secs(1);
+
+/// The rows of a cluster, open.
+pub struct MetaState {
+    pub state: StateDir,
+    pub store: Box<dyn MetaStore>,
+    pub records: Vec<MetaRecord>,
+    /// In etcd: the term in which they may be written.
+    pub term: Option<Arc<Term>>,
+}
+
+impl MetaState {
+    /// Opens the rows for writing. In etcd this waits while another metaserver is active.
+    ///
+    /// # Errors
+    /// They are in use, damaged, or somewhere else. The message says what to do.
+    pub fn open(config: &ClusterConfig) -> Result<MetaState> {
+        let path = &config.meta().state;
+        if !config.is_meta_in_etcd() {
+            ensure!(
+                !Journal::is_aside(path),
+                "the metaserver's state was migrated from {} to etcd: set store = \"etcd\" in \
+                 [meta], or migrate it back with `tandem admin meta migrate --to file`",
+                path.display()
+            );
+            let (state, (journal, records)) = open_state(path)?;
+            return Ok(MetaState { state, store: Box::new(journal), records, term: None });
+        }
+        let state = StateDir::lock(path)?;
+        // Calls to etcd have timeouts, but together they can outlast the watchdog's interval.
+        let rows = notify::alive_during(|| open_in_etcd(config))??;
+        let (term, records) = (rows.term(), rows.records());
+        if records.is_empty() && Journal::is_in(path) {
+            term.resign();
+            bail!(
+                "the metaserver's state is in {}, not in etcd: migrate it with `tandem admin meta \
+                 migrate --to etcd`",
+                path.display()
+            );
+        }
+        Ok(MetaState { state, store: Box::new(rows), records, term: Some(term) })
+    }
+
+    /// Where the rows are, for messages.
+    pub fn location(config: &ClusterConfig) -> String {
+        if config.is_meta_in_etcd() {
+            return etcd::location(config).display().to_string();
+        }
+        config.meta().state.display().to_string()
+    }
+}
+
+/// What others read while this metaserver is active.
+pub fn own_name(config: &ClusterConfig) -> String {
+    format!("the metaserver at {}, process {}", config.meta().listen, std::process::id())
+}
+
+/// Waits for a term. A refusal ends only a new process, where it indicates wrong settings. Later
+/// it is likely temporary, as during the rotation of a password or a certificate.
+fn open_in_etcd(config: &ClusterConfig) -> Result<EtcdRows, JournalError> {
+    let (mut has_run, mut logged) = (process::was_restarted(), String::new());
+    loop {
+        let mut log = stand_by();
+        let report = |status| {
+            has_run |= matches!(status, ElectionStatus::Active(_));
+            log(status)
+        };
+        match EtcdRows::open(config, &own_name(config), report) {
+            Err(JournalError::Etcd { detail, .. }) if has_run => {
+                if detail != logged {
+                    tracing::error!("cannot use etcd yet: {detail}; retrying");
+                    logged = detail;
+                }
+                thread::sleep(REFUSED_RETRY);
+            }
+            outcome => return outcome,
+        }
+    }
+}
+
+/// Reports to people and to the service manager while another metaserver is active.
+fn stand_by() -> impl FnMut(ElectionStatus) -> bool {
+    let mut reported = ElectionStatus::Waiting;
+    move |status| {
+        if status != reported {
+            match &status {
+                ElectionStatus::Active(name) => {
+                    tracing::info!("standing by: {name} is active");
+                    notify::status("standing by");
+                    notify::ready();
+                }
+                ElectionStatus::Error(error) => tracing::warn!("{error}; retrying"),
+                ElectionStatus::Waiting => {}
+            }
+            reported = status;
+        }
+        true
+    }
+}
+
+/// Locks the state directory and opens its journal. On a full disk this frees the reserved space.
+fn open_state(path: &Path) -> Result<(StateDir, (Journal, Vec<MetaRecord>))> {
+    let open = || -> Result<_> {
+        let state = StateDir::lock(path)?;
+        let journal = Journal::open(state.path())?;
+        Ok((state, journal))
+    };
+    let opened = open();
+    if opened.as_ref().is_err_and(is_full) && release_reserve(path)? {
+        tracing::error!("the disk is full: starting with the reserved space");
+        return open();
+    }
+    opened
+}
+
+fn is_full(error: &anyhow::Error) -> bool {
+    match (error.downcast_ref(), error.downcast_ref()) {
+        (Some(JournalError::Full { .. }), _) => true,
+        (_, Some(StateError::Io { error, .. })) => log::is_full(error),
+        _ => false,
+    }
+}

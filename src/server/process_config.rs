@@ -1,0 +1,151 @@
+//! A process's own place: where it listens, where others dial it, and where it keeps its state.
+//!
+//! `cluster.toml` says this for every process. Orchestrators can tell each process its own place by
+//! its environment. Names are looked up before the process listens.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result, ensure};
+use tandem_config::{Address, ClusterConfig, CredentialFiles, MetaConfig, ServerConfig};
+use tandem_protocol::types::ServerId;
+
+use super::own_address::{OwnAddresses, look_up};
+use crate::https::TlsIdentity;
+
+/// What a process was told in place of `cluster.toml`.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Overrides {
+    /// Where others dial its workers: one address each, or a host for all of them.
+    pub advertise: Vec<String>,
+    pub state: Option<PathBuf>,
+}
+
+/// The configuration for metaserver `id`, with its own place. Without further metaservers the
+/// number says nothing.
+///
+/// # Errors
+/// There is no such metaserver, or a name cannot be resolved.
+pub fn for_metaserver(
+    config: &ClusterConfig,
+    id: Option<u16>,
+    overrides: &Overrides,
+) -> Result<ClusterConfig> {
+    let standby = config.standbys().iter().find(|it| Some(it.id) == id);
+    ensure!(
+        standby.is_some() || config.standbys().is_empty() || matches!(id, None | Some(0 | 1)),
+        "{} does not list metaserver {}: add a [[standby]] section with that id",
+        config.path().display(),
+        id.unwrap_or_default()
+    );
+    let (addresses, meta) = match standby {
+        Some(standby) => (&standby.addresses, &standby.config),
+        None => (&config.addresses().meta, config.meta()),
+    };
+    let config = config.with_metrics(metrics(config, 0)?);
+    let resolver = OwnAddresses::new(&config);
+    Ok(config.with_meta(MetaConfig {
+        listen: resolver.listen(&addresses.listen)?,
+        client_listen: resolver.listen(&addresses.client_listen)?,
+        state: overrides.state.clone().unwrap_or_else(|| meta.state.clone()),
+        ..meta.clone()
+    }))
+}
+
+/// The configuration for server `id`, with its own place. An unlisted server gets it unchanged, and
+/// is refused later.
+///
+/// # Errors
+/// A name cannot be resolved, or the number of addresses differs from that of the workers.
+pub fn for_server(
+    config: &ClusterConfig,
+    id: ServerId,
+    overrides: &Overrides,
+) -> Result<ClusterConfig> {
+    let (Some(server), Some(addresses)) = (config.server(id), config.addresses().servers.get(&id))
+    else {
+        return Ok(config.clone());
+    };
+    let advertise = advertised(&overrides.advertise, &addresses.advertise)?;
+    let config = config.with_metrics(metrics(config, id.0)?);
+    let resolver = OwnAddresses::new(&config);
+    let workers = addresses.workers.iter().map(|it| resolver.listen(it));
+    let workers = workers.collect::<Result<Vec<_>>>()?;
+    let advertise = advertise.iter().zip(&workers).map(|(it, &at)| resolver.advertise(it, at));
+    let advertise = advertise.collect::<Result<_>>()?;
+    Ok(config.with_server(ServerConfig {
+        workers,
+        advertise,
+        state: overrides.state.clone().unwrap_or_else(|| server.state.clone()),
+        ..server.clone()
+    }))
+}
+
+/// The certificate with which the process serves its metrics.
+#[must_use]
+pub fn metrics_tls(config: &ClusterConfig) -> Option<TlsIdentity> {
+    let CredentialFiles { certificate, key } = config.metrics_credentials()?.clone();
+    Some(TlsIdentity { certificate, key })
+}
+
+/// Where the process serves its metrics: so many ports behind the metaserver.
+fn metrics(config: &ClusterConfig, offset: u16) -> Result<Option<SocketAddr>> {
+    let Some(listen) = config.metrics_listen() else { return Ok(None) };
+    let port = listen.port().checked_add(offset);
+    let port =
+        port.with_context(|| format!("port {} + {offset} is out of range", listen.port()))?;
+    look_up(&listen.at(port)).map(Some)
+}
+
+/// The addresses at which others dial the workers: those that the process was told, or else those
+/// of the file.
+fn advertised(given: &[String], listed: &[Address]) -> Result<Vec<Address>> {
+    let wrong = |text: &str| {
+        format!("invalid address {text:?}: expected HOST or HOST:PORT, such as node-1:4711")
+    };
+    match given {
+        [] => Ok(listed.to_vec()),
+        [host] if Address::parse(host).is_none() => {
+            let bracketed =
+                if host.contains(':') { format!("[{host}]:1") } else { format!("{host}:1") };
+            let host = Address::parse(&bracketed).with_context(|| wrong(host))?;
+            Ok(listed.iter().map(|it| host.at(it.port())).collect())
+        }
+        given => {
+            let workers = listed.len();
+            ensure!(
+                given.len() == workers,
+                "--advertise has {} addresses for {workers} workers: give one address per worker, \
+                 or a single host without a port",
+                given.len()
+            );
+            given.iter().map(|it| Address::parse(it).with_context(|| wrong(it))).collect()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: others dial a process where it was told, and otherwise where the file says.
+    //! Method: two workers, and addresses in every form that people write.
+
+    use super::*;
+
+    fn given(values: &[&str]) -> Result<Vec<String>> {
+        let listed = ["0.0.0.0:7", "node:8"].map(|it| Address::parse(it).expect("an address"));
+        let given: Vec<String> = values.iter().map(ToString::to_string).collect();
+        Ok(advertised(&given, &listed)?.iter().map(ToString::to_string).collect())
+    }
+
+    #[test]
+    fn a_single_host_applies_to_all_workers() {
+        assert_eq!(given(&[]).expect("as the file says"), ["0.0.0.0:7", "node:8"]);
+        assert_eq!(given(&["10.0.0.5"]).expect("a host"), ["10.0.0.5:7", "10.0.0.5:8"]);
+        assert_eq!(given(&["Pod-3"]).expect("a host"), ["pod-3:7", "pod-3:8"]);
+        assert_eq!(given(&["fd00::5"]).expect("a host"), ["[fd00::5]:7", "[fd00::5]:8"]);
+        assert_eq!(given(&["a:1", "b:2"]).expect("one each"), ["a:1", "b:2"]);
+        for wrong in [&["a:1"][..], &["a:1", "b:2", "c:3"], &["a b"], &["a:1", "b"]] {
+            assert!(given(wrong).is_err(), "{wrong:?}");
+        }
+    }
+}

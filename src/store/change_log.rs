@@ -1,0 +1,301 @@
+//! The trail of a key set: the keys that its latest writes changed. A learner that was away for a
+//! while is sent only what it missed.
+//!
+//! ```text
+//!   ... forgotten | known_from + 1 .. newest
+//!                     (a key each)
+//! ```
+//!
+//! Keys are stored as bytes in blocks. The newest block grows, and the oldest is dropped as a
+//! whole. So a full trail needs no allocation for a write, which touches only the end of one block.
+//! Values are not stored: a request for changes reads the current records of the keys.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use tandem_protocol::types::{Changes, Op, Record, Revision, Value};
+
+/// Limit for the keys of one key set and their lengths, in bytes.
+pub const CHANGE_LOG_BYTES_MAX: usize = 128 << 10;
+
+/// The most bytes of a transaction in one answer, in addition to its largest record. Every message
+/// that carries changes has room for this.
+pub const TRANSACTION_BYTES_MAX: u64 = 512 << 10;
+
+/// Size of the length before each key.
+const LENGTH_BYTES: usize = size_of::<u32>();
+
+const MORE: u32 = 1 << 31;
+
+/// Number of blocks in a full trail, if keys are smaller than a block.
+const BLOCKS: usize = 128;
+
+/// The latest changes of one key set.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct ChangeLog {
+    /// The trail has all changes above this op and up to `newest`.
+    known_from: Op,
+    newest: Op,
+    blocks: VecDeque<Block>,
+    /// Bytes in all blocks.
+    bytes: usize,
+    bytes_max: usize,
+}
+
+/// Keys of consecutive writes.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
+struct Block {
+    /// The op of the last key.
+    last: Op,
+    count: u64,
+    /// Each key after its length. `MORE` in a length says that the next key is of the same op.
+    keys: Vec<u8>,
+}
+
+impl Block {
+    /// The keys with their ops.
+    fn keys(&self) -> impl Iterator<Item = (Op, &[u8])> {
+        let mut rest = &self.keys[..];
+        let mut next = self.last.0 + 1 - self.count;
+        std::iter::from_fn(move || {
+            let (length, behind) = rest.split_first_chunk()?;
+            let length = u32::from_le_bytes(*length);
+            let (key, behind) = behind.split_at_checked((length & !MORE) as usize)?;
+            rest = behind;
+            let op = Op(next);
+            next += u64::from(length & MORE == 0);
+            Some((op, key))
+        })
+    }
+}
+
+impl ChangeLog {
+    /// An empty trail of a key set without writes.
+    #[must_use]
+    pub fn new(bytes_max: usize) -> ChangeLog {
+        ChangeLog { known_from: Op(0), newest: Op(0), blocks: VecDeque::new(), bytes: 0, bytes_max }
+    }
+
+    /// Starts from scratch: changes up to `at` are unknown.
+    pub fn restart(&mut self, at: Op) {
+        *self = ChangeLog { known_from: at, newest: at, ..ChangeLog::new(self.bytes_max) };
+    }
+
+    /// Adds the keys that the write of `op` changed.
+    pub fn push<'a>(&mut self, op: Op, keys: impl Iterator<Item = &'a [u8]> + Clone) {
+        if op <= self.newest {
+            return;
+        }
+        if op > self.newest.next() {
+            self.restart(Op(op.0 - 1));
+        }
+        let bytes = keys.clone().map(|key| LENGTH_BYTES + key.len()).sum();
+        if bytes > self.bytes_max {
+            return self.restart(op);
+        }
+        let fits = |block: &Block| block.keys.len() + bytes <= self.bytes_max / BLOCKS;
+        if !self.blocks.back().is_some_and(fits) {
+            let block = self.next_block(bytes);
+            self.blocks.push_back(block);
+        }
+        let block = self.blocks.back_mut().expect("there is one now");
+        block.last = op;
+        block.count += 1;
+        let mut keys = keys.peekable();
+        while let Some(key) = keys.next() {
+            let length = u32::try_from(key.len()).expect("no frame holds a key of 2 GiB");
+            let more = if keys.peek().is_some() { MORE } else { 0 };
+            block.keys.extend_from_slice(&(length | more).to_le_bytes());
+            block.keys.extend_from_slice(key);
+        }
+        self.newest = op;
+        self.bytes += bytes;
+    }
+
+    /// Returns an empty block. Drops the oldest blocks until `bytes` more fit, and reuses the
+    /// memory of the last one.
+    fn next_block(&mut self, bytes: usize) -> Block {
+        let mut free = Block::default();
+        while self.bytes + bytes.max(self.bytes_max / BLOCKS) > self.bytes_max
+            && let Some(oldest) = self.blocks.pop_front()
+        {
+            self.bytes -= oldest.keys.len();
+            self.known_from = self.known_from.max(oldest.last);
+            free = oldest;
+        }
+        free.keys.clear();
+        free.count = 0;
+        free
+    }
+
+    /// Drops the changes up to `through`: a copy stored records, and it is unknown which of them
+    /// changed.
+    pub fn forget(&mut self, through: Op) {
+        while self.blocks.front().is_some_and(|block| block.last <= through)
+            && let Some(block) = self.blocks.pop_front()
+        {
+            self.bytes -= block.keys.len();
+        }
+        self.known_from = self.known_from.max(through);
+        self.newest = self.newest.max(through);
+    }
+
+    /// The keys that writes above `after` and up to `through` changed, with their ops; none if some
+    /// of these changes are unknown.
+    fn changed(&self, after: Op, through: Op) -> Option<impl Iterator<Item = (Op, &[u8])>> {
+        if after < self.known_from || through > self.newest || after > through {
+            return None;
+        }
+        let blocks = self.blocks.iter().skip_while(move |block| block.last <= after);
+        let keys = blocks.flat_map(Block::keys).skip_while(move |&(op, _)| op <= after);
+        Some(keys.take_while(move |&(op, _)| op <= through))
+    }
+
+    /// The current state, as `read` finds it, of the keys that writes above `after` and up to
+    /// `through` changed. It ends before `items_max` keys or `bytes_max` bytes of keys and values
+    /// are exceeded, but has all keys of the first write. None if some of these changes are
+    /// unknown, or if the keys of the first write exceed `TRANSACTION_BYTES_MAX`.
+    ///
+    /// # Errors
+    /// Those of `read`.
+    pub fn changes<E>(
+        &self,
+        (after, through): (Op, Op),
+        (items_max, bytes_max): (u32, u32),
+        mut read: impl FnMut(&[u8]) -> Result<Option<(Value, Revision)>, E>,
+    ) -> Result<Option<Changes>, E> {
+        let Some(changed) = self.changed(after, through) else { return Ok(None) };
+        let mut changes = Changes { through, ..Changes::default() };
+        let mut seen: BTreeSet<&[u8]> = BTreeSet::new();
+        let (mut bytes, mut largest) = (0_u64, 0);
+        for (op, key) in changed {
+            if seen.contains(key) {
+                continue;
+            }
+            let found = read(key)?;
+            let size = (key.len() + found.as_ref().map_or(0, |(value, _)| value.len())) as u64;
+            bytes += size;
+            if op == after.next() {
+                // A reader continues after an op, so the first write cannot be split.
+                largest = largest.max(size);
+                if bytes - largest > TRANSACTION_BYTES_MAX {
+                    return Ok(None);
+                }
+            } else if seen.len() >= items_max as usize || bytes > u64::from(bytes_max) {
+                changes.through = Op(op.0 - 1);
+                break;
+            }
+            let name = Bytes::copy_from_slice(key);
+            match found {
+                Some((value, revision)) => {
+                    changes.records.push(Record { key: name, value, revision });
+                }
+                None => changes.deleted.push(name),
+            }
+            seen.insert(key);
+        }
+        Ok(Some(changes))
+    }
+}
+
+impl Default for ChangeLog {
+    fn default() -> ChangeLog {
+        ChangeLog::new(CHANGE_LOG_BYTES_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a trail names every key that changed since a known op, or says that it cannot.
+    //! Method: random writes and lookups against a list of all writes.
+
+    use std::collections::BTreeMap;
+    use std::convert::Infallible;
+    use std::iter::once;
+
+    use super::*;
+
+    fn ask(change_log: &ChangeLog, after: u64, through: u64, items: u32) -> Option<Changes> {
+        let none = |_: &[u8]| Ok::<_, Infallible>(None);
+        change_log.changes((Op(after), Op(through)), (items, u32::MAX), none).unwrap_or_default()
+    }
+
+    /// Counts the lookups that the trail can answer, and those that it cannot.
+    fn look_up_all(bytes_max: usize, ops: u64, keys: u64) -> (u32, u32) {
+        let mut change_log = ChangeLog::new(bytes_max);
+        let mut written: BTreeMap<u64, Vec<u8>> = BTreeMap::new();
+        let (mut known, mut unknown) = (0, 0);
+        for op in 1..=ops {
+            let key = format!("key {}", op * 7 % keys).into_bytes();
+            change_log.push(Op(op), once(&key[..]));
+            written.insert(op, key);
+            assert!(change_log.bytes <= bytes_max, "{} bytes of {bytes_max}", change_log.bytes);
+            for after in
+                [1, 2, 3, 5, 17, 39, 400, 700].into_iter().filter_map(|it| op.checked_sub(it))
+            {
+                let Some(mut changes) = ask(&change_log, after, op, 3) else {
+                    unknown += 1;
+                    continue;
+                };
+                known += 1;
+                let mut named: BTreeSet<Vec<u8>> = BTreeSet::new();
+                loop {
+                    named.extend(changes.deleted.iter().map(|key| key.to_vec()));
+                    if changes.through == Op(op) {
+                        break;
+                    }
+                    changes = ask(&change_log, changes.through.0, op, 3).expect("it was known");
+                }
+                let all: BTreeSet<Vec<u8>> =
+                    written.range(after + 1..=op).map(|(_, key)| key.clone()).collect();
+                assert_eq!(named, all, "above {after} through {op}");
+            }
+        }
+        (known, unknown)
+    }
+
+    #[test]
+    fn every_change_since_a_known_op_is_returned() {
+        // Blocks of one key, and blocks of four.
+        for bytes_max in [200, 6_000] {
+            let (known, unknown) = look_up_all(bytes_max, 1_000, 13);
+            assert!(known > 1_000 && unknown > 100, "{known} known, {unknown} unknown");
+        }
+    }
+
+    #[test]
+    fn the_first_transaction_is_not_split_if_it_fits_in_a_message() {
+        let keys: Vec<[u8; 1]> = (0..100).map(|key| [key]).collect();
+        let mut change_log = ChangeLog::default();
+        change_log.push(Op(1), once(&b"single"[..]));
+        change_log.push(Op(2), keys.iter().map(|key| &key[..]));
+        change_log.push(Op(3), once(&b"later"[..]));
+        let read = |after, value_bytes| {
+            let found = (Value::from(vec![0; value_bytes]), Revision::default());
+            let read = |_: &[u8]| Ok::<_, Infallible>(Some(found.clone()));
+            let Ok(changes) = change_log.changes((Op(after), Op(3)), (64, 256 << 10), read);
+            changes.map(|it| (it.through, it.records.len()))
+        };
+        assert_eq!(read(0, 1), Some((Op(1), 64)), "a partial transaction is read again");
+        assert_eq!(read(1, 1), Some((Op(2), 100)), "more keys than the limit");
+        assert_eq!(read(1, 5_000), Some((Op(2), 100)), "more bytes than the limit");
+        assert_eq!(read(1, 6_000), None, "more bytes than a message holds");
+        assert_eq!(read(2, 1 << 20), Some((Op(3), 1)), "one large value");
+    }
+
+    #[test]
+    fn unknown_changes_are_not_answered() {
+        let mut change_log = ChangeLog::default();
+        change_log.push(Op(1), once(&b"a"[..]));
+        change_log.push(Op(2), once(&b"b"[..]));
+        assert!(ask(&change_log, 0, 3, 9).is_none(), "a write that did not happen yet");
+        change_log.forget(Op(1));
+        assert!(ask(&change_log, 0, 2, 9).is_none());
+        assert_eq!(ask(&change_log, 1, 2, 9).map(|it| it.deleted), Some(vec![Bytes::from("b")]));
+        change_log.push(Op(9), once(&b"z"[..]));
+        assert!(ask(&change_log, 1, 9, 9).is_none(), "a gap");
+        change_log.restart(Op(12));
+        assert!(ask(&change_log, 8, 9, 9).is_none());
+        assert_eq!(ask(&change_log, 12, 12, 9).map(|it| it.deleted.len()), Some(0));
+    }
+}

@@ -1,0 +1,128 @@
+//! What a durable engine stores of a key set beside its records: the replica's `PersistentState`,
+//! the commit point, the duplicate records as of the commit point, and the log above it.
+//!
+//! The effects on an engine, applied in order, lead to this state. The simulator's disks apply them
+//! as they are synced. The durable engine applies them while it reads its log after a restart.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use tandem_protocol::message::DedupSnapshot;
+use tandem_protocol::types::{Entry, Epoch, Expiry, Key, KeySet, Op, Revision};
+use tandem_replication::dedup::Dedup;
+use tandem_replication::expiries::Expiries;
+use tandem_replication::history::History;
+use tandem_replication::recovered_replica::{PersistentState, RecoveredReplica};
+
+/// One key set.
+#[derive(Clone, Debug, Default)]
+pub struct StoredReplica {
+    persistent_state: PersistentState,
+    committed: Op,
+    committed_epoch: Epoch,
+    dedup: Dedup,
+    expiries: Expiries,
+    history: History,
+    /// Entries above the commit point.
+    log: BTreeMap<Op, Rc<Entry>>,
+}
+
+impl StoredReplica {
+    /// The state that an engine returned earlier.
+    #[must_use]
+    pub fn from_recovered(recovered_replica: RecoveredReplica) -> StoredReplica {
+        let expiries = Expiries::from_snapshot(&recovered_replica.expiries);
+        StoredReplica {
+            expiries,
+            history: recovered_replica.history,
+            persistent_state: recovered_replica.persistent_state,
+            committed: recovered_replica.committed,
+            committed_epoch: recovered_replica.committed_epoch,
+            dedup: Dedup::from_snapshot(recovered_replica.dedup),
+            log: recovered_replica.window.into_iter().map(|entry| (entry.op, entry)).collect(),
+        }
+    }
+
+    /// Appends entries to the log. They replace what it has from the first one's op on.
+    pub fn append(&mut self, entries: Vec<Rc<Entry>>) {
+        if let Some(first) = entries.first() {
+            self.log.split_off(&first.op);
+        }
+        self.log.extend(entries.into_iter().map(|entry| (entry.op, entry)));
+    }
+
+    /// Drops the log's entries above `through`.
+    pub fn cut(&mut self, through: Op) {
+        self.log.split_off(&through.next());
+    }
+
+    /// Commits the entry at `revision`.
+    pub fn commit(&mut self, entry: &Entry, revision: Revision, dedup_records_max: usize) {
+        self.dedup.record(entry, revision.loss_epoch, dedup_records_max);
+        self.expiries.record(entry);
+        self.history.record(entry.id());
+        self.committed = revision.op;
+        self.committed_epoch = entry.epoch;
+        self.log = self.log.split_off(&revision.op.next());
+    }
+
+    /// Starts from scratch after `at`, with these duplicate records. Only the persistent state
+    /// stays.
+    pub fn restart(&mut self, at: Op, dedup: DedupSnapshot) {
+        let persistent_state = std::mem::take(&mut self.persistent_state);
+        let history = History::starting_at(at, &dedup);
+        let dedup = Dedup::from_snapshot(dedup);
+        *self = StoredReplica {
+            persistent_state,
+            committed: at,
+            dedup,
+            history,
+            ..StoredReplica::default()
+        };
+    }
+
+    /// Adds expiries that the primary of a copy run sent.
+    pub fn expire(&mut self, keys: &[(Key, Expiry)]) {
+        self.expiries.extend(keys);
+    }
+
+    pub fn remember(&mut self, persistent_state: PersistentState) {
+        self.persistent_state = persistent_state;
+    }
+
+    /// The log's entry of this op, if it is above the commit point.
+    #[must_use]
+    pub fn entry(&self, op: Op) -> Option<&Rc<Entry>> {
+        self.log.get(&op)
+    }
+
+    #[must_use]
+    pub fn persistent_state(&self) -> &PersistentState {
+        &self.persistent_state
+    }
+
+    #[must_use]
+    pub fn committed(&self) -> Op {
+        self.committed
+    }
+
+    /// The log above the commit point.
+    pub fn log(&self) -> impl DoubleEndedIterator<Item = &Rc<Entry>> {
+        self.log.values()
+    }
+
+    /// The state that a recovered replica starts with.
+    #[must_use]
+    pub fn recovered_replica(&self, set: KeySet) -> RecoveredReplica {
+        RecoveredReplica {
+            set,
+            persistent_state: self.persistent_state.clone(),
+            committed: self.committed,
+            committed_epoch: self.committed_epoch,
+            dedup: self.dedup.snapshot(),
+            window: self.log.values().cloned().collect(),
+            expiries: self.expiries.snapshot(),
+            history: self.history.clone(),
+        }
+    }
+}
