@@ -5,12 +5,13 @@
 //! Method: each test injects one fault under a load whose ledger checks every read.
 
 use tandem::client::{WatchEvent, WatchFrom};
+use tandem_local::RequestTally;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 use tandem_sim::{ClientId, Node};
 use tokio::time::timeout;
 
-use super::load::{Load, LoadSettings, Tally};
+use super::load::{Load, LoadSettings};
 use super::network::LinkProfile;
 use super::world::{SERVERS, Settings, run};
 use super::{busiest, until_ended, until_healthy, wait};
@@ -20,7 +21,7 @@ const CLIENT: Node = Node::Client(ClientId(0));
 /// Longer than the idle timeout of a connection.
 const LONG: Span = Span::from_millis(8_000);
 
-fn assert_none_failed(load: Option<String>, tally: Tally) {
+fn assert_none_failed(load: Option<String>, tally: RequestTally) {
     assert_eq!((tally.not_done, tally.unknown), (0, 0), "a request failed: {load:?}, {tally:?}");
 }
 

@@ -9,6 +9,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use tandem::client::{Client, Error, Session};
+use tandem_local::RequestTally;
 use tandem_local::ledger::Ledger;
 use tandem_os::clock;
 use tandem_protocol::time::Span;
@@ -29,18 +30,6 @@ const KEYS_PER_WRITER: usize = 8;
 
 /// The longest time after which a call is dropped.
 const CANCEL_AFTER_MAX: Span = Span::from_millis(4);
-
-/// The results of a load so far.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct Tally {
-    pub reads: u64,
-    pub writes: u64,
-    /// Failed with no effect.
-    pub not_done: u64,
-    pub unknown: u64,
-    /// Dropped in flight, on purpose.
-    pub dropped: u64,
-}
 
 /// Settings of a load.
 #[derive(Clone, Copy, Debug)]
@@ -70,7 +59,7 @@ struct Shared {
     ledger: Ledger,
     load_settings: Cell<LoadSettings>,
     stop: Cell<bool>,
-    tally: Cell<Tally>,
+    tally: Cell<RequestTally>,
     /// The first request that failed, as text.
     failure: RefCell<Option<String>>,
 }
@@ -113,7 +102,7 @@ impl Load {
         self.shared.load_settings.set(load_settings);
     }
 
-    pub fn tally(&self) -> Tally {
+    pub fn tally(&self) -> RequestTally {
         self.shared.tally.get()
     }
 
@@ -136,7 +125,7 @@ impl Load {
     ///
     /// # Panics
     /// If a guarantee is violated, or a call never returns.
-    pub async fn finish(self, world: &World, client: &Client) -> Tally {
+    pub async fn finish(self, world: &World, client: &Client) -> RequestTally {
         self.shared.stop.set(true);
         let mut last = self.actor(world, client);
         for task in self.tasks {
@@ -153,7 +142,7 @@ impl Load {
 }
 
 impl Shared {
-    fn count(&self, count: impl FnOnce(&mut Tally)) {
+    fn count(&self, count: impl FnOnce(&mut RequestTally)) {
         let mut tally = self.tally.get();
         count(&mut tally);
         self.tally.set(tally);

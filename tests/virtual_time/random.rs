@@ -8,13 +8,14 @@
 
 use std::rc::Rc;
 
+use tandem_local::RequestTally;
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 use tandem_sim::rng::Rng;
 use tandem_sim::{ClientId, Node};
 
-use super::load::{Load, LoadSettings, Tally};
+use super::load::{Load, LoadSettings};
 use super::network::LinkProfile;
 use super::world::{RunResult, SERVERS, Settings, World, run};
 use super::{until_healthy, wait};
@@ -154,7 +155,7 @@ fn draw_length(rng: &mut Rng) -> Span {
 }
 
 /// Runs one world; returns its run, its faults and the results of its load.
-fn random_world(seed: u64) -> (RunResult, Vec<Fault>, Tally) {
+fn random_world(seed: u64) -> (RunResult, Vec<Fault>, RequestTally) {
     let workers = 1 + (seed % 2) as u16;
     let settings = Settings { link_profile: LinkProfile::LOSSY, workers, ..Settings::new(seed) };
     let mut outcome = None;
@@ -198,14 +199,14 @@ fn seeds() -> Vec<u64> {
 fn random_worlds_keep_all_guarantees() {
     let begun = clock::now();
     let mut lasted = Span::ZERO;
-    let (mut packets, mut faults, mut sum) = (0, 0, Tally::default());
+    let (mut packets, mut faults, mut sum) = (0, 0, RequestTally::default());
     let seeds = seeds();
     for &seed in &seeds {
         let (ran, struck, tally) = random_world(seed);
         lasted = lasted + ran.lasted;
         packets += ran.trace.packets;
         faults += struck.len();
-        sum = Tally {
+        sum = RequestTally {
             reads: sum.reads + tally.reads,
             writes: sum.writes + tally.writes,
             not_done: sum.not_done + tally.not_done,

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use tandem::config::loopback_example;
-use tandem_local::{Cluster, Place, Plan, Stage, scratch};
+use tandem_local::{Cluster, ClusterPaths, Plan, Testbed, scratch};
 
 use crate::cluster::harness::BINARY;
 
@@ -14,9 +14,9 @@ fn a_users_cluster_directory_is_not_cleared_or_overwritten() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (config, text) = (directory.path().join("cluster.toml"), loopback_example("mine", 2, 4700));
     fs::write(&config, &text).expect("the directory is writable");
-    let place = Place { binary: BINARY.into(), folder: directory.path().to_owned() };
+    let place = ClusterPaths { binary: BINARY.into(), folder: directory.path().to_owned() };
     let errors = [
-        Stage::start(&place, &Plan::default()).err(),
+        Testbed::start(&place, &Plan::default()).err(),
         Cluster::create(Path::new(BINARY), directory.path(), &Plan::default()).err(),
     ];
     for error in errors {

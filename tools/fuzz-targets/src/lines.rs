@@ -6,9 +6,9 @@ use tandem_history::line::{self, Line};
 pub fn history(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     match line::read(text) {
-        Ok(Line::Whole(operation)) => {
-            let again = line::read(&line::write_whole(&operation));
-            assert_eq!(again, Ok(Line::Whole(operation)));
+        Ok(Line::Complete(operation)) => {
+            let again = line::read(&line::write_complete(&operation));
+            assert_eq!(again, Ok(Line::Complete(operation)));
         }
         Ok(Line::Begin { .. } | Line::End { .. }) => {}
         Err(error) => assert!(!error.to_string().is_empty()),

@@ -62,7 +62,7 @@ pub fn write(folder: &Path) -> io::Result<()> {
     }
     let history = generate(&Settings { operations: 40, keys: 4, ..Settings::default() });
     for operation in &history.operations {
-        let text = line::write_whole(operation);
+        let text = line::write_complete(operation);
         put("history", &operation.line.to_string(), text.as_bytes())?;
     }
     put("planted", "nothing", b"x")

@@ -1,38 +1,30 @@
-//! `tandem-bench`: measures a Tandem cluster, alone and beside Redis and the bare network.
+//! `tandem-bench`: benchmarks a Tandem cluster, alone and against Redis, etcd and the raw network.
 //!
-//! One load loop (`tandem_local::throughput`) drives every system in the same way. The processes
-//! that a run starts always end with it.
+//! One load generator (`tandem_local::throughput`) drives every system in the same way. The
+//! processes that a run starts never outlive it.
 
-mod against;
-mod bulk;
-mod busy;
 mod compare;
 mod curves;
-mod failover;
-mod handover;
-mod in_turn;
-mod memory;
-mod neighbours;
-mod readers;
-mod rejoin;
-mod ruled;
+mod harness;
+mod interference;
+mod overhead;
+mod recovery;
 mod run;
 mod scan;
-mod scene;
-mod scraped;
-mod series;
-mod side_car;
-mod streams;
+mod sidecar;
 mod systems;
-mod told;
-mod watchers;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::{Parser, Subcommand};
-use tandem_local::{Output, Place, supervise};
+use tandem_local::{ClusterPaths, Output, supervise};
 
+use crate::harness::ab;
+use crate::interference::{busy, neighbours, streams};
+use crate::overhead::{access, against, memory, metrics, watchers};
+use crate::recovery::{bulk, failover, handover, rejoin};
 use crate::systems::children::Children;
 
 /// The server's allocator. Here the client library and the drivers of the other systems use it too.
@@ -84,13 +76,13 @@ enum Task {
     /// Kill a server, let it miss writes, and measure what it is sent when it is back.
     Rejoin(rejoin::Options),
     /// Measure gets and puts through the side-car for Redis's protocol, beside Redis.
-    Redis(side_car::Options),
+    Redis(sidecar::Options),
     /// Measure what it costs when Prometheus reads the metrics every second.
-    Metrics(scraped::Options),
+    Metrics(metrics::Options),
     /// Measure what a thousand watches cost those who write.
     Watchers(watchers::Options),
     /// Measure what rules for a thousand clients cost reads, and how soon a revoked one is out.
-    Access(ruled::Options),
+    Access(access::Options),
     /// Measure throughput and memory as keys, values, key sets, clients, servers and copies grow.
     Curves(curves::Options),
     /// The process on the other side of the bare echo.
@@ -103,101 +95,103 @@ enum Task {
     },
 }
 
-/// What every measurement needs.
+impl Task {
+    fn name(&self) -> &'static str {
+        match self {
+            Task::Run(_) => "run",
+            Task::Compare(_) => "compare",
+            Task::Against(_) => "against",
+            Task::Streams(_) => "streams",
+            Task::Failover(_) => "failover",
+            Task::Handover(_) => "handover",
+            Task::Bulk(_) => "bulk",
+            Task::Busy(_) => "busy",
+            Task::Neighbours(_) => "neighbours",
+            Task::Memory(_) => "memory",
+            Task::Rejoin(_) => "rejoin",
+            Task::Curves(_) => "curves",
+            Task::Redis(_) => "redis",
+            Task::Metrics(_) => "metrics",
+            Task::Watchers(_) => "watchers",
+            Task::Access(_) => "access",
+            Task::Echo { .. } => "echo",
+        }
+    }
+
+    fn time_max(&self) -> Duration {
+        match self {
+            Task::Run(options) => options.time_max(),
+            Task::Compare(options) => options.time_max(),
+            Task::Against(options) => options.time_max(),
+            Task::Streams(options) => options.time_max(),
+            Task::Failover(options) => options.time_max(),
+            Task::Handover(options) => options.time_max(),
+            Task::Bulk(options) => options.time_max(),
+            Task::Busy(options) => options.time_max(),
+            Task::Neighbours(options) => options.time_max(),
+            Task::Memory(options) => options.time_max(),
+            Task::Rejoin(options) => options.time_max(),
+            Task::Redis(options) => options.time_max(),
+            Task::Metrics(options) => options.time_max(),
+            Task::Watchers(options) => options.time_max(),
+            Task::Access(options) => options.time_max(),
+            Task::Curves(options) => options.time_max(),
+            Task::Echo { .. } => unreachable!("the echo is not supervised"),
+        }
+    }
+
+    fn run(&self, bench: &BenchContext) -> anyhow::Result<()> {
+        match self {
+            Task::Run(options) => run::run(bench, options),
+            Task::Compare(options) => compare::run(bench, options),
+            Task::Against(options) => against::run(bench, options),
+            Task::Streams(options) => streams::run(bench, options),
+            Task::Failover(options) => failover::run(bench, options),
+            Task::Handover(options) => handover::run(bench, options),
+            Task::Bulk(options) => bulk::run(bench, options),
+            Task::Busy(options) => busy::run(bench, options),
+            Task::Neighbours(options) => neighbours::run(bench, options),
+            Task::Memory(options) => memory::run(bench, options),
+            Task::Rejoin(options) => rejoin::run(bench, options),
+            Task::Redis(options) => sidecar::run(bench, options),
+            Task::Metrics(options) => metrics::run(bench, options),
+            Task::Watchers(options) => watchers::run(bench, options),
+            Task::Access(options) => access::run(bench, options),
+            Task::Curves(options) => curves::run(bench, options),
+            Task::Echo { .. } => unreachable!("the echo is not supervised"),
+        }
+    }
+}
+
+/// The context of every benchmark.
 #[derive(Clone, Debug)]
-pub struct Setup {
-    pub place: Place,
+pub struct BenchContext {
+    pub paths: ClusterPaths,
     pub children: Children,
     pub output: Output,
 }
 
 fn main() -> ExitCode {
     let Arguments { binary, folder, output, task } = Arguments::parse();
-    let name = match &task {
-        Task::Run(_) => "run",
-        Task::Compare(_) => "compare",
-        Task::Against(_) => "against",
-        Task::Streams(_) => "streams",
-        Task::Failover(_) => "failover",
-        Task::Handover(_) => "handover",
-        Task::Bulk(_) => "bulk",
-        Task::Busy(_) => "busy",
-        Task::Neighbours(_) => "neighbours",
-        Task::Memory(_) => "memory",
-        Task::Rejoin(_) => "rejoin",
-        Task::Curves(_) => "curves",
-        Task::Redis(_) => "redis",
-        Task::Metrics(_) => "metrics",
-        Task::Watchers(_) => "watchers",
-        Task::Access(_) => "access",
-        Task::Echo { config, sink } => return told(systems::echo::serve(config, *sink), "echo"),
-    };
+    let name = task.name();
+    if let Task::Echo { config, sink } = &task {
+        return exit_code(systems::echo::serve(config, *sink), name);
+    }
     let Ok(folder) = std::path::absolute(folder.join(name)) else {
         eprintln!("tools/bench: there is no current directory");
         return ExitCode::FAILURE;
     };
-    let place = Place { binary, folder };
-    let setup = Setup { place, children: Children::default(), output };
-    let held = setup.clone();
+    let paths = ClusterPaths { binary, folder };
+    let bench = BenchContext { paths, children: Children::default(), output };
+    let held = bench.clone();
     let clear = move || {
-        let other = in_turn::other(&held.place);
-        held.children.end().and(held.place.clear()).and(other.clear())
+        let other = ab::other(&held.paths);
+        held.children.stop().and(held.paths.clear()).and(other.clear())
     };
-    let ended = match task {
-        Task::Run(options) => {
-            supervise(options.time_max(), clear, move || run::run(&setup, &options))
-        }
-        Task::Compare(options) => {
-            supervise(options.time_max(), clear, move || compare::run(&setup, &options))
-        }
-        Task::Against(options) => {
-            supervise(options.time_max(), clear, move || against::run(&setup, &options))
-        }
-        Task::Streams(options) => {
-            supervise(options.time_max(), clear, move || streams::run(&setup, &options))
-        }
-        Task::Failover(options) => {
-            supervise(options.time_max(), clear, move || failover::run(&setup, &options))
-        }
-        Task::Handover(options) => {
-            supervise(options.time_max(), clear, move || handover::run(&setup, &options))
-        }
-        Task::Bulk(options) => {
-            supervise(options.time_max(), clear, move || bulk::run(&setup, &options))
-        }
-        Task::Busy(options) => {
-            supervise(options.time_max(), clear, move || busy::run(&setup, &options))
-        }
-        Task::Neighbours(options) => {
-            supervise(options.time_max(), clear, move || neighbours::run(&setup, &options))
-        }
-        Task::Memory(options) => {
-            supervise(options.time_max(), clear, move || memory::run(&setup, &options))
-        }
-        Task::Rejoin(options) => {
-            supervise(options.time_max(), clear, move || rejoin::run(&setup, &options))
-        }
-        Task::Redis(options) => {
-            supervise(options.time_max(), clear, move || side_car::run(&setup, &options))
-        }
-        Task::Metrics(options) => {
-            supervise(options.time_max(), clear, move || scraped::run(&setup, &options))
-        }
-        Task::Watchers(options) => {
-            supervise(options.time_max(), clear, move || watchers::run(&setup, &options))
-        }
-        Task::Access(options) => {
-            supervise(options.time_max(), clear, move || ruled::run(&setup, &options))
-        }
-        Task::Curves(options) => {
-            supervise(options.time_max(), clear, move || curves::run(&setup, &options))
-        }
-        Task::Echo { .. } => Ok(()),
-    };
-    told(ended, name)
+    exit_code(supervise(task.time_max(), clear, move || task.run(&bench)), name)
 }
 
-fn told(ended: anyhow::Result<()>, name: &str) -> ExitCode {
+fn exit_code(ended: anyhow::Result<()>, name: &str) -> ExitCode {
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -1,4 +1,4 @@
-//! One workload on Tandem alone.
+//! Runs one workload on Tandem alone.
 
 use std::time::Duration;
 
@@ -6,14 +6,16 @@ use anyhow::Result;
 use clap::{Args, ValueEnum};
 use serde_json::json;
 use tandem_config::KEY_SETS;
-use tandem_local::throughput::{Choice, Found, Kind, Mix, Pace, Work};
+use tandem_local::throughput::{
+    KeyDistribution, OpKind, RunSettings, RunStats, WorkloadKind, YcsbMix,
+};
 use tandem_local::{Output, Plan, on_this_thread};
 
-use crate::scene::{Peers, Scene, Shape, System};
-use crate::{Setup, scan};
+use crate::harness::sut::{LoadShape, Peers, System, SystemsUnderTest};
+use crate::{BenchContext, scan};
 
-/// Time for starting and filling.
-const AROUND: Duration = Duration::from_secs(600);
+/// The time allowed for startup and preloading.
+const SETUP_TIME: Duration = Duration::from_secs(600);
 
 /// Runs one workload on a Tandem cluster of its own: a metaserver and servers on this machine.
 ///
@@ -27,14 +29,14 @@ pub struct Options {
     workload: Workload,
     /// Shares of operations for `mixed`, as YCSB's workloads of that letter.
     #[arg(long, value_enum, default_value = "a")]
-    mix: Mix,
+    mix: YcsbMix,
     /// How keys are chosen; `mixed --mix d` reads the newest unless you say otherwise.
     #[arg(long = "keys", value_enum)]
-    choice: Option<Choice>,
+    choice: Option<KeyDistribution>,
     /// Client sessions, and operations that each keeps in flight; with --rate, how many of those
     /// that are due it is given at a time.
     #[arg(long, default_value = "50x16")]
-    load: Shape,
+    load: LoadShape,
     /// Operations a second over all sessions, in an open loop.
     #[arg(long)]
     rate: Option<f64>,
@@ -93,24 +95,24 @@ enum Workload {
 impl Options {
     /// Time limit of the run.
     pub fn time_max(&self) -> Duration {
-        AROUND + self.warm_up + self.length
+        SETUP_TIME + self.warm_up + self.length
     }
 
-    fn work(&self) -> Work {
+    fn work(&self) -> WorkloadKind {
         match self.workload {
-            Workload::Get => Work::Get,
-            Workload::Put | Workload::Bulk => Work::Put,
-            Workload::Scan => Work::Get,
-            Workload::Mixed => Work::Mixed(self.mix),
+            Workload::Get => WorkloadKind::Get,
+            Workload::Put | Workload::Bulk => WorkloadKind::Put,
+            Workload::Scan => WorkloadKind::Get,
+            Workload::Mixed => WorkloadKind::Mixed(self.mix),
         }
     }
 
-    fn choice(&self) -> Choice {
-        let newest = self.work() == Work::Mixed(Mix::D);
+    fn choice(&self) -> KeyDistribution {
+        let newest = self.work() == WorkloadKind::Mixed(YcsbMix::D);
         self.choice.unwrap_or(match self.workload {
-            Workload::Bulk => Choice::Sequential,
-            _ if newest => Choice::Latest,
-            _ => Choice::Uniform,
+            Workload::Bulk => KeyDistribution::Sequential,
+            _ if newest => KeyDistribution::Latest,
+            _ => KeyDistribution::Uniform,
         })
     }
 
@@ -125,11 +127,11 @@ impl Options {
     }
 }
 
-/// Runs the workload and prints its figures.
+/// Runs the workload and prints the results.
 ///
 /// # Errors
-/// The cluster does not come up, or an operation failed.
-pub fn run(setup: &Setup, options: &Options) -> Result<()> {
+/// The cluster does not start, or an operation failed.
+pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
     let plan = Plan {
         name: "bench".to_owned(),
         servers: options.servers,
@@ -139,49 +141,55 @@ pub fn run(setup: &Setup, options: &Options) -> Result<()> {
         durable: options.durable,
         ..Plan::default()
     };
-    let scene = Scene::start(setup, &plan, options.key_count(), options.value(), Peers::None)?;
-    scene.fill()?;
+    let sut =
+        SystemsUnderTest::start(bench, &plan, options.key_count(), options.value(), Peers::None)?;
+    sut.fill()?;
     let system = match options.any_copy {
-        Some(age_max) => System::TandemAny(age_max),
-        None if options.early => System::TandemEarly,
-        None if options.own_connections => System::TandemOwn,
+        Some(age_max) => System::TandemFollowerReads(age_max),
+        None if options.early => System::TandemPrimaryOnly,
+        None if options.own_connections => System::TandemDedicated,
         None => System::Tandem,
     };
-    let pace = Pace {
+    let run_settings = RunSettings {
         outstanding: options.load.outstanding,
         rate: options.rate,
         warm_up: options.warm_up,
         length: options.length,
     };
     if options.workload == Workload::Scan {
-        return scan(setup, options, &scene, pace);
+        return scan(bench, options, &sut, run_settings);
     }
-    let load = (options.work(), options.choice());
-    let found = scene.measure(system, options.load, load, pace, options.seed)?;
-    let mistaken = scene.false_failovers()?;
-    match setup.output {
+    let (work, choice) = (options.work(), options.choice());
+    let found = sut.measure(system, options.load, work, choice, run_settings, options.seed)?;
+    let false_failovers = sut.false_failovers()?;
+    match bench.output {
         Output::Text => {
             print_text(options, &found);
             if options.rate.is_some_and(|it| !found.kept_up(it)) {
                 println!("  it did not keep up with this rate");
             }
-            println!("  {mistaken} servers were taken for dead, and none was");
+            println!("  {false_failovers} servers were taken for dead, and none was");
         }
-        Output::Json => print_json(options, &found, mistaken),
+        Output::Json => print_json(options, &found, false_failovers),
     }
     Ok(())
 }
 
-fn scan(setup: &Setup, options: &Options, scene: &Scene, pace: Pace) -> Result<()> {
+fn scan(
+    bench: &BenchContext,
+    options: &Options,
+    sut: &SystemsUnderTest,
+    run_settings: RunSettings,
+) -> Result<()> {
     let scanned = on_this_thread(async {
-        let client = scene.stage.connect()?;
+        let client = sut.testbed.connect()?;
         let sessions = (0..options.load.sessions).map(|_| client.session()).collect();
-        let scanned = scan::drive(sessions, scene.keys, pace).await;
+        let scanned = scan::drive(sessions, sut.keys, run_settings).await;
         client.close().await;
         scanned
     })?;
-    let scan::Scanned { records_per_second, bytes_per_second, scans } = scanned;
-    match setup.output {
+    let scan::ScanStats { records_per_second, bytes_per_second, scans } = scanned;
+    match bench.output {
         Output::Text => println!(
             "{records_per_second:.0} records a second, {:.1} MB/s, {scans} scans of everything",
             bytes_per_second / 1e6
@@ -197,49 +205,49 @@ fn scan(setup: &Setup, options: &Options, scene: &Scene, pace: Pace) -> Result<(
     Ok(())
 }
 
-fn print_text(options: &Options, found: &Found) {
+fn print_text(options: &Options, found: &RunStats) {
     let bytes = found.per_second() * options.value() as f64;
     println!("{:.0} operations a second, {:.1} MB/s of values", found.per_second(), bytes / 1e6);
-    for (kind, waits) in found.kinds() {
-        let us = |share: f64| waits.value_at_quantile(share) as f64 / 1e3;
+    for (kind, latencies) in found.kinds() {
+        let us = |quantile: f64| latencies.value_at_quantile(quantile) as f64 / 1e3;
         println!(
             "  {:<18} {:>10} operations; waits in us: p50 {:.1}, p99 {:.1}, p99.9 {:.1}, \
              longest {:.1}",
             name(kind),
-            waits.len(),
+            latencies.len(),
             us(0.5),
             us(0.99),
             us(0.999),
-            waits.max() as f64 / 1e3
+            latencies.max() as f64 / 1e3
         );
     }
 }
 
-fn print_json(options: &Options, found: &Found, mistaken: usize) {
-    for (kind, waits) in found.kinds() {
-        let us = |share: f64| waits.value_at_quantile(share) as f64 / 1e3;
+fn print_json(options: &Options, found: &RunStats, false_failovers: usize) {
+    for (kind, latencies) in found.kinds() {
+        let us = |quantile: f64| latencies.value_at_quantile(quantile) as f64 / 1e3;
         println!(
             "{}",
             json!({
                 "op": name(kind),
                 "load": options.load.to_string(),
-                "count": waits.len(),
-                "per_second": found.per_second() * waits.len() as f64 / found.count() as f64,
+                "count": latencies.len(),
+                "per_second": found.per_second() * latencies.len() as f64 / found.count() as f64,
                 "p50_us": us(0.5),
                 "p99_us": us(0.99),
                 "p999_us": us(0.999),
-                "longest_us": waits.max() as f64 / 1e3,
-                "false_failovers": mistaken,
+                "longest_us": latencies.max() as f64 / 1e3,
+                "false_failovers": false_failovers,
                 "kept_up": options.rate.map(|it| found.kept_up(it)),
             })
         );
     }
 }
 
-fn name(kind: Kind) -> &'static str {
+fn name(kind: OpKind) -> &'static str {
     match kind {
-        Kind::Read => "read",
-        Kind::Write => "write",
-        Kind::ReadModifyWrite => "read-modify-write",
+        OpKind::Read => "read",
+        OpKind::Write => "write",
+        OpKind::ReadModifyWrite => "read-modify-write",
     }
 }

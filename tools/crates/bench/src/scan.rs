@@ -1,30 +1,34 @@
-//! Repeated scans of all keys: how many records a second they return in order.
+//! Measures the throughput of repeated full scans.
 
 use std::cell::Cell;
 use std::rc::Rc;
 
 use anyhow::{Context, Result, ensure};
 use tandem_client::{ScanOptions, Session};
-use tandem_local::throughput::Pace;
+use tandem_local::throughput::RunSettings;
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
 /// The results of all scans.
 #[derive(Clone, Copy, Debug)]
-pub struct Scanned {
+pub struct ScanStats {
     pub records_per_second: f64,
     pub bytes_per_second: f64,
     /// Completed scans.
     pub scans: u64,
 }
 
-/// Every session scans all `keys` keys until the time is over.
+/// Every session scans all `keys` keys repeatedly for the length of the run.
 ///
 /// # Errors
 /// A page cannot be read, or a scan misses keys.
-pub async fn drive(sessions: Vec<Session>, keys: u64, pace: Pace) -> Result<Scanned> {
-    let from = clock::now() + Span::from(pace.warm_up);
-    let to = from + Span::from(pace.length);
+pub async fn drive(
+    sessions: Vec<Session>,
+    keys: u64,
+    run_settings: RunSettings,
+) -> Result<ScanStats> {
+    let from = clock::now() + Span::from(run_settings.warm_up);
+    let to = from + Span::from(run_settings.length);
     let (records, bytes, scans) = (Rc::<Cell<u64>>::default(), Rc::default(), Rc::default());
     let mut tasks = tokio::task::JoinSet::new();
     for session in sessions {
@@ -55,8 +59,8 @@ pub async fn drive(sessions: Vec<Session>, keys: u64, pace: Pace) -> Result<Scan
     while let Some(ended) = tasks.join_next().await {
         ended.context("a session panicked")??;
     }
-    let seconds = pace.length.as_secs_f64();
-    Ok(Scanned {
+    let seconds = run_settings.length.as_secs_f64();
+    Ok(ScanStats {
         records_per_second: records.get() as f64 / seconds,
         bytes_per_second: bytes.get() as f64 / seconds,
         scans: scans.get(),

@@ -1,7 +1,7 @@
-//! Makes the CA of a cluster and the leaves that it signs, in memory.
+//! Creates a cluster's CA and issues leaf certificates, in memory.
 //!
-//! The organisation in every subject is the cluster's name. So a CA recognises its cluster, and
-//! refuses to sign for another one.
+//! The organization in every subject is the cluster's name, so a CA can refuse to sign for another
+//! cluster.
 
 use std::time::Duration;
 
@@ -15,9 +15,9 @@ use rcgen::{
 use tandem_protocol::identity::{Identity, NODE_NAME, PartyRole, check_name};
 use time::OffsetDateTime;
 
-use crate::facts::{Facts, sections, words};
+use crate::info::{CertificateInfo, format_time, sections};
 
-/// Certificates are valid from this long before their creation, because clocks differ.
+/// Certificates are backdated by this much to tolerate clock skew.
 const BACKDATE: Duration = Duration::from_secs(300);
 
 /// The longest validity that is accepted.
@@ -31,7 +31,7 @@ pub struct Validity {
 }
 
 impl Validity {
-    /// From shortly before now until `length` from now, in whole seconds.
+    /// Starts `BACKDATE` before now and expires after `length`, with a resolution of one second.
     ///
     /// # Errors
     /// `length` is below a second or above a hundred years.
@@ -48,7 +48,7 @@ impl Validity {
     }
 }
 
-/// A certificate and its private key, as text.
+/// A PEM-encoded certificate and its private key.
 #[derive(Clone)]
 pub struct Pem {
     pub certificate: String,
@@ -64,12 +64,12 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// The CA in `pem`; if it holds several certificates, the one that the key belongs to.
+    /// Loads the CA from `pem`. In a bundle, selects the certificate that matches the key.
     ///
     /// # Errors
-    /// The certificate is no CA, or the key does not belong to it.
+    /// The certificate is not a CA certificate, or the key does not match it.
     pub fn from_pem(pem: Pem) -> Result<Authority> {
-        let first = Facts::read(&pem.certificate)?;
+        let first = CertificateInfo::read(&pem.certificate)?;
         ensure!(
             first.ca,
             "not a CA certificate; replace the file with the cluster's CA certificate"
@@ -77,18 +77,18 @@ impl Authority {
         let key = KeyPair::from_pem(&pem.key).context("cannot parse the CA's private key")?;
         let mut found = None;
         for section in sections(&pem.certificate) {
-            let facts = Facts::read(section)?;
-            if facts.ca && facts.public_key == key.public_key_raw() {
-                found = Some((format!("{section}\n"), facts));
+            let info = CertificateInfo::read(section)?;
+            if info.ca && info.public_key == key.public_key_raw() {
+                found = Some((format!("{section}\n"), info));
             }
         }
-        let Some((certificate, facts)) = found else {
+        let Some((certificate, info)) = found else {
             bail!("the CA's key does not match its certificate; restore the matching pair");
         };
         let issuer = Issuer::from_ca_cert_pem(&certificate, key)
             .context("cannot sign with the CA certificate")?;
         let pem = Pem { certificate, ..pem };
-        Ok(Authority { pem, issuer, cluster: facts.cluster, not_after: facts.not_after })
+        Ok(Authority { pem, issuer, cluster: info.cluster, not_after: info.not_after })
     }
 
     /// The name of the cluster that the CA signs for.
@@ -104,10 +104,10 @@ impl Authority {
     }
 }
 
-/// Makes a CA for the cluster called `cluster`.
+/// Creates a self-signed CA for `cluster`.
 ///
 /// # Errors
-/// The name is not valid for a cluster, or the key cannot be generated.
+/// The cluster name is invalid, or key generation fails.
 pub fn make_ca(cluster: &str, validity: Validity) -> Result<Authority> {
     check_name(cluster)?;
     let key = new_key()?;
@@ -118,10 +118,10 @@ pub fn make_ca(cluster: &str, validity: Validity) -> Result<Authority> {
     Authority::from_pem(Pem { certificate: certificate.pem(), key: key.serialize_pem() })
 }
 
-/// Makes a certificate for `identity`, signed by `ca`.
+/// Issues a certificate for `identity`, signed by `ca`.
 ///
 /// # Errors
-/// `identity` belongs to another cluster, or the leaf would outlive the CA.
+/// `identity` belongs to another cluster, or the certificate would outlive the CA.
 pub fn issue_leaf(ca: &Authority, identity: &Identity, validity: Validity) -> Result<Pem> {
     if identity.cluster != ca.cluster {
         bail!(
@@ -134,8 +134,8 @@ pub fn issue_leaf(ca: &Authority, identity: &Identity, validity: Validity) -> Re
         validity.not_after <= ca.not_after,
         "the certificate of {identity} would expire at {}, after its CA ({}); use a shorter \
          --validity, or rotate the CA with `tandem-certs add-ca`",
-        words(validity.not_after),
-        words(ca.not_after)
+        format_time(validity.not_after),
+        format_time(ca.not_after)
     );
     let key = new_key()?;
     let mut params = parameters(&identity.cluster, &identity.file_stem(), validity)?;
@@ -203,19 +203,19 @@ mod tests {
 
     #[test]
     fn a_leaf_has_its_identity_and_validity() {
-        // One validity for both: a leaf that is requested a second later would outlive its CA.
+        // Shared validity period: a leaf that is requested a second later would outlive its CA.
         let year = year();
         let ca = make_ca("demo", year).expect("a CA");
         let identity: Identity = "tandem://demo/server/1".parse().expect("an identity");
         let leaf = issue_leaf(&ca, &identity, year).expect("a leaf");
-        let facts = Facts::read(&leaf.certificate).expect("readable");
-        assert_eq!(facts.subject, "O=demo, CN=server-1");
-        assert_eq!(facts.uris, ["tandem://demo/server/1"]);
-        assert_eq!(facts.dns_names, [NODE_NAME]);
-        assert!(!facts.ca);
-        assert_eq!((facts.accepts, facts.dials), (true, true));
-        let lasts = facts.not_after - facts.not_before;
-        assert_eq!(lasts, Duration::from_secs(365 * 86_400) + BACKDATE);
+        let info = CertificateInfo::read(&leaf.certificate).expect("readable");
+        assert_eq!(info.subject, "O=demo, CN=server-1");
+        assert_eq!(info.uris, ["tandem://demo/server/1"]);
+        assert_eq!(info.dns_names, [NODE_NAME]);
+        assert!(!info.ca);
+        assert_eq!((info.accepts, info.dials), (true, true));
+        let period = info.not_after - info.not_before;
+        assert_eq!(period, Duration::from_secs(365 * 86_400) + BACKDATE);
     }
 
     #[test]
@@ -225,13 +225,13 @@ mod tests {
         for name in ["tandem://demo/client/app", "tandem://demo/admin/ops"] {
             let identity: Identity = name.parse().expect("an identity");
             let leaf = issue_leaf(&ca, &identity, year).expect("a leaf");
-            let facts = Facts::read(&leaf.certificate).expect("readable");
-            assert_eq!((facts.accepts, facts.dials), (false, true), "{name}");
+            let info = CertificateInfo::read(&leaf.certificate).expect("readable");
+            assert_eq!((info.accepts, info.dials), (false, true), "{name}");
         }
     }
 
     #[test]
-    fn keys_have_the_form_that_every_library_reads() {
+    fn keys_are_pkcs8_version_1() {
         // RFC 8410, section 7: version 0, Ed25519, and 32 bytes of key at the end.
         const HEAD: &str = "MC4CAQAwBQYDK2VwBCIEI";
         let year = year();
@@ -249,7 +249,7 @@ mod tests {
         let serials: Vec<String> = (0..8)
             .map(|_| {
                 let ca = make_ca("demo", year()).expect("a CA");
-                Facts::read(&ca.pem().certificate).expect("readable").serial
+                CertificateInfo::read(&ca.pem().certificate).expect("readable").serial
             })
             .collect();
         for (index, serial) in serials.iter().enumerate() {
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_of_another_ca_is_refused() {
+    fn a_key_of_another_ca_is_rejected() {
         let (one, two) = (make_ca("demo", year()), make_ca("demo", year()));
         let certificate = one.expect("a CA").pem().certificate.clone();
         let key = two.expect("a CA").pem().key.clone();

@@ -1,6 +1,7 @@
-//! Checks every certificate file of a cluster in the same way as the cluster's processes do.
+//! Validates a cluster's certificate files.
 //!
-//! The product's TLS library verifies each chain, with the product's settings.
+//! Chains are verified with the product's TLS library and settings, so the result matches a real
+//! handshake.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,8 +22,8 @@ use tandem_protocol::identity::{Identity, NODE_NAME, PartyRole};
 use time::OffsetDateTime;
 
 use crate::authority::Pem;
-use crate::facts::{Facts, sections, words};
-use crate::folder::{Kept, kept, loose_mode, read};
+use crate::directory::{PairState, insecure_mode, pair_state, read};
+use crate::info::{CertificateInfo, format_time, sections};
 use crate::init::ca_files;
 
 /// A certificate that expires within this time causes a warning.
@@ -34,7 +35,7 @@ const WARN_DAYS: i64 = 30;
 pub enum Level {
     /// The cluster does not work, or is not secure.
     Problem,
-    /// This will become a problem.
+    /// Will become a problem unless it is fixed.
     Warning,
 }
 
@@ -50,70 +51,69 @@ pub struct Finding {
 /// All findings about the certificates of `config`; empty if all are valid.
 #[must_use]
 pub fn check(config: &ClusterConfig, now: OffsetDateTime) -> Vec<Finding> {
-    let mut report = Report { config, now, findings: Vec::new() };
-    let authorities = report.authorities();
+    let mut validator = Validator { config, now, findings: Vec::new() };
+    let authorities = validator.authorities();
     for identity in config.identities() {
-        report.leaf(&identity, &authorities);
+        validator.check_leaf(&identity, &authorities);
     }
-    report.findings
+    validator.findings
 }
 
 /// Collects the findings.
-struct Report<'a> {
+struct Validator<'a> {
     config: &'a ClusterConfig,
     now: OffsetDateTime,
     findings: Vec<Finding>,
 }
 
-impl Report<'_> {
+impl Validator<'_> {
     fn add(&mut self, level: Level, file: &Path, problem: String, remedy: &str) {
         let remedy = remedy.to_owned();
         self.findings.push(Finding { level, file: file.to_path_buf(), problem, remedy });
     }
 
-    /// The CAs that leaves may be signed by: one, or two while a CA is replaced.
+    /// Checks the CA file and returns the valid trust anchors: one, or two during a CA rotation.
     fn authorities(&mut self) -> Vec<CertificateDer<'static>> {
         let files = ca_files(self.config);
         let init = self.command("init");
-        let away = files.certificate.display();
+        let ca_path = files.certificate.display();
         let renew =
-            format!("move {away} and its key out of the directory, then run: {init} --force");
+            format!("move {ca_path} and its key out of the directory, then run: {init} --force");
         let found = self.certificates(&files.certificate, &init);
         let retire = self.command("retire-ca");
         let remedy = if found.len() > 1 { &retire } else { &renew };
         let name = self.config.name();
         let mut good = Vec::new();
-        for (facts, certificate) in &found {
-            if !facts.ca {
+        for (info, certificate) in &found {
+            if !info.ca {
                 let problem = "not a CA certificate, so no process can start with this file";
-                let put = format!(
+                let replace = format!(
                     "replace the file with the certificate of the issuing CA; if that is lost, \
                      {renew}"
                 );
-                self.problem(&files.certificate, problem.to_owned(), &put);
+                self.problem(&files.certificate, problem.to_owned(), &replace);
             }
-            if facts.cluster != name && facts.is_ca_of_cluster() {
-                let problem =
-                    format!("the CA belongs to cluster {:?}, not {name:?}", facts.cluster);
+            if info.cluster != name && info.is_ca_of_cluster() {
+                let problem = format!("the CA belongs to cluster {:?}, not {name:?}", info.cluster);
                 self.problem(&files.certificate, problem, remedy);
             }
-            if self.time(facts, &files.certificate, remedy) && facts.ca {
+            if self.check_validity(info, &files.certificate, remedy) && info.ca {
                 good.push(certificate.clone());
             }
         }
         // The CA's key may be kept on another machine.
-        let signs = found.iter().find(|(_, it)| key_fits(&files.key, it).is_ok());
-        if let Some((_, certificate)) = signs.or(found.first()).filter(|_| files.key.exists()) {
-            self.key(&files, certificate, &renew);
+        let signer = found.iter().find(|(_, it)| key_matches(&files.key, it).is_ok());
+        if let Some((_, certificate)) = signer.or(found.first()).filter(|_| files.key.exists()) {
+            self.check_key(&files, certificate, &renew);
         }
         good
     }
 
-    fn leaf(&mut self, identity: &Identity, authorities: &[CertificateDer<'static>]) {
+    fn check_leaf(&mut self, identity: &Identity, authorities: &[CertificateDer<'static>]) {
         let files = self.config.credential_files(identity);
         let renew = self.command(&format!("issue {} {} --force", identity.role, identity.id));
-        match kept(&files) {
-            Kept::None => {
+        match pair_state(&files) {
+            PairState::None => {
                 let init = self.command("init");
                 self.problem(
                     &files.certificate,
@@ -122,33 +122,38 @@ impl Report<'_> {
                 );
                 return;
             }
-            Kept::Half if !files.key.exists() => {
+            PairState::Partial if !files.key.exists() => {
                 self.problem(&files.key, "the file is missing".to_owned(), &renew);
             }
-            Kept::Half | Kept::Both => {}
+            PairState::Partial | PairState::Both => {}
         }
         let found = self.certificates(&files.certificate, &renew);
-        let Some(((facts, certificate), between)) = found.split_first() else { return };
-        let between: Vec<_> = between.iter().map(|(_, it)| it.clone()).collect();
-        if facts.uris != [identity.to_string()] {
+        let Some(((info, certificate), intermediates)) = found.split_first() else { return };
+        let intermediates: Vec<_> = intermediates.iter().map(|(_, it)| it.clone()).collect();
+        if info.uris != [identity.to_string()] {
             let problem =
-                format!("the certificate was issued to {:?}, not to {identity}", facts.uris);
+                format!("the certificate was issued to {:?}, not to {identity}", info.uris);
             self.problem(&files.certificate, problem, &renew);
         }
-        let good_time = self.time(facts, &files.certificate, &renew);
-        if good_time
+        let is_current = self.check_validity(info, &files.certificate, &renew);
+        if is_current
             && !authorities.is_empty()
-            && let Err(error) = judge(authorities, certificate, &between, identity.role, self.now)
+            && let Err(error) =
+                verify_for_role(authorities, certificate, &intermediates, identity.role, self.now)
         {
             self.problem(&files.certificate, format!("{error:#}"), &renew);
         }
         if files.key.exists() {
-            self.key(&files, certificate, &renew);
+            self.check_key(&files, certificate, &renew);
         }
     }
 
-    /// The certificates at `path`; none if one cannot be read.
-    fn certificates(&mut self, path: &Path, remedy: &str) -> Vec<(Facts, CertificateDer<'static>)> {
+    /// Loads the certificates at `path`. Reports a problem and returns none if any is unreadable.
+    fn certificates(
+        &mut self,
+        path: &Path,
+        remedy: &str,
+    ) -> Vec<(CertificateInfo, CertificateDer<'static>)> {
         if !path.exists() {
             self.problem(path, "the file is missing".to_owned(), remedy);
             return Vec::new();
@@ -160,30 +165,36 @@ impl Report<'_> {
     }
 
     /// Whether the certificate is valid now; adds a warning if it expires soon.
-    fn time(&mut self, facts: &Facts, path: &Path, remedy: &str) -> bool {
+    fn check_validity(&mut self, info: &CertificateInfo, path: &Path, remedy: &str) -> bool {
         let now = self.now;
-        let (from, until, clock) = (words(facts.not_before), words(facts.not_after), words(now));
-        if facts.not_after < now {
+        let (from, until, clock) =
+            (format_time(info.not_before), format_time(info.not_after), format_time(now));
+        if info.not_after < now {
             self.problem(
                 path,
                 format!("the certificate expired at {until} (the local time is {clock})"),
                 remedy,
             );
-        } else if facts.not_before > now {
+        } else if info.not_before > now {
             let problem =
                 format!("the certificate is not valid before {from} (the local time is {clock})");
             self.problem(path, problem, "check the system clock");
-        } else if facts.days_left(now) < WARN_DAYS {
+        } else if info.days_left(now) < WARN_DAYS {
             let problem =
-                format!("the certificate expires at {until}, in {} days", facts.days_left(now));
+                format!("the certificate expires at {until}, in {} days", info.days_left(now));
             self.add(Level::Warning, path, problem, remedy);
         }
-        (facts.not_before..=facts.not_after).contains(&now)
+        (info.not_before..=info.not_after).contains(&now)
     }
 
-    /// Checks that only the owner can read the key, and that it fits the certificate.
-    fn key(&mut self, files: &CredentialFiles, certificate: &CertificateDer<'_>, renew: &str) {
-        match loose_mode(&files.key) {
+    /// Checks that only the owner can read the key, and that the key matches the certificate.
+    fn check_key(
+        &mut self,
+        files: &CredentialFiles,
+        certificate: &CertificateDer<'_>,
+        renew: &str,
+    ) {
+        match insecure_mode(&files.key) {
             Ok(None) => {}
             Ok(Some(mode)) => {
                 let problem =
@@ -193,7 +204,7 @@ impl Report<'_> {
             }
             Err(error) => self.problem(&files.key, format!("{error:#}"), renew),
         }
-        if let Err(error) = key_fits(&files.key, certificate) {
+        if let Err(error) = key_matches(&files.key, certificate) {
             self.problem(&files.key, format!("{error:#}"), renew);
         }
     }
@@ -202,7 +213,7 @@ impl Report<'_> {
         self.add(Level::Problem, file, problem, remedy);
     }
 
-    /// A command line of this tool for this configuration.
+    /// Formats a `tandem-certs` command line for this configuration.
     fn command(&self, arguments: &str) -> String {
         let path = self.config.path();
         if path == Path::new("cluster.toml") {
@@ -214,31 +225,31 @@ impl Report<'_> {
 }
 
 /// The certificates in the file at `path`, at least one.
-fn certificates(path: &Path) -> Result<Vec<(Facts, CertificateDer<'static>)>> {
+fn certificates(path: &Path) -> Result<Vec<(CertificateInfo, CertificateDer<'static>)>> {
     let text = read(path)?;
     // Reports why the first section cannot be read.
-    Facts::read(&text)?;
+    CertificateInfo::read(&text)?;
     let each = sections(&text).into_iter().map(|section| {
         let certificate = CertificateDer::from_pem_slice(section.as_bytes())
             .map_err(|error| anyhow!("no certificate in PEM format: {error}"))?;
-        Ok((Facts::read(section)?, certificate))
+        Ok((CertificateInfo::read(section)?, certificate))
     });
     each.collect()
 }
 
-/// Whether `ca` alone verifies the certificate at `leaf`.
+/// Whether the certificate at `leaf` chains to `ca`.
 pub(crate) fn is_signed_by(leaf: &Path, ca: &Pem) -> Result<bool> {
     let found = certificates(leaf)?;
-    let Some(((facts, certificate), between)) = found.split_first() else { return Ok(false) };
-    let between: Vec<_> = between.iter().map(|(_, it)| it.clone()).collect();
+    let Some(((info, certificate), intermediates)) = found.split_first() else { return Ok(false) };
+    let intermediates: Vec<_> = intermediates.iter().map(|(_, it)| it.clone()).collect();
     let ca = CertificateDer::from_pem_slice(ca.certificate.as_bytes())
         .map_err(|error| anyhow!("no certificate in PEM format: {error}"))?;
-    // Verified at a time when both are valid, so that an expired certificate passes too.
-    let begins = found.iter().map(|(it, _)| it.not_before).max().unwrap_or(facts.not_before);
-    Ok(client_judge(&[ca], certificate, &between, begins).is_ok())
+    // Verifies at the start of the chain's validity, so that an expired certificate passes too.
+    let valid_from = found.iter().map(|(it, _)| it.not_before).max().unwrap_or(info.not_before);
+    Ok(verify_client(&[ca], certificate, &intermediates, valid_from).is_ok())
 }
 
-fn key_fits(path: &Path, certificate: &CertificateDer<'_>) -> Result<()> {
+fn key_matches(path: &Path, certificate: &CertificateDer<'_>) -> Result<()> {
     let key = PrivateKeyDer::from_pem_slice(read(path)?.as_bytes())
         .map_err(|error| anyhow!("no private key in PEM format: {error}"))?;
     CertifiedKey::from_der(vec![certificate.clone().into_owned()], key, &default_provider())
@@ -246,23 +257,22 @@ fn key_fits(path: &Path, certificate: &CertificateDer<'_>) -> Result<()> {
         .context("the key does not match its certificate")
 }
 
-/// Checks that peers that trust `authorities` accept the certificate for its role, and for no
-/// other.
-fn judge(
+/// Checks that peers that trust `authorities` accept the certificate for its role only.
+fn verify_for_role(
     authorities: &[CertificateDer<'static>],
     certificate: &CertificateDer<'_>,
-    between: &[CertificateDer<'static>],
+    intermediates: &[CertificateDer<'static>],
     role: PartyRole,
     now: OffsetDateTime,
 ) -> Result<()> {
-    client_judge(authorities, certificate, between, now)
+    verify_client(authorities, certificate, intermediates, now)
         .context("not valid for TLS client authentication")?;
     let name = ServerName::try_from(NODE_NAME).context("the node name is not a valid DNS name")?;
     let provider = Arc::new(default_provider());
     let accepted = WebPkiServerVerifier::builder_with_provider(roots(authorities)?, provider)
         .build()
         .context("invalid CA certificate")?
-        .verify_server_cert(certificate, between, &name, &[], unix_time(now)?);
+        .verify_server_cert(certificate, intermediates, &name, &[], unix_time(now)?);
     match role {
         PartyRole::Meta | PartyRole::Server => {
             accepted.map(drop).context("not valid for TLS server authentication")
@@ -274,18 +284,18 @@ fn judge(
     }
 }
 
-/// Checks that peers that trust `authorities` accept connections from the certificate's holder.
-fn client_judge(
+/// Checks that peers that trust `authorities` accept the certificate for client authentication.
+fn verify_client(
     authorities: &[CertificateDer<'static>],
     certificate: &CertificateDer<'_>,
-    between: &[CertificateDer<'static>],
+    intermediates: &[CertificateDer<'static>],
     now: OffsetDateTime,
 ) -> Result<()> {
     let provider = Arc::new(default_provider());
     WebPkiClientVerifier::builder_with_provider(roots(authorities)?, provider)
         .build()
         .context("invalid CA certificate")?
-        .verify_client_cert(certificate, between, unix_time(now)?)?;
+        .verify_client_cert(certificate, intermediates, unix_time(now)?)?;
     Ok(())
 }
 

@@ -1,7 +1,7 @@
-//! Fills the folder of the certificates: the CA if there is none, and the missing leaves.
+//! Populates the certificate directory with the CA and the missing leaf certificates.
 //!
-//! Existing leaves are replaced only on request, and the CA never: a new CA invalidates every
-//! certificate of the cluster, so a person removes the old CA by hand.
+//! Existing leaves are replaced only on request. The CA is never replaced, because that would
+//! invalidate every certificate of the cluster: the operator must remove the old CA first.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,76 +11,81 @@ use tandem_config::{ClusterConfig, CredentialFiles};
 use tandem_protocol::identity::Identity;
 
 use crate::authority::{Authority, Pem, Validity, issue_leaf, make_ca};
-use crate::facts::Facts;
-use crate::folder::{Folder, Kept, kept, read};
+use crate::directory::{LockedDirectory, PairState, pair_state, read};
+use crate::info::CertificateInfo;
 
-/// How certificates are issued.
+/// Options for issuing certificates.
 #[derive(Clone, Copy, Debug)]
-pub struct Issue {
-    /// How long leaves are valid.
+pub struct IssueOptions {
+    /// Validity period of leaf certificates.
     pub validity: Duration,
-    /// How long a new CA is valid.
+    /// Validity period of a new CA.
     pub ca_validity: Duration,
     /// Replaces existing leaves.
     pub force: bool,
 }
 
-impl Default for Issue {
-    fn default() -> Issue {
+impl Default for IssueOptions {
+    fn default() -> IssueOptions {
         let day = Duration::from_secs(86_400);
-        Issue { validity: day * 365, ca_validity: day * 3_650, force: false }
+        IssueOptions { validity: day * 365, ca_validity: day * 3_650, force: false }
     }
 }
 
 /// The result for one certificate file.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Made {
+pub struct Issued {
     pub certificate: PathBuf,
     /// False if the file existed and was kept.
     pub new: bool,
 }
 
-/// Makes the CA if there is none, and a leaf for each party of `config` that has none. All
-/// certificates are made before the first file is written, so that a refusal leaves the folder
-/// unchanged.
+/// Creates the CA if it is missing, and a leaf for each identity in `config` that has none. All
+/// certificates are generated before the first write, so that a validation error leaves the
+/// directory unchanged.
 ///
 /// # Errors
-/// Half a pair or a CA of another cluster exists, or a file cannot be written.
-pub fn init(config: &ClusterConfig, options: Issue) -> Result<Vec<Made>> {
-    let folder = Folder::lock(config.certs())?;
+/// A pair is incomplete, the CA belongs to another cluster, or a file cannot be written.
+pub fn init(config: &ClusterConfig, options: IssueOptions) -> Result<Vec<Issued>> {
+    let directory = LockedDirectory::lock(config.certs())?;
     let identities = config.identities();
-    let wanted = wanted(config, &identities, options)?;
+    let to_issue = to_issue(config, &identities, options)?;
     let validity = Validity::from_now(options.validity)?;
     let ca_files = ca_files(config);
     let mut pairs = Vec::new();
-    let authority = if kept(&ca_files) == Kept::None {
+    let authority = if pair_state(&ca_files) == PairState::None {
         check_orphans(config, &identities, options)?;
         let authority = make_ca(config.name(), Validity::from_now(options.ca_validity)?)?;
         pairs.push((ca_files.clone(), authority.pem().clone()));
         Some(authority)
     } else {
         check_cluster(config)?;
-        if wanted.is_empty() { None } else { Some(load_ca(config)?) }
+        if to_issue.is_empty() { None } else { Some(load_ca(config)?) }
     };
-    let mut made = vec![Made { certificate: ca_files.certificate.clone(), new: !pairs.is_empty() }];
+    let mut issued =
+        vec![Issued { certificate: ca_files.certificate.clone(), new: !pairs.is_empty() }];
     for identity in &identities {
         let files = config.credential_files(identity);
-        let new = wanted.contains(&identity);
-        made.push(Made { certificate: files.certificate.clone(), new });
+        let new = to_issue.contains(&identity);
+        issued.push(Issued { certificate: files.certificate.clone(), new });
         if let Some(authority) = authority.as_ref().filter(|_| new) {
             pairs.push((files, issue_leaf(authority, identity, validity)?));
         }
     }
     for (files, pem) in &pairs {
-        folder.write_pair(files, pem)?;
+        directory.write_pair(files, pem)?;
     }
-    Ok(made)
+    Ok(issued)
 }
 
-/// Refuses leaves whose CA is missing: a new CA would not match them.
-fn check_orphans(config: &ClusterConfig, identities: &[Identity], options: Issue) -> Result<()> {
+/// Rejects existing leaves whose CA is missing: they would not chain to a new CA.
+fn check_orphans(
+    config: &ClusterConfig,
+    identities: &[Identity],
+    options: IssueOptions,
+) -> Result<()> {
     let mut leaves = identities.iter().map(|identity| config.credential_files(identity));
-    match leaves.find(|files| kept(files) != Kept::None) {
+    match leaves.find(|files| pair_state(files) != PairState::None) {
         Some(orphan) if !options.force => bail!(
             "{} exists, but its CA is missing; restore {} and its key, or replace all \
              certificates with --force",
@@ -91,37 +96,37 @@ fn check_orphans(config: &ClusterConfig, identities: &[Identity], options: Issue
     }
 }
 
-/// Makes the leaf of one party, whether `config` lists it or not.
+/// Issues the leaf for one identity, which `config` need not list.
 ///
 /// # Errors
 /// The leaf exists and `force` is not set, or there is no CA.
-pub fn issue(config: &ClusterConfig, identity: &Identity, options: Issue) -> Result<Made> {
-    let folder = Folder::lock(config.certs())?;
+pub fn issue(config: &ClusterConfig, identity: &Identity, options: IssueOptions) -> Result<Issued> {
+    let directory = LockedDirectory::lock(config.certs())?;
     let files = config.credential_files(identity);
     ensure!(
-        options.force || kept(&files) == Kept::None,
+        options.force || pair_state(&files) == PairState::None,
         "{} or its key already exists; use --force to replace both",
         files.certificate.display()
     );
     check_cluster(config)?;
     let authority = load_ca(config)?;
     let leaf = issue_leaf(&authority, identity, Validity::from_now(options.validity)?)?;
-    folder.write_pair(&files, &leaf)?;
-    Ok(Made { certificate: files.certificate, new: true })
+    directory.write_pair(&files, &leaf)?;
+    Ok(Issued { certificate: files.certificate, new: true })
 }
 
-/// The parties that need a new leaf.
-fn wanted<'a>(
+/// The identities that need a new leaf.
+fn to_issue<'a>(
     config: &ClusterConfig,
     identities: &'a [Identity],
-    options: Issue,
+    options: IssueOptions,
 ) -> Result<Vec<&'a Identity>> {
-    let mut wanted = Vec::new();
+    let mut to_issue = Vec::new();
     for identity in identities {
         let files = config.credential_files(identity);
-        match kept(&files) {
-            Kept::Both if !options.force => {}
-            Kept::Half if !options.force => bail!(
+        match pair_state(&files) {
+            PairState::Both if !options.force => {}
+            PairState::Partial if !options.force => bail!(
                 "only one of {} and {} exists; restore the missing file, or replace both with: \
                  tandem-certs issue {} {} --force",
                 files.certificate.display(),
@@ -129,10 +134,10 @@ fn wanted<'a>(
                 identity.role,
                 identity.id
             ),
-            Kept::Both | Kept::Half | Kept::None => wanted.push(identity),
+            PairState::Both | PairState::Partial | PairState::None => to_issue.push(identity),
         }
     }
-    Ok(wanted)
+    Ok(to_issue)
 }
 
 /// The files of the CA.
@@ -146,12 +151,12 @@ pub(crate) fn check_cluster(config: &ClusterConfig) -> Result<()> {
     let text = read(&path).with_context(|| {
         format!("no CA certificate at {}; create a CA with: tandem-certs init", path.display())
     })?;
-    let facts = Facts::read(&text).with_context(|| format!("{}", path.display()))?;
+    let info = CertificateInfo::read(&text).with_context(|| format!("{}", path.display()))?;
     ensure!(
-        facts.cluster == config.name(),
+        info.cluster == config.name(),
         "{} is the CA of cluster {:?}, not {:?}; set a different directory under [certs] in {}",
         path.display(),
-        facts.cluster,
+        info.cluster,
         config.name(),
         config.path().display()
     );

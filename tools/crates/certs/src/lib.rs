@@ -1,23 +1,23 @@
-//! The certificates of a cluster: one CA, and a leaf for each party of `cluster.toml`.
+//! The PKI of a cluster: one CA, and a leaf certificate for each identity in `cluster.toml`.
 //!
-//! A leaf has its party's identity (`tandem://<cluster>/<role>/<id>`) as its only URI, and a
-//! constant DNS name that the connecting side expects. The metaserver and the servers may accept
-//! and open connections; clients and admins may only open them. Keys are Ed25519: small, fast, and
-//! of fixed size.
+//! A leaf has its identity (`tandem://<cluster>/<role>/<id>`) as its only URI, and a constant DNS
+//! name that TLS clients expect. Metaserver and server certificates are valid for both server and
+//! client authentication; client and admin certificates only for client authentication. Keys are
+//! Ed25519: small, fast, and of fixed size.
 //!
-//! Tests and tools make certificates with `make_ca` and `issue_leaf`, or fill a whole folder
+//! Tests and tools create certificates with `make_ca` and `issue_leaf`, or populate a directory
 //! with `init`.
 
 mod authority;
 mod check;
-mod facts;
-mod folder;
+mod directory;
+mod info;
 mod init;
-mod succession;
+mod rotation;
 
 pub use authority::{Authority, Pem, Validity, issue_leaf, make_ca};
 pub use check::{Finding, Level, check};
-pub use facts::Facts;
-pub use folder::{Folder, Kept};
-pub use init::{Issue, Made, init, issue};
-pub use succession::{add_ca, retire_ca};
+pub use directory::{LockedDirectory, PairState};
+pub use info::CertificateInfo;
+pub use init::{IssueOptions, Issued, init, issue};
+pub use rotation::{add_ca, retire_ca};

@@ -1,6 +1,6 @@
-//! `tandem-certs`: makes and checks the certificates of a cluster from the command line.
+//! `tandem-certs`: the command line for creating and checking a cluster's certificates.
 //!
-//! Exit codes: 0 success, 1 a problem (reported with its remedy), 2 wrong usage.
+//! Exit codes: 0 success, 1 failure (reported with a remedy), 2 usage error.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use serde::Serialize;
-use tandem_certs::{Facts, Issue, Level, add_ca, check, init, issue, retire_ca};
+use tandem_certs::{CertificateInfo, IssueOptions, Level, add_ca, check, init, issue, retire_ca};
 use tandem_config::ClusterConfig;
 use tandem_protocol::identity::{Identity, META_ID, PartyRole};
 use time::macros::format_description;
@@ -60,9 +60,9 @@ enum Command {
     /// rotate it with `add-ca`, or move ca.pem and ca.key out of the directory and use --force.
     Init {
         #[command(flatten)]
-        cluster: Cluster,
+        cluster: ConfigArgs,
         #[command(flatten)]
-        issuing: Issuing,
+        issuing: IssueArgs,
         /// Validity period of the CA, if a CA is created.
         #[arg(long, value_name = "DURATION", default_value = "3650d")]
         #[arg(value_parser = humantime::parse_duration)]
@@ -77,9 +77,9 @@ enum Command {
         #[arg(required_if_eq_any([("role", "server"), ("role", "client"), ("role", "admin")]))]
         id: Option<String>,
         #[command(flatten)]
-        cluster: Cluster,
+        cluster: ConfigArgs,
         #[command(flatten)]
-        issuing: Issuing,
+        issuing: IssueArgs,
     },
     /// Start a CA rotation by adding a new CA to ca.pem.
     ///
@@ -93,7 +93,7 @@ enum Command {
     /// 3. Run `retire-ca` and copy ca.pem to every machine again.
     AddCa {
         #[command(flatten)]
-        cluster: Cluster,
+        cluster: ConfigArgs,
         /// Validity period of the new CA.
         #[arg(long, value_name = "DURATION", default_value = "3650d")]
         #[arg(value_parser = humantime::parse_duration)]
@@ -105,7 +105,7 @@ enum Command {
     /// Deletes the old CA's key, ca-before.key.
     RetireCa {
         #[command(flatten)]
-        cluster: Cluster,
+        cluster: ConfigArgs,
     },
     /// Verify the CA and all certificates and keys.
     ///
@@ -113,9 +113,9 @@ enum Command {
     /// that expires within 30 days causes only a warning.
     Check {
         #[command(flatten)]
-        cluster: Cluster,
+        cluster: ConfigArgs,
         #[command(flatten)]
-        output: Output,
+        output: OutputArgs,
     },
     /// Print the identity, validity period and ID of certificates.
     Show {
@@ -126,21 +126,21 @@ enum Command {
         #[arg(long, conflicts_with = "files")]
         all: bool,
         #[command(flatten)]
-        cluster: Cluster,
+        cluster: ConfigArgs,
         #[command(flatten)]
-        output: Output,
+        output: OutputArgs,
     },
 }
 
 #[derive(Args)]
-struct Cluster {
+struct ConfigArgs {
     /// Path of the cluster configuration file.
     #[arg(long, value_name = "FILE", default_value = "cluster.toml")]
     config: PathBuf,
 }
 
 #[derive(Args)]
-struct Issuing {
+struct IssueArgs {
     /// Validity period of new certificates, such as 90d or 12h.
     #[arg(long, value_name = "DURATION", default_value = "365d")]
     #[arg(value_parser = humantime::parse_duration)]
@@ -152,7 +152,7 @@ struct Issuing {
 }
 
 #[derive(Args)]
-struct Output {
+struct OutputArgs {
     /// Output format.
     #[arg(short, long, value_enum, default_value = "table")]
     output: Format,
@@ -197,11 +197,11 @@ fn run(command: Command) -> Result<ExitCode> {
     match command {
         Command::Init { cluster, issuing, ca_validity } => {
             let config = ClusterConfig::load(&cluster.config)?;
-            let Issuing { validity, force } = issuing;
+            let IssueArgs { validity, force } = issuing;
             let before = ids(&config, &config.identities());
-            let made = init(&config, Issue { validity, ca_validity, force })?;
+            let issued = init(&config, IssueOptions { validity, ca_validity, force })?;
             let mut out = std::io::stdout().lock();
-            for file in &made {
+            for file in &issued {
                 let verb = if file.new { "created" } else { "kept" };
                 writeln!(out, "{verb:7}  {}", file.certificate.display())?;
                 if file.new {
@@ -215,12 +215,16 @@ fn run(command: Command) -> Result<ExitCode> {
             let config = ClusterConfig::load(&cluster.config)?;
             let id = id.as_deref().unwrap_or(META_ID);
             let identity = Identity::new(config.name(), role.into(), id)?;
-            let Issuing { validity, force } = issuing;
+            let IssueArgs { validity, force } = issuing;
             let before = ids(&config, std::slice::from_ref(&identity));
-            let made = issue(&config, &identity, Issue { validity, force, ..Issue::default() })?;
+            let issued = issue(
+                &config,
+                &identity,
+                IssueOptions { validity, force, ..IssueOptions::default() },
+            )?;
             let mut out = std::io::stdout().lock();
-            writeln!(out, "created  {} for {identity}", made.certificate.display())?;
-            print_ids(&mut out, &made.certificate, &before)?;
+            writeln!(out, "created  {} for {identity}", issued.certificate.display())?;
+            print_ids(&mut out, &issued.certificate, &before)?;
             if !config.identities().contains(&identity) {
                 writeln!(
                     out,
@@ -265,7 +269,7 @@ fn run(command: Command) -> Result<ExitCode> {
 
 /// The ID of the certificate in `file`; none if the file is missing or damaged.
 fn id_of(file: &Path) -> Option<String> {
-    Some(Facts::read(&std::fs::read_to_string(file).ok()?).ok()?.id)
+    Some(CertificateInfo::read(&std::fs::read_to_string(file).ok()?).ok()?.id)
 }
 
 /// The IDs of the existing certificates of `identities`, by file.
@@ -329,13 +333,13 @@ fn all_files(config: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// One certificate of the output for scripts.
+/// One certificate in the JSON output of `show`.
 #[derive(Serialize)]
-struct Shown<'a> {
+struct ShowEntry<'a> {
     file: &'a Path,
     days_left: i64,
     #[serde(flatten)]
-    facts: Facts,
+    info: CertificateInfo,
 }
 
 fn show(files: &[PathBuf], format: Format) -> Result<ExitCode> {
@@ -344,8 +348,8 @@ fn show(files: &[PathBuf], format: Format) -> Result<ExitCode> {
     for file in files {
         let text = std::fs::read_to_string(file)
             .with_context(|| format!("cannot read {}", file.display()))?;
-        let facts = Facts::read(&text).with_context(|| file.display().to_string())?;
-        shown.push(Shown { file, days_left: facts.days_left(now), facts });
+        let info = CertificateInfo::read(&text).with_context(|| file.display().to_string())?;
+        shown.push(ShowEntry { file, days_left: info.days_left(now), info });
     }
     let mut out = std::io::stdout().lock();
     match format {
@@ -364,18 +368,18 @@ fn show(files: &[PathBuf], format: Format) -> Result<ExitCode> {
                 ]
                 .map(str::to_owned),
             ];
-            for Shown { file, days_left, facts } in &shown {
-                let identity = if facts.ca { "(the CA)".to_owned() } else { facts.uris.join(" ") };
+            for ShowEntry { file, days_left, info } in &shown {
+                let identity = if info.ca { "(the CA)".to_owned() } else { info.uris.join(" ") };
                 let minute = format_description!("[year]-[month]-[day] [hour]:[minute]");
                 rows.push([
                     file.display().to_string(),
-                    facts.subject.clone(),
+                    info.subject.clone(),
                     identity,
-                    facts.serial.clone(),
-                    facts.not_before.format(minute)?,
-                    facts.not_after.format(minute)?,
+                    info.serial.clone(),
+                    info.not_before.format(minute)?,
+                    info.not_after.format(minute)?,
                     days_left.to_string(),
-                    facts.id.clone(),
+                    info.id.clone(),
                 ]);
             }
             print_table(&mut out, &rows)?;

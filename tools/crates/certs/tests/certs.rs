@@ -1,7 +1,7 @@
-//! Goal: a person can make, renew and check certificates, loses none by mistake, and is told about
-//! every problem that would make a connection fail.
-//! Method: run the real binary on a cluster.toml in a folder of its own, damage one file at a time,
-//! and read the output.
+//! Goal: an operator can create, renew and check certificates, never overwrites one by mistake, and
+//! is warned of every problem that would fail a connection.
+//! Method: run the real binary in a temporary directory with a cluster.toml, corrupt one file at a
+//! time, and check the output.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -11,49 +11,51 @@ use std::time::Duration;
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 use tandem_certs::{
-    Authority, Facts, Folder, Issue, Level, Pem, Validity, check, init, issue_leaf, make_ca,
+    Authority, CertificateInfo, IssueOptions, Level, LockedDirectory, Pem, Validity, check, init,
+    issue_leaf, make_ca,
 };
 use tandem_config::{ClusterConfig, loopback_example};
 use tandem_protocol::identity::Identity;
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// A folder with a cluster.toml, removed at the end.
-struct Place {
-    folder: PathBuf,
+/// A directory with a cluster.toml, removed on drop.
+struct Fixture {
+    directory: PathBuf,
 }
 
-impl Place {
+impl Fixture {
     /// `test` must be unique among the tests.
-    fn new(test: &str) -> Place {
-        let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(test);
-        let _ = fs::remove_dir_all(&folder);
-        fs::create_dir_all(&folder).expect("a folder");
-        fs::write(folder.join("cluster.toml"), loopback_example("demo", 2, 4700)).expect("written");
-        Place { folder }
+    fn new(test: &str) -> Fixture {
+        let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(test);
+        let _ = fs::remove_dir_all(&directory);
+        fs::create_dir_all(&directory).expect("a directory");
+        fs::write(directory.join("cluster.toml"), loopback_example("demo", 2, 4700))
+            .expect("written");
+        Fixture { directory }
     }
 
-    /// A place with all its certificates.
-    fn filled(test: &str) -> Place {
-        let place = Place::new(test);
-        init(&place.config(), Issue::default()).expect("certificates");
-        place
+    /// A fixture with all certificates already issued.
+    fn initialized(test: &str) -> Fixture {
+        let fixture = Fixture::new(test);
+        init(&fixture.config(), IssueOptions::default()).expect("certificates");
+        fixture
     }
 
     fn config(&self) -> ClusterConfig {
-        ClusterConfig::load(self.folder.join("cluster.toml")).expect("a good example")
+        ClusterConfig::load(self.directory.join("cluster.toml")).expect("a good example")
     }
 
     fn run(&self, arguments: &[&str]) -> Output {
         Command::new(env!("CARGO_BIN_EXE_tandem-certs"))
             .args(arguments)
-            .current_dir(&self.folder)
+            .current_dir(&self.directory)
             .output()
             .expect("the binary runs")
     }
 
     /// The output of a run, which must succeed.
-    fn done(&self, arguments: &[&str]) -> String {
+    fn success(&self, arguments: &[&str]) -> String {
         let output = self.run(arguments);
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).expect("text")
@@ -74,7 +76,7 @@ impl Place {
     }
 
     fn certs(&self, file: &str) -> PathBuf {
-        self.folder.join("certs").join(file)
+        self.directory.join("certs").join(file)
     }
 
     fn read(&self, file: &str) -> String {
@@ -82,7 +84,7 @@ impl Place {
     }
 
     fn mode(&self, file: &str) -> u32 {
-        fs::metadata(self.certs(file)).expect("there").permissions().mode() & 0o777
+        fs::metadata(self.certs(file)).expect("the file exists").permissions().mode() & 0o777
     }
 
     fn authority(&self) -> Authority {
@@ -90,17 +92,17 @@ impl Place {
         Authority::from_pem(pem).expect("a CA")
     }
 
-    /// Replaces the pair of `stem` by `pem`.
+    /// Overwrites the certificate and key named `stem`.
     fn put(&self, stem: &str, pem: &Pem) {
         fs::write(self.certs(&format!("{stem}.pem")), &pem.certificate).expect("written");
         fs::write(self.certs(&format!("{stem}.key")), &pem.key).expect("written");
     }
 }
 
-impl Drop for Place {
+impl Drop for Fixture {
     fn drop(&mut self) {
         // The next run removes leftovers.
-        let _ = fs::remove_dir_all(&self.folder);
+        let _ = fs::remove_dir_all(&self.directory);
     }
 }
 
@@ -114,190 +116,199 @@ fn year() -> Validity {
 
 #[test]
 fn init_makes_every_file_and_check_finds_no_problem() {
-    let place = Place::new("init_makes_everything");
-    let printed = place.done(&["init"]);
+    let fixture = Fixture::new("init_makes_everything");
+    let printed = fixture.success(&["init"]);
     assert_eq!(printed.matches("created  ").count(), 6, "{printed}");
-    assert_eq!(place.done(&["check"]), "All 6 certificates of cluster \"demo\" are valid.\n");
-    assert_eq!(place.done(&["check", "-o", "json"]), "[]\n");
-    assert_eq!(place.mode(""), 0o700);
+    assert_eq!(fixture.success(&["check"]), "All 6 certificates of cluster \"demo\" are valid.\n");
+    assert_eq!(fixture.success(&["check", "-o", "json"]), "[]\n");
+    assert_eq!(fixture.mode(""), 0o700);
     for stem in ["ca", "meta", "server-1", "server-2", "client-app", "admin-ops"] {
-        assert_eq!(place.mode(&format!("{stem}.key")), 0o600, "{stem}.key");
-        assert_eq!(place.mode(&format!("{stem}.pem")), 0o644, "{stem}.pem");
+        assert_eq!(fixture.mode(&format!("{stem}.key")), 0o600, "{stem}.key");
+        assert_eq!(fixture.mode(&format!("{stem}.pem")), 0o644, "{stem}.pem");
     }
-    let files = fs::read_dir(place.certs("")).expect("the folder");
-    assert_eq!(files.count(), 12, "nothing is left beside the pairs");
+    let files = fs::read_dir(fixture.certs("")).expect("the directory");
+    assert_eq!(files.count(), 12, "no temporary files remain");
 }
 
 #[test]
-fn init_keeps_what_is_there_and_makes_what_is_missing() {
-    let place = Place::filled("init_keeps");
-    let before = place.read("server-1.pem");
-    fs::remove_file(place.certs("meta.pem")).expect("removed");
-    fs::remove_file(place.certs("meta.key")).expect("removed");
-    let printed = place.done(&["init"]);
+fn init_creates_only_missing_files() {
+    let fixture = Fixture::initialized("init_keeps");
+    let before = fixture.read("server-1.pem");
+    fs::remove_file(fixture.certs("meta.pem")).expect("removed");
+    fs::remove_file(fixture.certs("meta.key")).expect("removed");
+    let printed = fixture.success(&["init"]);
     assert!(printed.contains("created  certs/meta.pem"), "{printed}");
     assert!(printed.contains("kept     certs/server-1.pem"), "{printed}");
-    assert_eq!(place.read("server-1.pem"), before);
-    place.done(&["check"]);
+    assert_eq!(fixture.read("server-1.pem"), before);
+    fixture.success(&["check"]);
 }
 
 #[test]
 fn force_renews_the_leaves_and_never_the_ca() {
-    let place = Place::filled("force_renews");
-    let (ca, leaf) = (place.read("ca.pem"), place.read("server-1.pem"));
-    place.done(&["init", "--force", "--validity", "90d"]);
-    assert_eq!(place.read("ca.pem"), ca);
-    assert_ne!(place.read("server-1.pem"), leaf);
-    let facts = Facts::read(&place.read("server-1.pem")).expect("readable");
-    assert_eq!(facts.days_left(tandem_os::clock::wall_clock()), 89);
-    place.done(&["check"]);
+    let fixture = Fixture::initialized("force_renews");
+    let (ca, leaf) = (fixture.read("ca.pem"), fixture.read("server-1.pem"));
+    fixture.success(&["init", "--force", "--validity", "90d"]);
+    assert_eq!(fixture.read("ca.pem"), ca);
+    assert_ne!(fixture.read("server-1.pem"), leaf);
+    let info = CertificateInfo::read(&fixture.read("server-1.pem")).expect("readable");
+    assert_eq!(info.days_left(tandem_os::clock::wall_clock()), 89);
+    fixture.success(&["check"]);
 }
 
 #[test]
-fn init_refuses_half_a_pair_and_a_missing_ca() {
-    let place = Place::filled("init_refuses");
-    fs::remove_file(place.certs("server-1.key")).expect("removed");
-    let said = place.failure(&["init"]);
-    assert!(said.contains("only one of certs/server-1.pem and"), "{said}");
-    assert!(said.contains("tandem-certs issue server 1 --force"), "{said}");
-    place.done(&["issue", "server", "1", "--force"]);
+fn init_rejects_an_incomplete_pair_and_a_missing_ca() {
+    let fixture = Fixture::initialized("init_refuses");
+    fs::remove_file(fixture.certs("server-1.key")).expect("removed");
+    let message = fixture.failure(&["init"]);
+    assert!(message.contains("only one of certs/server-1.pem and"), "{message}");
+    assert!(message.contains("tandem-certs issue server 1 --force"), "{message}");
+    fixture.success(&["issue", "server", "1", "--force"]);
 
-    fs::rename(place.certs("ca.key"), place.certs("kept")).expect("moved");
-    place.done(&["init"]);
-    let said = place.failure(&["issue", "client", "new"]);
-    assert!(said.contains("requires the CA key; restore certs/ca.key"), "{said}");
+    fs::rename(fixture.certs("ca.key"), fixture.certs("kept")).expect("moved");
+    fixture.success(&["init"]);
+    let message = fixture.failure(&["issue", "client", "new"]);
+    assert!(message.contains("requires the CA key; restore certs/ca.key"), "{message}");
 
-    fs::remove_file(place.certs("ca.pem")).expect("removed");
-    let said = place.failure(&["init"]);
-    assert!(said.contains("certs/meta.pem exists, but its CA is missing"), "{said}");
-    assert!(!place.certs("ca.pem").exists(), "a refusal changes nothing");
+    fs::remove_file(fixture.certs("ca.pem")).expect("removed");
+    let message = fixture.failure(&["init"]);
+    assert!(message.contains("certs/meta.pem exists, but its CA is missing"), "{message}");
+    assert!(!fixture.certs("ca.pem").exists(), "a refusal changes nothing");
 }
 
 #[test]
 fn issue_makes_one_leaf_and_replaces_none() {
-    let place = Place::filled("issue_makes_one");
-    let said = place.failure(&["issue", "server", "1"]);
-    assert!(said.contains("certs/server-1.pem or its key already exists"), "{said}");
-    let printed = place.done(&["issue", "server", "7"]);
+    let fixture = Fixture::initialized("issue_makes_one");
+    let message = fixture.failure(&["issue", "server", "1"]);
+    assert!(message.contains("certs/server-1.pem or its key already exists"), "{message}");
+    let printed = fixture.success(&["issue", "server", "7"]);
     assert!(
         printed.contains("created  certs/server-7.pem for tandem://demo/server/7"),
         "{printed}"
     );
     assert!(printed.contains("cluster.toml does not list this identity yet"), "{printed}");
-    let said = place.failure(&["issue", "server", "x"]);
-    assert!(said.contains("invalid server ID \"x\""), "{said}");
-    let before = place.read("meta.pem");
-    place.done(&["issue", "meta", "--force"]);
-    assert_ne!(place.read("meta.pem"), before);
+    let message = fixture.failure(&["issue", "server", "x"]);
+    assert!(message.contains("invalid server ID \"x\""), "{message}");
+    let before = fixture.read("meta.pem");
+    fixture.success(&["issue", "meta", "--force"]);
+    assert_ne!(fixture.read("meta.pem"), before);
 }
 
 #[test]
-fn mistakes_on_the_command_line_are_named() {
-    let place = Place::new("mistakes");
-    assert_eq!(place.run(&["issue", "boss", "1"]).status.code(), Some(2));
-    assert_eq!(place.run(&["issue", "server"]).status.code(), Some(2));
-    assert_eq!(place.run(&["show"]).status.code(), Some(2));
-    let said = place.failure(&["init", "--config", "other.toml"]);
-    assert_eq!(said.matches("No such file").count(), 1, "{said}");
-    assert!(said.contains("cannot read the configuration file other.toml"), "{said}");
-    let said = place.failure(&["issue", "server", "1"]);
+fn usage_errors_are_reported() {
+    let fixture = Fixture::new("mistakes");
+    assert_eq!(fixture.run(&["issue", "boss", "1"]).status.code(), Some(2));
+    assert_eq!(fixture.run(&["issue", "server"]).status.code(), Some(2));
+    assert_eq!(fixture.run(&["show"]).status.code(), Some(2));
+    let message = fixture.failure(&["init", "--config", "other.toml"]);
+    assert_eq!(message.matches("No such file").count(), 1, "{message}");
+    assert!(message.contains("cannot read the configuration file other.toml"), "{message}");
+    let message = fixture.failure(&["issue", "server", "1"]);
     assert!(
-        said.contains("no CA certificate at certs/ca.pem; create a CA with: tandem-certs init"),
-        "{said}"
+        message.contains("no CA certificate at certs/ca.pem; create a CA with: tandem-certs init"),
+        "{message}"
     );
     for (validity, problem) in [("0s", "out of range"), ("3651d", "after its CA")] {
-        let said = place.failure(&["init", "--validity", validity]);
-        assert!(said.contains(problem), "{said}");
-        let said = place.failure(&["show", "--all"]);
+        let message = fixture.failure(&["init", "--validity", validity]);
+        assert!(message.contains(problem), "{message}");
+        let message = fixture.failure(&["show", "--all"]);
         assert!(
-            said.contains("has no certificates; create them with: tandem-certs init"),
-            "{said}"
+            message.contains("has no certificates; create them with: tandem-certs init"),
+            "{message}"
         );
     }
 }
 
 #[test]
 fn check_finds_missing_files() {
-    let place = Place::filled("check_missing");
-    fs::remove_file(place.certs("server-1.key")).expect("removed");
-    fs::remove_file(place.certs("server-2.pem")).expect("removed");
-    fs::remove_file(place.certs("meta.pem")).expect("removed");
-    fs::remove_file(place.certs("meta.key")).expect("removed");
-    let said = place.problems();
-    assert!(said.contains("certs/server-1.key: the file is missing\n"), "{said}");
-    assert!(said.contains("certs/server-2.pem: the file is missing\n"), "{said}");
-    assert!(said.contains("certs/meta.pem: the certificate and its key are missing\n"), "{said}");
-    assert!(said.contains("remedy: tandem-certs issue server 1 --force"), "{said}");
-    assert_eq!(said.matches("problem: ").count(), 3, "{said}");
+    let fixture = Fixture::initialized("check_missing");
+    fs::remove_file(fixture.certs("server-1.key")).expect("removed");
+    fs::remove_file(fixture.certs("server-2.pem")).expect("removed");
+    fs::remove_file(fixture.certs("meta.pem")).expect("removed");
+    fs::remove_file(fixture.certs("meta.key")).expect("removed");
+    let message = fixture.problems();
+    assert!(message.contains("certs/server-1.key: the file is missing\n"), "{message}");
+    assert!(message.contains("certs/server-2.pem: the file is missing\n"), "{message}");
+    assert!(
+        message.contains("certs/meta.pem: the certificate and its key are missing\n"),
+        "{message}"
+    );
+    assert!(message.contains("remedy: tandem-certs issue server 1 --force"), "{message}");
+    assert_eq!(message.matches("problem: ").count(), 3, "{message}");
 }
 
 #[test]
-fn check_finds_keys_that_others_may_read_or_that_fit_nothing() {
-    let place = Place::filled("check_keys");
-    fs::set_permissions(place.certs("meta.key"), Permissions::from_mode(0o640)).expect("set");
-    let said = place.problems();
+fn check_finds_exposed_and_mismatched_keys() {
+    let fixture = Fixture::initialized("check_keys");
+    fs::set_permissions(fixture.certs("meta.key"), Permissions::from_mode(0o640)).expect("set");
+    let message = fixture.problems();
     assert!(
-        said.contains("certs/meta.key: the private key is accessible to other users (mode 640)"),
-        "{said}"
+        message.contains("certs/meta.key: the private key is accessible to other users (mode 640)"),
+        "{message}"
     );
-    assert!(said.contains("remedy: chmod 600 certs/meta.key"), "{said}");
-    fs::set_permissions(place.certs("meta.key"), Permissions::from_mode(0o600)).expect("set");
-    place.done(&["check"]);
-    fs::write(place.certs("meta.key"), place.read("server-1.key")).expect("written");
-    let said = place.problems();
-    assert!(said.contains("meta.key: the key does not match its certificate"), "{said}");
-    fs::write(place.certs("meta.key"), "nonsense").expect("written");
-    let said = place.problems();
-    assert!(said.contains("meta.key: no private key in PEM format"), "{said}");
+    assert!(message.contains("remedy: chmod 600 certs/meta.key"), "{message}");
+    fs::set_permissions(fixture.certs("meta.key"), Permissions::from_mode(0o600)).expect("set");
+    fixture.success(&["check"]);
+    fs::write(fixture.certs("meta.key"), fixture.read("server-1.key")).expect("written");
+    let message = fixture.problems();
+    assert!(message.contains("meta.key: the key does not match its certificate"), "{message}");
+    fs::write(fixture.certs("meta.key"), "nonsense").expect("written");
+    let message = fixture.problems();
+    assert!(message.contains("meta.key: no private key in PEM format"), "{message}");
 }
 
 #[test]
 fn check_finds_wrong_identities_and_foreign_authorities() {
-    let place = Place::filled("check_identities");
-    let other = issue_leaf(&place.authority(), &identity("tandem://demo/server/2"), year());
-    place.put("server-1", &other.expect("a leaf"));
-    let said = place.problems();
+    let fixture = Fixture::initialized("check_identities");
+    let other = issue_leaf(&fixture.authority(), &identity("tandem://demo/server/2"), year());
+    fixture.put("server-1", &other.expect("a leaf"));
+    let message = fixture.problems();
     assert!(
-        said.contains("issued to [\"tandem://demo/server/2\"], not to tandem://demo/server/1"),
-        "{said}"
+        message.contains("issued to [\"tandem://demo/server/2\"], not to tandem://demo/server/1"),
+        "{message}"
     );
     let foreign = make_ca("demo", year()).expect("a CA");
     let leaf = issue_leaf(&foreign, &identity("tandem://demo/server/1"), year()).expect("a leaf");
-    place.put("server-1", &leaf);
-    let said = place.problems();
-    assert!(said.contains("certs/server-1.pem: not valid for TLS client authentication"), "{said}");
-    // A server's certificate under a client's name may accept connections, and names the server.
-    let server = issue_leaf(&place.authority(), &identity("tandem://demo/server/1"), year());
-    let server = server.expect("a leaf");
-    place.put("server-1", &server);
-    place.put("client-app", &server);
-    let said = place.problems();
+    fixture.put("server-1", &leaf);
+    let message = fixture.problems();
     assert!(
-        said.contains("server authentication, which is not allowed for the role client"),
-        "{said}"
+        message.contains("certs/server-1.pem: not valid for TLS client authentication"),
+        "{message}"
+    );
+    // A server's certificate under a client's name may accept connections, and names the server.
+    let server = issue_leaf(&fixture.authority(), &identity("tandem://demo/server/1"), year());
+    let server = server.expect("a leaf");
+    fixture.put("server-1", &server);
+    fixture.put("client-app", &server);
+    let message = fixture.problems();
+    assert!(
+        message.contains("server authentication, which is not allowed for the role client"),
+        "{message}"
     );
     // The reverse: a client's certificate cannot act as a server.
-    let client = issue_leaf(&place.authority(), &identity("tandem://demo/client/app"), year());
+    let client = issue_leaf(&fixture.authority(), &identity("tandem://demo/client/app"), year());
     let client = client.expect("a leaf");
-    place.put("client-app", &client);
-    place.put("server-1", &client);
-    let said = place.problems();
-    assert!(said.contains("certs/server-1.pem: not valid for TLS server authentication"), "{said}");
+    fixture.put("client-app", &client);
+    fixture.put("server-1", &client);
+    let message = fixture.problems();
+    assert!(
+        message.contains("certs/server-1.pem: not valid for TLS server authentication"),
+        "{message}"
+    );
 }
 
 #[test]
 fn check_finds_the_ca_of_another_cluster() {
-    let place = Place::filled("check_other_cluster");
-    place.put("ca", make_ca("other", year()).expect("a CA").pem());
-    let said = place.problems();
-    assert!(said.contains("the CA belongs to cluster \"other\", not \"demo\""), "{said}");
-    let said = place.failure(&["issue", "server", "3"]);
-    assert!(said.contains("is the CA of cluster \"other\", not \"demo\""), "{said}");
+    let fixture = Fixture::initialized("check_other_cluster");
+    fixture.put("ca", make_ca("other", year()).expect("a CA").pem());
+    let message = fixture.problems();
+    assert!(message.contains("the CA belongs to cluster \"other\", not \"demo\""), "{message}");
+    let message = fixture.failure(&["issue", "server", "3"]);
+    assert!(message.contains("is the CA of cluster \"other\", not \"demo\""), "{message}");
 }
 
 #[test]
-fn the_authorities_of_a_company_are_accepted() {
-    let place = Place::filled("check_company");
+fn an_external_ca_chain_is_accepted() {
+    let fixture = Fixture::initialized("check_company");
     let named = |organization: &str, name: &str| {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::OrganizationName, organization);
@@ -313,22 +324,22 @@ fn the_authorities_of_a_company_are_accepted() {
     let issuing = named("demo", "Example Issuing").signed_by(&key, &issuer).expect("an issuer");
     let issuing = Pem { certificate: issuing.pem(), key: key.serialize_pem() };
     let authority = Authority::from_pem(issuing.clone()).expect("it may sign");
-    let config = place.config();
-    fs::remove_file(place.certs("ca.key")).expect("it is there");
-    fs::write(place.certs("ca.pem"), root.pem()).expect("written");
+    let config = fixture.config();
+    fs::remove_file(fixture.certs("ca.key")).expect("removed");
+    fs::write(fixture.certs("ca.pem"), root.pem()).expect("written");
     for identity in config.identities() {
         let leaf = issue_leaf(&authority, &identity, year()).expect("a leaf");
         let certificate = format!("{}{}", leaf.certificate, issuing.certificate);
-        place.put(&identity.file_stem(), &Pem { certificate, ..leaf });
+        fixture.put(&identity.file_stem(), &Pem { certificate, ..leaf });
     }
     let findings = check(&config, tandem_os::clock::wall_clock());
     assert!(findings.is_empty(), "{findings:?}");
 }
 
 #[test]
-fn check_reports_what_expires_by_the_given_clock() {
-    let place = Place::filled("check_expiry");
-    let config = place.config();
+fn check_reports_expiry_at_the_given_time() {
+    let fixture = Fixture::initialized("check_expiry");
+    let config = fixture.config();
     let now = tandem_os::clock::wall_clock();
     assert!(check(&config, now).is_empty());
     assert!(check(&config, now + DAY * 334).is_empty());
@@ -349,124 +360,124 @@ fn check_reports_what_expires_by_the_given_clock() {
 
 #[test]
 fn an_expired_leaf_is_found_and_renewed() {
-    let place = Place::filled("expired_leaf");
+    let fixture = Fixture::initialized("expired_leaf");
     let now = tandem_os::clock::wall_clock();
     let past = Validity { not_before: now - DAY * 2, not_after: now - DAY };
-    let leaf = issue_leaf(&place.authority(), &identity("tandem://demo/admin/ops"), past);
-    place.put("admin-ops", &leaf.expect("a leaf"));
-    let said = place.problems();
-    assert!(said.contains("certs/admin-ops.pem: the certificate expired at "), "{said}");
-    assert!(said.contains("remedy: tandem-certs issue admin ops --force"), "{said}");
-    place.done(&["issue", "admin", "ops", "--force"]);
-    place.done(&["check"]);
+    let leaf = issue_leaf(&fixture.authority(), &identity("tandem://demo/admin/ops"), past);
+    fixture.put("admin-ops", &leaf.expect("a leaf"));
+    let message = fixture.problems();
+    assert!(message.contains("certs/admin-ops.pem: the certificate expired at "), "{message}");
+    assert!(message.contains("remedy: tandem-certs issue admin ops --force"), "{message}");
+    fixture.success(&["issue", "admin", "ops", "--force"]);
+    fixture.success(&["check"]);
 }
 
 #[test]
 fn a_renewal_prints_the_ids_of_the_old_and_the_new_certificate() {
-    let place = Place::filled("ids");
+    let fixture = Fixture::initialized("ids");
     let id = || {
-        let json = place.done(&["show", "certs/server-1.pem", "-o", "json"]);
+        let json = fixture.success(&["show", "certs/server-1.pem", "-o", "json"]);
         let shown: serde_json::Value = serde_json::from_str(&json).expect("JSON");
         shown[0]["id"].as_str().expect("an ID").to_owned()
     };
     for command in [&["issue", "server", "1", "--force"][..], &["init", "--force"]] {
-        let (old, printed, new) = (id(), place.done(command), id());
+        let (old, printed, new) = (id(), fixture.success(command), id());
         assert!(
             printed.contains(&format!("  ID {new}\n         replaces ID {old}\n")),
             "{printed}"
         );
-        assert!(place.done(&["show", "--all"]).contains(&new));
+        assert!(fixture.success(&["show", "--all"]).contains(&new));
     }
 }
 
 #[test]
 fn show_prints_the_content_of_certificates() {
-    let place = Place::filled("show");
-    let table = place.done(&["show", "--all"]);
+    let fixture = Fixture::initialized("show");
+    let table = fixture.success(&["show", "--all"]);
     assert_eq!(table.lines().count(), 7, "{table}");
     assert!(table.contains("tandem://demo/client/app"), "{table}");
-    let json = place.done(&["show", "certs/server-1.pem", "-o", "json"]);
+    let json = fixture.success(&["show", "certs/server-1.pem", "-o", "json"]);
     let shown: serde_json::Value = serde_json::from_str(&json).expect("JSON");
     assert_eq!(shown[0]["uris"][0], "tandem://demo/server/1");
     assert_eq!(shown[0]["days_left"], 364);
     assert_eq!(shown[0]["ca"], false);
-    let said = place.failure(&["show", "cluster.toml"]);
-    assert!(said.contains("no certificate in PEM format"), "{said}");
+    let message = fixture.failure(&["show", "cluster.toml"]);
+    assert!(message.contains("no certificate in PEM format"), "{message}");
 }
 
 #[test]
 fn two_processes_do_not_write_at_once() {
-    let place = Place::filled("two_processes");
-    let held = Folder::lock(place.config().certs()).expect("the lock");
-    let said = place.failure(&["init"]);
-    assert!(said.contains("certs is locked by another process; retry"), "{said}");
+    let fixture = Fixture::initialized("two_processes");
+    let held = LockedDirectory::lock(fixture.config().certs()).expect("the lock");
+    let message = fixture.failure(&["init"]);
+    assert!(message.contains("certs is locked by another process; retry"), "{message}");
     drop(held);
-    place.done(&["init"]);
+    fixture.success(&["init"]);
 }
 
 #[test]
-fn check_refuses_a_leaf_in_the_place_of_the_ca() {
-    let place = Place::filled("leaf_as_ca");
-    fs::copy(place.certs("server-1.pem"), place.certs("ca.pem")).expect("a copy");
-    let said = place.problems();
-    assert!(said.contains("certs/ca.pem: not a CA certificate"), "{said}");
+fn check_rejects_a_leaf_as_the_ca() {
+    let fixture = Fixture::initialized("leaf_as_ca");
+    fs::copy(fixture.certs("server-1.pem"), fixture.certs("ca.pem")).expect("a copy");
+    let message = fixture.problems();
+    assert!(message.contains("certs/ca.pem: not a CA certificate"), "{message}");
     assert!(
-        said.contains("remedy: replace the file with the certificate of the issuing CA"),
-        "{said}"
+        message.contains("remedy: replace the file with the certificate of the issuing CA"),
+        "{message}"
     );
 }
 
 #[test]
-fn a_ca_is_replaced_in_three_steps() {
-    let place = Place::filled("succession");
-    let (old, key) = (place.read("ca.pem"), place.read("ca.key"));
-    place.done(&["add-ca"]);
-    let both = place.read("ca.pem");
+fn a_ca_is_rotated_in_three_steps() {
+    let fixture = Fixture::initialized("succession");
+    let (old, key) = (fixture.read("ca.pem"), fixture.read("ca.key"));
+    fixture.success(&["add-ca"]);
+    let both = fixture.read("ca.pem");
     assert!(
         both.contains(old.trim_end()) && both.matches("BEGIN CERTIFICATE").count() == 2,
         "{both}"
     );
-    assert_ne!(place.read("ca.key"), key);
-    place.done(&["check"]);
-    let said = place.failure(&["add-ca"]);
-    assert!(said.contains("already contains 2 CAs"), "{said}");
-    let said = place.failure(&["retire-ca"]);
-    assert!(said.contains("certs/meta.pem is still signed by an old CA"), "{said}");
-    assert!(said.contains("tandem-certs issue meta 1 --force"), "{said}");
-    assert_eq!(place.read("ca.pem"), both);
-    place.done(&["init", "--force"]);
-    place.done(&["check"]);
-    place.done(&["retire-ca"]);
-    place.done(&["check"]);
-    let new = place.read("ca.pem");
+    assert_ne!(fixture.read("ca.key"), key);
+    fixture.success(&["check"]);
+    let message = fixture.failure(&["add-ca"]);
+    assert!(message.contains("already contains 2 CAs"), "{message}");
+    let message = fixture.failure(&["retire-ca"]);
+    assert!(message.contains("certs/meta.pem is still signed by an old CA"), "{message}");
+    assert!(message.contains("tandem-certs issue meta 1 --force"), "{message}");
+    assert_eq!(fixture.read("ca.pem"), both);
+    fixture.success(&["init", "--force"]);
+    fixture.success(&["check"]);
+    fixture.success(&["retire-ca"]);
+    fixture.success(&["check"]);
+    let new = fixture.read("ca.pem");
     assert!(both.contains(new.trim_end()) && !new.contains(old.trim_end()), "{new}");
-    assert!(!place.certs("ca-before.key").exists());
+    assert!(!fixture.certs("ca-before.key").exists());
 }
 
 #[test]
-fn the_replacement_of_a_ca_can_be_cancelled() {
-    let place = Place::filled("given_up");
-    let old = place.read("ca.pem");
-    place.done(&["add-ca"]);
-    fs::rename(place.certs("ca-before.key"), place.certs("ca.key")).expect("renamed");
-    place.done(&["retire-ca"]);
-    place.done(&["check"]);
-    assert_eq!(place.read("ca.pem").trim_end(), old.trim_end());
+fn a_ca_rotation_can_be_cancelled() {
+    let fixture = Fixture::initialized("given_up");
+    let old = fixture.read("ca.pem");
+    fixture.success(&["add-ca"]);
+    fs::rename(fixture.certs("ca-before.key"), fixture.certs("ca.key")).expect("renamed");
+    fixture.success(&["retire-ca"]);
+    fixture.success(&["check"]);
+    assert_eq!(fixture.read("ca.pem").trim_end(), old.trim_end());
 }
 
 #[test]
 fn a_key_that_add_ca_did_not_save_is_kept() {
-    let place = Place::filled("foreign_key");
-    fs::write(place.certs("ca-before.key"), "another key").expect("written");
-    let said = place.failure(&["add-ca"]);
-    assert!(said.contains("ca-before.key exists"), "{said}");
-    place.done(&["retire-ca"]);
-    assert_eq!(place.read("ca-before.key"), "another key");
+    let fixture = Fixture::initialized("foreign_key");
+    fs::write(fixture.certs("ca-before.key"), "another key").expect("written");
+    let message = fixture.failure(&["add-ca"]);
+    assert!(message.contains("ca-before.key exists"), "{message}");
+    fixture.success(&["retire-ca"]);
+    assert_eq!(fixture.read("ca-before.key"), "another key");
 }
 
 #[test]
 fn the_version_names_the_commit() {
-    let output = Place::new("version").run(&["--version"]);
+    let output = Fixture::new("version").run(&["--version"]);
     let text = String::from_utf8_lossy(&output.stdout);
     let commit = text.strip_prefix(&format!("tandem-certs {} (", env!("CARGO_PKG_VERSION")));
     let commit = commit.and_then(|it| it.strip_suffix(")\n")).expect("a commit in parentheses");

@@ -1,8 +1,8 @@
-//! The cluster under test: its processes, each in its node's network, and which of them should run.
+//! The cluster under test: its processes, each in its node's network namespace.
 //!
-//! Only this module starts servers: the metaserver is in a network of its own, so it cannot. A
-//! watcher compares the running processes with the expected ones. If a process ends without the
-//! nemesis, the run fails.
+//! Only this module starts servers: the metaserver cannot, because it is in a separate namespace. A
+//! monitor thread compares the running processes with the expected ones. A process that exits
+//! without the nemesis fails the run.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -19,52 +19,57 @@ use tandem_local::{ADMIN, CLIENT, Cluster, Hosts, Plan, Process, Role, wait};
 use tandem_protocol::message::ClusterRequest;
 use tandem_protocol::types::ServerId;
 
+use crate::failures::FailureLog;
 use crate::nodes::Node;
 use crate::topology::Topology;
-use crate::verdict::Verdict;
 
 /// Interval between two checks of the processes.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const MONITOR_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a new process may be without its command line.
-const RUNNING: Duration = Duration::from_secs(2);
+/// How long a new process may take to show its command line in /proc.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long the metaserver may be away while an administrator asks.
-const ANSWER: Duration = Duration::from_secs(30);
+/// How long an admin request is retried while the metaserver is unavailable.
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The most lines that are reported of one log.
-const COMPLAINTS_MAX: usize = 5;
+/// The most lines that are reported per log.
+const ERROR_LINES_MAX: usize = 5;
 
 /// The processes of a run. Clones share them.
 #[derive(Clone)]
-pub struct Stage {
+pub struct ChaosCluster {
     pub topology: Topology,
     pub config: ClusterConfig,
-    shared: Arc<Mutex<Shared>>,
+    shared: Arc<Mutex<Processes>>,
 }
 
-struct Shared {
+struct Processes {
     cluster: Cluster,
     /// The processes that should run.
     expected: BTreeSet<Role>,
-    /// The expected processes that the last check did not find: a new process has no command line
-    /// for a moment.
+    /// The expected processes that the last check did not find. One miss is tolerated, because a
+    /// new process briefly has no command line.
     missed: BTreeSet<Role>,
 }
 
-impl Stage {
-    /// Makes the files of a cluster in `folder`, without starting a process.
+impl ChaosCluster {
+    /// Creates the files of a cluster in `directory`, without starting a process.
     ///
     /// # Errors
-    /// The folder cannot be written.
-    pub fn create(binary: &Path, folder: &Path, topology: Topology, plan: Plan) -> Result<Stage> {
+    /// The directory cannot be written.
+    pub fn create(
+        binary: &Path,
+        directory: &Path,
+        topology: Topology,
+        plan: Plan,
+    ) -> Result<ChaosCluster> {
         let servers = (1..=plan.servers).map(|it| Node::server(ServerId(it)));
         let hosts = [Node::Meta].into_iter().chain(servers).map(Node::address).collect();
         let plan = Plan { spawn: false, hosts: Hosts::Each(hosts), ..plan };
-        let cluster = Cluster::create(binary, folder, &plan)?;
+        let cluster = Cluster::create(binary, directory, &plan)?;
         let config = cluster.config().clone();
-        let shared = Shared { cluster, expected: BTreeSet::new(), missed: BTreeSet::new() };
-        Ok(Stage { topology, config, shared: Arc::new(Mutex::new(shared)) })
+        let shared = Processes { cluster, expected: BTreeSet::new(), missed: BTreeSet::new() };
+        Ok(ChaosCluster { topology, config, shared: Arc::new(Mutex::new(shared)) })
     }
 
     /// Starts the metaserver and all servers that do not run.
@@ -99,28 +104,28 @@ impl Stage {
         Ok(())
     }
 
-    /// Kills `role` as a power cut would.
+    /// Kills `role` with SIGKILL.
     ///
     /// # Errors
-    /// It does not run, or cannot be killed.
+    /// The process is not running, or cannot be killed.
     pub fn kill(&self, role: Role) -> Result<()> {
         let mut shared = self.lock();
         shared.expected.remove(&role);
         shared.cluster.kill(role)
     }
 
-    /// Empties the state directory of `role`, which must not run: the same as a new disk.
+    /// Removes the state directory of the stopped `role`, which simulates a new disk.
     ///
     /// # Errors
-    /// It cannot be removed.
-    pub fn forget(&self, role: Role) -> Result<()> {
+    /// The directory cannot be removed.
+    pub fn wipe_state(&self, role: Role) -> Result<()> {
         let Role::Server(id) = role else { anyhow::bail!("only servers may lose their disk") };
         let state = &self.config.server(id).context("a server of the plan")?.state;
         std::fs::remove_dir_all(state).with_context(|| format!("removing {}", state.display()))
     }
 
     /// Empties the metaserver's state directory, starts the servers, and rebuilds the state from
-    /// what they know.
+    /// their disks.
     ///
     /// # Errors
     /// The rebuild is refused.
@@ -128,21 +133,21 @@ impl Stage {
         let state = &self.config.meta().state;
         for entry in std::fs::read_dir(state).context("the metaserver's state directory")? {
             let path = entry?.path();
-            let gone = if path.is_dir() {
+            let removed = if path.is_dir() {
                 std::fs::remove_dir_all(&path)
             } else {
                 std::fs::remove_file(&path)
             };
-            gone.with_context(|| format!("removing {}", path.display()))?;
+            removed.with_context(|| format!("removing {}", path.display()))?;
         }
         for server in self.config.servers() {
             self.start(Role::Server(server.id))?;
         }
         let mut command = self.lock().cluster.rebuild(&["--wait", "60s"]);
-        let ended = self.topology.on(Node::Meta, || command.output())?;
-        let ended = ended.context("starting the rebuild")?;
-        let said = String::from_utf8_lossy(&ended.stderr);
-        anyhow::ensure!(ended.status.success(), "the state was not rebuilt: {said}");
+        let output = self.topology.on(Node::Meta, || command.output())?;
+        let output = output.context("starting the rebuild")?;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        anyhow::ensure!(output.status.success(), "the state was not rebuilt: {stderr}");
         Ok(())
     }
 
@@ -152,7 +157,7 @@ impl Stage {
     /// A victim that should run does not, or cannot be killed.
     pub fn kill_all(&self, victims: &BTreeSet<Role>) -> Result<()> {
         let mut shared = self.lock();
-        wait::until("every process", RUNNING, || {
+        wait::until("every process", STARTUP_TIMEOUT, || {
             let running = shared.cluster.processes().map_err(|error| format!("{error:#}"))?;
             let runs = |role: Role| running.iter().any(|it| it.role == role);
             let missing: Vec<Role> =
@@ -168,31 +173,31 @@ impl Stage {
         self.lock().cluster.set_environment(environment);
     }
 
-    /// Asks `role` to stop, and waits until it has ended.
+    /// Sends SIGTERM to `role`, and waits until it has exited.
     ///
     /// # Errors
-    /// It still runs after `patience`.
-    pub fn terminate(&self, role: Role, patience: Duration) -> Result<()> {
+    /// The process is still running after `timeout`.
+    pub fn terminate(&self, role: Role, timeout: Duration) -> Result<()> {
         let process = {
             let mut shared = self.lock();
             shared.expected.remove(&role);
             shared.cluster.process(role)?
         };
-        process.terminate(self.config.path(), patience)
+        process.terminate(self.config.path(), timeout)
     }
 
-    /// Stops the threads of `role`.
+    /// Sends SIGSTOP to `role`.
     ///
     /// # Errors
-    /// It does not run, or may not be signalled.
+    /// The process is not running, or cannot be signalled.
     pub fn pause(&self, role: Role) -> Result<()> {
         self.process(role)?.pause(self.config.path())
     }
 
-    /// Continues the threads of `role`.
+    /// Sends SIGCONT to `role`.
     ///
     /// # Errors
-    /// It does not run, or may not be signalled.
+    /// The process is not running, or cannot be signalled.
     pub fn resume(&self, role: Role) -> Result<()> {
         self.process(role)?.resume(self.config.path())
     }
@@ -201,7 +206,7 @@ impl Stage {
         self.lock().cluster.process(role)
     }
 
-    /// Ends all processes.
+    /// Stops all processes.
     ///
     /// # Errors
     /// A process is still running.
@@ -222,7 +227,7 @@ impl Stage {
     }
 
     /// The absolute path of the cluster's files.
-    pub fn directory(&self) -> PathBuf {
+    pub fn root(&self) -> PathBuf {
         self.lock().cluster.directory().to_owned()
     }
 
@@ -244,36 +249,36 @@ impl Stage {
         let options = ClientOptions::from_config(&self.config, ADMIN)?;
         let client = self.topology.on(Node::Observer, || Client::connect(options))??;
         requests.iter().try_for_each(|request| {
-            wait::until("the metaserver's answer to an administrator", ANSWER, || {
+            wait::until("the metaserver's answer to an administrator", ADMIN_TIMEOUT, || {
                 let answer = block_on(client.request(request.clone(), Duration::from_secs(2)));
                 answer.map(drop).map_err(|error| error.to_string())
             })
         })
     }
 
-    /// Watches the processes until `stop`, on a thread of its own.
+    /// Starts a thread that monitors the processes until `stop` is set.
     ///
     /// # Errors
     /// The thread cannot start.
-    pub fn watch(&self, verdict: Verdict, stop: Arc<AtomicBool>) -> Result<()> {
-        let stage = self.clone();
+    pub fn start_monitor(&self, failure_log: FailureLog, stop: Arc<AtomicBool>) -> Result<()> {
+        let monitor = self.clone();
         std::thread::Builder::new().name("processes".to_owned()).spawn(move || {
             while !stop.load(Ordering::Relaxed) {
-                if let Err(words) = stage.look() {
-                    verdict.note(words);
+                if let Err(text) = monitor.check_processes() {
+                    failure_log.record(text);
                 }
-                std::thread::sleep(LOOK_EVERY);
+                std::thread::sleep(MONITOR_INTERVAL);
             }
         })?;
         Ok(())
     }
 
-    /// Checks that all expected processes run; reports each one that ended by itself once.
-    fn look(&self) -> Result<(), String> {
+    /// Checks that all expected processes are running. Reports each unexpected exit once.
+    fn check_processes(&self) -> Result<(), String> {
         let mut shared = self.lock();
         let running = shared.cluster.processes().map_err(|error| format!("{error:#}"))?;
-        let ended = shared.ended(|role| running.iter().any(|it| it.role == role));
-        let names: Vec<String> = ended.into_iter().map(name).collect();
+        let exited = shared.take_exited(|role| running.iter().any(|it| it.role == role));
+        let names: Vec<String> = exited.into_iter().map(name).collect();
         if names.is_empty() {
             Ok(())
         } else {
@@ -281,21 +286,20 @@ impl Stage {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Shared> {
+    fn lock(&self) -> MutexGuard<'_, Processes> {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Shared {
-    /// The expected processes that two checks in a row did not find. They are not expected any
-    /// more.
-    fn ended(&mut self, runs: impl Fn(Role) -> bool) -> Vec<Role> {
+impl Processes {
+    /// Returns the expected processes that two consecutive checks missed, and stops expecting them.
+    fn take_exited(&mut self, runs: impl Fn(Role) -> bool) -> Vec<Role> {
         let missed: BTreeSet<Role> =
             self.expected.iter().copied().filter(|&it| !runs(it)).collect();
-        let ended: Vec<Role> = missed.intersection(&self.missed).copied().collect();
-        self.expected.retain(|it| !ended.contains(it));
+        let exited: Vec<Role> = missed.intersection(&self.missed).copied().collect();
+        self.expected.retain(|it| !exited.contains(it));
         self.missed = missed;
-        ended
+        exited
     }
 }
 
@@ -307,44 +311,43 @@ fn name(role: Role) -> String {
     }
 }
 
-/// Lines of the logs in `folder` that fail a run, each with the name of its file: panics, and
-/// errors, which ask for an administrator. The cluster has to recover from every fault of a run by
-/// itself.
+/// The panics and errors in the logs in `directory`, each with its file name. An error calls for an
+/// operator, and so fails the run: the cluster must recover from every injected fault unaided.
 ///
 /// # Errors
 /// A log cannot be read.
-pub fn complaints(folder: &Path) -> Result<Vec<String>> {
+pub fn log_errors(directory: &Path) -> Result<Vec<String>> {
     let mut found = Vec::new();
-    let show = || format!("reading {}", folder.display());
-    for entry in std::fs::read_dir(folder).with_context(show)? {
+    let show = || format!("reading {}", directory.display());
+    for entry in std::fs::read_dir(directory).with_context(show)? {
         let path = entry.with_context(show)?.path();
         let text = std::fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let text = String::from_utf8_lossy(&text);
         let bad = text.lines().filter(|it| it.contains("panicked") || it.contains(" ERROR "));
-        found.extend(bad.take(COMPLAINTS_MAX).map(|line| format!("{name}: {line}")));
+        found.extend(bad.take(ERROR_LINES_MAX).map(|line| format!("{name}: {line}")));
     }
     Ok(found)
 }
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a panic and an error in any log are found.
-    //! Method: two logs, one of them bad.
+    //! Goal: a panic or an error in any log is detected.
+    //! Method: a clean log and a log with both.
 
     use super::*;
 
     #[test]
-    fn what_a_log_must_not_have_is_found() {
+    fn panics_and_errors_in_logs_are_found() {
         let name = format!("tandem-chaos-{}-panics", std::process::id());
-        let folder = std::env::temp_dir().join(name);
-        std::fs::create_dir_all(&folder).expect("the temporary folder takes a folder");
-        std::fs::write(folder.join("meta.log"), "all is well\n").expect("the folder is ours");
-        assert_eq!(complaints(&folder).expect("logs"), Vec::<String>::new());
+        let directory = std::env::temp_dir().join(name);
+        std::fs::create_dir_all(&directory).expect("a temporary directory");
+        std::fs::write(directory.join("meta.log"), "all is well\n").expect("a writable directory");
+        assert_eq!(log_errors(&directory).expect("logs"), Vec::<String>::new());
         let bad = "fine\nthread 'worker-0' panicked at src/a.rs:1:1:\n0 ERROR a log is damaged\n";
-        std::fs::write(folder.join("server-1.log"), bad).expect("the folder is ours");
-        let found = complaints(&folder).expect("logs");
-        std::fs::remove_dir_all(&folder).expect("the folder is ours");
+        std::fs::write(directory.join("server-1.log"), bad).expect("a writable directory");
+        let found = log_errors(&directory).expect("logs");
+        std::fs::remove_dir_all(&directory).expect("a writable directory");
         let panicked = "server-1.log: thread 'worker-0' panicked at src/a.rs:1:1:";
         assert_eq!(found, [panicked, "server-1.log: 0 ERROR a log is damaged"]);
     }

@@ -1,27 +1,27 @@
-//! `tandem-chaos`: tests a cluster of real processes under faults, on a network of its own, and
-//! checks every answer that clients got.
+//! `tandem-chaos`: Jepsen-style fault injection against a cluster of real processes on an isolated
+//! network.
 //!
-//! The program runs itself again inside new namespaces (`topology`). There the main thread waits
-//! for the end of the run, a signal or the time limit, and then ends all processes. If this process
-//! is killed, the kernel ends them.
+//! The tool re-executes itself inside new namespaces (`topology`). There the main thread waits for
+//! the end of the run, a signal or the time limit, and then stops all processes. If this process is
+//! killed, the kernel kills them.
 
+mod analysis;
 mod apps;
 mod audit;
 mod cluster;
 mod disks;
-mod judge;
+mod failures;
 mod load;
 mod nemesis;
 mod nodes;
 mod observer;
-mod picture;
+mod plot;
+mod recovery_time;
 mod relay;
-mod returns;
 mod run;
 mod summary;
 mod timeline;
 mod topology;
-mod verdict;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -29,12 +29,12 @@ use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 use serde_json::json;
-use tandem_local::{Output, Place, limited};
+use tandem_local::{ClusterPaths, Output, limited};
 use tandem_os::clock;
 use tandem_sim::rng::Rng;
 
-use crate::nemesis::Kind;
-use crate::verdict::Verdict;
+use crate::failures::FailureLog;
+use crate::nemesis::FaultKind;
 
 /// Tortures a real cluster on a network of its own, and judges every answer that clients got.
 ///
@@ -78,7 +78,7 @@ pub struct Arguments {
     seconds: u16,
     /// Kinds of faults, with commas between them; all but `power` unless told.
     #[arg(long, value_delimiter = ',', value_enum)]
-    nemesis: Vec<Kind>,
+    nemesis: Vec<FaultKind>,
     /// Power cuts of `--nemesis power`: every process killed at once, and all started again.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=2_000))]
     rounds: u16,
@@ -158,18 +158,18 @@ pub enum DiskKind {
 
 impl Arguments {
     /// The kinds of faults, each once.
-    fn kinds(&self) -> Vec<Kind> {
-        let asked = |kind: &Kind| self.nemesis.is_empty() || self.nemesis.contains(kind);
+    fn kinds(&self) -> Vec<FaultKind> {
+        let selected = |kind: &FaultKind| self.nemesis.is_empty() || self.nemesis.contains(kind);
         if self.cuts_power() {
-            vec![Kind::Power]
+            vec![FaultKind::Power]
         } else {
-            Kind::ALL.into_iter().filter(asked).collect()
+            FaultKind::ALL.into_iter().filter(selected).collect()
         }
     }
 
     /// Whether power cuts are the only fault.
     fn cuts_power(&self) -> bool {
-        self.nemesis.contains(&Kind::Power)
+        self.nemesis.contains(&FaultKind::Power)
     }
 
     /// Workers of each server.
@@ -182,14 +182,14 @@ impl Arguments {
     }
 
     /// The engine and the workers of a server, as text.
-    fn engine_words(&self, seed: u64) -> String {
+    fn describe_engine(&self, seed: u64) -> String {
         let workers = self.workers(seed);
         let plural = if workers == 1 { "" } else { "s" };
         format!("{}, {workers} worker{plural}", self.engine.name())
     }
 
     /// The length of the run, as text.
-    fn length_words(&self) -> String {
+    fn describe_length(&self) -> String {
         if self.cuts_power() {
             format!("{} power cuts", self.rounds)
         } else {
@@ -223,23 +223,24 @@ fn main() -> ExitCode {
     }
     let seed = arguments.seed.unwrap_or_else(|| clock::now().0 % 1_000_000_007);
     let json = arguments.output == Output::Json;
-    let verdict = Verdict::default();
-    let ended = limited(arguments.time_max(), {
-        let (arguments, verdict) = (arguments.clone(), verdict.clone());
-        move || run::run(&arguments, seed, &verdict)
+    let failure_log = FailureLog::default();
+    let result = limited(arguments.time_max(), {
+        let (arguments, failure_log) = (arguments.clone(), failure_log.clone());
+        move || run::run(&arguments, seed, &failure_log)
     });
-    if ended.is_err() && arguments.cuts_power() {
-        verdict.close();
-        // Unmounts the disks first: the caller may use the folder as soon as this process ends.
-        let place = Place { binary: arguments.binary.clone(), folder: arguments.folder.clone() };
-        if let Err(error) = place.clear().and_then(|()| disks::release(&arguments.folder)) {
+    if result.is_err() && arguments.cuts_power() {
+        failure_log.close();
+        // Unmounts the disks first: the caller may use the directory as soon as this process exits.
+        let paths =
+            ClusterPaths { binary: arguments.binary.clone(), folder: arguments.folder.clone() };
+        if let Err(error) = paths.clear().and_then(|()| disks::release(&arguments.folder)) {
             eprintln!("the kernel clears it away when this has ended: {error:#}");
         }
     }
-    match ended {
+    match result {
         Ok(summary) => {
             summary.print(json);
-            if summary.holds() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+            if summary.passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
         Err(error) => {
             eprintln!("The chaos failed (seed {seed}): {error:#}");

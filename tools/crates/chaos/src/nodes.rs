@@ -1,4 +1,4 @@
-//! The nodes on the network: the metaserver, the servers, the clients and the observer.
+//! The nodes of the test network, and their addresses.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
@@ -9,7 +9,7 @@ use tandem_protocol::types::ServerId;
 pub const SIDECARS: u8 = 2;
 pub const CONTENDERS: u8 = 3;
 
-/// A node with a network of its own. Numbers count from 1.
+/// A node with its own network namespace. Numbers count from 1.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub enum Node {
     Meta,
@@ -19,7 +19,7 @@ pub enum Node {
     Sidecar(u8),
     /// Runs `tandem lock`.
     Contender(u8),
-    /// Asks for the status; no fault ever affects its links.
+    /// Polls the status. No fault ever affects its links.
     Observer,
 }
 

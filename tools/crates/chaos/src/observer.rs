@@ -1,4 +1,4 @@
-//! The observer asks the metaserver regularly for the cluster's status, and records the answers.
+//! The observer: polls the metaserver for the cluster's status, and records the responses.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,18 +15,16 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{LossEpoch, RecoveryId};
 use tandem_protocol::view::SetState;
 
+use crate::failures::FailureLog;
 use crate::nodes::Node;
-use crate::verdict::Verdict;
 
-/// Interval between two questions.
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Timeout of one question.
-const PATIENCE: Duration = Duration::from_millis(1_000);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_000);
 
 /// The state of the cluster at one instant.
 #[derive(Clone, Debug, Default)]
-pub struct Sample {
+pub struct StatusSample {
     pub at: Time,
     /// None while the metaserver did not answer.
     pub servers: Option<Vec<ServerSample>>,
@@ -63,46 +61,50 @@ pub struct RecoverySeen {
 #[derive(Clone)]
 pub struct Observer {
     client: Client,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<Observations>>,
 }
 
 #[derive(Default)]
-struct State {
-    samples: Vec<Sample>,
+struct Observations {
+    samples: Vec<StatusSample>,
     recoveries: BTreeMap<RecoveryId, RecoverySeen>,
 }
 
 impl Observer {
-    /// Starts to ask through `client`, on a thread of its own, until `stop`.
+    /// Starts a thread that polls through `client` until `stop` is set.
     ///
     /// # Errors
     /// The thread cannot start.
-    pub fn start(client: Client, verdict: Verdict, stop: Arc<AtomicBool>) -> Result<Observer> {
+    pub fn start(
+        client: Client,
+        failure_log: FailureLog,
+        stop: Arc<AtomicBool>,
+    ) -> Result<Observer> {
         let observer = Observer { client, state: Arc::default() };
-        let asking = observer.clone();
+        let poller = observer.clone();
         std::thread::Builder::new().name("observer".to_owned()).spawn(move || {
             while !stop.load(Ordering::Relaxed) {
-                let status = asking.status();
-                asking.lock().on_status(clock::now(), status.as_ref().ok(), &verdict);
-                std::thread::sleep(ASK_EVERY);
+                let status = poller.status();
+                poller.lock().on_status(clock::now(), status.as_ref().ok(), &failure_log);
+                std::thread::sleep(POLL_INTERVAL);
             }
         })?;
         Ok(observer)
     }
 
-    /// Asks for the status now.
+    /// Requests the current status.
     ///
     /// # Errors
-    /// The metaserver does not answer in time.
+    /// The metaserver does not respond in time.
     pub fn status(&self) -> Result<Status, String> {
-        match block_on(self.client.request(ClusterRequest::Status, PATIENCE)) {
+        match block_on(self.client.request(ClusterRequest::Status, REQUEST_TIMEOUT)) {
             Ok(ClusterAnswer::Status(status)) => Ok(*status),
             Ok(other) => Err(format!("the metaserver does not tell its status: {other:?}")),
             Err(error) => Err(format!("the metaserver does not tell its status: {error}")),
         }
     }
 
-    pub fn samples(&self) -> Vec<Sample> {
+    pub fn samples(&self) -> Vec<StatusSample> {
         self.lock().samples.clone()
     }
 
@@ -110,16 +112,16 @@ impl Observer {
         self.lock().recoveries.values().copied().collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, Observations> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
-    fn on_status(&mut self, at: Time, status: Option<&Status>, verdict: &Verdict) {
+impl Observations {
+    fn on_status(&mut self, at: Time, status: Option<&Status>, failure_log: &FailureLog) {
         let mut sets = self.samples.last().map(|it| it.sets.clone()).unwrap_or_default();
         let Some(status) = status else {
-            self.samples.push(Sample { at, servers: None, sets });
+            self.samples.push(StatusSample { at, servers: None, sets });
             return;
         };
         let now_sets = status.sets.iter().map(|it| SetSample {
@@ -137,15 +139,15 @@ impl State {
             primary_of: it.primary_of,
             secondary_of: it.secondary_of,
         });
-        self.samples.push(Sample { at, servers: Some(servers.collect()), sets });
+        self.samples.push(StatusSample { at, servers: Some(servers.collect()), sets });
         for set in status.sets.iter().filter(|it| it.state == SetState::Lost) {
-            verdict.note(format!("key set {} is LOST within the budget of faults", set.set));
+            failure_log.record(format!("key set {} is LOST within the budget of faults", set.set));
         }
         let reopened = |it: &&SetStatus| {
             it.configuration.as_ref().is_some_and(|it| it.loss_epoch != LossEpoch(0))
         };
         for set in status.sets.iter().filter(reopened) {
-            verdict.note(format!("key set {} was reopened after a loss", set.set));
+            failure_log.record(format!("key set {} was reopened after a loss", set.set));
         }
         for recovery in &status.recoveries {
             self.on_recovery(at, recovery);

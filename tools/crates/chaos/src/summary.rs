@@ -3,21 +3,21 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use tandem_history::Tally;
+use tandem_history::ResultCounts;
 use tandem_protocol::time::{Span, Time};
 
 use crate::Arguments;
+use crate::analysis::{Analysis, Outage, longest};
 use crate::apps;
-use crate::audit::Report;
-use crate::judge::{Findings, Pause, longest};
-use crate::load::Ending;
-use crate::nemesis::Cuts;
-use crate::returns::Returns;
-use crate::run::Outcome;
-use crate::timeline::Record;
+use crate::audit::AuditReport;
+use crate::load::OpStatus;
+use crate::nemesis::PowerCutStats;
+use crate::recovery_time::RecoveryTimes;
+use crate::run::RunTrace;
+use crate::timeline::FaultRecord;
 
 /// The result of a run.
-pub struct Summary {
+pub struct RunSummary {
     pub broken: Vec<String>,
     not_tried: Option<String>,
     value: Value,
@@ -25,19 +25,19 @@ pub struct Summary {
     config: String,
 }
 
-impl Summary {
+impl RunSummary {
     pub fn new(
         arguments: &Arguments,
-        outcome: &Outcome,
-        findings: &Findings,
-        audit: Option<&Report>,
+        trace: &RunTrace,
+        analysis: &Analysis,
+        audit: Option<&AuditReport>,
         broken: Vec<String>,
-    ) -> Summary {
-        let mut value = value(arguments, outcome, findings, &broken);
-        value["audit"] = audit.map(Report::value).into();
-        value["apps"] = outcome.apps.as_ref().map(apps::Report::value).into();
-        let mut lines = lines(outcome, findings);
-        lines.extend(outcome.apps.iter().flat_map(apps::Report::lines));
+    ) -> RunSummary {
+        let mut value = value(arguments, trace, analysis, &broken);
+        value["audit"] = audit.map(AuditReport::value).into();
+        value["apps"] = trace.apps.as_ref().map(apps::AppsReport::value).into();
+        let mut lines = lines(trace, analysis);
+        lines.extend(trace.apps.iter().flat_map(apps::AppsReport::lines));
         match audit {
             Some(audit) => lines.extend(audit.lines()),
             None => lines.push("watch and archive: not checked, because the run failed".to_owned()),
@@ -45,25 +45,25 @@ impl Summary {
         let config = format!(
             "seed {} \u{b7} {} \u{b7} {} servers ({}), {} copies of {} key sets, {} clients with \
              {} sessions \u{b7} one network namespace a process, every packet through the relay",
-            outcome.seed,
-            arguments.length_words(),
+            trace.seed,
+            arguments.describe_length(),
             arguments.servers,
-            arguments.engine_words(outcome.seed),
+            arguments.describe_engine(trace.seed),
             arguments.replicas,
             arguments.key_sets,
             arguments.clients,
             u16::from(arguments.clients) * arguments.key_sets
         );
-        Summary { broken, not_tried: outcome.not_tried.clone(), value, lines, config }
+        RunSummary { broken, not_tried: trace.not_tried.clone(), value, lines, config }
     }
 
     /// The run's configuration, in one line.
-    pub fn config_words(&self) -> &str {
+    pub fn config_line(&self) -> &str {
         &self.config
     }
 
     /// Whether the run has no failure.
-    pub fn holds(&self) -> bool {
+    pub fn passed(&self) -> bool {
         self.broken.is_empty()
     }
 
@@ -72,132 +72,127 @@ impl Summary {
         for line in &self.lines {
             println!("  {line}");
         }
-        for words in &self.broken {
-            println!("  BROKEN: {words}");
+        for text in &self.broken {
+            println!("  BROKEN: {text}");
         }
-        if let Some(words) = &self.not_tried {
-            println!("  NOT tried: {words}");
+        if let Some(text) = &self.not_tried {
+            println!("  NOT tried: {text}");
         }
-        let holds = if self.holds() { "all holds that must" } else { "not all holds that must" };
-        println!("chaos: {holds}; nothing is left running");
+        let passed = if self.passed() { "all holds that must" } else { "not all holds that must" };
+        println!("chaos: {passed}; nothing is left running");
         if json {
             println!("{}", self.value);
         }
     }
 }
 
-/// The number of operations that were done, definitely not done, and of unknown outcome.
-fn counts(outcome: &Outcome) -> [usize; 3] {
-    let count = |ending| outcome.samples.iter().filter(|it| it.ending == ending).count();
-    [Ending::Ok, Ending::Fail, Ending::Unknown].map(count)
+/// The number of operations that succeeded, failed, and had an unknown outcome.
+fn counts(trace: &RunTrace) -> [usize; 3] {
+    let count = |status| trace.samples.iter().filter(|it| it.status == status).count();
+    [OpStatus::Ok, OpStatus::Fail, OpStatus::Unknown].map(count)
 }
 
 /// The summary as JSON.
-fn value(
-    arguments: &Arguments,
-    outcome: &Outcome,
-    findings: &Findings,
-    broken: &[String],
-) -> Value {
-    let [ok, fail, unknown] = counts(outcome);
-    let (traffic, served) = (outcome.traffic, findings.served);
-    let mut struck: BTreeMap<&str, u64> = BTreeMap::new();
-    for fault in &outcome.faults {
-        *struck.entry(fault.kind.name()).or_default() += 1;
+fn value(arguments: &Arguments, trace: &RunTrace, analysis: &Analysis, broken: &[String]) -> Value {
+    let [ok, fail, unknown] = counts(trace);
+    let (traffic, served) = (trace.traffic, analysis.served);
+    let mut injected: BTreeMap<&str, u64> = BTreeMap::new();
+    for fault in &trace.faults {
+        *injected.entry(fault.kind.name()).or_default() += 1;
     }
     let names: Vec<&str> = arguments.kinds().iter().map(|it| it.name()).collect();
     json!({
         "chaos": "done",
         "holds": broken.is_empty(),
         "broken": broken,
-        "not_tried": outcome.not_tried,
-        "seed": outcome.seed,
+        "not_tried": trace.not_tried,
+        "seed": trace.seed,
         "config": {
             "seconds": arguments.seconds, "nemesis": names, "servers": arguments.servers,
             "replicas": arguments.replicas, "key_sets": arguments.key_sets,
             "clients": arguments.clients, "engine": arguments.engine.name(),
-            "workers": arguments.workers(outcome.seed),
+            "workers": arguments.workers(trace.seed),
             "rounds": arguments.cuts_power().then_some(arguments.rounds),
         },
-        "history_operations": outcome.history.operations.len(),
-        "checkers": checkers(findings),
+        "history_operations": trace.history.operations.len(),
+        "checkers": checkers(analysis),
         "operations_ok": ok,
         "operations_fail": fail,
         "operations_unknown": unknown,
-        "undisturbed_per_s": findings.calm_per_s.round(),
-        "disturbed_per_s": findings.chaos_per_s.round(),
+        "undisturbed_per_s": analysis.baseline_per_s.round(),
+        "disturbed_per_s": analysis.chaos_per_s.round(),
         "seconds_served": served.demanded - served.starved,
         "seconds_starved": served.starved,
         "seconds_exempt": served.exempt,
-        "faults": struck,
-        "recoveries": outcome.recoveries.len(),
-        "power_cuts": outcome.cuts.as_ref().map(|cuts| power(outcome, cuts)),
-        "grace_ms": outcome.grace.as_millis(),
-        "longest_without_write": pauses(outcome, findings),
+        "faults": injected,
+        "recoveries": trace.recoveries.len(),
+        "power_cuts": trace.cuts.as_ref().map(|cuts| power(trace, cuts)),
+        "grace_ms": trace.grace.as_millis(),
+        "longest_without_write": outages(trace, analysis),
         "packets": {
             "passed": traffic.passed, "dropped": traffic.dropped, "late": traffic.late,
             "duplicated": traffic.duplicated, "corrupted": traffic.corrupted,
         },
-        "timeline": timeline(outcome),
+        "timeline": timeline(trace),
     })
 }
 
-/// The power cuts by their moments, and the returns after them.
-fn power(outcome: &Outcome, cuts: &Cuts) -> Value {
-    let moments: BTreeMap<&str, u64> =
-        cuts.moments.iter().map(|(moment, &count)| (moment.name(), count)).collect();
+/// The power cuts by crash point, and their recovery times.
+fn power(trace: &RunTrace, cuts: &PowerCutStats) -> Value {
+    let crash_points: BTreeMap<&str, u64> =
+        cuts.crash_points.iter().map(|(crash_point, &count)| (crash_point.name(), count)).collect();
     json!({
-        "moments": moments, "kills": cuts.kills, "checkpoints": cuts.checkpoints,
-        "returns": Returns::of(outcome).value(),
+        "moments": crash_points, "kills": cuts.kills, "checkpoints": cuts.checkpoints,
+        "returns": RecoveryTimes::of(trace).value(),
     })
 }
 
-fn checkers(findings: &Findings) -> BTreeMap<&'static str, Value> {
-    let of_one = |(checker, it): &(&'static str, Tally)| {
-        let words = json!({
+fn checkers(analysis: &Analysis) -> BTreeMap<&'static str, Value> {
+    let of_one = |(checker, it): &(&'static str, ResultCounts)| {
+        let counts = json!({
             "keys_accepted": it.accepted, "keys_violated": it.violated,
-            "keys_undecided": it.undecided, "keys_not_judged": it.not_judged,
+            "keys_undecided": it.undecided, "keys_not_judged": it.unsupported,
         });
-        (*checker, words)
+        (*checker, counts)
     };
-    findings.checks.iter().map(of_one).collect()
+    analysis.checks.iter().map(of_one).collect()
 }
 
-fn pauses(outcome: &Outcome, findings: &Findings) -> BTreeMap<&'static str, Value> {
-    let words = |it: &Pause| {
-        let at = seconds(it.begin.since(outcome.begin));
+fn outages(trace: &RunTrace, analysis: &Analysis) -> BTreeMap<&'static str, Value> {
+    let entry = |it: &Outage| {
+        let at = seconds(it.begin.since(trace.begin));
         json!({"ms": it.length().as_millis(), "key_set": it.set.0, "at_s": at})
     };
-    longest(&findings.pauses).into_iter().map(|(cause, it)| (cause, words(it))).collect()
+    longest(&analysis.outages).into_iter().map(|(cause, it)| (cause, entry(it))).collect()
 }
 
-fn timeline(outcome: &Outcome) -> Vec<Value> {
-    let since = |at: Time| seconds(at.since(outcome.begin));
-    let of_one = |it: &Record| {
+fn timeline(trace: &RunTrace) -> Vec<Value> {
+    let since = |at: Time| seconds(at.since(trace.begin));
+    let of_one = |it: &FaultRecord| {
         json!({
             "at_s": since(it.begin), "until_s": it.end.map(since), "kind": it.kind.name(),
             "what": it.label, "storm": it.storm,
         })
     };
-    outcome.faults.iter().map(of_one).collect()
+    trace.faults.iter().map(of_one).collect()
 }
 
 /// The summary as text.
-fn lines(outcome: &Outcome, findings: &Findings) -> Vec<String> {
-    let [ok, fail, unknown] = counts(outcome);
-    let (traffic, served) = (outcome.traffic, findings.served);
+fn lines(trace: &RunTrace, analysis: &Analysis) -> Vec<String> {
+    let [ok, fail, unknown] = counts(trace);
+    let (traffic, served) = (trace.traffic, analysis.served);
     let mut lines = vec![
         format!(
             "{} operations in the history; {ok} done, {fail} surely not, {unknown} unknown",
-            outcome.history.operations.len()
+            trace.history.operations.len()
         ),
-        checked(findings),
+        checked(analysis),
         format!(
             "{:.0} a second undisturbed, {:.0} under chaos; {} faults, {} recoveries",
-            findings.calm_per_s,
-            findings.chaos_per_s,
-            outcome.faults.len(),
-            outcome.recoveries.len()
+            analysis.baseline_per_s,
+            analysis.chaos_per_s,
+            trace.faults.len(),
+            trace.recoveries.len()
         ),
         format!(
             "{} seconds had to be served, {} were not, {} were exempt",
@@ -207,38 +202,38 @@ fn lines(outcome: &Outcome, findings: &Findings) -> Vec<String> {
             "packets: {} passed, {} dropped, {} late, {} doubled, {} corrupt",
             traffic.passed, traffic.dropped, traffic.late, traffic.duplicated, traffic.corrupted
         ),
-        format!("longest time a key set took no write (grace {} ms):", outcome.grace.as_millis()),
+        format!("longest time a key set took no write (grace {} ms):", trace.grace.as_millis()),
     ];
-    if let Some(cuts) = &outcome.cuts {
-        let moments: Vec<String> = cuts
-            .moments
+    if let Some(cuts) = &trace.cuts {
+        let crash_points: Vec<String> = cuts
+            .crash_points
             .iter()
-            .map(|(moment, count)| format!("{count} {}", moment.name()))
+            .map(|(crash_point, count)| format!("{count} {}", crash_point.name()))
             .collect();
-        let (moments, kills) = (moments.join(", "), cuts.kills);
-        let words = format!("power cuts: {moments}; {kills} kills before them");
-        lines.insert(2, format!("{words}; {} checkpoints", cuts.checkpoints));
-        lines.insert(3, Returns::of(outcome).words());
+        let (crash_points, kills) = (crash_points.join(", "), cuts.kills);
+        let text = format!("power cuts: {crash_points}; {kills} kills before them");
+        lines.insert(2, format!("{text}; {} checkpoints", cuts.checkpoints));
+        lines.insert(3, RecoveryTimes::of(trace).describe());
     }
-    for (cause, it) in longest(&findings.pauses) {
+    for (cause, it) in longest(&analysis.outages) {
         lines.push(format!(
             "  {cause:<12} {:>7} ms  key set {} at {:.1} s",
             it.length().as_millis(),
             it.set.0,
-            seconds(it.begin.since(outcome.begin))
+            seconds(it.begin.since(trace.begin))
         ));
     }
     lines
 }
 
 /// The results of the checkers, in one line.
-fn checked(findings: &Findings) -> String {
-    let each: Vec<String> = findings
+fn checked(analysis: &Analysis) -> String {
+    let each: Vec<String> = analysis
         .checks
         .iter()
         .map(|(checker, it)| {
-            let judged = it.accepted + it.violated + it.undecided;
-            format!("{checker} accepts {} of {judged} keys", it.accepted)
+            let checked_keys = it.accepted + it.violated + it.undecided;
+            format!("{checker} accepts {} of {checked_keys} keys", it.accepted)
         })
         .collect();
     format!("linearizability: {}", each.join(", "))
@@ -251,8 +246,8 @@ pub fn seconds(span: Span) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: figures keep their fractions.
-    //! Method: a span of some milliseconds.
+    //! Goal: seconds keep their fractions.
+    //! Method: a span that is not a multiple of one second.
 
     use super::*;
 

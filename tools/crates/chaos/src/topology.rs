@@ -1,8 +1,8 @@
-//! A network of its own for every node, and a hub through which all their packets pass.
+//! A network namespace for every node, and a hub through which all their packets pass.
 //!
-//! The tool runs itself again inside new user, network, mount and process namespaces, where it
-//! needs no root rights. When the namespaces end, the kernel ends every process in them, so that
-//! nothing is left behind.
+//! The tool re-executes itself inside new user, network, mount and PID namespaces, where it needs
+//! no root privileges. When the first process of the PID namespace exits, the kernel kills all
+//! others, so nothing is left behind.
 //!
 //! ```text
 //!   meta (10.77.0.1)   server 1 (10.77.1.1)   ...   client 1 (10.77.2.1)   ...
@@ -27,7 +27,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::nodes::Node;
 
-/// Set in the run inside the namespaces.
+/// Set in the process that runs inside the namespaces.
 const INSIDE: &str = "TANDEM_CHAOS_INSIDE";
 
 /// The remedy where namespaces are refused.
@@ -38,7 +38,7 @@ const REMEDY: &str = "tools/chaos needs `ip` (apt install iproute2), `unshare` (
 /// The namespace where the relay runs.
 const HUB: &str = "hub";
 
-/// The router of every node: an address that no node has.
+/// The default gateway of every node: an unassigned address.
 const GATEWAY: &str = "10.77.255.254";
 
 /// The routing table that makes the nodes' packets local.
@@ -49,9 +49,8 @@ pub fn is_inside() -> bool {
     std::env::var_os(INSIDE).is_some()
 }
 
-/// Replaces this process by one inside new namespaces, with the same arguments. A process that
-/// `mounts` file systems needs the rights of the machine's root, so it keeps its user namespace if
-/// it has them.
+/// Re-executes this process inside new namespaces, with the same arguments. A process that `mounts`
+/// file systems needs real root privileges, so it keeps its user namespace if it has them.
 ///
 /// # Errors
 /// The process cannot be started; otherwise this does not return.
@@ -156,7 +155,7 @@ fn run(program: &str, arguments: &str) -> Result<()> {
         .args(arguments.split(' '))
         .output()
         .with_context(|| format!("{program} cannot be run: {REMEDY}"))?;
-    let said = String::from_utf8_lossy(&run.stderr);
-    ensure!(run.status.success(), "{program} {arguments}: {said}; {REMEDY}");
+    let stderr = String::from_utf8_lossy(&run.stderr);
+    ensure!(run.status.success(), "{program} {arguments}: {stderr}; {REMEDY}");
     Ok(())
 }

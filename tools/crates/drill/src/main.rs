@@ -1,33 +1,17 @@
-//! `tandem-drill`: puts a cluster under load, failure, flood and attack, and measures it.
+//! `tandem-drill`: subjects a cluster to load, failures, overload and invalid input, and measures
+//! it.
 //!
-//! A drill runs on a thread of its own, while the main thread waits for its end, a signal or the
-//! time limit. In any case the program then stops the cluster and checks that no process is left.
-//! The exit code is 1 if a demand was not met.
+//! A drill runs on a separate thread, while the main thread waits for its completion, a signal or
+//! the time limit. In every case the tool then stops the cluster and checks that no process is
+//! left. The exit code is 1 if a check failed.
 
-mod absence;
 mod attack;
-mod churn;
-mod crowd;
-mod cut;
-mod early;
-mod elastic;
-mod flood;
-mod grow;
-mod halt;
-mod key_sets;
-mod kill;
-mod merges;
-mod pairs;
+mod failures;
+mod fixture;
+mod operations;
 mod report;
-mod scale;
-mod shrink;
-mod stop;
-mod throughput;
-mod tide;
-mod transactional_load;
-mod upgrade;
+mod stress;
 mod watch;
-mod watch_latency;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -35,9 +19,12 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
-use tandem_local::{Output, Place, supervise};
+use tandem_local::{ClusterPaths, Output, supervise};
 
-use crate::report::Report;
+use crate::failures::{kill, meta_outage, pairs, primary_only, shrink};
+use crate::operations::{autoscale, elastic, grow, halt, stop, upgrade};
+use crate::report::DrillReport;
+use crate::stress::{churn, compaction, flood, key_sets, reconnect_storm, throughput};
 
 /// Puts a Tandem cluster on this machine under load, failure, flood and attack, and measures it.
 #[derive(Debug, Parser)]
@@ -78,12 +65,14 @@ enum Drill {
     /// Drain and refill each server under load, and change the number of copies: no request fails.
     Elastic(elastic::Options),
     /// Take the metaserver away under load: no request fails, new clients find their way.
-    Absence(absence::Options),
+    #[command(alias = "absence")]
+    MetaOutage(meta_outage::Options),
     /// Flood the metaserver with view requests and handshakes: no server is suspected.
     Flood(flood::Options),
-    /// Restart all servers under a crowd of clients, each with connections of its own: all are back
+    /// Restart all servers under many clients, each with connections of its own: all are back
     /// soon, no request fails, no server is suspected.
-    Crowd(crowd::Options),
+    #[command(alias = "crowd")]
+    ReconnectStorm(reconnect_storm::Options),
     /// Attack server and metaserver: everything is refused, and memory does not grow.
     Attack(attack::Options),
     /// Restart every process in turn under load, from an older program to this one: no request
@@ -91,7 +80,8 @@ enum Drill {
     Upgrade(upgrade::Options),
     /// Write to a durable cluster at full speed, kill all of it at once, and start it again: the
     /// stores keep up with their merges, no server is suspected, nothing is lost.
-    Merges(merges::Options),
+    #[command(alias = "merges")]
+    Compaction(compaction::Options),
     /// Watch all keys while servers are killed and drained: every change is delivered once, and in
     /// order. With --latency, measure how soon the first write after a failover is delivered.
     Watch(watch::Options),
@@ -102,14 +92,17 @@ enum Drill {
     KeySets(key_sets::Options),
     /// Let the load rise tenfold and fall again: the number of servers follows it without
     /// oscillation, and no request fails.
-    Tide(tide::Options),
+    #[command(alias = "tide")]
+    Autoscale(autoscale::Options),
     /// Kill servers under writes that wait for no other copy, and ask what became of each.
-    Early(early::Options),
+    #[command(alias = "early")]
+    PrimaryOnly(primary_only::Options),
     /// Measure reads and writes a second.
     Load(throughput::Options),
 }
 
 impl Drill {
+    /// The drill's name in the output and in its directory.
     fn name(&self) -> &'static str {
         match self {
             Drill::Kill(_) => "kill",
@@ -120,24 +113,24 @@ impl Drill {
             Drill::Grow(_) => "grow",
             Drill::Elastic(_) => "elastic",
             Drill::Upgrade(_) => "upgrade",
-            Drill::Absence(_) => "absence",
+            Drill::MetaOutage(_) => as_invoked("meta-outage", "absence"),
             Drill::Flood(_) => "flood",
-            Drill::Crowd(_) => "crowd",
+            Drill::ReconnectStorm(_) => as_invoked("reconnect-storm", "crowd"),
             Drill::Attack(_) => "attack",
-            Drill::Merges(_) => "merges",
+            Drill::Compaction(_) => as_invoked("compaction", "merges"),
             Drill::Watch(_) => "watch",
             Drill::Churn(_) => "churn",
             Drill::KeySets(_) => "key-sets",
-            Drill::Tide(_) => "tide",
-            Drill::Early(_) => "early",
+            Drill::Autoscale(_) => as_invoked("autoscale", "tide"),
+            Drill::PrimaryOnly(_) => as_invoked("primary-only", "early"),
             Drill::Load(_) => "load",
         }
     }
 
-    /// The folder for the cluster's files, if the drill does not use the common one.
+    /// The directory for the cluster's files, if the drill overrides the default.
     fn folder(&self) -> Option<PathBuf> {
         match self {
-            Drill::Merges(options) => options.on.clone(),
+            Drill::Compaction(options) => options.on.clone(),
             Drill::Kill(_)
             | Drill::Stop(_)
             | Drill::Halt(_)
@@ -146,15 +139,15 @@ impl Drill {
             | Drill::Grow(_)
             | Drill::Elastic(_)
             | Drill::Upgrade(_)
-            | Drill::Absence(_)
+            | Drill::MetaOutage(_)
             | Drill::Flood(_)
-            | Drill::Crowd(_)
+            | Drill::ReconnectStorm(_)
             | Drill::Attack(_)
             | Drill::Watch(_)
             | Drill::Churn(_)
             | Drill::KeySets(_)
-            | Drill::Tide(_)
-            | Drill::Early(_)
+            | Drill::Autoscale(_)
+            | Drill::PrimaryOnly(_)
             | Drill::Load(_) => None,
         }
     }
@@ -172,64 +165,70 @@ impl Drill {
             Drill::Grow(options) => MINUTE + options.time_max(),
             Drill::Elastic(options) => MINUTE + options.time_max(),
             Drill::Upgrade(options) => MINUTE * 2 + options.time_max(),
-            Drill::Absence(options) => MINUTE * 4 + options.length(),
+            Drill::MetaOutage(options) => MINUTE * 4 + options.length(),
             Drill::Flood(options) => MINUTE * 2 + options.length(),
-            Drill::Crowd(options) => MINUTE * 2 + options.time_max(),
+            Drill::ReconnectStorm(options) => MINUTE * 2 + options.time_max(),
             Drill::Attack(options) => MINUTE + options.time_max(),
-            Drill::Merges(options) => MINUTE * 5 + options.length(),
+            Drill::Compaction(options) => MINUTE * 5 + options.length(),
             Drill::Churn(options) => MINUTE + options.time_max(),
             Drill::KeySets(options) => MINUTE + options.time_max(),
-            Drill::Tide(options) => MINUTE + options.time_max(),
-            Drill::Early(options) => MINUTE + options.time_max(),
+            Drill::Autoscale(options) => MINUTE + options.time_max(),
+            Drill::PrimaryOnly(options) => MINUTE + options.time_max(),
             Drill::Load(options) => MINUTE * 2 + options.length() * 2,
         }
     }
 
-    fn run(&self, place: &Place) -> Result<Report> {
+    fn run(&self, paths: &ClusterPaths) -> Result<DrillReport> {
         match self {
-            Drill::Kill(options) => kill::run(place, options),
-            Drill::Stop(options) => stop::run(place, options),
-            Drill::Halt(options) => halt::run(place, options),
-            Drill::Shrink(options) => shrink::run(place, options),
-            Drill::Pairs(options) => pairs::run(place, options),
-            Drill::Grow(options) => grow::run(place, options),
-            Drill::Elastic(options) => elastic::run(place, options),
-            Drill::Upgrade(options) => upgrade::run(place, options),
-            Drill::Absence(options) => absence::run(place, options),
-            Drill::Flood(options) => flood::run(place, options),
-            Drill::Crowd(options) => crowd::run(place, options),
-            Drill::Attack(options) => attack::run(place, options),
-            Drill::Merges(options) => merges::run(place, options),
-            Drill::Watch(options) => watch::run(place, options),
-            Drill::Churn(options) => churn::run(place, options),
-            Drill::KeySets(options) => key_sets::run(place, options),
-            Drill::Tide(options) => tide::run(place, options),
-            Drill::Early(options) => early::run(place, options),
-            Drill::Load(options) => throughput::run(place, options),
+            Drill::Kill(options) => kill::run(paths, options),
+            Drill::Stop(options) => stop::run(paths, options),
+            Drill::Halt(options) => halt::run(paths, options),
+            Drill::Shrink(options) => shrink::run(paths, options),
+            Drill::Pairs(options) => pairs::run(paths, options),
+            Drill::Grow(options) => grow::run(paths, options),
+            Drill::Elastic(options) => elastic::run(paths, options),
+            Drill::Upgrade(options) => upgrade::run(paths, options),
+            Drill::MetaOutage(options) => meta_outage::run(paths, options),
+            Drill::Flood(options) => flood::run(paths, options),
+            Drill::ReconnectStorm(options) => reconnect_storm::run(paths, options),
+            Drill::Attack(options) => attack::run(paths, options),
+            Drill::Compaction(options) => compaction::run(paths, options),
+            Drill::Watch(options) => watch::run(paths, options),
+            Drill::Churn(options) => churn::run(paths, options),
+            Drill::KeySets(options) => key_sets::run(paths, options),
+            Drill::Autoscale(options) => autoscale::run(paths, options),
+            Drill::PrimaryOnly(options) => primary_only::run(paths, options),
+            Drill::Load(options) => throughput::run(paths, options),
         }
     }
+}
+
+/// Returns `alias` if the drill was invoked by it, because existing scripts match the name in the
+/// output. Clap reports only the canonical `name`.
+fn as_invoked(name: &'static str, alias: &'static str) -> &'static str {
+    if std::env::args_os().any(|it| it == alias) { alias } else { name }
 }
 
 fn main() -> ExitCode {
     let Arguments { binary, folder, output, drill } = Arguments::parse();
     let name = drill.name();
     let folder = drill.folder().unwrap_or(folder);
-    let place = Place { binary, folder: folder.join(name) };
-    let (held, time_max) = (place.clone(), drill.time_max());
+    let paths = ClusterPaths { binary, folder: folder.join(name) };
+    let (held, time_max) = (paths.clone(), drill.time_max());
     let ended = supervise(time_max, move || held.clear(), {
-        let place = place.clone();
-        move || drill.run(&place)
+        let paths = paths.clone();
+        move || drill.run(&paths)
     });
     match ended {
         Ok(report) => {
             report.print(name, output == Output::Json);
-            if report.holds() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+            if report.passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
         Err(error) => {
             eprintln!("The drill '{name}' failed: {error:#}");
-            eprintln!("logs: {}/logs and {0}/state/*", place.folder.display());
+            eprintln!("logs: {}/logs and {0}/state/*", paths.folder.display());
             if output == Output::Json {
-                println!("{}", Report::failed(name, &error));
+                println!("{}", DrillReport::failed(name, &error));
             }
             ExitCode::FAILURE
         }

@@ -1,4 +1,4 @@
-//! The results of a drill: figures, and demands that were not met.
+//! The results of a drill: metrics, and failed checks.
 
 use std::fmt::Display;
 
@@ -9,60 +9,60 @@ use tandem_local::Load;
 
 /// The result of a completed drill.
 #[derive(Debug, Default)]
-pub struct Report {
-    figures: Map<String, Value>,
-    broken: Vec<String>,
+pub struct DrillReport {
+    metrics: Map<String, Value>,
+    failures: Vec<String>,
 }
 
-impl Report {
-    /// Adds a figure; `name` ends with its unit.
-    pub fn figure(&mut self, name: &str, value: impl Into<Value>) {
-        self.figures.insert(name.to_owned(), value.into());
+impl DrillReport {
+    /// Adds a metric; `name` ends with its unit.
+    pub fn metric(&mut self, name: &str, value: impl Into<Value>) {
+        self.metrics.insert(name.to_owned(), value.into());
     }
 
-    /// Records `words` as a failure unless `holds`.
-    pub fn demand(&mut self, holds: bool, words: impl Display) {
-        if !holds {
-            self.broken.push(words.to_string());
+    /// Records `message` as a failure unless `condition` holds.
+    pub fn check(&mut self, condition: bool, message: impl Display) {
+        if !condition {
+            self.failures.push(message.to_string());
         }
     }
 
-    /// Ends `load` and adds its figures; no request may have failed.
+    /// Stops `load` and adds its metrics. Any failed request fails the drill.
     ///
     /// # Errors
     /// An acknowledged write was lost, or a stale value was read.
-    pub fn end_load(&mut self, load: Load, client: &Client) -> Result<()> {
+    pub fn finish_load(&mut self, load: Load, client: &Client) -> Result<()> {
         let failure = load.first_failure().unwrap_or_default();
         let tally = load.finish(client)?;
         let failed = tally.failed();
-        self.figure("reads", tally.reads);
-        self.figure("writes", tally.writes);
-        self.figure("requests_failed", failed);
-        self.demand(failed == 0, format!("{failed} requests failed; the first: {failure}"));
+        self.metric("reads", tally.reads);
+        self.metric("writes", tally.writes);
+        self.metric("requests_failed", failed);
+        self.check(failed == 0, format!("{failed} requests failed; the first: {failure}"));
         Ok(())
     }
 
-    /// Whether all demands were met.
-    pub fn holds(&self) -> bool {
-        self.broken.is_empty()
+    /// Whether all checks passed.
+    pub fn passed(&self) -> bool {
+        self.failures.is_empty()
     }
 
     /// Prints the results of the drill `name`.
     pub fn print(&self, name: &str, json: bool) {
-        for (name, value) in &self.figures {
+        for (name, value) in &self.metrics {
             println!("  {name:<32} {}", plain(value));
         }
-        for words in &self.broken {
-            println!("  BROKEN: {words}");
+        for message in &self.failures {
+            println!("  BROKEN: {message}");
         }
-        let holds = if self.holds() { "all holds that must" } else { "not all holds that must" };
-        println!("drill {name}: {holds}; nothing is left running");
+        let verdict = if self.passed() { "all holds that must" } else { "not all holds that must" };
+        println!("drill {name}: {verdict}; nothing is left running");
         if json {
             println!(
                 "{}",
                 json!({
-                    "drill": name, "holds": self.holds(), "broken": self.broken,
-                    "figures": self.figures,
+                    "drill": name, "holds": self.passed(), "broken": self.failures,
+                    "figures": self.metrics,
                 })
             );
         }
@@ -85,18 +85,18 @@ fn plain(value: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: an unmet demand is kept.
-    //! Method: one that is not met between two that are.
+    //! Goal: one failed check fails the drill.
+    //! Method: a failed check between two that pass.
 
     use super::*;
 
     #[test]
-    fn one_broken_demand_breaks_the_drill() {
-        let mut report = Report::default();
-        report.demand(true, "fine");
-        assert!(report.holds());
-        report.demand(false, "not fine");
-        report.demand(true, "fine again");
-        assert!(!report.holds());
+    fn one_failed_check_fails_the_drill() {
+        let mut report = DrillReport::default();
+        report.check(true, "fine");
+        assert!(report.passed());
+        report.check(false, "not fine");
+        report.check(true, "fine again");
+        assert!(!report.passed());
     }
 }

@@ -1,4 +1,4 @@
-//! Checks a whole history with several checkers.
+//! Runs the selected checkers over a history.
 
 use crate::expiry;
 use crate::history::History;
@@ -10,10 +10,10 @@ use crate::{wgl, witness, zones};
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Options {
     pub checkers: Vec<Checker>,
-    /// The cluster's number of key sets. If it is set, the positions of all keys of a key set must
-    /// be in one order, which is more than linearizability requires.
+    /// The cluster's number of key sets. If set, positions must be totally ordered across all keys
+    /// of a key set, which is stronger than linearizability.
     pub key_sets: Option<u16>,
-    /// The search gives up a key after this many steps.
+    /// The step budget of the search, per key.
     pub steps_max: u64,
 }
 
@@ -32,38 +32,38 @@ pub fn check(history: &History, options: &Options) -> Verdicts {
     check_with(history, options, |_, _| ())
 }
 
-/// As `check`; calls `progress` with the current checker and the number of operations that it
-/// checks next.
+/// Like `check`, and calls `progress` with the current checker and the size of its next key.
 #[must_use]
 pub fn check_with(
     history: &History,
     options: &Options,
     progress: impl Fn(Checker, usize),
 ) -> Verdicts {
-    let ends: Vec<Operation> = history.operations.iter().filter_map(expiry::end_of).collect();
+    let expirations: Vec<Operation> =
+        history.operations.iter().filter_map(expiry::expiration_of).collect();
     let mut keys = history.by_key();
-    for end in &ends {
-        keys.entry(&end.key).or_default().push(end);
+    for expiration in &expirations {
+        keys.entry(&expiration.key).or_default().push(expiration);
     }
     let verdicts = options
         .checkers
         .iter()
         .map(|&checker| {
             let step = |operations: usize| progress(checker, operations);
-            let each = |judge: &dyn Fn(&[&Operation]) -> crate::Judged| {
+            let each = |check_key: &dyn Fn(&[&Operation]) -> crate::KeyResult| {
                 keys.values()
                     .map(|operations| {
                         step(operations.len());
-                        judge(operations)
+                        check_key(operations)
                     })
                     .collect()
             };
             let keys = match checker {
                 Checker::Witness => {
-                    witness::judge(&keys, options.key_sets, options.steps_max, step)
+                    witness::check_keys(&keys, options.key_sets, options.steps_max, step)
                 }
-                Checker::Zones => each(&zones::judge),
-                Checker::Wgl => each(&|operations| wgl::judge(operations, options.steps_max)),
+                Checker::Zones => each(&zones::check_key),
+                Checker::Wgl => each(&|operations| wgl::check_key(operations, options.steps_max)),
             };
             Verdict { checker, keys }
         })

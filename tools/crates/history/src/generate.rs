@@ -1,8 +1,7 @@
-//! Generates histories of a correct store, to measure the checkers, and to insert faults into.
+//! Generates linearizable histories, for benchmarking the checkers and for injecting anomalies.
 //!
-//! Clients run in virtual time against one sequential store. Each operation takes effect at an
-//! instant between its sending and its return. Some outcomes are unknown: those operations take
-//! effect late, or never.
+//! Clients run in virtual time against a sequential store. Each operation takes effect between its
+//! invocation and its return. An operation of unknown outcome takes effect late, or never.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -13,7 +12,7 @@ use tandem_sim::rng::Rng;
 
 use crate::history::History;
 use crate::model::State;
-use crate::operation::{Answer, Ending, Expect, Operation, Reply, Text, What};
+use crate::operation::{Answer, Completion, Expect, Operation, Reply, Request, Text};
 
 /// The settings of a generated history.
 #[derive(Clone, Copy, Debug)]
@@ -28,8 +27,8 @@ pub struct Settings {
     pub unknown_ppm: u64,
     /// One read in the second half returns the value from before the last write.
     pub stale_read: bool,
-    /// Odd keys store values that expire, and are not used as counters.
-    pub lifetimes: bool,
+    /// Odd keys store values with a TTL, and are not used as counters.
+    pub ttls: bool,
 }
 
 impl Default for Settings {
@@ -42,16 +41,16 @@ impl Default for Settings {
             key_sets: 16,
             unknown_ppm: 10_000,
             stale_read: false,
-            lifetimes: false,
+            ttls: false,
         }
     }
 }
 
-/// Events in virtual time; at the same instant they happen in this order.
+/// Events in virtual time. Ties are broken in declaration order.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
 enum Event {
     TakeEffect(usize),
-    /// The lifetime of the operation's value ends.
+    /// The TTL of the operation's value elapses.
     Expire(usize),
     Return(usize),
     Send {
@@ -60,10 +59,10 @@ enum Event {
 }
 
 /// The store and its clients.
-struct Run {
+struct Generator {
     settings: Settings,
     rng: Rng,
-    agenda: BinaryHeap<Reverse<(u64, Event)>>,
+    queue: BinaryHeap<Reverse<(u64, Event)>>,
     operations: Vec<Operation>,
     /// The client of each operation, and its future answer.
     clients: Vec<(usize, Option<Answer>)>,
@@ -72,57 +71,57 @@ struct Run {
     keys: BTreeMap<usize, State>,
     ops: BTreeMap<KeySet, Op>,
     /// The state of each key before its last write.
-    before: BTreeMap<usize, State>,
+    previous: BTreeMap<usize, State>,
     value_last: u64,
-    planted: bool,
+    injected: bool,
 }
 
 /// Generates a history. Even keys are only put and read, with each value put once; odd keys have
 /// all kinds of operations.
 #[must_use]
 pub fn generate(settings: &Settings) -> History {
-    let mut run = Run {
+    let mut generator = Generator {
         settings: *settings,
         rng: Rng::new(settings.seed),
-        agenda: BinaryHeap::new(),
+        queue: BinaryHeap::new(),
         operations: Vec::with_capacity(settings.operations),
         clients: Vec::with_capacity(settings.operations),
         process_last: settings.clients as u64,
         processes: (1..=settings.clients as u64).collect(),
         keys: BTreeMap::new(),
         ops: BTreeMap::new(),
-        before: BTreeMap::new(),
+        previous: BTreeMap::new(),
         value_last: 0,
-        planted: false,
+        injected: false,
     };
     for client in 0..settings.clients {
-        let at = run.rng.below(100_000);
-        run.agenda.push(Reverse((at, Event::Send { client })));
+        let at = generator.rng.below(100_000);
+        generator.queue.push(Reverse((at, Event::Send { client })));
     }
-    while let Some(Reverse((now, event))) = run.agenda.pop() {
+    while let Some(Reverse((now, event))) = generator.queue.pop() {
         match event {
-            Event::Send { client } => run.send(now, client),
-            Event::TakeEffect(index) => run.take_effect(now, index),
-            Event::Expire(index) => run.expire(index),
-            Event::Return(index) => run.come_back(now, index),
+            Event::Send { client } => generator.send(now, client),
+            Event::TakeEffect(index) => generator.take_effect(now, index),
+            Event::Expire(index) => generator.expire(index),
+            Event::Return(index) => generator.complete(now, index),
         }
     }
-    let mut operations = run.operations;
+    let mut operations = generator.operations;
     for (index, operation) in operations.iter_mut().enumerate() {
         operation.line = index + 1;
     }
     History { operations }
 }
 
-impl Run {
+impl Generator {
     fn send(&mut self, now: u64, client: usize) {
         let index = self.operations.len();
         if index >= self.settings.operations {
             return;
         }
         let key = self.rng.below(self.settings.keys.max(1) as u64) as usize;
-        let what = self.what(key);
-        let lifetime_ms = self.lifetime_ms(key, &what);
+        let request = self.request(key);
+        let lifetime_ms = self.lifetime_ms(key, &request);
         let unknown = self.rng.chance(self.settings.unknown_ppm);
         let returns = now + self.rng.between(50_000, 500_000);
         let effect = match unknown {
@@ -131,23 +130,23 @@ impl Run {
         };
         // Half of the operations with an unknown outcome never take effect.
         if !unknown || self.rng.chance(500_000) {
-            self.agenda.push(Reverse((effect, Event::TakeEffect(index))));
+            self.queue.push(Reverse((effect, Event::TakeEffect(index))));
         }
         if unknown {
             // A new client replaces this one.
             let at = now + self.rng.between(50_000, 500_000);
-            self.agenda.push(Reverse((at, Event::Send { client })));
+            self.queue.push(Reverse((at, Event::Send { client })));
         } else {
-            self.agenda.push(Reverse((returns, Event::Return(index))));
+            self.queue.push(Reverse((returns, Event::Return(index))));
         }
         self.operations.push(Operation {
             line: 0,
             process: self.processes[client],
             key: name(key),
-            what,
+            request,
             lifetime_ms,
             invoke_ns: now,
-            ending: Ending::Unknown,
+            completion: Completion::Unknown,
         });
         self.clients.push((client, None));
         if unknown {
@@ -156,13 +155,13 @@ impl Run {
         }
     }
 
-    fn what(&mut self, key: usize) -> What {
+    fn request(&mut self, key: usize) -> Request {
         let kind = self.rng.below(if key.is_multiple_of(2) { 2 } else { 6 });
         match kind {
-            0 => What::Get,
-            1 => What::Put { value: self.value(key) },
-            2 => What::Delete,
-            3 | 4 if !self.settings.lifetimes => What::Incr { by: self.rng.between(1, 5) as i64 },
+            0 => Request::Get,
+            1 => Request::Put { value: self.value(key) },
+            2 => Request::Delete,
+            3 | 4 if !self.settings.ttls => Request::Incr { by: self.rng.between(1, 5) as i64 },
             _ => {
                 let state = self.keys.get(&key).cloned().unwrap_or_default();
                 let expect = match (self.rng.below(4), state.value, state.revision) {
@@ -171,28 +170,31 @@ impl Run {
                     _ => Expect::Absent,
                 };
                 let value = self.rng.chance(800_000).then(|| self.value(key));
-                What::Cas { expect, value }
+                Request::Cas { expect, value }
             }
         }
     }
 
-    fn lifetime_ms(&mut self, key: usize, what: &What) -> Option<u64> {
-        let stores = match what {
-            What::Put { .. } | What::Cas { value: Some(_), .. } => true,
-            What::Get | What::Delete | What::Cas { value: None, .. } | What::Incr { .. } => false,
+    fn lifetime_ms(&mut self, key: usize, request: &Request) -> Option<u64> {
+        let stores = match request {
+            Request::Put { .. } | Request::Cas { value: Some(_), .. } => true,
+            Request::Get
+            | Request::Delete
+            | Request::Cas { value: None, .. }
+            | Request::Incr { .. } => false,
         };
-        let expires = self.settings.lifetimes && stores && !key.is_multiple_of(2);
+        let expires = self.settings.ttls && stores && !key.is_multiple_of(2);
         (expires && self.rng.chance(700_000)).then(|| self.rng.between(3, 10))
     }
 
-    /// Deletes the value that an operation stored, if it is still there.
+    /// Deletes the value that an operation stored, unless it was overwritten.
     fn expire(&mut self, index: usize) {
-        let Operation { key, what, .. } = &self.operations[index];
+        let Operation { key, request, .. } = &self.operations[index];
         let (number, key) = (number(key), key.clone());
-        let value = match what {
-            What::Put { value } => Some(value),
-            What::Cas { value, .. } => value.as_ref(),
-            What::Get | What::Delete | What::Incr { .. } => None,
+        let value = match request {
+            Request::Put { value } => Some(value),
+            Request::Cas { value, .. } => value.as_ref(),
+            Request::Get | Request::Delete | Request::Incr { .. } => None,
         };
         let holds = |it: &State| it.value.is_some() && it.value.as_ref() == value;
         if self.keys.get(&number).is_some_and(holds) {
@@ -213,18 +215,18 @@ impl Run {
     }
 
     fn take_effect(&mut self, now: u64, index: usize) {
-        let Operation { key, what, .. } = &self.operations[index];
+        let Operation { key, request, .. } = &self.operations[index];
         let number = number(key);
         let set = placement::key_set(key.as_bytes(), self.settings.key_sets);
         let state = self.keys.get(&number).cloned().unwrap_or_default();
         let op = self.ops.entry(set).or_insert(Op(0));
-        let changed = state.changed_by(what);
-        let reply = match (what, &changed) {
-            (What::Get, _) => Reply::Value(state.value.clone()),
-            (What::Put { .. }, _) => Reply::Stored,
-            (What::Delete, _) => Reply::Existed(changed.is_some()),
-            (What::Cas { .. }, _) => Reply::Swapped(changed.is_some()),
-            (What::Incr { .. }, changed) => Reply::Number(
+        let changed = state.changed_by(request);
+        let reply = match (request, &changed) {
+            (Request::Get, _) => Reply::Value(state.value.clone()),
+            (Request::Put { .. }, _) => Reply::Stored,
+            (Request::Delete, _) => Reply::Existed(changed.is_some()),
+            (Request::Cas { .. }, _) => Reply::Swapped(changed.is_some()),
+            (Request::Incr { .. }, changed) => Reply::Number(
                 changed.as_ref().and_then(|it| it.value.as_ref()?.parse::<i64>().ok()),
             ),
         };
@@ -236,55 +238,55 @@ impl Run {
         if let Some(changed) = changed {
             if let Some(lifetime_ms) = self.operations[index].lifetime_ms {
                 let end = now + lifetime_ms * 1_000_000 + self.rng.below(1_000_000);
-                self.agenda.push(Reverse((end, Event::Expire(index))));
+                self.queue.push(Reverse((end, Event::Expire(index))));
             }
             let revision = Some(position.revision());
             answer.revision = revision;
-            let is_there = changed.value.is_some();
-            let next = State { value: changed.value, revision: revision.filter(|_| is_there) };
-            self.before.insert(number, state);
+            let exists = changed.value.is_some();
+            let next = State { value: changed.value, revision: revision.filter(|_| exists) };
+            self.previous.insert(number, state);
             self.keys.insert(number, next);
         } else if matches!(answer.reply, Reply::Existed(_) | Reply::Number(_)) {
             answer.revision = None;
         }
-        self.plant(index, number, &mut answer);
+        self.inject_stale_read(index, number, &mut answer);
         self.clients[index].1 = Some(answer);
     }
 
-    /// Changes one read in the second half, on a key that is only put and read: it returns the
-    /// value from before the last write, although that write had ended.
-    fn plant(&mut self, index: usize, key: usize, answer: &mut Answer) {
+    /// Injects one stale read into the second half, on a register key: the read returns the value
+    /// that preceded the last completed write.
+    fn inject_stale_read(&mut self, index: usize, key: usize, answer: &mut Answer) {
         let late = index > self.settings.operations / 2 && self.settings.stale_read;
-        let due = late && !self.planted && key.is_multiple_of(2);
-        let Some(before) = self.before.get(&key).filter(|_| due) else { return };
+        let due = late && !self.injected && key.is_multiple_of(2);
+        let Some(previous) = self.previous.get(&key).filter(|_| due) else { return };
         let (key, sent) = (&self.operations[index].key, self.operations[index].invoke_ns);
         let writer = |revision| {
             let wrote = |it: &Answer| it.has_effect() && it.revision == revision;
             self.operations.iter().find(|it| it.key == *key && it.answer().is_some_and(wrote))
         };
         let Some(last) = writer(answer.revision) else { return };
-        // The older value must be gone in every possible order.
-        let is_over = match &before.value {
+        // The older value must have been overwritten in every possible linearization.
+        let is_overwritten = match &previous.value {
             None => true,
-            Some(_) => writer(before.revision)
+            Some(_) => writer(previous.revision)
                 .and_then(Operation::return_ns)
                 .is_some_and(|ended| ended < last.invoke_ns),
         };
         let is_read = matches!(answer.reply, Reply::Value(_));
-        if is_read && is_over && last.return_ns().is_some_and(|ended| ended < sent) {
-            self.planted = true;
-            answer.reply = Reply::Value(before.value.clone());
-            answer.revision = before.revision;
+        if is_read && is_overwritten && last.return_ns().is_some_and(|ended| ended < sent) {
+            self.injected = true;
+            answer.reply = Reply::Value(previous.value.clone());
+            answer.revision = previous.revision;
         }
     }
 
-    fn come_back(&mut self, now: u64, index: usize) {
+    fn complete(&mut self, now: u64, index: usize) {
         let (client, answer) = &mut self.clients[index];
         let client = *client;
         let answer = answer.take().expect("an operation takes effect before it returns");
-        self.operations[index].ending = Ending::Ok { return_ns: now, answer };
+        self.operations[index].completion = Completion::Ok { return_ns: now, answer };
         let at = now + self.rng.between(1_000, 200_000);
-        self.agenda.push(Reverse((at, Event::Send { client })));
+        self.queue.push(Reverse((at, Event::Send { client })));
     }
 }
 

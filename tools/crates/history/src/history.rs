@@ -1,4 +1,4 @@
-//! A whole history, read from a file and validated.
+//! Loads, validates and saves a history.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,9 +7,9 @@ use std::io::{self, BufRead, BufReader, BufWriter, Write};
 use std::path::Path;
 
 use crate::line::{self, Line, LineError};
-use crate::operation::{Ending, Operation};
+use crate::operation::{Completion, Operation};
 
-/// All operations of all clients, sorted by the time of sending.
+/// All operations of all clients, sorted by invocation time.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct History {
     pub operations: Vec<Operation>,
@@ -52,14 +52,14 @@ impl History {
         History::read(BufReader::new(File::open(path)?), |_| ())
     }
 
-    /// As `load`; reports the bytes read so far to `progress`.
+    /// Like `load`, and reports the bytes read so far to `progress`.
     ///
     /// # Errors
     /// As for `load`.
     pub fn read(mut from: impl BufRead, progress: impl Fn(u64)) -> Result<History, ReadError> {
-        const TOLD_EVERY: usize = 4096;
+        const PROGRESS_INTERVAL_LINES: usize = 4096;
         let mut operations = Vec::new();
-        // Operations that have begun, by their id in the journal.
+        // Invoked operations, by their ID in the journal.
         let mut open: BTreeMap<u64, usize> = BTreeMap::new();
         let (mut text, mut bytes, mut number) = (String::new(), 0, 0);
         loop {
@@ -70,22 +70,23 @@ impl History {
             }
             number += 1;
             bytes += read as u64;
-            if number.is_multiple_of(TOLD_EVERY) {
+            if number.is_multiple_of(PROGRESS_INTERVAL_LINES) {
                 progress(bytes);
             }
             if text.trim().is_empty() {
                 continue;
             }
             let at = |error| ReadError::Line { line: number, error };
-            // The journal of a crashed tester may end within a line. An invocation with an
-            // incomplete line was never sent; a completion with an incomplete line leaves the
-            // outcome unknown.
+            // A crashed tester may leave a truncated last line. A truncated invocation was never
+            // sent; a truncated completion leaves the outcome unknown.
             let line = match line::read(&text) {
                 Err(_) if !text.ends_with('\n') && !open.is_empty() => break,
                 line => line.map_err(at)?,
             };
             match line {
-                Line::Whole(operation) => operations.push(Operation { line: number, ..operation }),
+                Line::Complete(operation) => {
+                    operations.push(Operation { line: number, ..operation })
+                }
                 Line::Begin { id, operation } => {
                     if open.insert(id, operations.len()).is_some() {
                         return Err(at(LineError(format!("a second operation with id {id}"))));
@@ -93,19 +94,21 @@ impl History {
                     operations.push(Operation { line: number, ..operation });
                 }
                 Line::End { id, outcome } => {
-                    let begun = open.get(&id).and_then(|&index| operations.get_mut(index));
-                    let Some(begun) = begun.filter(|it| it.ending == Ending::Unknown) else {
-                        let words = format!("the end of operation {id}, which is not in flight");
-                        return Err(at(LineError(words)));
+                    let invocation = open.get(&id).and_then(|&index| operations.get_mut(index));
+                    let Some(invocation) =
+                        invocation.filter(|it| it.completion == Completion::Unknown)
+                    else {
+                        let message = format!("the end of operation {id}, which is not in flight");
+                        return Err(at(LineError(message)));
                     };
-                    *begun = line::end(begun.clone(), outcome).map_err(at)?;
+                    *invocation = line::end(invocation.clone(), outcome).map_err(at)?;
                 }
             }
         }
         progress(bytes);
         operations.sort_by_key(|it| (it.invoke_ns, it.line));
         let history = History { operations };
-        history.one_in_flight()?;
+        history.check_sequential_clients()?;
         Ok(history)
     }
 
@@ -116,12 +119,12 @@ impl History {
     pub fn save(&self, path: &Path) -> io::Result<()> {
         let mut file = BufWriter::new(File::create(path)?);
         for operation in &self.operations {
-            writeln!(file, "{}", line::write_whole(operation))?;
+            writeln!(file, "{}", line::write_complete(operation))?;
         }
         file.flush()
     }
 
-    /// The operations of each key, in the order of sending.
+    /// The operations of each key, in invocation order.
     #[must_use]
     pub fn by_key(&self) -> BTreeMap<&str, Vec<&Operation>> {
         let mut keys: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
@@ -132,21 +135,21 @@ impl History {
     }
 
     /// Checks that a client has at most one operation in flight, and none after an unknown outcome.
-    fn one_in_flight(&self) -> Result<(), ReadError> {
+    fn check_sequential_clients(&self) -> Result<(), ReadError> {
         let mut last: BTreeMap<u64, &Operation> = BTreeMap::new();
         for operation in &self.operations {
             let process = operation.process;
             let Some(earlier) = last.insert(process, operation) else { continue };
-            let what = match earlier.return_ns() {
+            let problem = match earlier.return_ns() {
                 Some(ended) if ended <= operation.invoke_ns => continue,
                 Some(_) => "had not returned; give every client in flight a process of its own",
                 None => "is unknown; go on with a new process after that",
             };
-            let words = format!(
-                "process {process} begins an operation while that of line {} {what}",
+            let message = format!(
+                "process {process} begins an operation while that of line {} {problem}",
                 earlier.line
             );
-            return Err(ReadError::Line { line: operation.line, error: LineError(words) });
+            return Err(ReadError::Line { line: operation.line, error: LineError(message) });
         }
         Ok(())
     }
@@ -154,8 +157,8 @@ impl History {
 
 fn not_text(error: io::Error, line: usize) -> ReadError {
     if error.kind() == io::ErrorKind::InvalidData {
-        let words = "is not UTF-8; keys and values of a history are JSON strings";
-        return ReadError::Line { line, error: LineError(words.to_owned()) };
+        let message = "is not UTF-8; keys and values of a history are JSON strings";
+        return ReadError::Line { line, error: LineError(message.to_owned()) };
     }
     ReadError::Io(error)
 }

@@ -1,4 +1,4 @@
-//! Histories: the operations of a cluster's clients, and checks that one order explains all
+//! Records histories of client operations and checks them for linearizability.
 //! answers.
 //!
 //! A history is a file of JSON lines, with one object for each operation:
@@ -9,33 +9,30 @@
 //! - `key`: a string
 //! - `arg`: for put the value, a string; for incr a number; for cas
 //!   `{"expect": E, "value": V or null}` with `E` one of `"absent"`, `{"value": V}` and
-//!   `{"revision": [LOSS, OP]}`; else null
-//! - `lifetime_ms`: for a put or cas, the milliseconds after which the store deletes the value by
+//! - `lifetime_ms`: for put and cas, the value's TTL in milliseconds; omitted if there is none
 //!   itself; left out if the value stays
 //! - `result`: for get the value or null; for put true; for delete true, or false if the key was
 //!   absent; for cas true, or false if the comparison failed; for incr the new number, or null if
 //!   it was refused
 //! - `revision`: `[LOSS, OP]` of the value that was read or written, null if there is none
 //! - `position`: `[LOSS, EPOCH, OP]` at which the answer was computed, null if the store does not
-//!   report it
-//! - `invoke_ns`: stamped before the request is sent
-//! - `return_ns`: stamped after the answer is received, by the same clock; null if the outcome is
-//!   unknown
-//! - `outcome`: `ok`; `fail` only if the server said that the operation was not done and never will
-//!   be; otherwise `unknown`
+//! - `invoke_ns`: timestamp taken before the request is sent
+//! - `return_ns`: timestamp taken after the response is received, from the same clock; null if the
+//!   outcome is unknown
+//! - `outcome`: `ok`; `fail` only if the server reported that the operation was not applied and
+//!   never will be; otherwise `unknown`
 //!
-//! `Recorder` writes a history while clients run, and `check` checks it with up to three checkers.
-//! They check each key separately, which suffices: a history is linearizable exactly if the
-//! histories of its keys are (Herlihy and Wing, 1990).
+//! `Recorder` writes a history while clients run, and `check` runs up to three checkers on it. Each
+//! key is checked separately, which suffices because linearizability is compositional (Herlihy and
+//! Wing, 1990).
 //!
-//! - `witness` replays the order that the servers report. Handles every operation with a position;
-//!   costs a sort.
-//! - `zones` compares the intervals in which the values must have existed. Handles keys that are
-//!   only put and read, with each value put once; costs a sort.
-//! - `wgl` searches for an order. Handles everything; expensive if many operations overlap, and
-//!   bounded.
+//! - `witness` replays the order that the servers report. It needs positions, and costs a sort.
+//! - `zones` compares the intervals in which each value must have been current. It handles
+//!   read/write registers with unique values, and costs a sort.
+//! - `wgl` searches for a linearization. It handles every history, but is expensive under high
+//!   concurrency and therefore has a step budget.
 //!
-//! If any checker accepts a key, that is a proof. If none accepts or rejects it, it is undecided.
+//! Acceptance by any one checker is a proof. A key that no checker accepts or rejects is undecided.
 
 pub mod check;
 pub mod expiry;
@@ -52,6 +49,6 @@ pub mod zones;
 
 pub use check::{Options, check, check_with};
 pub use history::{History, ReadError};
-pub use operation::{Answer, Ending, Expect, Operation, Outcome, Reply, Text, What};
-pub use recorder::{Begun, Recorder};
-pub use verdict::{Checker, Conclusion, Judged, Tally, Verdict, Verdicts, Violation};
+pub use operation::{Answer, Completion, Expect, Operation, Outcome, Reply, Request, Text};
+pub use recorder::{Invocation, Recorder};
+pub use verdict::{Checker, Conclusion, KeyResult, ResultCounts, Verdict, Verdicts, Violation};

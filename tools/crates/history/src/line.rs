@@ -1,8 +1,8 @@
-//! The lines of a history: JSON to operations and back.
+//! The JSON Lines encoding of operations.
 //!
-//! A finished history has one object for each operation. A journal, which a recorder writes while
-//! it runs, has two: the invocation, written before the request is sent, and the completion with
-//! the same `id`.
+//! A finished history has one object per operation. A journal, which a recorder writes during a
+//! run, has two: the invocation, written before the request is sent, and the completion with the
+//! same `id`.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tandem_protocol::types::{Epoch, LossEpoch, Op, Position, Revision};
 
-use crate::operation::{Answer, Ending, Expect, Operation, Outcome, Reply, Text, What};
+use crate::operation::{Answer, Completion, Expect, Operation, Outcome, Reply, Request, Text};
 
 /// Why a line is invalid, and the remedy.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -28,18 +28,18 @@ impl std::error::Error for LineError {}
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Line {
     /// A complete operation; its `line` is 0.
-    Whole(Operation),
-    /// An operation before its sending; its outcome is unknown until its completion is read.
+    Complete(Operation),
+    /// An invocation. Its outcome is unknown until the completion is read.
     Begin { id: u64, operation: Operation },
-    /// The outcome of an operation.
-    End { id: u64, outcome: RawEnding },
+    /// A completion.
+    End { id: u64, outcome: RawCompletion },
 }
 
 /// A completion; its result can only be interpreted together with its invocation.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct RawEnding {
+pub struct RawCompletion {
     return_ns: Option<u64>,
-    outcome: OutcomeWord,
+    outcome: OutcomeName,
     result: Value,
     revision: Option<(u32, u64)>,
     position: Option<(u32, u64, u64)>,
@@ -47,7 +47,7 @@ pub struct RawEnding {
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum OutcomeWord {
+enum OutcomeName {
     Ok,
     Fail,
     Unknown,
@@ -55,7 +55,7 @@ enum OutcomeWord {
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum OpWord {
+enum OpName {
     Get,
     Put,
     Delete,
@@ -68,7 +68,7 @@ enum OpWord {
 struct Fields {
     id: Option<u64>,
     process: Option<u64>,
-    op: Option<OpWord>,
+    op: Option<OpName>,
     key: Option<Text>,
     #[serde(default)]
     arg: Value,
@@ -79,14 +79,14 @@ struct Fields {
     lifetime_ms: Option<u64>,
     invoke_ns: Option<u64>,
     return_ns: Option<u64>,
-    outcome: Option<OutcomeWord>,
+    outcome: Option<OutcomeName>,
 }
 
-/// The written form of a complete operation.
+/// The serialized form of a complete operation.
 #[derive(Serialize)]
-struct WholeLine<'a> {
+struct CompleteLine<'a> {
     process: u64,
-    op: OpWord,
+    op: OpName,
     key: &'a str,
     arg: Value,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -96,14 +96,14 @@ struct WholeLine<'a> {
     position: Option<(u32, u64, u64)>,
     invoke_ns: u64,
     return_ns: Option<u64>,
-    outcome: OutcomeWord,
+    outcome: OutcomeName,
 }
 
 #[derive(Serialize)]
 struct BeginLine<'a> {
     id: u64,
     process: u64,
-    op: OpWord,
+    op: OpName,
     key: &'a str,
     arg: Value,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -118,7 +118,7 @@ struct EndLine {
     revision: Option<(u32, u64)>,
     position: Option<(u32, u64, u64)>,
     return_ns: Option<u64>,
-    outcome: OutcomeWord,
+    outcome: OutcomeName,
 }
 
 /// Reads one line.
@@ -126,26 +126,26 @@ struct EndLine {
 /// # Errors
 /// The line is invalid; the error says why, and what to do.
 pub fn read(text: &str) -> Result<Line, LineError> {
-    let wrong = |error: serde_json::Error| {
+    let invalid = |error: serde_json::Error| {
         LineError(format!("{error}; see `tools/check-history --help` for the fields of a line"))
     };
-    let fields: Fields = serde_json::from_str(text).map_err(wrong)?;
+    let fields: Fields = serde_json::from_str(text).map_err(invalid)?;
     if fields.op.is_none() {
         let id = fields.id.ok_or_else(|| missing("op"))?;
-        return Ok(Line::End { id, outcome: raw_ending(fields)? });
+        return Ok(Line::End { id, outcome: raw_completion(fields)? });
     }
     let operation = Operation {
         line: 0,
         process: fields.process.ok_or_else(|| missing("process"))?,
         key: fields.key.clone().ok_or_else(|| missing("key"))?,
-        what: what(fields.op.ok_or_else(|| missing("op"))?, &fields.arg)?,
+        request: decode_request(fields.op.ok_or_else(|| missing("op"))?, &fields.arg)?,
         lifetime_ms: fields.lifetime_ms,
         invoke_ns: fields.invoke_ns.ok_or_else(|| missing("invoke_ns"))?,
-        ending: Ending::Unknown,
+        completion: Completion::Unknown,
     };
     match (fields.id, fields.outcome) {
         (Some(id), None) => Ok(Line::Begin { id, operation }),
-        (_, Some(_)) => Ok(Line::Whole(end(operation, raw_ending(fields)?)?)),
+        (_, Some(_)) => Ok(Line::Complete(end(operation, raw_completion(fields)?)?)),
         (None, None) => Err(missing("outcome")),
     }
 }
@@ -154,15 +154,15 @@ pub fn read(text: &str) -> Result<Line, LineError> {
 ///
 /// # Errors
 /// They do not match.
-pub fn end(operation: Operation, raw: RawEnding) -> Result<Operation, LineError> {
-    let RawEnding { return_ns, outcome, result, revision, position } = raw;
-    let ending = match outcome {
-        OutcomeWord::Unknown => Ending::Unknown,
-        OutcomeWord::Fail => Ending::Fail { return_ns: returned(&operation, return_ns)? },
-        OutcomeWord::Ok => Ending::Ok {
+pub fn end(operation: Operation, raw: RawCompletion) -> Result<Operation, LineError> {
+    let RawCompletion { return_ns, outcome, result, revision, position } = raw;
+    let completion = match outcome {
+        OutcomeName::Unknown => Completion::Unknown,
+        OutcomeName::Fail => Completion::Fail { return_ns: returned(&operation, return_ns)? },
+        OutcomeName::Ok => Completion::Ok {
             return_ns: returned(&operation, return_ns)?,
             answer: Answer {
-                reply: reply(&operation.what, &result)?,
+                reply: reply(&operation.request, &result)?,
                 revision: revision
                     .map(|(loss, op)| Revision { loss_epoch: LossEpoch(loss), op: Op(op) }),
                 position: position.map(|(loss, epoch, op)| Position {
@@ -173,14 +173,15 @@ pub fn end(operation: Operation, raw: RawEnding) -> Result<Operation, LineError>
             },
         },
     };
-    Ok(Operation { ending, ..operation })
+    Ok(Operation { completion, ..operation })
 }
 
 fn returned(operation: &Operation, return_ns: Option<u64>) -> Result<u64, LineError> {
     let return_ns = return_ns.ok_or_else(|| missing("return_ns"))?;
     if return_ns < operation.invoke_ns {
-        let words = "`return_ns` is before `invoke_ns`; take both from one clock that never steps";
-        return Err(LineError(words.to_owned()));
+        let message =
+            "`return_ns` is before `invoke_ns`; take both from one clock that never steps";
+        return Err(LineError(message.to_owned()));
     }
     Ok(return_ns)
 }
@@ -189,37 +190,37 @@ fn missing(field: &str) -> LineError {
     LineError(format!("the field `{field}` is missing; see `tools/check-history --help`"))
 }
 
-fn raw_ending(fields: Fields) -> Result<RawEnding, LineError> {
+fn raw_completion(fields: Fields) -> Result<RawCompletion, LineError> {
     let Fields { return_ns, outcome, result, revision, position, .. } = fields;
     let outcome = outcome.ok_or_else(|| missing("outcome"))?;
-    Ok(RawEnding { return_ns, outcome, result, revision, position })
+    Ok(RawCompletion { return_ns, outcome, result, revision, position })
 }
 
 /// The format of the argument of a `cas`.
 const CAS: &str = "{\"expect\": \"absent\" | {\"value\": V} | {\"revision\": [LOSS, OP]}, \
                    \"value\": V | null}";
 
-fn what(op: OpWord, arg: &Value) -> Result<What, LineError> {
-    let wrong = |wanted: &str| LineError(format!("`arg` is {arg}, it has to be {wanted}"));
+fn decode_request(op: OpName, arg: &Value) -> Result<Request, LineError> {
+    let invalid = |wanted: &str| LineError(format!("`arg` is {arg}, it has to be {wanted}"));
     match op {
-        OpWord::Get => Ok(What::Get),
-        OpWord::Delete => Ok(What::Delete),
-        OpWord::Put => match arg {
-            Value::String(value) => Ok(What::Put { value: Text::from(value.as_str()) }),
-            _ => Err(wrong("the value, a string")),
+        OpName::Get => Ok(Request::Get),
+        OpName::Delete => Ok(Request::Delete),
+        OpName::Put => match arg {
+            Value::String(value) => Ok(Request::Put { value: Text::from(value.as_str()) }),
+            _ => Err(invalid("the value, a string")),
         },
-        OpWord::Incr => match arg.as_i64() {
-            Some(by) => Ok(What::Incr { by }),
-            None => Err(wrong("a number of 64 bits")),
+        OpName::Incr => match arg.as_i64() {
+            Some(by) => Ok(Request::Incr { by }),
+            None => Err(invalid("a number of 64 bits")),
         },
-        OpWord::Cas => {
+        OpName::Cas => {
             let value = match &arg["value"] {
                 Value::Null => None,
                 Value::String(value) => Some(Text::from(value.as_str())),
-                _ => return Err(wrong(CAS)),
+                _ => return Err(invalid(CAS)),
             };
-            let expect = expect(&arg["expect"]).ok_or_else(|| wrong(CAS))?;
-            Ok(What::Cas { expect, value })
+            let expect = expect(&arg["expect"]).ok_or_else(|| invalid(CAS))?;
+            Ok(Request::Cas { expect, value })
         }
     }
 }
@@ -235,68 +236,70 @@ fn expect(value: &Value) -> Option<Expect> {
     Some(Expect::Revision(Revision { loss_epoch: LossEpoch(loss), op: Op(op) }))
 }
 
-fn reply(what: &What, result: &Value) -> Result<Reply, LineError> {
-    let wrong = |wanted: &str| LineError(format!("`result` is {result}, it has to be {wanted}"));
-    match what {
-        What::Get => match result {
+fn reply(request: &Request, result: &Value) -> Result<Reply, LineError> {
+    let invalid = |wanted: &str| LineError(format!("`result` is {result}, it has to be {wanted}"));
+    match request {
+        Request::Get => match result {
             Value::Null => Ok(Reply::Value(None)),
             Value::String(value) => Ok(Reply::Value(Some(Text::from(value.as_str())))),
-            _ => Err(wrong("the value, a string, or null where the key is absent")),
+            _ => Err(invalid("the value, a string, or null where the key is absent")),
         },
-        What::Put { .. } if *result == Value::Bool(true) => Ok(Reply::Stored),
-        What::Put { .. } => Err(wrong("true")),
-        What::Delete => match result {
+        Request::Put { .. } if *result == Value::Bool(true) => Ok(Reply::Stored),
+        Request::Put { .. } => Err(invalid("true")),
+        Request::Delete => match result {
             Value::Bool(existed) => Ok(Reply::Existed(*existed)),
-            _ => Err(wrong("true, or false where the key was absent")),
+            _ => Err(invalid("true, or false where the key was absent")),
         },
-        What::Cas { .. } => match result {
+        Request::Cas { .. } => match result {
             Value::Bool(swapped) => Ok(Reply::Swapped(*swapped)),
-            _ => Err(wrong("true, or false where the comparison failed")),
+            _ => Err(invalid("true, or false where the comparison failed")),
         },
-        What::Incr { .. } => match (result, result.as_i64()) {
+        Request::Incr { .. } => match (result, result.as_i64()) {
             (Value::Null, _) => Ok(Reply::Number(None)),
             (_, Some(number)) => Ok(Reply::Number(Some(number))),
-            (_, None) => Err(wrong("the new number, or null where it was refused")),
+            (_, None) => Err(invalid("the new number, or null where it was refused")),
         },
     }
 }
 
-/// The line of an operation before its sending, without a line break: `what` is requested, with the
-/// lifetime of the stored value.
+/// Encodes an invocation, without a line break.
 #[must_use]
 pub fn write_begin(
     id: u64,
     process: u64,
     key: &str,
-    (what, lifetime_ms): (&What, Option<u64>),
+    request: &Request,
+    ttl_ms: Option<u64>,
     invoke_ns: u64,
 ) -> String {
-    let (op, arg) = words(what);
-    to_text(&BeginLine { id, process, op, key, arg, lifetime_ms, invoke_ns })
+    let (op, arg) = encode_request(request);
+    to_text(&BeginLine { id, process, op, key, arg, lifetime_ms: ttl_ms, invoke_ns })
 }
 
-/// The line of a completion, without a line break; it has no time if the outcome is unknown.
+/// Encodes a completion, without a line break. An unknown outcome has no return time.
 #[must_use]
 pub fn write_end(id: u64, outcome: &Outcome, return_ns: u64) -> String {
-    let (word, result, revision, position) = ending_words(match outcome {
-        Outcome::Ok(answer) => (OutcomeWord::Ok, Some(answer)),
-        Outcome::Fail => (OutcomeWord::Fail, None),
-        Outcome::Unknown => (OutcomeWord::Unknown, None),
-    });
-    let return_ns = (word != OutcomeWord::Unknown).then_some(return_ns);
-    to_text(&EndLine { id, result, revision, position, return_ns, outcome: word })
+    let (name, answer) = match outcome {
+        Outcome::Ok(answer) => (OutcomeName::Ok, Some(answer)),
+        Outcome::Fail => (OutcomeName::Fail, None),
+        Outcome::Unknown => (OutcomeName::Unknown, None),
+    };
+    let ResultFields { result, revision, position } = encode_answer(answer);
+    let return_ns = (name != OutcomeName::Unknown).then_some(return_ns);
+    to_text(&EndLine { id, result, revision, position, return_ns, outcome: name })
 }
 
-/// The line of a complete operation, without a line break.
+/// Encodes a complete operation, without a line break.
 #[must_use]
-pub fn write_whole(operation: &Operation) -> String {
-    let (op, arg) = words(&operation.what);
-    let (outcome, result, revision, position) = ending_words(match &operation.ending {
-        Ending::Ok { answer, .. } => (OutcomeWord::Ok, Some(answer)),
-        Ending::Fail { .. } => (OutcomeWord::Fail, None),
-        Ending::Unknown => (OutcomeWord::Unknown, None),
-    });
-    to_text(&WholeLine {
+pub fn write_complete(operation: &Operation) -> String {
+    let (op, arg) = encode_request(&operation.request);
+    let (outcome, answer) = match &operation.completion {
+        Completion::Ok { answer, .. } => (OutcomeName::Ok, Some(answer)),
+        Completion::Fail { .. } => (OutcomeName::Fail, None),
+        Completion::Unknown => (OutcomeName::Unknown, None),
+    };
+    let ResultFields { result, revision, position } = encode_answer(answer);
+    to_text(&CompleteLine {
         process: operation.process,
         op,
         key: &operation.key,
@@ -312,31 +315,37 @@ pub fn write_whole(operation: &Operation) -> String {
 }
 
 fn to_text(line: &impl Serialize) -> String {
-    serde_json::to_string(line).expect("numbers, strings and lists have a form in JSON")
+    serde_json::to_string(line).expect("a line is serializable")
 }
 
-fn words(what: &What) -> (OpWord, Value) {
+fn encode_request(request: &Request) -> (OpName, Value) {
     let pair = |it: &Revision| json!([it.loss_epoch.0, it.op.0]);
-    match what {
-        What::Get => (OpWord::Get, Value::Null),
-        What::Delete => (OpWord::Delete, Value::Null),
-        What::Put { value } => (OpWord::Put, json!(**value)),
-        What::Incr { by } => (OpWord::Incr, json!(by)),
-        What::Cas { expect, value } => {
+    match request {
+        Request::Get => (OpName::Get, Value::Null),
+        Request::Delete => (OpName::Delete, Value::Null),
+        Request::Put { value } => (OpName::Put, json!(**value)),
+        Request::Incr { by } => (OpName::Incr, json!(by)),
+        Request::Cas { expect, value } => {
             let expect = match expect {
                 Expect::Absent => json!("absent"),
                 Expect::Value(value) => json!({ "value": **value }),
                 Expect::Revision(revision) => json!({ "revision": pair(revision) }),
             };
-            (OpWord::Cas, json!({ "expect": expect, "value": value.as_deref() }))
+            (OpName::Cas, json!({ "expect": expect, "value": value.as_deref() }))
         }
     }
 }
 
-type Words = (OutcomeWord, Value, Option<(u32, u64)>, Option<(u32, u64, u64)>);
+/// The JSON fields that encode an `Answer`; all null if there is none.
+#[derive(Default)]
+struct ResultFields {
+    result: Value,
+    revision: Option<(u32, u64)>,
+    position: Option<(u32, u64, u64)>,
+}
 
-fn ending_words((word, answer): (OutcomeWord, Option<&Answer>)) -> Words {
-    let Some(answer) = answer else { return (word, Value::Null, None, None) };
+fn encode_answer(answer: Option<&Answer>) -> ResultFields {
+    let Some(answer) = answer else { return ResultFields::default() };
     let result = match &answer.reply {
         Reply::Value(value) => json!(value.as_deref()),
         Reply::Stored => json!(true),
@@ -345,5 +354,5 @@ fn ending_words((word, answer): (OutcomeWord, Option<&Answer>)) -> Words {
     };
     let revision = answer.revision.map(|it| (it.loss_epoch.0, it.op.0));
     let position = answer.position.map(|it| (it.loss_epoch.0, it.epoch.0, it.op.0));
-    (word, result, revision, position)
+    ResultFields { result, revision, position }
 }

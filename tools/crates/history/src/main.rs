@@ -1,4 +1,4 @@
-//! `tandem-check-history`: checks a history of what clients saw.
+//! `tandem-check-history`: checks a recorded history for linearizability.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Write};
@@ -51,7 +51,7 @@ struct Arguments {
     /// zones: by time alone; keys that are only put and read, each value put once; fast.
     /// wgl: searches for an order; everything, slow where many operations overlap.
     #[arg(long, value_enum, default_value = "all", verbatim_doc_comment)]
-    checker: Which,
+    checker: CheckerChoice,
     /// The cluster's number of key sets: the witness then demands one order of positions of each
     /// key set, not only of each key.
     #[arg(long, value_name = "K", value_parser = clap::value_parser!(u16).range(1..))]
@@ -80,7 +80,7 @@ struct Arguments {
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
-enum Which {
+enum CheckerChoice {
     All,
     Witness,
     Zones,
@@ -95,11 +95,11 @@ enum Output {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let judged = match (&arguments.file, arguments.generate) {
-        (Some(file), None) => judge(&arguments, file),
+    let result = match (&arguments.file, arguments.generate) {
+        (Some(file), None) => check_file(&arguments, file),
         (_, operations) => write_generated(&arguments, operations.unwrap_or_default()),
     };
-    match judged {
+    match result {
         Ok(code) => code,
         Err(error) => {
             eprintln!("tools/check-history: {error:#}");
@@ -111,7 +111,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn judge(arguments: &Arguments, path: &Path) -> Result<ExitCode> {
+fn check_file(arguments: &Arguments, path: &Path) -> Result<ExitCode> {
     let history = load(path)?;
     if history.operations.is_empty() {
         return Err(anyhow!(
@@ -120,10 +120,10 @@ fn judge(arguments: &Arguments, path: &Path) -> Result<ExitCode> {
         ));
     }
     let checkers = match arguments.checker {
-        Which::All => Checker::ALL.to_vec(),
-        Which::Witness => vec![Checker::Witness],
-        Which::Zones => vec![Checker::Zones],
-        Which::Wgl => vec![Checker::Wgl],
+        CheckerChoice::All => Checker::ALL.to_vec(),
+        CheckerChoice::Witness => vec![Checker::Witness],
+        CheckerChoice::Zones => vec![Checker::Zones],
+        CheckerChoice::Wgl => vec![Checker::Wgl],
     };
     let total = history.operations.len() * checkers.len();
     let Arguments { key_sets, steps, .. } = *arguments;
@@ -174,15 +174,15 @@ fn summary(verdicts: &Verdicts) -> Value {
         .verdicts
         .iter()
         .map(|verdict| {
-            let tally = verdict.tally();
+            let counts = verdict.counts();
             let violations: Vec<Value> = verdict
                 .violations()
-                .map(|it| json!({ "key": it.key, "words": it.words, "lines": it.operations }))
+                .map(|it| json!({ "key": it.key, "words": it.message, "lines": it.operations }))
                 .collect();
             json!({
-                "checker": verdict.checker.name(), "accepted": tally.accepted,
-                "violated": tally.violated, "undecided": tally.undecided,
-                "not_judged": tally.not_judged, "violations": violations,
+                "checker": verdict.checker.name(), "accepted": counts.accepted,
+                "violated": counts.violated, "undecided": counts.undecided,
+                "not_judged": counts.unsupported, "violations": violations,
             })
         })
         .collect();
@@ -193,20 +193,20 @@ fn summary(verdicts: &Verdicts) -> Value {
     };
     json!({
         "verdict": verdict, "operations": verdicts.operations, "unknown": verdicts.unknown,
-        "keys": verdicts.keys.len(), "open_keys": verdicts.open_keys().len(),
+        "keys": verdicts.keys.len(), "open_keys": verdicts.undecided_keys().len(),
         "checkers": checkers,
     })
 }
 
 fn write_generated(arguments: &Arguments, operations: usize) -> Result<ExitCode> {
     let Arguments { seed, keys, clients, stale_read, key_sets, .. } = *arguments;
-    let usual = Settings::default();
-    let key_sets = key_sets.unwrap_or(usual.key_sets);
+    let defaults = Settings::default();
+    let key_sets = key_sets.unwrap_or(defaults.key_sets);
     let history =
-        generate(&Settings { seed, operations, keys, clients, key_sets, stale_read, ..usual });
+        generate(&Settings { seed, operations, keys, clients, key_sets, stale_read, ..defaults });
     let mut out = BufWriter::new(io::stdout().lock());
     for operation in &history.operations {
-        writeln!(out, "{}", line::write_whole(operation))?;
+        writeln!(out, "{}", line::write_complete(operation))?;
     }
     out.flush()?;
     Ok(ExitCode::SUCCESS)

@@ -20,7 +20,7 @@ pub enum Expect {
 
 /// The request.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum What {
+pub enum Request {
     Get,
     Put {
         value: Text,
@@ -37,17 +37,17 @@ pub enum What {
     },
 }
 
-impl What {
+impl Request {
     /// The request for the cluster.
     #[must_use]
-    pub fn request(&self, key: &str) -> message::Operation {
+    pub fn to_operation(&self, key: &str) -> message::Operation {
         let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
         let key = bytes(key);
         match self {
-            What::Get => message::Operation::Get { key },
-            What::Put { value } => message::Operation::Put { key, value: bytes(value) },
-            What::Delete => message::Operation::Delete { key },
-            What::Cas { expect, value } => {
+            Request::Get => message::Operation::Get { key },
+            Request::Put { value } => message::Operation::Put { key, value: bytes(value) },
+            Request::Delete => message::Operation::Delete { key },
+            Request::Cas { expect, value } => {
                 let expect = match expect {
                     Expect::Absent => message::Expect::Absent,
                     Expect::Value(value) => message::Expect::Value(bytes(value)),
@@ -56,14 +56,14 @@ impl What {
                 let value = value.as_ref().map(|value| bytes(value));
                 message::Operation::Cas { key, expect, value }
             }
-            What::Incr { by } => message::Operation::Incr { key, by: *by },
+            Request::Incr { by } => message::Operation::Incr { key, by: *by },
         }
     }
 
-    /// The request for the cluster, with a lifetime of `lifetime_ms` for the stored value.
+    /// The request for the cluster, with an optional TTL for the stored value.
     #[must_use]
-    pub fn request_for(&self, key: &str, lifetime_ms: Option<u64>) -> message::Operation {
-        match (self.request(key), lifetime_ms) {
+    pub fn to_operation_with_ttl(&self, key: &str, lifetime_ms: Option<u64>) -> message::Operation {
+        match (self.to_operation(key), lifetime_ms) {
             (message::Operation::Put { key, value }, Some(lifetime_ms)) => {
                 message::Operation::PutFor { key, value, lifetime_ms }
             }
@@ -86,7 +86,7 @@ pub enum Reply {
     Existed(bool),
     /// For `cas`: whether the key was as expected.
     Swapped(bool),
-    /// For `incr`: the new number; none if the value is no number, or the sum is too large.
+    /// For `incr`: the new number; none if the value is not an integer or the sum overflows.
     Number(Option<i64>),
 }
 
@@ -96,8 +96,8 @@ pub struct Answer {
     pub reply: Reply,
     /// The revision of the value that was read or written; none if there is none.
     pub revision: Option<Revision>,
-    /// The place in the key set's history at which the answer was computed; none if the store does
-    /// not report it.
+    /// The position in the key set's log at which the response was computed, if the store reports
+    /// it.
     pub position: Option<Position>,
 }
 
@@ -117,42 +117,46 @@ impl Answer {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Outcome {
     Ok(Answer),
-    /// The server said that the operation was not done and never will be.
+    /// The server reported that the operation was not applied and never will be.
     Fail,
-    /// The operation may have been done, or may still be done.
+    /// The operation may have been applied, or may still be applied.
     Unknown,
 }
 
 impl Outcome {
-    /// The outcome that a server's answer to `what` means, if there was only one attempt.
+    /// Interprets a server's response to `request`, assuming that there was only one attempt.
     #[must_use]
-    pub fn of(what: &What, answer: &message::Answer) -> Outcome {
+    pub fn of(request: &Request, answer: &message::Answer) -> Outcome {
         let done = |reply, revision, position| {
             Outcome::Ok(Answer { reply, revision, position: Some(position) })
         };
-        match (what, answer) {
-            (What::Get, message::Answer::Found { position, revision, value }) => {
+        match (request, answer) {
+            (Request::Get, message::Answer::Found { position, revision, value }) => {
                 let value = Text::from(String::from_utf8_lossy(value));
                 done(Reply::Value(Some(value)), Some(*revision), *position)
             }
-            (What::Get, message::Answer::Absent { position }) => {
+            (Request::Get, message::Answer::Absent { position }) => {
                 done(Reply::Value(None), None, *position)
             }
-            (What::Delete, message::Answer::Absent { position }) => {
+            (Request::Delete, message::Answer::Absent { position }) => {
                 done(Reply::Existed(false), None, *position)
             }
-            (What::Cas { .. }, message::Answer::Mismatch { position, found }) => {
+            (Request::Cas { .. }, message::Answer::Mismatch { position, found }) => {
                 done(Reply::Swapped(false), *found, *position)
             }
-            (What::Incr { .. }, message::Answer::Rejected { position, .. }) => {
+            (Request::Incr { .. }, message::Answer::Rejected { position, .. }) => {
                 done(Reply::Number(None), None, *position)
             }
             (_, message::Answer::Written { position, written }) => {
-                let reply = match (what, written) {
-                    (What::Put { .. }, Written::Stored) => Reply::Stored,
-                    (What::Delete, Written::Deleted) => Reply::Existed(true),
-                    (What::Cas { .. }, Written::Stored | Written::Deleted) => Reply::Swapped(true),
-                    (What::Incr { .. }, Written::Counter(number)) => Reply::Number(Some(*number)),
+                let reply = match (request, written) {
+                    (Request::Put { .. }, Written::Stored) => Reply::Stored,
+                    (Request::Delete, Written::Deleted) => Reply::Existed(true),
+                    (Request::Cas { .. }, Written::Stored | Written::Deleted) => {
+                        Reply::Swapped(true)
+                    }
+                    (Request::Incr { .. }, Written::Counter(number)) => {
+                        Reply::Number(Some(*number))
+                    }
                     _ => return Outcome::Unknown,
                 };
                 done(reply, Some(position.revision()), *position)
@@ -165,7 +169,7 @@ impl Outcome {
 
 /// The outcome of an operation, and when its client learned it.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Ending {
+pub enum Completion {
     Ok {
         return_ns: u64,
         answer: Answer,
@@ -185,34 +189,34 @@ pub struct Operation {
     /// The client. It has at most one operation in flight, and none after an unknown outcome.
     pub process: u64,
     pub key: Text,
-    pub what: What,
-    /// The lifetime of the stored value; none if it stays until it is overwritten.
+    pub request: Request,
+    /// The TTL of the stored value, if any.
     pub lifetime_ms: Option<u64>,
     pub invoke_ns: u64,
-    pub ending: Ending,
+    pub completion: Completion,
 }
 
 impl Operation {
     #[must_use]
     pub fn answer(&self) -> Option<&Answer> {
-        match &self.ending {
-            Ending::Ok { answer, .. } => Some(answer),
-            Ending::Fail { .. } | Ending::Unknown => None,
+        match &self.completion {
+            Completion::Ok { answer, .. } => Some(answer),
+            Completion::Fail { .. } | Completion::Unknown => None,
         }
     }
 
     #[must_use]
     pub fn return_ns(&self) -> Option<u64> {
-        match self.ending {
-            Ending::Ok { return_ns, .. } | Ending::Fail { return_ns } => Some(return_ns),
-            Ending::Unknown => None,
+        match self.completion {
+            Completion::Ok { return_ns, .. } | Completion::Fail { return_ns } => Some(return_ns),
+            Completion::Unknown => None,
         }
     }
 
-    /// Whether the operation is a write that may have been done, or may still be done.
+    /// Whether the operation is a write of unknown outcome.
     #[must_use]
     pub fn is_ambiguous(&self) -> bool {
-        self.ending == Ending::Unknown && self.what != What::Get
+        self.completion == Completion::Unknown && self.request != Request::Get
     }
 }
 
@@ -221,23 +225,25 @@ impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "line {}: process {} ", self.line, self.process)?;
         let key = &self.key;
-        match &self.what {
-            What::Get => write!(f, "get {key}")?,
-            What::Put { value } => write!(f, "put {key} = {value:?}")?,
-            What::Delete => write!(f, "delete {key}")?,
-            What::Cas { expect, value } => {
+        match &self.request {
+            Request::Get => write!(f, "get {key}")?,
+            Request::Put { value } => write!(f, "put {key} = {value:?}")?,
+            Request::Delete => write!(f, "delete {key}")?,
+            Request::Cas { expect, value } => {
                 write!(f, "cas {key} from ")?;
                 match expect {
                     Expect::Absent => f.write_str("absent")?,
                     Expect::Value(value) => write!(f, "{value:?}")?,
-                    Expect::Revision(revision) => write!(f, "revision {}", Named(*revision))?,
+                    Expect::Revision(revision) => {
+                        write!(f, "revision {}", DisplayRevision(*revision))?
+                    }
                 }
                 match value {
                     Some(value) => write!(f, " to {value:?}")?,
                     None => f.write_str(" to absent")?,
                 }
             }
-            What::Incr { by } => write!(f, "incr {key} by {by}")?,
+            Request::Incr { by } => write!(f, "incr {key} by {by}")?,
         }
         if let Some(lifetime_ms) = self.lifetime_ms {
             write!(f, " for {lifetime_ms} ms")?;
@@ -248,10 +254,10 @@ impl fmt::Display for Operation {
             Some(ns) => write!(f, "{:.6} ms)", ms(ns))?,
             None => f.write_str("? ms)")?,
         }
-        match &self.ending {
-            Ending::Ok { answer, .. } => write!(f, ": {answer}"),
-            Ending::Fail { .. } => f.write_str(": surely not done"),
-            Ending::Unknown => f.write_str(": outcome unknown"),
+        match &self.completion {
+            Completion::Ok { answer, .. } => write!(f, ": {answer}"),
+            Completion::Fail { .. } => f.write_str(": surely not done"),
+            Completion::Unknown => f.write_str(": outcome unknown"),
         }
     }
 }
@@ -270,7 +276,7 @@ impl fmt::Display for Answer {
             Reply::Number(None) => f.write_str("refused to add")?,
         }
         if let Some(revision) = self.revision {
-            write!(f, ", revision {}", Named(revision))?;
+            write!(f, ", revision {}", DisplayRevision(revision))?;
         }
         if let Some(position) = self.position {
             write!(f, ", at {position}")?;
@@ -280,9 +286,9 @@ impl fmt::Display for Answer {
 }
 
 /// Formats a revision for messages.
-pub(crate) struct Named(pub Revision);
+pub(crate) struct DisplayRevision(pub Revision);
 
-impl fmt::Display for Named {
+impl fmt::Display for DisplayRevision {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.0.loss_epoch.0, self.0.op.0)
     }

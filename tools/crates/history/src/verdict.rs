@@ -1,4 +1,4 @@
-//! The results of the checkers: for each key, for a whole history, and as text.
+//! Checker results, per key and per history, and their text form.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -34,35 +34,35 @@ impl Checker {
 pub struct Violation {
     pub key: String,
     /// The contradiction, followed by the operations, one on each line.
-    pub words: String,
+    pub message: String,
     /// The operations' lines in the file.
     pub operations: Vec<usize>,
 }
 
 impl Violation {
-    pub(crate) fn of(words: &str, operations: &[&Operation]) -> Violation {
+    pub(crate) fn of(message: &str, operations: &[&Operation]) -> Violation {
         let key = operations.first().map(|it| it.key.to_string()).unwrap_or_default();
-        let (mut told, mut lines) = (words.to_owned(), Vec::new());
+        let (mut text, mut lines) = (message.to_owned(), Vec::new());
         for operation in operations {
             if !lines.contains(&operation.line) {
-                told.push_str(&format!("\n    {operation}"));
+                text.push_str(&format!("\n    {operation}"));
                 lines.push(operation.line);
             }
         }
-        Violation { key, words: told, operations: lines }
+        Violation { key, message: text, operations: lines }
     }
 }
 
 /// The result of one checker for one key.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Judged {
-    /// The checker found an order that explains all answers, which is a proof.
+pub enum KeyResult {
+    /// The checker found a linearization.
     Accepted,
     Violated(Violation),
-    /// The checker gave up; the reason.
+    /// The checker exhausted its budget, for the given reason.
     Undecided(String),
-    /// The checker does not handle this kind of key; the reason.
-    NotJudged(String),
+    /// The checker does not support this key's operations, for the given reason.
+    Unsupported(String),
 }
 
 /// The results of one checker for a history.
@@ -70,42 +70,42 @@ pub enum Judged {
 pub struct Verdict {
     pub checker: Checker,
     /// One result for each key, in the same order as the keys.
-    pub keys: Vec<Judged>,
+    pub keys: Vec<KeyResult>,
 }
 
 impl Verdict {
     pub fn violations(&self) -> impl Iterator<Item = &Violation> {
         self.keys.iter().filter_map(|it| match it {
-            Judged::Violated(violation) => Some(violation),
-            Judged::Accepted | Judged::Undecided(_) | Judged::NotJudged(_) => None,
+            KeyResult::Violated(violation) => Some(violation),
+            KeyResult::Accepted | KeyResult::Undecided(_) | KeyResult::Unsupported(_) => None,
         })
     }
 
     #[must_use]
-    pub fn tally(&self) -> Tally {
-        let mut tally = Tally::default();
-        for judged in &self.keys {
-            *match judged {
-                Judged::Accepted => &mut tally.accepted,
-                Judged::Violated(_) => &mut tally.violated,
-                Judged::Undecided(_) => &mut tally.undecided,
-                Judged::NotJudged(_) => &mut tally.not_judged,
+    pub fn counts(&self) -> ResultCounts {
+        let mut counts = ResultCounts::default();
+        for result in &self.keys {
+            *match result {
+                KeyResult::Accepted => &mut counts.accepted,
+                KeyResult::Violated(_) => &mut counts.violated,
+                KeyResult::Undecided(_) => &mut counts.undecided,
+                KeyResult::Unsupported(_) => &mut counts.unsupported,
             } += 1;
         }
-        tally
+        counts
     }
 }
 
 /// The number of keys for each result of a checker.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct Tally {
+pub struct ResultCounts {
     pub accepted: usize,
     pub violated: usize,
     pub undecided: usize,
-    pub not_judged: usize,
+    pub unsupported: usize,
 }
 
-/// The conclusion.
+/// The combined result of all checkers.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Conclusion {
     /// Every key was accepted by a checker, and none was rejected.
@@ -130,7 +130,7 @@ impl Verdicts {
     pub fn conclusion(&self) -> Conclusion {
         if self.verdicts.iter().any(|it| it.violations().next().is_some()) {
             Conclusion::Violated
-        } else if self.open_keys().is_empty() {
+        } else if self.undecided_keys().is_empty() {
             Conclusion::Linearizable
         } else {
             Conclusion::Undecided
@@ -139,18 +139,20 @@ impl Verdicts {
 
     /// Keys that no checker accepted, with each checker's result.
     #[must_use]
-    pub fn open_keys(&self) -> BTreeMap<&str, Vec<(Checker, &str)>> {
+    pub fn undecided_keys(&self) -> BTreeMap<&str, Vec<(Checker, &str)>> {
         let mut open = BTreeMap::new();
         for (index, key) in self.keys.iter().enumerate() {
-            let judged = || self.verdicts.iter().map(|it| (it.checker, &it.keys[index]));
-            if judged().any(|(_, it)| *it == Judged::Accepted) {
+            let result = || self.verdicts.iter().map(|it| (it.checker, &it.keys[index]));
+            if result().any(|(_, it)| *it == KeyResult::Accepted) {
                 continue;
             }
-            let said = judged().filter_map(|(checker, it)| match it {
-                Judged::Undecided(why) | Judged::NotJudged(why) => Some((checker, why.as_str())),
-                Judged::Accepted | Judged::Violated(_) => None,
+            let reasons = result().filter_map(|(checker, it)| match it {
+                KeyResult::Undecided(reason) | KeyResult::Unsupported(reason) => {
+                    Some((checker, reason.as_str()))
+                }
+                KeyResult::Accepted | KeyResult::Violated(_) => None,
             });
-            open.insert(key.as_str(), said.collect());
+            open.insert(key.as_str(), reasons.collect());
         }
         open
     }
@@ -159,20 +161,20 @@ impl Verdicts {
 /// A few lines: each checker, then the first contradictions, then the conclusion.
 impl fmt::Display for Verdicts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const TOLD_MAX: usize = 5;
+        const PRINTED_MAX: usize = 5;
         for verdict in &self.verdicts {
-            let Tally { accepted, violated, undecided, not_judged } = verdict.tally();
+            let ResultCounts { accepted, violated, undecided, unsupported } = verdict.counts();
             writeln!(
                 f,
                 "{:<8} {accepted} keys linearizable, {violated} not, {undecided} undecided, \
-                 {not_judged} not of its kind",
+                 {unsupported} not of its kind",
                 verdict.checker.name()
             )?;
-            for violation in verdict.violations().take(TOLD_MAX) {
-                writeln!(f, "  key {}: {}", violation.key, violation.words)?;
+            for violation in verdict.violations().take(PRINTED_MAX) {
+                writeln!(f, "  key {}: {}", violation.key, violation.message)?;
             }
-            if violated > TOLD_MAX {
-                writeln!(f, "  and {} keys more", violated - TOLD_MAX)?;
+            if violated > PRINTED_MAX {
+                writeln!(f, "  and {} keys more", violated - PRINTED_MAX)?;
             }
         }
         let (operations, keys) = (self.operations, self.keys.len());
@@ -181,10 +183,10 @@ impl fmt::Display for Verdicts {
             Conclusion::Linearizable => write!(f, "linearizable: {counted}"),
             Conclusion::Violated => write!(f, "NOT linearizable: {counted}"),
             Conclusion::Undecided => {
-                let open = self.open_keys();
-                for (key, said) in open.iter().take(TOLD_MAX) {
-                    for (checker, why) in said {
-                        writeln!(f, "  key {key}: {}: {why}", checker.name())?;
+                let open = self.undecided_keys();
+                for (key, reasons) in open.iter().take(PRINTED_MAX) {
+                    for (checker, reason) in reasons {
+                        writeln!(f, "  key {key}: {}: {reason}", checker.name())?;
                     }
                 }
                 write!(f, "UNDECIDED for {} keys: {counted}", open.len())

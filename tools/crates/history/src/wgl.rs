@@ -1,24 +1,24 @@
-//! The search: finds any order of one key's operations that respects real time and explains every
-//! answer. It ignores positions.
+//! The Wing-Gong-Lowe search for a linearization of one key's operations. It ignores positions.
 //!
 //! The algorithm is that of Wing and Gong ("Testing and Verifying Concurrent Objects", 1993) with
-//! the cache of Lowe ("Testing for linearizability", 2017). It walks along the calls and returns in
-//! real time, lets each call take effect as soon as its answer fits, and backtracks at a return
-//! whose operation has not taken effect. A pair of completed operations and state that was visited
-//! before is not searched again.
+//! Lowe's memoization ("Testing for linearizability", 2017). It walks the calls and returns in
+//! real-time order, linearizes each call as soon as the model allows its response, and backtracks
+//! at the return of an operation that is not linearized. A configuration (linearized set, state) is
+//! never visited twice.
 //!
-//! A write of unknown outcome has a call and no return, and may be left out. Two prunings prevent
-//! an explosion; both are sound if each value has only one writer. An unknown write whose value was
-//! never observed is dropped. One whose value was read has returned by the end of the first such
-//! read. The number of steps is bounded, so that the result does not depend on the machine.
+//! A write of unknown outcome has a call and no return, and may be omitted. Two pruning rules
+//! prevent a blowup; both are sound if values are unique. An unknown write whose value was never
+//! observed is dropped. An unknown write whose value was read must have returned by the end of the
+//! first such read. The budget counts steps, not time, so the result does not depend on the
+//! machine.
 
 use std::collections::{HashMap, HashSet};
 
 use crate::model::State;
-use crate::operation::{Answer, Expect, Operation, Reply, Text, What};
-use crate::verdict::{Judged, Violation};
+use crate::operation::{Answer, Expect, Operation, Reply, Request, Text};
+use crate::verdict::{KeyResult, Violation};
 
-/// The most memory of the visited sets of one key.
+/// The memory limit of one key's visited set.
 const MEMORY_BYTES_MAX: usize = 256 << 20;
 
 /// An operation as the search sees it.
@@ -32,21 +32,21 @@ struct Candidate<'a> {
 
 /// Checks the operations of one key.
 #[must_use]
-pub fn judge(operations: &[&Operation], steps_max: u64) -> Judged {
+pub fn check_key(operations: &[&Operation], steps_max: u64) -> KeyResult {
     let candidates = candidates(operations);
     Search::new(&candidates).run(steps_max)
 }
 
-/// The operations that must or may be in the order, sorted by the time of sending.
+/// The operations that must or may be linearized, sorted by invocation time.
 fn candidates<'a>(operations: &[&'a Operation]) -> Vec<Candidate<'a>> {
     let by_revision = operations.iter().any(|it| {
-        let expect = match &it.what {
-            What::Cas { expect, .. } => Some(expect),
-            What::Get | What::Put { .. } | What::Delete | What::Incr { .. } => None,
+        let expect = match &it.request {
+            Request::Cas { expect, .. } => Some(expect),
+            Request::Get | Request::Put { .. } | Request::Delete | Request::Incr { .. } => None,
         };
         matches!(expect, Some(Expect::Revision(_)))
     });
-    // Revisions are the store's own claim. They only count if an operation depends on them.
+    // Revisions are the store's own claim, so they are ignored unless a `cas` depends on one.
     let plain = |answer: &Answer| match by_revision {
         true => answer.clone(),
         false => Answer { reply: answer.reply.clone(), revision: None, position: None },
@@ -58,7 +58,9 @@ fn candidates<'a>(operations: &[&'a Operation]) -> Vec<Candidate<'a>> {
             let answer = operation.answer().map(plain);
             let return_ns = match &answer {
                 Some(_) => operation.return_ns(),
-                None if !operation.is_ambiguous() || observed.is_idle(operation) => return None,
+                None if !operation.is_ambiguous() || observed.is_unobserved(operation) => {
+                    return None;
+                }
                 None => observed.returned(operation),
             };
             Some(Candidate { operation, answer, return_ns })
@@ -68,14 +70,14 @@ fn candidates<'a>(operations: &[&'a Operation]) -> Vec<Candidate<'a>> {
 
 /// What the operations of a key reveal about its values.
 struct Observed<'a> {
-    /// How many writes may have made each value.
+    /// The number of writes that may have stored each value.
     writers: HashMap<&'a str, usize>,
     /// The end of the first read of each value.
     read_by: HashMap<&'a str, u64>,
     /// Values that an answer or a condition depends on.
-    named: HashSet<String>,
+    referenced: HashSet<String>,
     /// Some answer or condition may depend on any write, so none may be pruned.
-    vague: bool,
+    pruning_is_unsound: bool,
 }
 
 impl<'a> Observed<'a> {
@@ -83,27 +85,27 @@ impl<'a> Observed<'a> {
         let mut observed = Observed {
             writers: HashMap::new(),
             read_by: HashMap::new(),
-            named: HashSet::new(),
-            vague: false,
+            referenced: HashSet::new(),
+            pruning_is_unsound: false,
         };
         for operation in operations {
             if operation.answer().is_some() || operation.is_ambiguous() {
-                observed.note_what(&operation.what);
+                observed.note_request(&operation.request);
             }
             let Some(answer) = operation.answer() else { continue };
-            match (&operation.what, &answer.reply) {
+            match (&operation.request, &answer.reply) {
                 (_, Reply::Value(Some(value))) => {
-                    observed.named.insert(value.to_string());
+                    observed.referenced.insert(value.to_string());
                     let ended = operation.return_ns().unwrap_or(u64::MAX);
                     let first = observed.read_by.entry(text_of(operation, value)).or_insert(ended);
                     *first = ended.min(*first);
                 }
-                (What::Incr { by }, Reply::Number(Some(number))) => {
+                (Request::Incr { by }, Reply::Number(Some(number))) => {
                     let old = number.wrapping_sub(*by);
-                    observed.named.insert(old.to_string());
+                    observed.referenced.insert(old.to_string());
                 }
                 (_, Reply::Swapped(false) | Reply::Existed(true) | Reply::Number(None)) => {
-                    observed.vague = true;
+                    observed.pruning_is_unsound = true;
                 }
                 (_, Reply::Value(None) | Reply::Stored | Reply::Existed(false)) => {}
                 (_, Reply::Swapped(true) | Reply::Number(Some(_))) => {}
@@ -112,51 +114,51 @@ impl<'a> Observed<'a> {
         observed
     }
 
-    fn note_what(&mut self, what: &'a What) {
-        match what {
-            What::Put { value } => *self.writers.entry(value).or_default() += 1,
-            What::Cas { expect, value } => {
+    fn note_request(&mut self, request: &'a Request) {
+        match request {
+            Request::Put { value } => *self.writers.entry(value).or_default() += 1,
+            Request::Cas { expect, value } => {
                 if let Some(value) = value {
                     *self.writers.entry(value).or_default() += 1;
                 }
                 match expect {
                     Expect::Value(value) => {
-                        self.named.insert(value.to_string());
+                        self.referenced.insert(value.to_string());
                     }
-                    Expect::Revision(_) => self.vague = true,
+                    Expect::Revision(_) => self.pruning_is_unsound = true,
                     Expect::Absent => {}
                 }
             }
             // Other operations may write the sum of an `incr` as their value.
-            What::Incr { .. } => self.vague = true,
-            What::Get | What::Delete => {}
+            Request::Incr { .. } => self.pruning_is_unsound = true,
+            Request::Get | Request::Delete => {}
         }
     }
 
-    /// The value that an unknown write makes, if no other write can make it.
-    fn only_value(&self, operation: &'a Operation) -> Option<&'a str> {
-        let value = match &operation.what {
-            What::Put { value } => Some(value),
-            What::Cas { value, .. } => value.as_ref(),
-            What::Get | What::Delete | What::Incr { .. } => None,
+    /// The value of an unknown write, if no other write can store that value.
+    fn unique_value(&self, operation: &'a Operation) -> Option<&'a str> {
+        let value = match &operation.request {
+            Request::Put { value } => Some(value),
+            Request::Cas { value, .. } => value.as_ref(),
+            Request::Get | Request::Delete | Request::Incr { .. } => None,
         }?;
-        (!self.vague && self.writers.get(&**value) == Some(&1)).then_some(&**value)
+        (!self.pruning_is_unsound && self.writers.get(&**value) == Some(&1)).then_some(&**value)
     }
 
     /// Whether no operation depends on the value of an unknown write.
-    fn is_idle(&self, operation: &'a Operation) -> bool {
-        self.only_value(operation).is_some_and(|value| !self.named.contains(value))
+    fn is_unobserved(&self, operation: &'a Operation) -> bool {
+        self.unique_value(operation).is_some_and(|value| !self.referenced.contains(value))
     }
 
     /// The time by which an unknown write has taken effect, because its value was read.
     fn returned(&self, operation: &'a Operation) -> Option<u64> {
-        let value = self.only_value(operation)?;
+        let value = self.unique_value(operation)?;
         // If a read ended before the write was sent, the search rejects it.
         self.read_by.get(value).map(|&ended| ended.max(operation.invoke_ns))
     }
 }
 
-/// The value that a read found, with the lifetime of the operation.
+/// The value that a read returned, borrowed from the operation.
 fn text_of<'a>(operation: &'a Operation, value: &Text) -> &'a str {
     match operation.answer().map(|it| &it.reply) {
         Some(Reply::Value(Some(own))) => {
@@ -176,16 +178,17 @@ struct Event {
     next: usize,
 }
 
-/// The search over one key. Indexes link the events to a list, whose head is the last of `events`.
+/// The search over one key. `events` is a circular doubly linked list whose last element is the
+/// sentinel.
 struct Search<'a> {
     candidates: &'a [Candidate<'a>],
     events: Vec<Event>,
     /// The return of each candidate; none if the candidate may be left out.
     returns: Vec<Option<usize>>,
-    done: Vec<u64>,
-    /// Visited pairs of completed operations and state.
-    met: HashSet<(Box<[u64]>, State)>,
-    met_bytes: usize,
+    linearized: Vec<u64>,
+    /// Visited configurations: the set of linearized operations, and the state.
+    visited: HashSet<(Box<[u64]>, State)>,
+    visited_bytes: usize,
 }
 
 impl<'a> Search<'a> {
@@ -224,27 +227,28 @@ impl<'a> Search<'a> {
             candidates,
             events,
             returns,
-            done: vec![0; candidates.len().div_ceil(64)],
-            met: HashSet::new(),
-            met_bytes: 0,
+            linearized: vec![0; candidates.len().div_ceil(64)],
+            visited: HashSet::new(),
+            visited_bytes: 0,
         }
     }
 
-    fn run(mut self, steps_max: u64) -> Judged {
+    fn run(mut self, steps_max: u64) -> KeyResult {
         let head = self.events.len() - 1;
         let mut open = self.returns.iter().flatten().count();
         let mut state = State::default();
         let mut taken: Vec<(usize, State)> = Vec::new();
-        // The length of the longest order so far, and the operation that could not follow.
+        // The length of the longest partial linearization, and the operation that could not extend
+        // it.
         let mut longest: (usize, Option<usize>) = (0, None);
         let mut at = self.events[head].next;
         let mut steps = 0;
         while open > 0 {
             steps += 1;
-            if steps > steps_max || self.met_bytes > MEMORY_BYTES_MAX {
-                return Judged::Undecided(format!(
+            if steps > steps_max || self.visited_bytes > MEMORY_BYTES_MAX {
+                return KeyResult::Undecided(format!(
                     "gave up after {steps} steps and {} MiB; `--steps` allows more",
-                    self.met_bytes >> 20
+                    self.visited_bytes >> 20
                 ));
             }
             let event = self.events[at];
@@ -264,40 +268,40 @@ impl<'a> Search<'a> {
                 longest = (taken.len(), Some(event.candidate));
             }
             let Some((call, before)) = taken.pop() else {
-                return Judged::Violated(self.told(longest.1));
+                return KeyResult::Violated(self.violation(longest.1));
             };
             let candidate = self.events[call].candidate;
             state = before;
             open += usize::from(self.returns[candidate].is_some());
-            self.done[candidate / 64] &= !(1 << (candidate % 64));
-            self.put_back(call);
+            self.linearized[candidate / 64] &= !(1 << (candidate % 64));
+            self.unlift(call);
             at = self.events[call].next;
         }
-        Judged::Accepted
+        KeyResult::Accepted
     }
 
-    /// The state after a candidate, if it can be next and the result was not visited before.
+    /// Linearizes a candidate, if the model allows it and the resulting configuration is new.
     fn take(&mut self, candidate: usize, state: &State) -> Option<State> {
         let it = &self.candidates[candidate];
         let next = match &it.answer {
-            Some(answer) => state.after(&it.operation.what, answer)?,
-            None => state.changed_by(&it.operation.what)?,
+            Some(answer) => state.after(&it.operation.request, answer)?,
+            None => state.changed_by(&it.operation.request)?,
         };
-        self.done[candidate / 64] |= 1 << (candidate % 64);
-        let key = (self.shortened(), next.clone());
+        self.linearized[candidate / 64] |= 1 << (candidate % 64);
+        let key = (self.compressed_set(), next.clone());
         let bytes = 64 + key.0.len() * 8;
-        if self.met.insert(key) {
-            self.met_bytes += bytes;
+        if self.visited.insert(key) {
+            self.visited_bytes += bytes;
             return Some(next);
         }
-        self.done[candidate / 64] &= !(1 << (candidate % 64));
+        self.linearized[candidate / 64] &= !(1 << (candidate % 64));
         None
     }
 
-    /// The set of completed operations; leading full words are replaced by their number.
-    fn shortened(&self) -> Box<[u64]> {
-        let full = self.done.iter().take_while(|&&word| word == u64::MAX).count();
-        let rest = &self.done[full..];
+    /// The bitset of linearized operations, with leading all-ones words run-length encoded.
+    fn compressed_set(&self) -> Box<[u64]> {
+        let full = self.linearized.iter().take_while(|&&word| word == u64::MAX).count();
+        let rest = &self.linearized[full..];
         let end = rest.iter().rposition(|&word| word != 0).map_or(0, |last| last + 1);
         std::iter::once(full as u64).chain(rest[..end].iter().copied()).collect()
     }
@@ -311,7 +315,7 @@ impl<'a> Search<'a> {
     }
 
     /// Undoes the latest `lift`.
-    fn put_back(&mut self, call: usize) {
+    fn unlift(&mut self, call: usize) {
         if let Some(at) = self.returns[self.events[call].candidate] {
             self.relink(at);
         }
@@ -330,10 +334,10 @@ impl<'a> Search<'a> {
         self.events[next].previous = at;
     }
 
-    fn told(&self, stuck: Option<usize>) -> Violation {
-        let words = "no order explains the answers; the longest one found ends before this one";
+    fn violation(&self, stuck: Option<usize>) -> Violation {
+        let message = "no order explains the answers; the longest one found ends before this one";
         let operations: Vec<&Operation> =
             stuck.map(|index| self.candidates[index].operation).into_iter().collect();
-        Violation::of(words, &operations)
+        Violation::of(message, &operations)
     }
 }

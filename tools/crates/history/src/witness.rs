@@ -1,9 +1,9 @@
-//! The witness check: the servers report the order, and the check verifies it.
+//! The witness checker: verifies the linearization that the servers report.
 //!
-//! Every answer has a position. A write is at its op, and a read after it. A history is accepted if
-//! a replay in this order explains every answer, and if no operation comes before one that had
-//! ended before it began. Such an order respects real time, so accepting is sound even if positions
-//! are wrong. A rejection means a broken history or a wrong position; a correct store produces
+//! Every response has a position. A write is ordered at its op number, and a read after it. A
+//! history is accepted if a replay in this order explains every response, and if the order respects
+//! real time. Acceptance is therefore sound even if positions are wrong. A rejection means a
+//! non-linearizable history or a wrong position; a correct store produces neither.
 //! neither.
 //!
 //! ```text
@@ -11,13 +11,12 @@
 //!   order    put a     (seen: b)    get b at 8     incr
 //!                       ^-- an unknown write whose value was read: it is at 5
 //! ```
-//!
-//! Unknown writes have no position. If the value of one was read, the write is at the revision that
-//! the reader saw. Others are placed only if the replay cannot continue without them: just before
-//! the answer that they explain. This loses no order, because the operations between did not see a
-//! difference, and a write replaces the state before it. Each unknown write is used at most once,
-//! never before it was sent, and only if there are free op numbers. If several fit, the replay
-//! tries them one after the other.
+//! Writes of unknown outcome have no position. If the value of such a write was read, the write is
+//! ordered at the revision that the reader saw. The others are inserted lazily: only when the
+//! replay is stuck, immediately before the response that they explain. This excludes no
+//! linearization, because the operations in between observed no difference and a write replaces the
+//! preceding state. Each unknown write is used at most once, never before its invocation, and only
+//! where op numbers are free. If several fit, the replay backtracks over them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,20 +24,21 @@ use tandem_protocol::placement;
 use tandem_protocol::types::{KeySet, LossEpoch, Op, Position, Revision};
 
 use crate::model::State;
-use crate::operation::{Answer, Named, Operation, Reply, Text, What};
-use crate::verdict::{Judged, Violation};
+use crate::operation::{Answer, DisplayRevision, Operation, Reply, Request, Text};
+use crate::verdict::{KeyResult, Violation};
 
-/// Place in the order: a write is at its op, a read after it.
-type Place = (LossEpoch, Op, bool);
+/// The sort key of the reported order. The flag is true for reads, which follow the write at their
+/// op.
+type OrderKey = (LossEpoch, Op, bool);
 
-/// The most consecutive unknown writes for one answer. The whole replay runs with short chains
-/// before it tries longer ones, because longer ones are rarely needed.
+/// Limits on consecutive unknown writes before one response, for iterative deepening: long chains
+/// are rarely needed.
 const CHAINS_MAX: [usize; 4] = [2, 4, 8, 16];
 
-/// A completed operation at its place.
+/// A completed operation with its sort key.
 #[derive(Clone, Copy)]
-struct Placed<'a> {
-    place: Place,
+struct Ordered<'a> {
+    order_key: OrderKey,
     operation: &'a Operation,
     answer: &'a Answer,
     return_ns: u64,
@@ -47,7 +47,7 @@ struct Placed<'a> {
 /// The items of the replay, in their order.
 #[derive(Clone)]
 enum Item<'a> {
-    Done(Placed<'a>),
+    Done(Ordered<'a>),
     /// A read saw the revision of a write that was never acknowledged, and perhaps its value.
     Seen {
         revision: Revision,
@@ -57,9 +57,9 @@ enum Item<'a> {
 }
 
 impl Item<'_> {
-    fn order(&self) -> (Place, u64) {
+    fn order(&self) -> (OrderKey, u64) {
         match self {
-            Item::Done(it) => (it.place, it.operation.invoke_ns),
+            Item::Done(it) => (it.order_key, it.operation.invoke_ns),
             Item::Seen { revision, .. } => ((revision.loss_epoch, revision.op, false), 0),
         }
     }
@@ -68,43 +68,43 @@ impl Item<'_> {
 /// Checks each key of a history, in the order of `keys`. With `key_sets`, all keys of a key set
 /// must fit one order; without it, each key is checked separately.
 #[must_use]
-pub fn judge(
+pub fn check_keys(
     keys: &BTreeMap<&str, Vec<&Operation>>,
     key_sets: Option<u16>,
     steps_max: u64,
     mut progress: impl FnMut(usize),
-) -> Vec<Judged> {
+) -> Vec<KeyResult> {
     let mut broken = match key_sets {
-        Some(count) => sets_in_order(keys, count),
+        Some(count) => check_key_set_order(keys, count),
         None => BTreeMap::new(),
     };
     keys.iter()
         .map(|(&key, operations)| {
             progress(operations.len());
             match broken.remove(key) {
-                Some(violation) => Judged::Violated(violation),
-                None => judge_key(operations, steps_max),
+                Some(violation) => KeyResult::Violated(violation),
+                None => check_key(operations, steps_max),
             }
         })
         .collect()
 }
 
 /// Checks the order within key sets; returns the first contradiction of each set, by key.
-fn sets_in_order<'a>(
+fn check_key_set_order<'a>(
     keys: &BTreeMap<&'a str, Vec<&'a Operation>>,
     count: u16,
 ) -> BTreeMap<&'a str, Violation> {
-    let mut sets: BTreeMap<KeySet, Vec<Placed<'a>>> = BTreeMap::new();
+    let mut sets: BTreeMap<KeySet, Vec<Ordered<'a>>> = BTreeMap::new();
     for (key, operations) in keys {
         let set = placement::key_set(key.as_bytes(), count);
-        sets.entry(set).or_default().extend(operations.iter().filter_map(|it| place(it)));
+        sets.entry(set).or_default().extend(operations.iter().filter_map(|it| locate(it)));
     }
     let mut broken = BTreeMap::new();
-    for placed in sets.values_mut() {
-        placed.sort_by_key(|it| (it.place, it.operation.invoke_ns));
-        if let Err(violation) = in_order(placed) {
+    for ordered in sets.values_mut() {
+        ordered.sort_by_key(|it| (it.order_key, it.operation.invoke_ns));
+        if let Err(violation) = check_order(ordered) {
             let last = violation.operations.last().and_then(|line| {
-                placed.iter().find(|it| it.operation.line == *line).map(|it| it.operation)
+                ordered.iter().find(|it| it.operation.line == *line).map(|it| it.operation)
             });
             broken.extend(last.map(|it| (&*it.key, violation)));
         }
@@ -113,46 +113,45 @@ fn sets_in_order<'a>(
 }
 
 /// Checks the operations of one key.
-fn judge_key(operations: &[&Operation], steps_max: u64) -> Judged {
+fn check_key(operations: &[&Operation], steps_max: u64) -> KeyResult {
     let answered = |it: &&&Operation| it.answer().is_some();
-    let lacks = operations.iter().filter(answered).find(|it| place(it).is_none());
+    let lacks = operations.iter().filter(answered).find(|it| locate(it).is_none());
     if let Some(operation) = lacks {
-        return Judged::NotJudged(format!("{operation} names no position"));
+        return KeyResult::Unsupported(format!("{operation} names no position"));
     }
-    let mut placed: Vec<Placed<'_>> = operations.iter().filter_map(|it| place(it)).collect();
-    placed.sort_by_key(|it| (it.place, it.operation.invoke_ns));
-    if let Err(violation) = in_order(&placed) {
-        return Judged::Violated(violation);
+    let mut ordered: Vec<Ordered<'_>> = operations.iter().filter_map(|it| locate(it)).collect();
+    ordered.sort_by_key(|it| (it.order_key, it.operation.invoke_ns));
+    if let Err(violation) = check_order(&ordered) {
+        return KeyResult::Violated(violation);
     }
-    let mut items: Vec<Item<'_>> = seen_only(&placed);
-    items.extend(placed.into_iter().map(Item::Done));
+    let mut items: Vec<Item<'_>> = unacknowledged_writes(&ordered);
+    items.extend(ordered.into_iter().map(Item::Done));
     items.sort_by_key(Item::order);
     let unknown = operations.iter().copied().filter(|it| it.is_ambiguous()).collect();
     Replay::new(items, unknown, steps_max).run(operations)
 }
 
-fn place(operation: &Operation) -> Option<Placed<'_>> {
+fn locate(operation: &Operation) -> Option<Ordered<'_>> {
     let answer = operation.answer()?;
     let Position { loss_epoch, op, .. } = answer.position?;
-    let place = (loss_epoch, op, !answer.has_effect());
-    Some(Placed { place, operation, answer, return_ns: operation.return_ns()? })
+    let order_key = (loss_epoch, op, !answer.has_effect());
+    Some(Ordered { order_key, operation, answer, return_ns: operation.return_ns()? })
 }
 
-/// Checks that no two writes have the same place, and that no operation comes before one that had
-/// ended before it began.
-fn in_order(placed: &[Placed<'_>]) -> Result<(), Violation> {
-    let mut latest: Option<&Placed<'_>> = None;
-    for pair in placed.windows(2) {
+/// Checks that no two writes share a position, and that the order respects real time.
+fn check_order(ordered: &[Ordered<'_>]) -> Result<(), Violation> {
+    let mut latest: Option<&Ordered<'_>> = None;
+    for pair in ordered.windows(2) {
         let [one, two] = pair else { continue };
-        if one.place == two.place && one.answer.has_effect() {
-            let words = "two writes were acknowledged at the same place";
-            return Err(Violation::of(words, &[one.operation, two.operation]));
+        if one.order_key == two.order_key && one.answer.has_effect() {
+            let message = "two writes were acknowledged at the same place";
+            return Err(Violation::of(message, &[one.operation, two.operation]));
         }
     }
-    for it in placed {
+    for it in ordered {
         if let Some(earlier) = latest.filter(|earlier| it.return_ns < earlier.operation.invoke_ns) {
-            let words = "the first stands before the second, which had ended before it began";
-            return Err(Violation::of(words, &[earlier.operation, it.operation]));
+            let message = "the first stands before the second, which had ended before it began";
+            return Err(Violation::of(message, &[earlier.operation, it.operation]));
         }
         if latest.is_none_or(|latest| latest.operation.invoke_ns < it.operation.invoke_ns) {
             latest = Some(it);
@@ -162,14 +161,14 @@ fn in_order(placed: &[Placed<'_>]) -> Result<(), Violation> {
 }
 
 /// Revisions that reads saw and no write acknowledged.
-fn seen_only<'a>(placed: &[Placed<'a>]) -> Vec<Item<'a>> {
-    let written: BTreeSet<(LossEpoch, Op)> = placed
+fn unacknowledged_writes<'a>(ordered: &[Ordered<'a>]) -> Vec<Item<'a>> {
+    let written: BTreeSet<(LossEpoch, Op)> = ordered
         .iter()
         .filter(|it| it.answer.has_effect())
-        .map(|it| (it.place.0, it.place.1))
+        .map(|it| (it.order_key.0, it.order_key.1))
         .collect();
     let mut seen: BTreeMap<Revision, (Option<Text>, &'a Operation)> = BTreeMap::new();
-    for it in placed.iter().filter(|it| !it.answer.has_effect()) {
+    for it in ordered.iter().filter(|it| !it.answer.has_effect()) {
         let Some(revision) = it.answer.revision else { continue };
         if written.contains(&(revision.loss_epoch, revision.op)) {
             continue;
@@ -196,35 +195,34 @@ struct Replay<'a> {
     steps: u64,
     steps_max: u64,
     chain_max: usize,
-    /// A chain longer than `chain_max` was not tried, and might have helped.
-    cut: bool,
+    /// A chain longer than `chain_max` was skipped, so a stuck replay proves nothing.
+    truncated: bool,
 }
 
-/// How a replay ended.
-enum Ended {
-    Well,
-    /// No continuation gets further than this.
-    Stuck(Stand),
+enum ReplayResult {
+    Accepted,
+    /// The furthest state that any branch reached.
+    Stuck(ReplayState),
     OutOfSteps,
 }
 
 /// The current state of the replay.
 #[derive(Clone)]
-struct Stand {
+struct ReplayState {
     item: usize,
     state: State,
     /// The unknown writes that have taken effect.
     used: Vec<bool>,
-    /// The last place at which an answer confirmed the state: further unknown writes come after it.
+    /// The last position at which a response confirmed the state. Further unknown writes follow it.
     pinned: (LossEpoch, Op),
     /// The last write of the replay, for messages.
     writer: Option<usize>,
 }
 
-/// A state with several continuations, and those that were not tried yet.
-struct Fork {
-    stand: Stand,
-    ways: Vec<Vec<usize>>,
+/// A backtracking point, with the chains that have not been tried.
+struct ChoicePoint {
+    current: ReplayState,
+    untried: Vec<Vec<usize>>,
     /// The length of the chains that were tried last.
     length: usize,
 }
@@ -239,107 +237,113 @@ impl<'a> Replay<'a> {
             }
             return_min[index] = least;
         }
-        let (steps, chain_max, cut) = (0, 0, false);
-        Replay { items, unknown, return_min, steps, steps_max, chain_max, cut }
+        let (steps, chain_max, truncated) = (0, 0, false);
+        Replay { items, unknown, return_min, steps, steps_max, chain_max, truncated }
     }
 
-    fn run(mut self, operations: &[&'a Operation]) -> Judged {
+    fn run(mut self, operations: &[&'a Operation]) -> KeyResult {
         for chain_max in CHAINS_MAX {
-            (self.chain_max, self.cut) = (chain_max, false);
+            (self.chain_max, self.truncated) = (chain_max, false);
             match self.replay() {
-                Ended::Well => return Judged::Accepted,
-                Ended::Stuck(stand) if !self.cut => {
-                    return Judged::Violated(self.told(&stand, operations));
+                ReplayResult::Accepted => return KeyResult::Accepted,
+                ReplayResult::Stuck(current) if !self.truncated => {
+                    return KeyResult::Violated(self.violation_at(&current, operations));
                 }
-                Ended::Stuck(_) => {}
-                Ended::OutOfSteps => {
+                ReplayResult::Stuck(_) => {}
+                ReplayResult::OutOfSteps => {
                     let steps = self.steps_max;
-                    return Judged::Undecided(format!(
+                    return KeyResult::Undecided(format!(
                         "gave up after {steps} steps, with {} unknown writes to place",
                         self.unknown.len()
                     ));
                 }
             }
         }
-        Judged::Undecided(format!("an answer needs more than {} unknown writes", self.chain_max))
+        KeyResult::Undecided(format!("an answer needs more than {} unknown writes", self.chain_max))
     }
 
     /// Replays with chains of up to `chain_max` unknown writes.
-    fn replay(&mut self) -> Ended {
-        let mut stand = Stand {
+    fn replay(&mut self) -> ReplayResult {
+        let mut current = ReplayState {
             item: 0,
             state: State::default(),
             used: vec![false; self.unknown.len()],
             pinned: (LossEpoch(0), Op(0)),
             writer: None,
         };
-        let mut forks: Vec<Fork> = Vec::new();
-        let mut furthest: Option<Stand> = None;
-        while stand.item < self.items.len() {
+        let mut choices: Vec<ChoicePoint> = Vec::new();
+        let mut furthest: Option<ReplayState> = None;
+        while current.item < self.items.len() {
             self.steps += 1;
-            if let Some(next) = self.step(&stand, &[]) {
-                stand = next;
+            if let Some(next) = self.step(&current, &[]) {
+                current = next;
                 continue;
             }
-            if furthest.as_ref().is_none_or(|furthest| furthest.item < stand.item) {
-                furthest = Some(stand.clone());
+            if furthest.as_ref().is_none_or(|furthest| furthest.item < current.item) {
+                furthest = Some(current.clone());
             }
-            forks.push(Fork { stand, ways: Vec::new(), length: 0 });
-            let next = self.next_way(&mut forks);
+            choices.push(ChoicePoint { current, untried: Vec::new(), length: 0 });
+            let next = self.backtrack(&mut choices);
             if self.steps > self.steps_max {
-                return Ended::OutOfSteps;
+                return ReplayResult::OutOfSteps;
             }
             match next {
-                Some(next) => stand = next,
-                None => return Ended::Stuck(furthest.expect("every replay has a first state")),
+                Some(next) => current = next,
+                None => {
+                    return ReplayResult::Stuck(furthest.expect("every replay has a first state"));
+                }
             }
         }
-        Ended::Well
+        ReplayResult::Accepted
     }
 
-    /// Continues from the newest fork with an untried continuation.
-    fn next_way(&mut self, forks: &mut Vec<Fork>) -> Option<Stand> {
-        while let Some(fork) = forks.last_mut() {
-            let room = self.room(&fork.stand);
-            while fork.ways.is_empty() && fork.length < room && self.steps <= self.steps_max {
-                if fork.length == self.chain_max {
-                    self.cut = true;
+    /// Backtracks to the most recent choice point with an untried chain.
+    fn backtrack(&mut self, choices: &mut Vec<ChoicePoint>) -> Option<ReplayState> {
+        while let Some(choice) = choices.last_mut() {
+            let free_ops = self.free_ops(&choice.current);
+            while choice.untried.is_empty()
+                && choice.length < free_ops
+                && self.steps <= self.steps_max
+            {
+                if choice.length == self.chain_max {
+                    self.truncated = true;
                     break;
                 }
-                fork.length += 1;
+                choice.length += 1;
                 let mut chain = Vec::new();
-                let more = self.chains(&fork.stand, &mut chain, fork.length, &mut fork.ways);
+                let more =
+                    self.chains(&choice.current, &mut chain, choice.length, &mut choice.untried);
                 if !more {
-                    fork.length = usize::MAX;
+                    choice.length = usize::MAX;
                 }
             }
-            if let Some(way) = fork.ways.pop() {
-                return self.step(&fork.stand, &way);
+            if let Some(next_chain) = choice.untried.pop() {
+                return self.step(&choice.current, &next_chain);
             }
-            forks.pop();
+            choices.pop();
         }
         None
     }
 
     /// The number of free op numbers before the next item.
-    fn room(&self, stand: &Stand) -> usize {
-        let (before, taken) = match &self.items[stand.item] {
-            Item::Done(it) => ((it.place.0, it.place.1), u64::from(it.answer.has_effect())),
+    fn free_ops(&self, current: &ReplayState) -> usize {
+        let (before, taken) = match &self.items[current.item] {
+            Item::Done(it) => ((it.order_key.0, it.order_key.1), u64::from(it.answer.has_effect())),
             // The last write of the chain is the one that was read.
             Item::Seen { revision, .. } => ((revision.loss_epoch, revision.op), 0),
         };
-        if before.0 != stand.pinned.0 {
+        if before.0 != current.pinned.0 {
             return usize::MAX;
         }
-        let room = before.1.0.saturating_sub(stand.pinned.1.0).saturating_sub(taken);
-        usize::try_from(room).unwrap_or(usize::MAX)
+        let free_ops = before.1.0.saturating_sub(current.pinned.1.0).saturating_sub(taken);
+        usize::try_from(free_ops).unwrap_or(usize::MAX)
     }
 
     /// Collects the chains of exactly `length` unknown writes after which the next item fits.
     /// Returns whether any chain of that length exists.
     fn chains(
         &mut self,
-        stand: &Stand,
+        current: &ReplayState,
         chain: &mut Vec<usize>,
         length: usize,
         found: &mut Vec<Vec<usize>>,
@@ -349,32 +353,32 @@ impl<'a> Replay<'a> {
             return false;
         }
         if chain.len() == length {
-            if self.step(stand, chain).is_some() {
+            if self.step(current, chain).is_some() {
                 found.push(chain.clone());
             }
             return true;
         }
         let mut any = false;
-        let mut tried: Vec<&What> = Vec::new();
+        let mut tried: Vec<&Request> = Vec::new();
         for index in 0..self.unknown.len() {
             let operation = self.unknown[index];
-            let late = operation.invoke_ns > self.return_min[stand.item];
-            let last = chain.last().map(|&last| &self.unknown[last].what);
-            let idle = match (last, &operation.what) {
-                // A put replaces all earlier state, so it can only be the first of a chain.
-                (Some(_), What::Put { .. }) => true,
-                // The order of two additions does not matter.
-                (Some(What::Incr { by: last }), What::Incr { by }) => last > by,
+            let late = operation.invoke_ns > self.return_min[current.item];
+            let last = chain.last().map(|&last| &self.unknown[last].request);
+            let redundant = match (last, &operation.request) {
+                // A put overwrites all earlier state, so it can only start a chain.
+                (Some(_), Request::Put { .. }) => true,
+                // Increments commute, so only one order is tried.
+                (Some(Request::Incr { by: last }), Request::Incr { by }) => last > by,
                 _ => false,
             };
-            let taken = stand.used[index] || chain.contains(&index);
-            if late || idle || taken || tried.contains(&&operation.what) {
+            let taken = current.used[index] || chain.contains(&index);
+            if late || redundant || taken || tried.contains(&&operation.request) {
                 continue;
             }
-            tried.push(&operation.what);
+            tried.push(&operation.request);
             chain.push(index);
-            if self.changed(&stand.state, chain).is_some() {
-                any |= self.chains(stand, chain, length, found);
+            if self.changed(&current.state, chain).is_some() {
+                any |= self.chains(current, chain, length, found);
             }
             chain.pop();
         }
@@ -385,18 +389,18 @@ impl<'a> Replay<'a> {
     fn changed(&self, state: &State, chain: &[usize]) -> Option<State> {
         chain
             .iter()
-            .try_fold(state.clone(), |state, &index| state.changed_by(&self.unknown[index].what))
+            .try_fold(state.clone(), |state, &index| state.changed_by(&self.unknown[index].request))
     }
 
     /// The state after a chain and the next item; none if the item does not fit.
-    fn step(&self, stand: &Stand, chain: &[usize]) -> Option<Stand> {
-        let state = self.changed(&stand.state, chain)?;
-        let item = self.items.get(stand.item)?;
-        if chain.len() > self.room(stand) {
+    fn step(&self, current: &ReplayState, chain: &[usize]) -> Option<ReplayState> {
+        let state = self.changed(&current.state, chain)?;
+        let item = self.items.get(current.item)?;
+        if chain.len() > self.free_ops(current) {
             return None;
         }
         let before = match item {
-            Item::Done(it) => (it.place.0, it.place.1),
+            Item::Done(it) => (it.order_key.0, it.order_key.1),
             Item::Seen { revision, .. } => (revision.loss_epoch, revision.op),
         };
         let (state, pins) = match item {
@@ -415,10 +419,10 @@ impl<'a> Replay<'a> {
                     | Reply::Swapped(_)
                     | Reply::Number(Some(_)) => true,
                 };
-                (state.after(&it.operation.what, it.answer)?, pins)
+                (state.after(&it.operation.request, it.answer)?, pins)
             }
         };
-        let mut used = stand.used.clone();
+        let mut used = current.used.clone();
         for &index in chain {
             used[index] = true;
         }
@@ -426,32 +430,32 @@ impl<'a> Replay<'a> {
             Item::Seen { .. } => true,
             Item::Done(it) => it.answer.has_effect(),
         };
-        Some(Stand {
-            item: stand.item + 1,
+        Some(ReplayState {
+            item: current.item + 1,
             state,
             used,
-            pinned: if pins { before } else { stand.pinned },
-            writer: if writes { Some(stand.item) } else { stand.writer },
+            pinned: if pins { before } else { current.pinned },
+            writer: if writes { Some(current.item) } else { current.writer },
         })
     }
 
     /// Explains why the replay cannot continue.
-    fn told(&self, stand: &Stand, operations: &[&Operation]) -> Violation {
+    fn violation_at(&self, current: &ReplayState, operations: &[&Operation]) -> Violation {
         let mut involved: Vec<&Operation> = Vec::new();
-        let held = match &stand.state.value {
+        let held = match &current.state.value {
             Some(value) => format!("{value:?}"),
             None => "nothing".to_owned(),
         };
-        let mut words = match &self.items[stand.item] {
+        let mut message = match &self.items[current.item] {
             Item::Done(it) => {
                 involved.push(it.operation);
                 format!("the key held {held} then, and no unknown write explains the answer")
             }
             Item::Seen { revision, value, by } => {
                 involved.push(by);
-                let revision = Named(*revision);
+                let revision = DisplayRevision(*revision);
                 let failed = operations.iter().find(|it| {
-                    it.return_ns().is_some() && it.answer().is_none() && makes(it, value.as_ref())
+                    it.return_ns().is_some() && it.answer().is_none() && stores(it, value.as_ref())
                 });
                 match failed {
                     Some(failed) => {
@@ -465,19 +469,19 @@ impl<'a> Replay<'a> {
                 }
             }
         };
-        if let Some(Item::Done(writer)) = stand.writer.map(|index| &self.items[index]) {
-            words.push_str("; the last write before is the other one named");
+        if let Some(Item::Done(writer)) = current.writer.map(|index| &self.items[index]) {
+            message.push_str("; the last write before is the other one named");
             involved.push(writer.operation);
         }
-        Violation::of(&words, &involved)
+        Violation::of(&message, &involved)
     }
 }
 
 /// Whether an operation stores `value`.
-fn makes(operation: &Operation, value: Option<&Text>) -> bool {
-    match &operation.what {
-        What::Put { value: made } => Some(made) == value,
-        What::Cas { value: made, .. } => made.is_some() && made.as_ref() == value,
-        What::Get | What::Delete | What::Incr { .. } => false,
+fn stores(operation: &Operation, value: Option<&Text>) -> bool {
+    match &operation.request {
+        Request::Put { value: stored } => Some(stored) == value,
+        Request::Cas { value: stored, .. } => stored.is_some() && stored.as_ref() == value,
+        Request::Get | Request::Delete | Request::Incr { .. } => false,
     }
 }

@@ -1,32 +1,32 @@
-//! The zone check: for keys that are only read and put, with each value put once.
+//! The zone checker, for read/write registers with unique values.
 //!
-//! All operations on one value are consecutive in the order: its put, then the reads that found it.
-//! If the latest start among them is after the earliest end, the key must have had this value from
-//! that end to that start: a *forward zone*. Otherwise all of them overlap in a *backward zone*,
-//! from the latest start to the earliest end, and can take effect together at any instant of it. An
-//! order exists exactly if no read ends before its put begins, no two forward zones overlap, and no
-//! backward zone is within a forward one (Gibbons and Korach, "Testing Shared Memories", 1997;
-//! zones after Golab, Li and Shah, 2011). The cost is a sort, for any number of clients and unknown
-//! writes: an unknown put simply has no end of its own.
+//! All operations on one value are consecutive in a linearization: its put, then the reads that
+//! returned it. If their latest invocation is after their earliest return, the key must have held
+//! this value between the two: a *forward zone*. Otherwise they all overlap in a *backward zone*,
+//! from the latest invocation to the earliest return, and can take effect together at any instant
+//! in it. A linearization exists if and only if no read returns before its put is invoked, no two
+//! forward zones overlap, and no backward zone lies within a forward zone (Gibbons and Korach,
+//! "Testing Shared Memories", 1997; zones after Golab, Li and Shah, 2011). The cost is a sort, for
+//! any number of clients and unknown writes: an unknown put simply has no return.
 
 use std::collections::HashMap;
 
-use crate::operation::{Operation, Reply, Text, What};
-use crate::verdict::{Judged, Violation};
+use crate::operation::{Operation, Reply, Request, Text};
+use crate::verdict::{KeyResult, Violation};
 
 /// A value, or the initial absence, with the operations on it.
-struct Cluster<'a> {
+struct ValueCluster<'a> {
     /// None for the initial absence, or if there is no put of the value.
     put: Option<&'a Operation>,
-    /// The earliest end, and its operation.
+    /// The earliest return, and its operation.
     ended: Option<(u64, &'a Operation)>,
-    /// The latest start, and its operation.
+    /// The latest invocation, and its operation.
     began: Option<(u64, &'a Operation)>,
 }
 
-impl<'a> Cluster<'a> {
-    fn new() -> Cluster<'a> {
-        Cluster { put: None, ended: None, began: None }
+impl<'a> ValueCluster<'a> {
+    fn new() -> ValueCluster<'a> {
+        ValueCluster { put: None, ended: None, began: None }
     }
 
     fn add(&mut self, operation: &'a Operation) {
@@ -52,26 +52,26 @@ struct Zone<'a> {
 
 /// Checks the operations of one key.
 #[must_use]
-pub fn judge(operations: &[&Operation]) -> Judged {
-    let mut clusters: HashMap<&Text, Cluster<'_>> = HashMap::new();
+pub fn check_key(operations: &[&Operation]) -> KeyResult {
+    let mut clusters: HashMap<&Text, ValueCluster<'_>> = HashMap::new();
     // The initial absence counts as a value from before all operations.
-    let mut absent = Cluster::new();
+    let mut absent = ValueCluster::new();
     for &operation in operations {
-        match &operation.what {
-            What::Get => {}
-            What::Put { value } => {
+        match &operation.request {
+            Request::Get => {}
+            Request::Put { value } => {
                 if operation.answer().is_none() && !operation.is_ambiguous() {
                     continue;
                 }
-                let cluster = clusters.entry(value).or_insert_with(Cluster::new);
+                let cluster = clusters.entry(value).or_insert_with(ValueCluster::new);
                 if let Some(other) = cluster.put.replace(operation) {
                     let both = format!("lines {} and {}", other.line, operation.line);
-                    return Judged::NotJudged(format!("{both} put the same value"));
+                    return KeyResult::Unsupported(format!("{both} put the same value"));
                 }
                 cluster.add(operation);
             }
-            What::Delete | What::Cas { .. } | What::Incr { .. } => {
-                return Judged::NotJudged("not only put and get".to_owned());
+            Request::Delete | Request::Cas { .. } | Request::Incr { .. } => {
+                return KeyResult::Unsupported("not only put and get".to_owned());
             }
         }
     }
@@ -80,8 +80,8 @@ pub fn judge(operations: &[&Operation]) -> Judged {
             Some(Reply::Value(None)) => absent.add(operation),
             Some(Reply::Value(Some(value))) => {
                 let Some(cluster) = clusters.get_mut(value) else {
-                    let words = "it found a value that no put stored, or whose put failed";
-                    return Judged::Violated(Violation::of(words, &[operation]));
+                    let message = "it found a value that no put stored, or whose put failed";
+                    return KeyResult::Violated(Violation::of(message, &[operation]));
                 };
                 cluster.add(operation);
             }
@@ -89,8 +89,8 @@ pub fn judge(operations: &[&Operation]) -> Judged {
         }
     }
     match zones(clusters, &absent).and_then(|(forward, backward)| disjoint(forward, &backward)) {
-        Ok(()) => Judged::Accepted,
-        Err(violation) => Judged::Violated(violation),
+        Ok(()) => KeyResult::Accepted,
+        Err(violation) => KeyResult::Violated(violation),
     }
 }
 
@@ -98,8 +98,8 @@ type Zones<'a> = (Vec<Zone<'a>>, Vec<Zone<'a>>);
 
 /// The forward and the backward zones.
 fn zones<'a>(
-    clusters: HashMap<&Text, Cluster<'a>>,
-    absent: &Cluster<'a>,
+    clusters: HashMap<&Text, ValueCluster<'a>>,
+    absent: &ValueCluster<'a>,
 ) -> Result<Zones<'a>, Violation> {
     let (mut forward, mut backward) = (Vec::new(), Vec::new());
     if let Some((high, last)) = absent.began {
@@ -113,8 +113,8 @@ fn zones<'a>(
             continue;
         };
         if first < put.invoke_ns {
-            let words = "the first found a value before its put, the second, was sent";
-            return Err(Violation::of(words, &[ended, put]));
+            let message = "the first found a value before its put, the second, was sent";
+            return Err(Violation::of(message, &[ended, put]));
         }
         if first < last {
             forward.push(Zone { low: Some(first), high: last, ends: [ended, began] });
@@ -131,12 +131,12 @@ fn disjoint(mut forward: Vec<Zone<'_>>, backward: &[Zone<'_>]) -> Result<(), Vio
     for pair in forward.windows(2) {
         let [one, two] = pair else { continue };
         if two.low < Some(one.high) {
-            let words = "the key held one value from the end of the first to the beginning of \
+            let message = "the key held one value from the end of the first to the beginning of \
                          the second, and another from the end of the third to the beginning of \
                          the fourth; these overlap";
             let [a, b] = one.ends;
             let [c, d] = two.ends;
-            return Err(Violation::of(words, &[a, b, c, d]));
+            return Err(Violation::of(message, &[a, b, c, d]));
         }
     }
     for zone in backward {
@@ -144,10 +144,10 @@ fn disjoint(mut forward: Vec<Zone<'_>>, backward: &[Zone<'_>]) -> Result<(), Vio
         let after = forward.partition_point(|it| it.low < zone.low);
         let Some(around) = after.checked_sub(1).map(|index| &forward[index]) else { continue };
         if zone.high < around.high {
-            let words = "the third can only stand between the first and the second, and the key \
+            let message = "the third can only stand between the first and the second, and the key \
                          held another value all that time";
             let [a, b] = around.ends;
-            return Err(Violation::of(words, &[a, b, zone.ends[0]]));
+            return Err(Violation::of(message, &[a, b, zone.ends[0]]));
         }
     }
     Ok(())

@@ -1,6 +1,6 @@
-//! A checker by definition: it tries every order, with a model of its own.
+//! A brute-force reference checker: tries every permutation against an independent model.
 
-use tandem_history::{Expect, Operation, Reply, What};
+use tandem_history::{Expect, Operation, Reply, Request};
 
 /// Whether any order of one key's operations respects real time and explains every answer. Unknown
 /// writes may come at any time after they were sent, or never. Revisions are ignored.
@@ -45,13 +45,13 @@ fn apply(operation: &Operation, value: Option<&str>) -> Option<Option<String>> {
         let old = value.map_or(Some(0), |value| value.parse::<i64>().ok());
         old.and_then(|old| old.checked_add(by))
     };
-    let (reply, after) = match &operation.what {
-        What::Get => {
+    let (reply, after) = match &operation.request {
+        Request::Get => {
             (Reply::Value(value.map(|value| value.to_owned().into())), value.map(str::to_owned))
         }
-        What::Put { value } => (Reply::Stored, Some(value.to_string())),
-        What::Delete => (Reply::Existed(value.is_some()), None),
-        What::Cas { expect, value: new } => {
+        Request::Put { value } => (Reply::Stored, Some(value.to_string())),
+        Request::Delete => (Reply::Existed(value.is_some()), None),
+        Request::Cas { expect, value: new } => {
             let holds = match expect {
                 Expect::Absent => value.is_none(),
                 Expect::Value(expected) => value == Some(&**expected),
@@ -61,7 +61,7 @@ fn apply(operation: &Operation, value: Option<&str>) -> Option<Option<String>> {
             let after = if holds { new.as_ref().map(|new| new.to_string()) } else { kept };
             (Reply::Swapped(holds), after)
         }
-        What::Incr { by } => match sum(*by) {
+        Request::Incr { by } => match sum(*by) {
             Some(number) => (Reply::Number(Some(number)), Some(number.to_string())),
             None => (Reply::Number(None), value.map(str::to_owned)),
         },

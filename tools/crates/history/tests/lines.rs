@@ -1,14 +1,12 @@
-//! The lines of a history, read and written.
-//!
-//! Goal: a written history can be read, and an invalid line is reported with its number and a
-//! remedy.
-//! Method: write and read a generated history; read one invalid line for each kind of mistake.
+//! Goal: a history round-trips through its encoding, and an invalid line is reported with its
+//! number and a remedy.
+//! Method: encode and decode a generated history; decode one invalid line per kind of mistake.
 
 use tandem_history::generate::{Settings, generate};
 use tandem_history::{History, line};
 
 fn text(history: &History) -> String {
-    history.operations.iter().map(|it| line::write_whole(it) + "\n").collect()
+    history.operations.iter().map(|it| line::write_complete(it) + "\n").collect()
 }
 
 #[test]
@@ -20,11 +18,11 @@ fn a_history_is_read_as_it_was_written() {
 
 #[test]
 fn an_invalid_line_is_reported_with_its_number_and_a_remedy() {
-    let asked = r#"{"process":1,"op":"get","key":"k","arg":null,"invoke_ns":1"#;
-    let answered = r#""result":null,"revision":null,"position":[0,1,0],"return_ns":2"#;
-    let good = format!(r#"{asked},{answered},"outcome":"ok"}}"#);
+    let invocation = r#"{"process":1,"op":"get","key":"k","arg":null,"invoke_ns":1"#;
+    let completion = r#""result":null,"revision":null,"position":[0,1,0],"return_ns":2"#;
+    let good = format!(r#"{invocation},{completion},"outcome":"ok"}}"#);
     assert!(History::read(good.as_bytes(), |_| ()).is_ok(), "the sample is good");
-    for (from, to, told) in [
+    for (from, to, expected) in [
         ("{", "", "expected"),
         ("\"get\"", "\"fetch\"", "unknown variant `fetch`"),
         ("\"key\":\"k\",", "", "`key` is missing"),
@@ -40,7 +38,7 @@ fn an_invalid_line_is_reported_with_its_number_and_a_remedy() {
         let bad = format!("{good}\n{}\n", good.replacen(from, to, 1));
         let error = History::read(bad.as_bytes(), |_| ()).expect_err("a bad line");
         let error = error.to_string();
-        assert!(error.starts_with("line 2: ") && error.contains(told), "{to}: {error}");
+        assert!(error.starts_with("line 2: ") && error.contains(expected), "{to}: {error}");
     }
 }
 
@@ -48,8 +46,8 @@ fn an_invalid_line_is_reported_with_its_number_and_a_remedy() {
 fn a_client_has_one_operation_in_flight() {
     let line = |process: u64, invoke: u64, outcome: &str| {
         let times = format!(r#""invoke_ns":{invoke},"return_ns":{}"#, invoke + 10);
-        let asked = format!(r#""process":{process},"op":"put","key":"k","arg":"v""#);
-        format!(r#"{{{asked},"result":true,{times},"outcome":"{outcome}"}}"#)
+        let invocation = format!(r#""process":{process},"op":"put","key":"k","arg":"v""#);
+        format!(r#"{{{invocation},"result":true,{times},"outcome":"{outcome}"}}"#)
     };
     let read = |lines: &[String]| History::read(lines.join("\n").as_bytes(), |_| ());
     assert!(read(&[line(1, 0, "ok"), line(1, 10, "ok"), line(2, 5, "ok")]).is_ok());

@@ -1,7 +1,7 @@
-//! The tests of the checkers, one binary.
+//! The integration tests of the checkers.
 
+mod anomalies;
 mod brute;
-mod hand_made;
+mod builder;
 mod lines;
 mod random;
-mod story;

@@ -1,64 +1,62 @@
-//! Random small histories: the checkers agree with one another and with the definition.
-//!
-//! Goal: no checker accepts a history without a valid order, or rejects one that has an order.
-//! Method: all checkers and a search through every order check seeded random histories of a few
-//! operations, right and wrong ones. Longer histories follow, correct ones and ones with a single
-//! wrong answer.
+//! Goal: the checkers accept exactly the linearizable histories.
+//! Method: differential testing of all checkers against the brute-force checker, on small seeded
+//! random histories. Longer generated histories are checked unchanged and with one corrupted
+//! response.
 
 use tandem_history::generate::{Settings, generate};
 use tandem_history::{
-    Answer, Checker, Conclusion, Ending, Expect, History, Judged, Operation, Options, Reply, Text,
-    What, check,
+    Answer, Checker, Completion, Conclusion, Expect, History, KeyResult, Operation, Options, Reply,
+    Request, Text, check,
 };
 use tandem_sim::rng::Rng;
 
 use super::brute;
 
 /// A history of one key whose answers are drawn at random.
-fn scramble(rng: &mut Rng, registers_only: bool) -> History {
+fn random_history(rng: &mut Rng, registers_only: bool) -> History {
     let count = rng.between(2, 6) as usize;
     let value = |rng: &mut Rng| Text::from(rng.between(1, 3).to_string());
     let operations = (0..count)
         .map(|index| {
-            let what = match rng.below(if registers_only { 2 } else { 5 }) {
-                0 => What::Get,
+            let request = match rng.below(if registers_only { 2 } else { 5 }) {
+                0 => Request::Get,
                 // Each value is put only once.
-                1 if registers_only => What::Put { value: Text::from((index + 1).to_string()) },
-                1 => What::Put { value: value(rng) },
-                2 => What::Delete,
-                3 => What::Incr { by: rng.between(1, 2) as i64 },
+                1 if registers_only => Request::Put { value: Text::from((index + 1).to_string()) },
+                1 => Request::Put { value: value(rng) },
+                2 => Request::Delete,
+                3 => Request::Incr { by: rng.between(1, 2) as i64 },
                 _ => {
                     let expect = match rng.below(2) {
                         0 => Expect::Absent,
                         _ => Expect::Value(value(rng)),
                     };
-                    What::Cas { expect, value: rng.chance(700_000).then(|| value(rng)) }
+                    Request::Cas { expect, value: rng.chance(700_000).then(|| value(rng)) }
                 }
             };
-            let reply = match &what {
-                What::Get if rng.chance(250_000) => Reply::Value(None),
-                What::Get => {
+            let reply = match &request {
+                Request::Get if rng.chance(250_000) => Reply::Value(None),
+                Request::Get => {
                     let most = if registers_only { count as u64 } else { 4 };
                     Reply::Value(Some(Text::from(rng.between(1, most).to_string())))
                 }
-                What::Put { .. } => Reply::Stored,
-                What::Delete => Reply::Existed(rng.chance(600_000)),
-                What::Cas { .. } => Reply::Swapped(rng.chance(500_000)),
-                What::Incr { .. } => Reply::Number(Some(rng.between(1, 4) as i64)),
+                Request::Put { .. } => Reply::Stored,
+                Request::Delete => Reply::Existed(rng.chance(600_000)),
+                Request::Cas { .. } => Reply::Swapped(rng.chance(500_000)),
+                Request::Incr { .. } => Reply::Number(Some(rng.between(1, 4) as i64)),
             };
             let invoke_ns = rng.below(30);
             let return_ns = invoke_ns + rng.below(20);
-            let ending = match rng.below(8) {
-                0 => Ending::Unknown,
-                1 if rng.chance(300_000) => Ending::Fail { return_ns },
-                _ => Ending::Ok {
+            let completion = match rng.below(8) {
+                0 => Completion::Unknown,
+                1 if rng.chance(300_000) => Completion::Fail { return_ns },
+                _ => Completion::Ok {
                     return_ns,
                     answer: Answer { reply, revision: None, position: None },
                 },
             };
             let key = Text::from("k");
             let (line, process) = (index + 1, index as u64);
-            Operation { line, process, key, what, lifetime_ms: None, invoke_ns, ending }
+            Operation { line, process, key, request, lifetime_ms: None, invoke_ns, completion }
         })
         .collect::<Vec<_>>();
     let mut history = History { operations };
@@ -66,28 +64,28 @@ fn scramble(rng: &mut Rng, registers_only: bool) -> History {
     history
 }
 
-fn judge(history: &History, checker: Checker) -> Judged {
+fn run_checker(history: &History, checker: Checker) -> KeyResult {
     let options = Options { checkers: vec![checker], ..Options::default() };
     check(history, &options).verdicts.remove(0).keys.remove(0)
 }
 
-/// Compares `checkers` with the definition on `rounds` scrambled histories.
+/// Compares `checkers` with the brute-force checker on `rounds` random histories.
 fn agree(seed: u64, rounds: usize, registers_only: bool, checkers: &[Checker]) {
     let mut rng = Rng::new(seed);
     let mut accepted = 0;
     for round in 0..rounds {
-        let history = scramble(&mut rng, registers_only);
+        let history = random_history(&mut rng, registers_only);
         let operations: Vec<&Operation> = history.operations.iter().collect();
         let right = brute::is_linearizable(&operations);
         accepted += usize::from(right);
         for &checker in checkers {
-            let judged = judge(&history, checker);
-            let agrees = match judged {
-                Judged::Accepted => right,
-                Judged::Violated(_) => !right,
-                Judged::Undecided(_) | Judged::NotJudged(_) => false,
+            let result = run_checker(&history, checker);
+            let agrees = match result {
+                KeyResult::Accepted => right,
+                KeyResult::Violated(_) => !right,
+                KeyResult::Undecided(_) | KeyResult::Unsupported(_) => false,
             };
-            assert!(agrees, "round {round}, {checker:?}: {judged:?}, but {right}: {history:#?}");
+            assert!(agrees, "round {round}, {checker:?}: {result:?}, but {right}: {history:#?}");
         }
     }
     // Both results occur often enough.
@@ -113,7 +111,7 @@ fn settings(seed: u64) -> Settings {
         key_sets: 2,
         unknown_ppm: 100_000,
         stale_read: false,
-        lifetimes: false,
+        ttls: false,
     }
 }
 
@@ -123,7 +121,7 @@ fn histories_of_a_correct_store_are_accepted_by_every_checker() {
     for seed in 0..300 {
         let verdicts = check(&generate(&settings(seed)), &options);
         assert_eq!(verdicts.conclusion(), Conclusion::Linearizable, "seed {seed}: {verdicts}");
-        let witness = verdicts.verdicts[0].tally();
+        let witness = verdicts.verdicts[0].counts();
         assert_eq!(witness.accepted, 4, "seed {seed}: {verdicts}");
     }
 }
@@ -170,10 +168,10 @@ fn a_stale_read_in_a_long_history_is_found_by_every_checker() {
     assert!(planted > 80, "planted only {planted}");
 }
 
-/// Changes one answer.
-fn bend(rng: &mut Rng, history: &mut History) {
+/// Corrupts one response.
+fn corrupt(rng: &mut Rng, history: &mut History) {
     let index = rng.below(history.operations.len() as u64) as usize;
-    let Ending::Ok { answer, .. } = &mut history.operations[index].ending else { return };
+    let Completion::Ok { answer, .. } = &mut history.operations[index].completion else { return };
     match &mut answer.reply {
         Reply::Value(value) => *value = Some(Text::from(rng.between(1, 99).to_string())),
         Reply::Existed(is) | Reply::Swapped(is) => *is = !*is,
@@ -188,18 +186,18 @@ fn the_search_accepts_every_history_that_the_witness_accepts() {
     let mut rejected = 0;
     for seed in 0..300 {
         let mut history = generate(&Settings { operations: 60, ..settings(seed) });
-        bend(&mut rng, &mut history);
+        corrupt(&mut rng, &mut history);
         let verdicts = check(&history, &Options::default());
         let (witness, search) = (&verdicts.verdicts[0].keys, &verdicts.verdicts[2].keys);
         for (witness, search) in witness.iter().zip(search) {
-            if *witness == Judged::Accepted {
-                let told = format!("seed {seed}: {verdicts}");
-                assert!(!matches!(search, Judged::Violated(_)), "{told}");
+            if *witness == KeyResult::Accepted {
+                let context = format!("seed {seed}: {verdicts}");
+                assert!(!matches!(search, KeyResult::Violated(_)), "{context}");
             }
-            rejected += usize::from(matches!(search, Judged::Violated(_)));
+            rejected += usize::from(matches!(search, KeyResult::Violated(_)));
         }
     }
-    assert!(rejected > 50, "only {rejected} bent histories were wrong");
+    assert!(rejected > 50, "only {rejected} corrupted histories were wrong");
 }
 
 #[test]
@@ -208,7 +206,7 @@ fn values_may_expire_in_time_and_not_before() {
         operations: 3_000,
         keys: 60,
         unknown_ppm: 20_000,
-        lifetimes: true,
+        ttls: true,
         ..settings(seed)
     };
     let options = Options { key_sets: Some(2), ..Options::default() };
@@ -217,7 +215,7 @@ fn values_may_expire_in_time_and_not_before() {
         let mut history = generate(&settings(seed));
         let verdicts = check(&history, &options);
         assert_eq!(verdicts.conclusion(), Conclusion::Linearizable, "seed {seed}: {verdicts}");
-        // The same answers with longer lifetimes: values expire too early.
+        // The same responses with longer TTLs: values now expire too early.
         for operation in &mut history.operations {
             operation.lifetime_ms = operation.lifetime_ms.map(|it| it * 10);
         }

@@ -1,4 +1,4 @@
-//! A cluster on this machine: its folder and its processes, which always end with it.
+//! A local cluster: its directory and its processes, which are killed on drop.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -8,7 +8,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use tandem_certs::Issue;
+use tandem_certs::IssueOptions;
 use tandem_config::ClusterConfig;
 use tandem_os::clock;
 use tandem_protocol::identity::{Identity, PartyRole};
@@ -18,25 +18,25 @@ use tandem_protocol::types::ServerId;
 use crate::plan::Plan;
 use crate::process::{Process, Role};
 
-/// How long a killed process may take to end: the kernel frees its memory meanwhile.
-const KILL_PATIENCE: Duration = Duration::from_secs(10);
+/// How long a killed process may take to exit while the kernel frees its memory.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the kernel may take to show the command line of a new process.
-const SHOWN_MAX: Span = Span::from_millis(1_000);
+const CMDLINE_TIMEOUT: Span = Span::from_millis(1_000);
 
-/// Rounds of finding and killing processes. The metaserver is killed first, so one round finds all
-/// processes, and a second one those that it started at that moment.
+/// Rounds of finding and killing processes. The metaserver is killed first, so one round kills all
+/// existing processes, and a second round any that the metaserver had just spawned.
 const STOP_ROUNDS_MAX: usize = 5;
 
 /// The default log filter, plus the debug lines that summary lines aggregate.
 const LOG_EACH_KEY_SET: &str = "info,fjall=warn,lsm_tree=warn,tandem_server::summary=debug";
 
-/// Environment variables of a test build: the step at which the metaserver dies, and the file that
-/// must exist for that.
+/// Failpoint variables of a test build: the recovery step at which the metaserver crashes, and the
+/// file whose existence arms the failpoint.
 const EXIT_AT: &str = "TANDEM_EXIT_AT";
 const EXIT_IF: &str = "TANDEM_EXIT_IF";
 
-/// A cluster of real processes. Dropped, it kills them all, unless `keep` was called.
+/// A cluster of real processes. Dropping it kills them all, unless `keep` was called.
 #[derive(Debug)]
 pub struct Cluster {
     binary: PathBuf,
@@ -44,18 +44,20 @@ pub struct Cluster {
     config: ClusterConfig,
     /// Children of this process, without those that the metaserver started.
     children: Vec<(Role, Child)>,
-    /// Exit statuses of ended children, in the order in which they were collected.
-    ended: Vec<(Role, ExitStatus)>,
+    /// The exit statuses of reaped children, oldest first.
+    exited: Vec<(Role, ExitStatus)>,
     /// Environment variables for all started processes, in addition to this process's environment.
     environment: Vec<(String, OsString)>,
     keep: bool,
 }
 
 impl Cluster {
-    /// Writes `cluster.toml` and missing certificates into `directory`, without starting a process.
+    /// Writes `cluster.toml` and any missing certificates into `directory`, without starting a
+    /// process.
     ///
     /// # Errors
-    /// The directory is not the tools' own or cannot be written, or an earlier cluster runs in it.
+    /// The directory is not a scratch directory or cannot be written, or a cluster is running in
+    /// it.
     pub fn create(binary: &Path, directory: &Path, plan: &Plan) -> Result<Cluster> {
         let show = directory.display();
         crate::scratch::claim(directory)?;
@@ -69,13 +71,13 @@ impl Cluster {
             .with_context(|| format!("writing {}", path.display()))?;
         std::fs::create_dir_all(directory.join("logs")).with_context(|| format!("in {show}"))?;
         let config = ClusterConfig::load(&path)?;
-        tandem_certs::init(&config, Issue::default()).context("making certificates")?;
+        tandem_certs::init(&config, IssueOptions::default()).context("making certificates")?;
         Ok(Cluster {
             binary: binary.to_owned(),
             directory,
             config,
             children: Vec::new(),
-            ended: Vec::new(),
+            exited: Vec::new(),
             environment: Vec::from_iter(
                 plan.logs_each_key_set.then(|| ("TANDEM_LOG".to_owned(), LOG_EACH_KEY_SET.into())),
             ),
@@ -96,7 +98,7 @@ impl Cluster {
             directory,
             config,
             children: Vec::new(),
-            ended: Vec::new(),
+            exited: Vec::new(),
             environment: Vec::new(),
             keep: true,
         })
@@ -112,8 +114,8 @@ impl Cluster {
         &self.config
     }
 
-    /// The log folders of the processes: `logs` for those started here, the state directories for
-    /// others.
+    /// The log directories: `logs` for processes started here, and the state directories for
+    /// spawned servers.
     #[must_use]
     pub fn logs(&self) -> Vec<PathBuf> {
         let started = self.directory.join("logs");
@@ -122,7 +124,7 @@ impl Cluster {
             .collect()
     }
 
-    /// Uses another program for all processes that are started later.
+    /// Uses another binary for all processes that are started later.
     pub fn become_binary(&mut self, binary: &Path) {
         binary.clone_into(&mut self.binary);
     }
@@ -141,25 +143,26 @@ impl Cluster {
         self.start(Role::Meta, "meta", &["--role", "meta"], &[])
     }
 
-    /// Starts a metaserver that dies as by SIGKILL when a recovery enters `step`, once `doom_meta`
-    /// was called. Needs a binary with the feature `hooks`.
+    /// Starts a metaserver with a failpoint: once `doom_meta` has armed it, the process crashes
+    /// when a recovery enters `step`. Needs a binary with the feature `hooks`.
     ///
     /// # Errors
     /// The process cannot be started.
     pub fn start_meta_to_die_at(&mut self, step: &str) -> Result<()> {
-        let doom = self.doom();
-        let environment = [(EXIT_AT, OsStr::new(step)), (EXIT_IF, doom.as_os_str())];
+        let failpoint_file = self.failpoint_file();
+        let environment = [(EXIT_AT, OsStr::new(step)), (EXIT_IF, failpoint_file.as_os_str())];
         self.start(Role::Meta, "meta", &["--role", "meta"], &environment)
     }
 
-    /// Starts one of several metaservers, number 1 or a further one. With `step` it dies as one
-    /// that `start_meta_to_die_at` starts.
+    /// Starts metaserver `number`: 1, or a standby. `step` sets a failpoint as in
+    /// `start_meta_to_die_at`.
     ///
     /// # Errors
     /// The process cannot be started.
     pub fn start_metaserver(&mut self, number: u16, step: Option<&str>) -> Result<()> {
-        let doom = self.doom();
-        let hooks = step.map(|it| [(EXIT_AT, OsStr::new(it)), (EXIT_IF, doom.as_os_str())]);
+        let failpoint_file = self.failpoint_file();
+        let hooks =
+            step.map(|it| [(EXIT_AT, OsStr::new(it)), (EXIT_IF, failpoint_file.as_os_str())]);
         let environment = hooks.as_ref().map_or(&[][..], |it| it.as_slice());
         let id = number.to_string();
         match number {
@@ -171,24 +174,24 @@ impl Cluster {
         }
     }
 
-    /// Disarms the hook of `doom_meta`.
+    /// Disarms the metaserver's failpoint.
     ///
     /// # Errors
-    /// The cluster's folder cannot be written.
+    /// The cluster's directory cannot be written.
     pub fn spare_meta(&self) -> Result<()> {
-        std::fs::remove_file(self.doom()).context("removing the mark for the metaserver")
+        std::fs::remove_file(self.failpoint_file()).context("removing the mark for the metaserver")
     }
 
-    /// Arms the hook: the metaserver dies at the step that it was started for.
+    /// Arms the metaserver's failpoint.
     ///
     /// # Errors
-    /// The cluster's folder cannot be written.
+    /// The cluster's directory cannot be written.
     pub fn doom_meta(&self) -> Result<()> {
-        File::create(self.doom()).context("writing a mark for the metaserver")?;
+        File::create(self.failpoint_file()).context("writing a mark for the metaserver")?;
         Ok(())
     }
 
-    fn doom(&self) -> PathBuf {
+    fn failpoint_file(&self) -> PathBuf {
         self.directory.join("doom")
     }
 
@@ -202,10 +205,11 @@ impl Cluster {
         self.start(Role::Server(id), &format!("server-{number}"), &arguments, &[])
     }
 
-    /// Starts a server whose `section` is only in a file of its own. It ends with what is returned.
+    /// Starts a server whose `section` is only in its own configuration file. Dropping the result
+    /// kills that server.
     ///
     /// # Errors
-    /// The section is wrong, or the process cannot be started.
+    /// The section is invalid, or the process cannot be started.
     pub fn start_unlisted(&self, id: ServerId, section: &str) -> Result<Cluster> {
         let text = std::fs::read_to_string(self.config.path())? + section;
         let mut own = Cluster::open(&self.binary, &self.directory)?;
@@ -240,8 +244,8 @@ impl Cluster {
             .append(true)
             .open(&path)
             .with_context(|| format!("writing {}", path.display()))?;
-        // A process group of its own, so that an interrupt at the terminal reaches only the tool,
-        // which then stops the cluster in order.
+        // A separate process group, so that Ctrl-C reaches only the tool, which then stops the
+        // cluster.
         let child = Command::new(&self.binary)
             .args(arguments)
             .envs(self.environment.iter().map(|(name, value)| (name, value)))
@@ -258,7 +262,7 @@ impl Cluster {
         self.children.push((role, child));
         // The kernel shows the command line of a new process a little later.
         while std::fs::read(format!("/proc/{id}/cmdline")).is_ok_and(|it| it.is_empty())
-            && clock::now().since(begun) < SHOWN_MAX
+            && clock::now().since(begun) < CMDLINE_TIMEOUT
         {
             std::thread::yield_now();
         }
@@ -283,15 +287,14 @@ impl Cluster {
         command
     }
 
-    /// Replaces `cluster.toml`, as an administrator does while the cluster runs, after making the
-    /// certificates that the new file needs.
+    /// Atomically replaces `cluster.toml`, after issuing the certificates that the new file needs.
     ///
     /// # Errors
-    /// The text is no good file, or cannot be written.
+    /// The text is not a valid configuration, or cannot be written.
     pub fn rewrite(&mut self, text: &str) -> Result<()> {
         let path = self.config.path().to_path_buf();
         let config = ClusterConfig::parse(text, &path)?;
-        tandem_certs::init(&config, Issue::default()).context("making certificates")?;
+        tandem_certs::init(&config, IssueOptions::default()).context("making certificates")?;
         // A process that is starting must not read an empty file.
         let next = path.with_extension("next");
         let replaced = std::fs::write(&next, text).and_then(|()| std::fs::rename(&next, &path));
@@ -316,27 +319,28 @@ impl Cluster {
     /// # Errors
     /// Its files cannot be written.
     pub fn renew(&self, identity: &Identity, validity: Duration) -> Result<()> {
-        let options = Issue { validity, force: true, ..Issue::default() };
+        let options = IssueOptions { validity, force: true, ..IssueOptions::default() };
         tandem_certs::issue(&self.config, identity, options).context("making a certificate")?;
         Ok(())
     }
 
-    /// Replaces all certificates by new ones of the newest CA, valid for `validity`.
+    /// Reissues all certificates from the newest CA, valid for `validity`.
     ///
     /// # Errors
     /// Files cannot be written.
     pub fn renew_all(&self, validity: Duration) -> Result<()> {
-        let options = Issue { validity, force: true, ..Issue::default() };
+        let options = IssueOptions { validity, force: true, ..IssueOptions::default() };
         tandem_certs::init(&self.config, options).context("making certificates")?;
         Ok(())
     }
 
-    /// Adds a new CA beside the old one; the new CA signs from here on.
+    /// Starts a CA rotation: adds a new signing CA to the trust bundle.
     ///
     /// # Errors
     /// Files cannot be written.
     pub fn add_ca(&self) -> Result<()> {
-        tandem_certs::add_ca(&self.config, Issue::default().ca_validity).context("making a CA")
+        tandem_certs::add_ca(&self.config, IssueOptions::default().ca_validity)
+            .context("making a CA")
     }
 
     /// Removes all CAs but the newest one.
@@ -365,18 +369,17 @@ impl Cluster {
         found.with_context(|| format!("no process of the cluster is {role:?}"))
     }
 
-    /// Kills the process of `role` as a power cut does, and waits until it has ended.
+    /// Sends SIGKILL to the process of `role`, and waits until it has exited.
     ///
     /// # Errors
-    /// The process does not run, or cannot be killed.
+    /// The process is not running, or cannot be killed.
     pub fn kill(&mut self, role: Role) -> Result<()> {
-        self.process(role)?.kill(self.config.path(), KILL_PATIENCE)?;
+        self.process(role)?.kill(self.config.path(), KILL_TIMEOUT)?;
         self.reap();
         Ok(())
     }
 
-    /// Kills every process of the cluster at once, as a power cut does, and waits until all have
-    /// ended.
+    /// Sends SIGKILL to all processes at once, and waits until they have exited.
     ///
     /// # Errors
     /// A process cannot be killed.
@@ -384,40 +387,41 @@ impl Cluster {
         self.kill_those(|_| true)
     }
 
-    /// As `kill_all`, but only processes whose role `dies`.
+    /// Like `kill_all`, for the processes whose role matches `filter`.
     ///
     /// # Errors
     /// A process cannot be killed.
-    pub fn kill_those(&mut self, dies: impl Fn(Role) -> bool) -> Result<()> {
+    pub fn kill_those(&mut self, filter: impl Fn(Role) -> bool) -> Result<()> {
         let mut processes = self.processes()?;
-        processes.retain(|it| dies(it.role));
-        Process::kill_all(&processes, self.config.path(), KILL_PATIENCE)?;
+        processes.retain(|it| filter(it.role));
+        Process::kill_all(&processes, self.config.path(), KILL_TIMEOUT)?;
         self.reap();
         Ok(())
     }
 
-    /// Asks the processes whose role `ends` to stop, all at once, and waits until they have ended.
+    /// Sends SIGTERM to all processes whose role matches `filter`, and waits until they have
+    /// exited.
     ///
     /// # Errors
-    /// A process still runs after `patience`.
+    /// A process is still running after `timeout`.
     pub fn terminate_those(
         &mut self,
-        ends: impl Fn(Role) -> bool,
-        patience: Duration,
+        filter: impl Fn(Role) -> bool,
+        timeout: Duration,
     ) -> Result<()> {
         let mut processes = self.processes()?;
-        processes.retain(|it| ends(it.role));
-        Process::terminate_all(&processes, self.config.path(), patience)?;
+        processes.retain(|it| filter(it.role));
+        Process::terminate_all(&processes, self.config.path(), timeout)?;
         self.reap();
         Ok(())
     }
 
-    /// Asks the process of `role` to stop, and waits until it has ended.
+    /// Sends SIGTERM to the process of `role`, and waits until it has exited.
     ///
     /// # Errors
-    /// The process does not run, or still runs after `patience`.
-    pub fn terminate(&mut self, role: Role, patience: Duration) -> Result<()> {
-        self.process(role)?.terminate(self.config.path(), patience)?;
+    /// The process is not running, or is still running after `timeout`.
+    pub fn terminate(&mut self, role: Role, timeout: Duration) -> Result<()> {
+        self.process(role)?.terminate(self.config.path(), timeout)?;
         self.reap();
         Ok(())
     }
@@ -439,34 +443,33 @@ impl Cluster {
                 return Ok(());
             }
             for process in processes {
-                process.kill(self.config.path(), KILL_PATIENCE)?;
+                process.kill(self.config.path(), KILL_TIMEOUT)?;
             }
         }
         bail!("processes are left: {:?}", self.processes()?)
     }
 
-    /// Whether every process of `role` that was started here has ended with all its threads, so
-    /// that its ports and locks are free. (A process that is about to end is not in `processes`,
-    /// but may hold them for a while.)
+    /// Whether every child with `role` has been reaped, so that its ports and locks are free. An
+    /// exiting process disappears from `processes` before it releases them.
     pub fn has_ended(&mut self, role: Role) -> bool {
         self.reap();
         self.children.iter().all(|(other, _)| *other != role)
     }
 
-    /// The exit status of the last ended process of `role` that was started here.
+    /// The exit status of the most recently reaped child with `role`.
     pub fn exit_of(&mut self, role: Role) -> Option<ExitStatus> {
         self.reap();
-        let mut ended = self.ended.iter().rev();
-        ended.find(|(other, _)| *other == role).map(|(_, status)| *status)
+        let mut exited = self.exited.iter().rev();
+        exited.find(|(other, _)| *other == role).map(|(_, status)| *status)
     }
 
-    /// Collects ended children, so that they leave the process table.
+    /// Reaps exited children.
     fn reap(&mut self) {
-        let Cluster { children, ended, .. } = self;
+        let Cluster { children, exited, .. } = self;
         children.retain_mut(|(role, child)| match child.try_wait() {
             Ok(None) => true,
             Ok(Some(status)) => {
-                ended.push((*role, status));
+                exited.push((*role, status));
                 false
             }
             Err(_) => false,

@@ -1,13 +1,13 @@
-//! Keys of chosen key sets.
+//! Generates keys that hash to given key sets.
 
 use anyhow::{Context, Result};
 use tandem_protocol::placement;
 use tandem_protocol::status::{ServerStatus, Status};
 use tandem_protocol::types::KeySet;
 
-use crate::stage::member;
+use crate::testbed::member;
 
-/// A key of `set`, which is one of `key_sets`: `name` and a number.
+/// A key in `set`, out of `key_sets`: `name` followed by a number.
 #[must_use]
 pub fn key_in(set: KeySet, key_sets: u16, name: &str) -> String {
     (0..u64::MAX)
@@ -16,8 +16,8 @@ pub fn key_in(set: KeySet, key_sets: u16, name: &str) -> String {
         .expect("some number falls into every key set")
 }
 
-/// Keys that begin with `name`, each in another key set that `server` is primary of. If these are
-/// more than `count_max`, the keys are spread over them.
+/// One key with the prefix `name` for each key set whose primary is `server`. If there are more
+/// than `count_max` such key sets, they are sampled evenly.
 ///
 /// # Errors
 /// The status has more key sets than a cluster can have.
@@ -40,8 +40,8 @@ pub fn keys_led_by(
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a key belongs to the key set that it was made for.
-    //! Method: a key for each of a few key sets.
+    //! Goal: a generated key hashes to the requested key set.
+    //! Method: one key for each of a few key sets.
 
     use super::*;
 

@@ -1,7 +1,7 @@
-//! Kills one server under load, and measures what clients notice.
+//! Kills one server under load, and measures the failover time that clients see.
 //!
-//! At the moment of the kill, probes write to key sets that lost their primary. The time until
-//! their acknowledgement is the failure as clients see it.
+//! Immediately after the kill, probes write to key sets that lost their primary. The failover time
+//! is the time until those writes are acknowledged.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use tandem_protocol::records::Recovery;
 use tandem_protocol::status::ServerStatus;
 use tandem_protocol::time::{Span, Time};
 
-use crate::stage::member;
-use crate::{Load, Stage, keys_led_by};
+use crate::testbed::member;
+use crate::{Load, Testbed, keys_led_by};
 
 /// Acknowledged writes of the load between two kills.
 const PROGRESS: u64 = 20;
@@ -26,53 +26,52 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The results of one kill.
 #[derive(Clone, Debug)]
-pub struct Kill {
+pub struct KillResult {
     pub victim: ServerStatus,
     /// Times from the kill to each acknowledged write, one for each probed key set.
-    pub waits: Vec<Span>,
+    pub latencies: Vec<Span>,
     pub recovery: Recovery,
-    /// Time from the kill until every key set has all its copies.
-    pub whole: Span,
+    /// Time from the kill until every key set is fully replicated.
+    pub recovery_time: Span,
 }
 
-impl Kill {
+impl KillResult {
     /// Time to the first acknowledged write.
     #[must_use]
     pub fn first(&self) -> Span {
-        self.waits.iter().min().copied().unwrap_or_default()
+        self.latencies.iter().min().copied().unwrap_or_default()
     }
 
     /// Time to an acknowledged write on every probed key set.
     #[must_use]
     pub fn last(&self) -> Span {
-        self.waits.iter().max().copied().unwrap_or_default()
+        self.latencies.iter().max().copied().unwrap_or_default()
     }
 }
 
-/// Kills a server of a cluster with all copies, another one each `round`, and waits until all
-/// copies are there again. `spawn` says whether the metaserver starts servers. Otherwise this
-/// function starts the server after the probes, because the registration of a new process would
-/// itself prove the death.
+/// Kills a server of a healthy cluster, chosen by `round`, and waits for full redundancy. `spawn`
+/// says whether the metaserver starts servers. If not, this function restarts the server only after
+/// the probes, because the registration of a new process would itself reveal the failure.
 ///
 /// # Errors
-/// A promise was broken, or the cluster does not recover.
-pub fn kill(stage: &mut Stage, load: &Load, round: u16, spawn: bool) -> Result<Kill> {
-    let status = stage.until_whole()?;
-    stage.until_progress(load, PROGRESS)?;
+/// A guarantee was violated, or the cluster does not recover.
+pub fn kill(testbed: &mut Testbed, load: &Load, round: u16, spawn: bool) -> Result<KillResult> {
+    let status = testbed.until_healthy()?;
+    testbed.until_progress(load, PROGRESS)?;
     let victim = status.servers[usize::from(round) % status.servers.len()].clone();
     let keys = keys_led_by(&victim, &status, &format!("probe-{round}"), PROBES_MAX)?;
     ensure!(!keys.is_empty(), "server {} is primary of nothing", victim.id.0);
     let begun = clock::now();
-    stage.kill(&victim)?;
-    let waits = probe(&stage.client, load, &keys, begun)
+    testbed.kill(&victim)?;
+    let latencies = probe(&testbed.client, load, &keys, begun)
         .with_context(|| format!("round {round}, server {}", victim.id.0))?;
     if !spawn {
-        stage.cluster.start_server(victim.id)?;
+        testbed.cluster.start_server(victim.id)?;
     }
-    let recovery = stage.until_recovered(member(&victim))?;
-    let whole = clock::now().since(begun);
+    let recovery = testbed.until_recovered(member(&victim))?;
+    let recovery_time = clock::now().since(begun);
     load.check()?;
-    Ok(Kill { victim, waits, recovery, whole })
+    Ok(KillResult { victim, latencies, recovery, recovery_time })
 }
 
 /// Writes all `keys` at once; returns the time from `begun` to each acknowledgement.

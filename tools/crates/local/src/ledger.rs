@@ -1,21 +1,21 @@
-//! A ledger of acknowledged writes, which knows what a read may return.
+//! An online checker for single-writer registers.
 //!
-//! Each key has one writer, which stores growing numbers, one after the other. So a read is correct
-//! exactly if its number is at least what was acknowledged, or returned by any read, before it
-//! began, and at most what was attempted before it ended.
+//! Each key has one writer, which stores increasing numbers sequentially. A read is therefore
+//! correct if and only if its number is at least the highest number acknowledged or read before the
+//! read began, and at most the highest number attempted before the read completed.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// What reads of one key may return: from `floor` to `ceiling`.
+/// The inclusive range of numbers that a read of one key may return.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Bounds {
     pub floor: u64,
     pub ceiling: u64,
 }
 
-/// A promise that was broken.
+/// A violation of linearizability.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Violation {
     /// The read misses a write that was acknowledged, or that an earlier read returned.
@@ -39,7 +39,7 @@ impl fmt::Display for Violation {
 
 impl std::error::Error for Violation {}
 
-/// The state of every key.
+/// The bounds of every key.
 #[derive(Debug, Default)]
 pub struct Ledger {
     keys: Mutex<BTreeMap<String, Bounds>>,
@@ -88,7 +88,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Selects a key by `turn`; none while there is no key.
+    /// Selects a key round-robin by `turn`; none while there is no key.
     #[must_use]
     pub fn pick(&self, turn: usize) -> Option<String> {
         let keys = self.lock();
@@ -104,7 +104,7 @@ impl Ledger {
 #[cfg(test)]
 mod tests {
     //! Goal: the ledger detects a lost write, a stale read and a value that was never written.
-    //! Method: histories made by hand.
+    //! Method: synthetic histories.
 
     use super::*;
 
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_may_see_what_is_acknowledged_or_on_its_way() {
+    fn a_read_may_see_an_acknowledged_or_in_flight_write() {
         let ledger = ledger();
         assert_eq!(ledger.on_read("k", ledger.bounds("k"), 2), Ok(()));
         assert_eq!(ledger.on_read("k", ledger.bounds("k"), 3), Ok(()));
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_read_once_must_not_go_back() {
+    fn reads_are_monotonic() {
         let ledger = ledger();
         assert_eq!(ledger.on_read("k", ledger.bounds("k"), 3), Ok(()));
         assert_eq!(ledger.on_read("k", ledger.bounds("k"), 2), stale(2, 3));
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn every_key_gets_its_turn() {
+    fn keys_are_picked_round_robin() {
         let ledger = ledger();
         ledger.on_attempt("l", 1);
         let picked: Vec<Option<String>> = (0..3).map(|turn| ledger.pick(turn)).collect();

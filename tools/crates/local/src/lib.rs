@@ -1,19 +1,19 @@
-//! A cluster of real processes on this machine: created, started, killed and removed.
+//! Creates, starts, kills and removes clusters of real processes on this machine.
 //!
-//! The quick start and the cluster tests control the released binary as an administrator does: by
-//! `cluster.toml`, certificates on disk and signals. A process belongs to a cluster if its command
-//! line names the cluster's `cluster.toml`. So the processes that the metaserver started are found
-//! too, and a stop ends with a check that no process is left.
+//! The quick start and the cluster tests control the binary as an operator does: through
+//! `cluster.toml`, certificate files and signals. A process belongs to a cluster if its command
+//! line names the cluster's `cluster.toml`. This also finds the servers that the metaserver
+//! spawned, so a stop can verify that no process is left.
+//!
 //! ```text
 //!   Plan -> Cluster::create (cluster.toml, certificates) -> start_* -> processes -> stop
 //! ```
 //!
-//! A `Load` uses such a cluster from many clients, and its ledger checks every read. A `Stage` is a
-//! cluster for one run of a tool; `supervise` limits the run's time and always ends the cluster.
-//! `throughput` measures how much a cluster does, and `svg` draws the pictures of runs.
+//! `Load` runs many clients against a cluster, and its ledger checks every read. `Testbed` is a
+//! running cluster for one run of a tool; `supervise` enforces the run's time limit and always
+//! stops the cluster. `throughput` is the load generator of the benchmarks, and `svg` draws plots.
 
 mod cluster;
-pub mod figures;
 mod keys;
 mod kill;
 pub mod ledger;
@@ -27,23 +27,24 @@ mod resident;
 mod restart;
 mod runtime;
 pub mod scratch;
-pub mod stage;
+pub mod stats;
 pub mod status;
 mod supervise;
 pub mod svg;
+pub mod testbed;
 pub mod throughput;
 pub mod wait;
 
 pub use cluster::Cluster;
 pub use keys::{key_in, keys_led_by};
-pub use kill::{Kill, kill};
-pub use load::{Load, Slowest, Tally};
+pub use kill::{KillResult, kill};
+pub use load::{Load, RequestTally, SlowestRequest};
 pub use output::Output;
 pub use plan::{ADMIN, CLIENT, Hosts, Plan};
 pub use process::{Process, Role};
 pub use progress::bar;
 pub use resident::resident;
-pub use restart::{Restart, restart};
+pub use restart::{RestartResult, restart};
 pub use runtime::on_this_thread;
-pub use stage::{Place, Stage};
 pub use supervise::{limited, supervise};
+pub use testbed::{ClusterPaths, Testbed};

@@ -1,7 +1,7 @@
-//! Clients that write and read all the time, under a ledger that checks every read.
+//! A background load of writers and readers, with a ledger that checks every read.
 //!
-//! A writer goes round its own keys. A write of unknown outcome may still take effect later, so its
-//! writer replaces that key by a new one.
+//! A writer cycles through its own keys. A write of unknown outcome may still take effect later, so
+//! the writer replaces that key with a new key.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,19 +19,21 @@ use crate::ledger::{Ledger, Violation};
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Keys of one writer, spread over as many key sets.
-const KEYS_OF_WRITER: usize = 16;
+const KEYS_PER_WRITER: usize = 16;
 
-/// The results of a load so far.
+/// The requests of a load, counted by outcome.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct Tally {
+pub struct RequestTally {
     pub reads: u64,
     pub writes: u64,
-    /// Definitely not done by the deadline.
+    /// Failed with no effect.
     pub not_done: u64,
     pub unknown: u64,
+    /// Cancelled in flight on purpose, by loads that test cancellation.
+    pub dropped: u64,
 }
 
-impl Tally {
+impl RequestTally {
     /// The number of failed requests, with known and unknown outcomes.
     #[must_use]
     pub fn failed(&self) -> u64 {
@@ -39,33 +41,33 @@ impl Tally {
     }
 }
 
-/// The request that waited longest.
+/// The request with the highest latency.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Slowest {
-    pub wait: Span,
+pub struct SlowestRequest {
+    pub latency: Span,
     pub key: String,
-    /// The request and the time of its answer, to find it in logs.
-    pub what: String,
+    /// The request and the time of its response, to find it in logs.
+    pub description: String,
 }
 
-/// Running writers and readers. They end when this is dropped without `finish`.
+/// Running writers and readers. They stop on `finish` or on drop.
 #[derive(Debug, Default)]
 pub struct Load {
-    shared: Arc<Shared>,
+    shared: Arc<LoadState>,
     workers: Vec<JoinHandle<()>>,
 }
 
 /// State that all writers and readers share.
 #[derive(Debug, Default)]
-struct Shared {
+struct LoadState {
     ledger: Ledger,
     stop: AtomicBool,
     reads: AtomicU64,
     writes: AtomicU64,
     not_done: AtomicU64,
     unknown: AtomicU64,
-    slowest: Mutex<Slowest>,
-    /// The first broken promise; it ends the load.
+    slowest: Mutex<SlowestRequest>,
+    /// The first violation, which stops the load.
     violation: Mutex<Option<Violation>>,
     /// The first request that failed, as text.
     failure: Mutex<Option<String>>,
@@ -84,14 +86,14 @@ impl Load {
             let (session, shared) = (open(client), self.shared.clone());
             let mut writer = Writer::new(&format!("{name}-{pair}"));
             self.workers.push(std::thread::spawn(move || {
-                while shared.goes_on() {
+                while shared.is_running() {
                     writer.turn(&session, &shared);
                 }
             }));
             let (session, shared) = (open(client), self.shared.clone());
             self.workers.push(std::thread::spawn(move || {
                 for turn in pair.. {
-                    if !shared.goes_on() {
+                    if !shared.is_running() {
                         return;
                     }
                     read(&session, &shared, turn);
@@ -107,13 +109,14 @@ impl Load {
     }
 
     #[must_use]
-    pub fn tally(&self) -> Tally {
+    pub fn tally(&self) -> RequestTally {
         let read = |it: &AtomicU64| it.load(Ordering::Relaxed);
-        Tally {
+        RequestTally {
             reads: read(&self.shared.reads),
             writes: read(&self.shared.writes),
             not_done: read(&self.shared.not_done),
             unknown: read(&self.shared.unknown),
+            dropped: 0,
         }
     }
 
@@ -123,16 +126,16 @@ impl Load {
         self.tally().writes
     }
 
-    /// The longest wait of a request since the last call.
+    /// The slowest request since the last call.
     #[must_use]
-    pub fn take_slowest(&self) -> Slowest {
+    pub fn take_slowest(&self) -> SlowestRequest {
         std::mem::take(&mut *self.shared.slowest.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Fails if a promise was broken.
+    /// Fails if the ledger has found a violation.
     ///
     /// # Errors
-    /// The first acknowledged write that was lost, or stale value that was read.
+    /// The first lost write or stale read.
     pub fn check(&self) -> Result<()> {
         let violation = self.shared.violation.lock().unwrap_or_else(PoisonError::into_inner);
         match &*violation {
@@ -147,12 +150,11 @@ impl Load {
         self.shared.failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Ends the load, reads every key once more by `client`, and returns the results.
+    /// Stops the load, reads every key once more through `client`, and returns the counts.
     ///
     /// # Errors
-    /// An acknowledged write was lost or a stale value was read, at any time; or a key cannot be
-    /// read.
-    pub fn finish(mut self, client: &Client) -> Result<Tally> {
+    /// A write was lost or a read was stale at any time, or a key cannot be read.
+    pub fn finish(mut self, client: &Client) -> Result<RequestTally> {
         self.shared.stop.store(true, Ordering::Relaxed);
         for worker in self.workers.drain(..) {
             worker.join().map_err(|_| anyhow!("a writer or reader panicked"))?;
@@ -160,10 +162,12 @@ impl Load {
         self.check()?;
         let session = open(client);
         for key in self.shared.ledger.keys() {
-            match judge(&session, &self.shared.ledger, &key) {
+            match checked_read(&session, &self.shared.ledger, &key) {
                 Ok(()) => {}
-                Err(Judged::Violation(violation)) => return Err(violation.into()),
-                Err(Judged::Failed(error)) => bail!("at the end '{key}' cannot be read: {error}"),
+                Err(ReadFailure::Violation(violation)) => return Err(violation.into()),
+                Err(ReadFailure::Failed(error)) => {
+                    bail!("at the end '{key}' cannot be read: {error}")
+                }
             }
         }
         Ok(self.tally())
@@ -176,23 +180,23 @@ impl Drop for Load {
     }
 }
 
-impl Shared {
-    fn goes_on(&self) -> bool {
+impl LoadState {
+    fn is_running(&self) -> bool {
         !self.stop.load(Ordering::Relaxed)
     }
 
-    fn on_waited(&self, begun: Time, verb: &str, key: &str) {
-        let wait = clock::now().since(begun);
+    fn record_latency(&self, begun: Time, verb: &str, key: &str) {
+        let latency = clock::now().since(begun);
         let mut slowest = self.slowest.lock().unwrap_or_else(PoisonError::into_inner);
-        if wait > slowest.wait {
-            let what = format!("{verb} '{key}' answered at {}", clock::wall_clock());
-            *slowest = Slowest { wait, key: key.to_owned(), what };
+        if latency > slowest.latency {
+            let description = format!("{verb} '{key}' answered at {}", clock::wall_clock());
+            *slowest = SlowestRequest { latency, key: key.to_owned(), description };
         }
     }
 
-    fn on_failed(&self, count: &AtomicU64, words: String) {
+    fn on_failed(&self, count: &AtomicU64, message: String) {
         count.fetch_add(1, Ordering::Relaxed);
-        self.failure.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(words);
+        self.failure.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(message);
     }
 
     fn on_violation(&self, violation: Violation) {
@@ -201,8 +205,8 @@ impl Shared {
     }
 }
 
-/// A session for one writer or reader. They share none, so that a reader does not benefit from its
-/// writer's knowledge.
+/// Opens a session for one writer or reader. Sessions are not shared, so that a reader does not
+/// benefit from its writer's session state.
 fn open(client: &Client) -> Session {
     client.session().with_timeout(TIMEOUT)
 }
@@ -210,26 +214,26 @@ fn open(client: &Client) -> Session {
 /// A writer with its keys.
 struct Writer {
     name: String,
-    /// For each place: the generation of its key, and the last number attempted.
-    keys: [(u64, u64); KEYS_OF_WRITER],
+    /// For each slot: the generation of its key, and the last number attempted.
+    keys: [(u64, u64); KEYS_PER_WRITER],
     turn: usize,
 }
 
 impl Writer {
     fn new(name: &str) -> Writer {
-        Writer { name: name.to_owned(), keys: [(0, 0); KEYS_OF_WRITER], turn: 0 }
+        Writer { name: name.to_owned(), keys: [(0, 0); KEYS_PER_WRITER], turn: 0 }
     }
 
     /// Writes the next number to the next key.
-    fn turn(&mut self, session: &Session, shared: &Shared) {
-        self.turn = (self.turn + 1) % KEYS_OF_WRITER;
-        let (place, (generation, number)) = (self.turn, &mut self.keys[self.turn]);
+    fn turn(&mut self, session: &Session, shared: &LoadState) {
+        self.turn = (self.turn + 1) % KEYS_PER_WRITER;
+        let (slot, (generation, number)) = (self.turn, &mut self.keys[self.turn]);
         *number += 1;
-        let key = format!("{}-{place}-{generation}", self.name);
+        let key = format!("{}-{slot}-{generation}", self.name);
         shared.ledger.on_attempt(&key, *number);
         let begun = clock::now();
         let written = block_on(session.put(key.clone(), number.to_string()));
-        shared.on_waited(begun, "put", &key);
+        shared.record_latency(begun, "put", &key);
         match written {
             Ok(_) => {
                 shared.ledger.on_acknowledged(&key, *number);
@@ -246,39 +250,43 @@ impl Writer {
     }
 }
 
-fn read(session: &Session, shared: &Shared, turn: usize) {
+fn read(session: &Session, shared: &LoadState, turn: usize) {
     let Some(key) = shared.ledger.pick(turn) else { return };
     let begun = clock::now();
-    let judged = judge(session, &shared.ledger, &key);
-    shared.on_waited(begun, "get", &key);
-    match judged {
+    let result = checked_read(session, &shared.ledger, &key);
+    shared.record_latency(begun, "get", &key);
+    match result {
         Ok(()) => {
             shared.reads.fetch_add(1, Ordering::Relaxed);
         }
-        Err(Judged::Violation(violation)) => shared.on_violation(violation),
-        Err(Judged::Failed(error)) => shared.on_failed(&shared.not_done, error.to_string()),
+        Err(ReadFailure::Violation(violation)) => shared.on_violation(violation),
+        Err(ReadFailure::Failed(error)) => shared.on_failed(&shared.not_done, error.to_string()),
     }
 }
 
 /// Why a read failed.
-enum Judged {
+enum ReadFailure {
     Violation(Violation),
     Failed(Error),
 }
 
 /// Reads `key` and checks the result against the ledger; an absent key counts as 0.
-fn judge(session: &Session, ledger: &Ledger, key: &str) -> std::result::Result<(), Judged> {
+fn checked_read(
+    session: &Session,
+    ledger: &Ledger,
+    key: &str,
+) -> std::result::Result<(), ReadFailure> {
     let before = ledger.bounds(key);
-    let read = block_on(session.get(key.to_owned())).map_err(Judged::Failed)?;
+    let read = block_on(session.get(key.to_owned())).map_err(ReadFailure::Failed)?;
     let found = match &read.item {
         None => 0,
         Some(item) => {
             let number = std::str::from_utf8(&item.value).ok().and_then(|it| it.parse().ok());
             number.ok_or_else(|| {
                 let found = item.value.escape_ascii().to_string();
-                Judged::Violation(Violation::Invented { key: key.to_owned(), found })
+                ReadFailure::Violation(Violation::Invented { key: key.to_owned(), found })
             })?
         }
     };
-    ledger.on_read(key, before, found).map_err(Judged::Violation)
+    ledger.on_read(key, before, found).map_err(ReadFailure::Violation)
 }

@@ -1,4 +1,4 @@
-//! How a tool tells its results.
+//! The `--output` format of the tools.
 
 use clap::ValueEnum;
 

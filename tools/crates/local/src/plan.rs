@@ -1,4 +1,4 @@
-//! The plan of a cluster, and the `cluster.toml` that follows from it.
+//! The specification of a test cluster, and its `cluster.toml`.
 
 use std::fmt::Write;
 use std::net::{IpAddr, Ipv4Addr};
@@ -13,19 +13,19 @@ pub const CLIENT: &str = "app";
 /// The admin that every planned cluster has a certificate for.
 pub const ADMIN: &str = "ops";
 
-/// First port of a node with a host of its own.
+/// The first port of a node that has its own host.
 const FIRST_PORT: u16 = 4700;
 
-/// The plan of a cluster.
+/// The specification of a test cluster.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Its name, part of every certificate.
+    /// The cluster's name, which is part of every certificate.
     pub name: String,
-    /// Servers 1 to this number.
+    /// The number of servers; their IDs start at 1.
     pub servers: u16,
     /// Workers of each server.
     pub workers: u16,
-    /// Copies of each key set.
+    /// The replication factor.
     pub replicas: u16,
     pub key_sets: u16,
     /// Whether servers keep their data on disk.
@@ -33,15 +33,16 @@ pub struct Plan {
     /// Whether the metaserver starts the servers, and replaces dead ones.
     pub spawn: bool,
     pub hosts: Hosts,
-    /// Metaservers beside the first; they need `etcd`.
+    /// The number of standby metaservers; they need `etcd`.
     pub standbys: u16,
-    /// URLs of the etcd that holds the metaserver's state; none = it is in files.
+    /// The URLs of the etcd that stores the metaserver's state; empty if the state is in files.
     pub etcd: Vec<String>,
-    /// Further lines of the section `[cluster]`, such as `lease = "300ms"`.
+    /// Extra lines for the `[cluster]` section, such as `lease = "300ms"`.
     pub settings: Vec<String>,
-    /// Further lines of servers, by their number, such as `memory_capacity = "1GiB"`.
+    /// Extra lines for `[[server]]` sections, by server ID, such as `memory_capacity = "1GiB"`.
     pub of_servers: Vec<(u16, String)>,
-    /// Whether processes log a debug line for each key set that changes, besides the summaries.
+    /// Whether processes log a debug line for each key set that changes, in addition to the
+    /// summaries.
     pub logs_each_key_set: bool,
 }
 
@@ -134,7 +135,7 @@ impl Plan {
         Ok(text)
     }
 
-    /// The metaserver's two addresses, each server's workers, then two of each further metaserver.
+    /// The metaserver's two addresses, each server's workers, then two addresses for each standby.
     fn addresses(&self) -> Result<Vec<String>> {
         let hosts: Vec<String> = match &self.hosts {
             Hosts::Loopback => {
@@ -158,15 +159,15 @@ impl Plan {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: the product accepts the `cluster.toml` of a plan, with the intended settings.
-    //! Method: parse the text with the product's own reader.
+    //! Goal: the product accepts a generated `cluster.toml`, with the intended settings.
+    //! Method: parse the text with the product's own parser.
 
     use tandem_config::ClusterConfig;
 
     use super::*;
 
     #[test]
-    fn the_product_reads_what_was_planned() {
+    fn the_generated_configuration_is_valid() {
         let plan = Plan { servers: 4, workers: 2, spawn: false, ..Plan::default() };
         let text = plan.cluster_toml().expect("a good plan");
         let config = ClusterConfig::parse(&text, "cluster.toml").expect("a good file");

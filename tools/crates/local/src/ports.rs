@@ -1,4 +1,4 @@
-//! Free ports of this machine.
+//! Allocates free loopback ports.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
@@ -9,26 +9,25 @@ use anyhow::{Context, Result, bail};
 
 /// Ports that this process handed out. Two clusters of one test run must not share a port, although
 /// a port stays free until its owner binds it.
-static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+static ALLOCATED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
-/// The range for ports of cluster members. It is below the range from which Linux chooses ports for
-/// sockets without a given port (from 32768 on, unless configured otherwise). So no client's socket
-/// can take a port between its choice here and the start of its process.
-const CHOICE: Range<u16> = 12_000..32_000;
+/// The range of allocated ports. It is below Linux's ephemeral range (32768 and up by default), so
+/// no client socket can take a port between its allocation and the start of its process.
+const PORT_RANGE: Range<u16> = 12_000..32_000;
 
 /// `count` different ports of 127.0.0.1 that are free for UDP and TCP.
 ///
 /// # Errors
 /// The system has no free ports.
 pub fn free(count: usize) -> Result<Vec<u16>> {
-    let mut given = GIVEN.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+    let mut allocated = ALLOCATED.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     // Each process begins at another port, so that concurrent searches do not collide.
-    let skipped = usize::try_from(std::process::id()).unwrap_or(0) * 97 % CHOICE.len();
-    let ports: Vec<u16> = CHOICE
+    let skipped = usize::try_from(std::process::id()).unwrap_or(0) * 97 % PORT_RANGE.len();
+    let ports: Vec<u16> = PORT_RANGE
         .cycle()
         .skip(skipped)
-        .take(CHOICE.len())
-        .filter(|port| !given.contains(port))
+        .take(PORT_RANGE.len())
+        .filter(|port| !allocated.contains(port))
         .filter(|&port| UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_ok())
         .filter(|&port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok())
         .take(count)
@@ -36,11 +35,11 @@ pub fn free(count: usize) -> Result<Vec<u16>> {
     if ports.len() < count {
         bail!("found only {} of {count} free ports on 127.0.0.1", ports.len())
     }
-    given.extend(&ports);
+    allocated.extend(&ports);
     Ok(ports)
 }
 
-/// The first of `count` free ports in a row.
+/// The first of `count` consecutive free ports.
 ///
 /// # Errors
 /// The system has no such ports.
@@ -53,11 +52,10 @@ pub fn row(count: u16) -> Result<u16> {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: ports are free and never handed out twice, even while the process starts others.
-    //! Method: ask again and again while a thread starts processes, compare, and bind all ports. A
-    //! process that is being started has copies of all sockets until it executes its program,
-    //! including those of the search for ports. So the test tries to bind each port for up to a
-    //! minute.
+    //! Goal: ports are free and never allocated twice, even while the process spawns children.
+    //! Method: allocate repeatedly while a thread spawns processes, compare, and bind all ports.
+    //! Between fork and exec a child holds all sockets, including those of the port search, so the
+    //! test retries each bind for up to a minute.
 
     use std::process::{Command, Stdio};
     use std::sync::atomic::{AtomicBool, Ordering};
@@ -76,17 +74,17 @@ mod tests {
         .expect("a free port")
     }
 
-    /// Ends the other thread when it is dropped, also by a panic.
-    struct Over<'a>(&'a AtomicBool);
+    /// Stops the other thread on drop, including during a panic.
+    struct StopOnDrop<'a>(&'a AtomicBool);
 
-    impl Drop for Over<'_> {
+    impl Drop for StopOnDrop<'_> {
         fn drop(&mut self) {
             self.0.store(true, Ordering::Relaxed);
         }
     }
 
-    fn start_others(over: &AtomicBool) {
-        while !over.load(Ordering::Relaxed) {
+    fn start_others(stop: &AtomicBool) {
+        while !stop.load(Ordering::Relaxed) {
             let mut other = Command::new("true").stdin(Stdio::null()).spawn().expect("true starts");
             other.wait().expect("true ends");
         }
@@ -94,10 +92,10 @@ mod tests {
 
     #[test]
     fn ports_are_free_and_different() {
-        let over = AtomicBool::new(false);
+        let stop = AtomicBool::new(false);
         let found: Vec<u16> = std::thread::scope(|scope| {
-            let _over = Over(&over);
-            scope.spawn(|| start_others(&over));
+            let _stop = StopOnDrop(&stop);
+            scope.spawn(|| start_others(&stop));
             let round = |_| {
                 let ports = free(5).expect("free ports");
                 let sockets: Vec<UdpSocket> = ports.iter().map(|&port| bind(port)).collect();

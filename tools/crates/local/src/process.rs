@@ -1,7 +1,7 @@
-//! The processes of a cluster, as the kernel shows them.
+//! Finds and signals a cluster's processes through /proc.
 //!
-//! A process number may be reused. So code that kills or waits opens a descriptor of the process
-//! first, and then checks its command line again.
+//! A PID may be reused, so code that signals or waits opens a pidfd first, and then checks the
+//! command line again.
 
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -17,7 +17,7 @@ use tandem_protocol::types::ServerId;
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
 pub enum Role {
     Meta,
-    /// A further metaserver, from 2 on.
+    /// A standby metaserver; IDs start at 2.
     Standby(u16),
     Server(ServerId),
     Client,
@@ -39,14 +39,14 @@ impl Process {
         let entries = std::fs::read_dir("/proc").context("reading the processes in /proc")?;
         let mut found: Vec<Process> = entries
             .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
-            .filter_map(|pid| Process::look(pid, config))
+            .filter_map(|pid| Process::from_pid(pid, config))
             .collect();
         found.sort_unstable();
         Ok(found)
     }
 
-    /// The process `pid`, if it belongs to the cluster; none if it has ended.
-    fn look(pid: i32, config: &Path) -> Option<Process> {
+    /// The process `pid`, if it is running and belongs to the cluster.
+    fn from_pid(pid: i32, config: &Path) -> Option<Process> {
         let line = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         let arguments: Vec<&str> =
             line.split(|&it| it == 0).filter_map(|it| std::str::from_utf8(it).ok()).collect();
@@ -65,50 +65,50 @@ impl Process {
         Some(Process { role, pid })
     }
 
-    /// Kills the process (SIGKILL) and waits until it has ended. No error if it had ended before.
+    /// Sends SIGKILL and waits for the exit. Succeeds if the process has already exited.
     ///
     /// # Errors
-    /// The process may not be killed, or still runs after `patience`.
-    pub fn kill(self, config: &Path, patience: Duration) -> Result<()> {
-        self.signal(config, Signal::KILL, Some(patience))
+    /// The process cannot be signalled, or is still running after `timeout`.
+    pub fn kill(self, config: &Path, timeout: Duration) -> Result<()> {
+        self.signal(config, Signal::KILL, Some(timeout))
     }
 
-    /// Kills all `processes` (SIGKILL), then waits until the last one has ended.
+    /// Sends SIGKILL to all `processes`, then waits until all have exited.
     ///
     /// # Errors
-    /// A process may not be killed, or still runs after `patience`.
-    pub fn kill_all(processes: &[Process], config: &Path, patience: Duration) -> Result<()> {
-        Process::signal_all(processes, config, Signal::KILL, patience)
+    /// A process cannot be signalled, or is still running after `timeout`.
+    pub fn kill_all(processes: &[Process], config: &Path, timeout: Duration) -> Result<()> {
+        Process::signal_all(processes, config, Signal::KILL, timeout)
     }
 
     fn signal_all(
         processes: &[Process],
         config: &Path,
         signal: Signal,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<()> {
         let mut held = Vec::new();
         for process in processes {
-            held.extend(process.hold(config)?.map(|descriptor| (*process, descriptor)));
+            held.extend(process.open_pidfd(config)?.map(|pidfd| (*process, pidfd)));
         }
-        held.iter().try_for_each(|(it, descriptor)| it.send(descriptor, signal))?;
-        held.iter().try_for_each(|(it, descriptor)| it.wait(descriptor, patience))
+        held.iter().try_for_each(|(it, pidfd)| it.send(pidfd, signal))?;
+        held.iter().try_for_each(|(it, pidfd)| it.wait(pidfd, timeout))
     }
 
-    /// Asks all `processes` to stop (SIGTERM), and waits until the last one has ended.
+    /// Sends SIGTERM to all `processes`, then waits until all have exited.
     ///
     /// # Errors
-    /// A process may not be signalled, or still runs after `patience`.
-    pub fn terminate_all(processes: &[Process], config: &Path, patience: Duration) -> Result<()> {
-        Process::signal_all(processes, config, Signal::TERM, patience)
+    /// A process cannot be signalled, or is still running after `timeout`.
+    pub fn terminate_all(processes: &[Process], config: &Path, timeout: Duration) -> Result<()> {
+        Process::signal_all(processes, config, Signal::TERM, timeout)
     }
 
-    /// Asks the process to stop (SIGTERM) and waits until it has ended.
+    /// Sends SIGTERM and waits for the exit.
     ///
     /// # Errors
-    /// The process may not be signalled, or still runs after `patience`.
-    pub fn terminate(self, config: &Path, patience: Duration) -> Result<()> {
-        self.signal(config, Signal::TERM, Some(patience))
+    /// The process cannot be signalled, or is still running after `timeout`.
+    pub fn terminate(self, config: &Path, timeout: Duration) -> Result<()> {
+        self.signal(config, Signal::TERM, Some(timeout))
     }
 
     /// Stops the process's threads (SIGSTOP) until `resume`.
@@ -127,43 +127,43 @@ impl Process {
         self.signal(config, Signal::CONT, None)
     }
 
-    /// Makes the process read its certificates again at once (SIGHUP).
+    /// Sends SIGHUP, which reloads the certificates.
     ///
     /// # Errors
-    /// The process may not be signalled.
+    /// The process cannot be signalled.
     pub fn hang_up(self, config: &Path) -> Result<()> {
         self.signal(config, Signal::HUP, None)
     }
 
-    fn signal(self, config: &Path, signal: Signal, patience: Option<Duration>) -> Result<()> {
-        let Some(descriptor) = self.hold(config)? else { return Ok(()) };
-        self.send(&descriptor, signal)?;
-        patience.map_or(Ok(()), |patience| self.wait(&descriptor, patience))
+    fn signal(self, config: &Path, signal: Signal, timeout: Option<Duration>) -> Result<()> {
+        let Some(pidfd) = self.open_pidfd(config)? else { return Ok(()) };
+        self.send(&pidfd, signal)?;
+        timeout.map_or(Ok(()), |timeout| self.wait(&pidfd, timeout))
     }
 
-    /// Sends a signal. No error if the process has ended.
-    fn send(self, descriptor: &OwnedFd, signal: Signal) -> Result<()> {
-        match pidfd_send_signal(descriptor, signal) {
+    /// Sends a signal. Succeeds if the process has already exited.
+    fn send(self, pidfd: &OwnedFd, signal: Signal) -> Result<()> {
+        match pidfd_send_signal(pidfd, signal) {
             Ok(()) | Err(Errno::SRCH) => Ok(()),
             Err(error) => bail!("process {} cannot be signalled: {error}", self.pid),
         }
     }
 
-    fn wait(self, descriptor: &OwnedFd, patience: Duration) -> Result<()> {
-        let timeout = Timespec::try_from(patience).context("a wait of this length")?;
-        let mut ended = [PollFd::new(descriptor, PollFlags::IN)];
-        if poll(&mut ended, Some(&timeout)).context("waiting for a process to end")? == 0 {
-            bail!("process {} still runs after {patience:?}", self.pid);
+    fn wait(self, pidfd: &OwnedFd, timeout: Duration) -> Result<()> {
+        let timespec = Timespec::try_from(timeout).context("a wait of this length")?;
+        let mut exit = [PollFd::new(pidfd, PollFlags::IN)];
+        if poll(&mut exit, Some(&timespec)).context("waiting for a process to end")? == 0 {
+            bail!("process {} still runs after {timeout:?}", self.pid);
         }
         Ok(())
     }
 
-    /// A descriptor of exactly this process; none if it has ended.
-    fn hold(self, config: &Path) -> Result<Option<OwnedFd>> {
+    /// A pidfd for exactly this process; none if it has exited.
+    fn open_pidfd(self, config: &Path) -> Result<Option<OwnedFd>> {
         let pid = Pid::from_raw(self.pid).context("a process number is positive")?;
         match pidfd_open(pid, PidfdFlags::empty()) {
-            Ok(descriptor) => {
-                Ok(Process::look(self.pid, config).filter(|it| *it == self).map(|_| descriptor))
+            Ok(pidfd) => {
+                Ok(Process::from_pid(self.pid, config).filter(|it| *it == self).map(|_| pidfd))
             }
             Err(Errno::SRCH) => Ok(None),
             Err(error) => bail!("process {} cannot be watched: {error}", self.pid),
@@ -187,15 +187,15 @@ fn value<'a>(arguments: &[&'a str], name: &str) -> Option<&'a str> {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a cluster's processes are found by their `--config`, and are certainly killed.
-    //! Method: shells that wait for their input take the product's place.
+    //! Goal: a cluster's processes are found by their `--config`, and are reliably killed.
+    //! Method: shells that block on their input stand in for the product.
 
     use std::process::{Child, Command, Stdio};
 
     use super::*;
     use crate::wait;
 
-    const PATIENCE: Duration = Duration::from_secs(10);
+    const TIMEOUT: Duration = Duration::from_secs(10);
 
     /// A process with the product's arguments that reads its standard input to the end.
     fn stand_in(config: &str, role: &[&str]) -> Child {
@@ -213,9 +213,9 @@ mod tests {
         let path = Path::new(&config);
         let mut meta = stand_in(&config, &["--role", "meta"]);
         let mut server = stand_in(&config, &["--role=server", "--id=2"]);
-        let mut stranger = stand_in("/nowhere/else.toml", &["--role", "meta"]);
-        // A new process has no command line for a moment.
-        let found = wait::until("both processes", PATIENCE, || {
+        let mut unrelated = stand_in("/nowhere/else.toml", &["--role", "meta"]);
+        // A new process briefly has no command line.
+        let found = wait::until("both processes", TIMEOUT, || {
             let found = Process::all(path).map_err(|error| format!("{error:#}"))?;
             if found.len() < 2 { Err(format!("{found:?}")) } else { Ok(found) }
         });
@@ -223,14 +223,14 @@ mod tests {
         let roles: Vec<Role> = found.iter().map(|it| it.role).collect();
         assert_eq!(roles, [Role::Meta, Role::Server(ServerId(2))]);
         for process in found {
-            process.kill(path, PATIENCE).expect("killed");
-            process.kill(path, PATIENCE).expect("killing the dead is fine");
+            process.kill(path, TIMEOUT).expect("killed");
+            process.kill(path, TIMEOUT).expect("killing the dead is fine");
         }
         assert_eq!(Process::all(path).expect("a list"), []);
         assert!(!meta.wait().expect("a child").success());
         assert!(!server.wait().expect("a child").success());
-        assert!(stranger.try_wait().expect("a child").is_none(), "a stranger was killed");
-        drop(stranger.stdin.take());
-        assert!(stranger.wait().expect("a child").success());
+        assert!(unrelated.try_wait().expect("a child").is_none(), "a stranger was killed");
+        drop(unrelated.stdin.take());
+        assert!(unrelated.wait().expect("a child").success());
     }
 }

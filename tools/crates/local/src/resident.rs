@@ -1,11 +1,11 @@
-//! The resident memory of processes, as the kernel counts it.
+//! The resident set size of processes.
 
 use anyhow::{Context, Result};
 
-/// The resident memory of these processes together, in bytes.
+/// The total resident set size of `processes`, in bytes.
 ///
 /// # Errors
-/// One of them has ended.
+/// A process has exited.
 pub fn resident(processes: &[u32]) -> Result<u64> {
     processes
         .iter()

@@ -1,49 +1,49 @@
-//! Restarts one process in order under load, and measures what clients notice.
+//! Gracefully restarts one process under load, and measures the effect on clients.
 
 use anyhow::{Context, Result};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
-use crate::stage::WHOLE;
-use crate::{Load, Role, Slowest, Stage};
+use crate::testbed::HEALTH_TIMEOUT;
+use crate::{Load, Role, SlowestRequest, Testbed};
 
 /// Acknowledged writes of the load before the restart.
 const PROGRESS: u64 = 50;
 
 /// The results of one restart.
 #[derive(Clone, Debug)]
-pub struct Restart {
+pub struct RestartResult {
     /// How long the process took to stop.
     pub stopped: Span,
-    /// Time from the request to stop until every key set has all its copies.
-    pub whole: Span,
-    /// The request that waited longest meanwhile.
-    pub slowest: Slowest,
+    /// Time from SIGTERM until every key set is fully replicated.
+    pub recovery_time: Span,
+    /// The slowest request during the restart.
+    pub slowest: SlowestRequest,
 }
 
-/// Stops the process of `role` in order, starts it again, and waits until every key set has all its
-/// copies. The metaserver of this cluster must not start servers itself.
+/// Gracefully stops the process of `role`, starts it again, and waits for full redundancy. The
+/// cluster's metaserver must not spawn servers.
 ///
 /// # Errors
-/// A promise was broken, or the cluster does not get all its copies back.
-pub fn restart(stage: &mut Stage, load: &Load, role: Role) -> Result<Restart> {
-    stage.until_progress(load, PROGRESS)?;
-    let before = stage.until_whole()?;
+/// A guarantee was violated, or the cluster does not regain full redundancy.
+pub fn restart(testbed: &mut Testbed, load: &Load, role: Role) -> Result<RestartResult> {
+    testbed.until_progress(load, PROGRESS)?;
+    let before = testbed.until_healthy()?;
     let _ = load.take_slowest();
     let begun = clock::now();
-    let stopped = stage.stop(role)?;
+    let stopped = testbed.stop(role)?;
     match role {
         Role::Server(id) => {
-            stage.cluster.start_server(id)?;
+            testbed.cluster.start_server(id)?;
             let old = before.servers.iter().find(|it| it.id == id);
-            stage.until_back(old.context("a cluster has its servers")?, WHOLE)?;
+            testbed.until_rejoined(old.context("a cluster has its servers")?, HEALTH_TIMEOUT)?;
         }
-        Role::Standby(number) => stage.cluster.start_metaserver(number, None)?,
-        Role::Meta | Role::Client => stage.cluster.start_meta()?,
+        Role::Standby(number) => testbed.cluster.start_metaserver(number, None)?,
+        Role::Meta | Role::Client => testbed.cluster.start_meta()?,
     }
-    stage.until_whole()?;
-    let whole = clock::now().since(begun);
+    testbed.until_healthy()?;
+    let recovery_time = clock::now().since(begun);
     let slowest = load.take_slowest();
     load.check()?;
-    Ok(Restart { stopped, whole, slowest })
+    Ok(RestartResult { stopped, recovery_time, slowest })
 }

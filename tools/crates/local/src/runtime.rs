@@ -1,4 +1,4 @@
-//! A runtime for the tasks of one thread.
+//! A single-threaded Tokio runtime.
 
 use anyhow::{Context, Result};
 use tokio::runtime::LocalOptions;

@@ -1,4 +1,4 @@
-//! The metaserver's status of a cluster, and the check that no copy is missing.
+//! Requests a cluster's status, and checks it for full redundancy.
 
 use std::time::Duration;
 
@@ -8,21 +8,20 @@ use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::status::Status;
 use tandem_protocol::view::SetState;
 
-/// Timeout of one question to the metaserver.
-const PATIENCE: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Asks the metaserver for the cluster's status.
 ///
 /// # Errors
 /// The metaserver does not answer, or refuses.
 pub async fn ask(client: &Client) -> Result<Status> {
-    match client.request(ClusterRequest::Status, PATIENCE).await? {
+    match client.request(ClusterRequest::Status, REQUEST_TIMEOUT).await? {
         ClusterAnswer::Status(status) => Ok(*status),
         other => bail!("the metaserver does not tell its status: {other:?}"),
     }
 }
 
-/// Whether every key set is served and has all its copies.
+/// Whether every key set is available and fully replicated.
 #[must_use]
 pub fn is_whole(status: &Status) -> bool {
     let available = |state: SetState| match state {
@@ -35,8 +34,8 @@ pub fn is_whole(status: &Status) -> bool {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a cluster counts as whole only if each of its key sets is.
-    //! Method: statuses made by hand, each with one defect.
+    //! Goal: a cluster is healthy only if every key set is.
+    //! Method: synthetic statuses, each with one defect.
 
     use tandem_protocol::status::SetStatus;
     use tandem_protocol::types::KeySet;
@@ -44,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_is_whole_when_every_set_is() {
+    fn a_cluster_is_healthy_when_every_key_set_is() {
         let set = |redundant, open, state| SetStatus {
             set: KeySet(0),
             configuration: None,
@@ -53,11 +52,11 @@ mod tests {
             open,
         };
         let good = set(true, true, SetState::Available);
-        let whole = |sets| is_whole(&Status { sets, ..Status::default() });
-        assert!(whole(vec![good.clone()]));
-        assert!(!whole(vec![good.clone(), set(false, true, SetState::Available)]));
-        assert!(!whole(vec![good.clone(), set(true, false, SetState::Available)]));
-        assert!(!whole(vec![good, set(true, true, SetState::Lost)]));
-        assert!(!whole(Vec::new()));
+        let healthy = |sets| is_whole(&Status { sets, ..Status::default() });
+        assert!(healthy(vec![good.clone()]));
+        assert!(!healthy(vec![good.clone(), set(false, true, SetState::Available)]));
+        assert!(!healthy(vec![good.clone(), set(true, false, SetState::Available)]));
+        assert!(!healthy(vec![good, set(true, true, SetState::Lost)]));
+        assert!(!healthy(Vec::new()));
     }
 }

@@ -1,7 +1,7 @@
-//! Runs a tool's work with a time limit, and always ends what the work started.
+//! Runs a tool's work with a time limit, and always cleans up afterwards.
 //!
-//! The work has a thread of its own. The caller's thread waits for its end, a signal or the time
-//! limit.
+//! The work runs on a separate thread. The caller's thread waits for its completion, a signal or
+//! the time limit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,34 +10,34 @@ use anyhow::{Context, Result, anyhow, bail};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
-/// Runs `work` until it ends, a signal arrives, or `time_max` is over. Then `clear` ends what was
-/// started, also after a panic: a release build aborts on a panic and runs no destructors.
+/// Runs `work` until it completes, a signal arrives, or `time_max` elapses, and then runs
+/// `cleanup`. A panic hook also runs `cleanup`, because a release build aborts on panic and runs no
+/// destructors.
 ///
 /// # Errors
-/// The error of `work`, the reason for an early end, or what `clear` could not end.
+/// The error of `work`, the reason why it was interrupted, or the error of `cleanup`.
 pub fn supervise<T: Send + 'static>(
     time_max: Duration,
-    clear: impl Fn() -> Result<()> + Send + Sync + 'static,
+    cleanup: impl Fn() -> Result<()> + Send + Sync + 'static,
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    let clear = Arc::new(clear);
-    let (on_panic, told) = (clear.clone(), std::panic::take_hook());
+    let cleanup = Arc::new(cleanup);
+    let (on_panic, previous_hook) = (cleanup.clone(), std::panic::take_hook());
     std::panic::set_hook(Box::new(move |panic| {
-        told(panic);
+        previous_hook(panic);
         if let Err(error) = on_panic() {
             eprintln!("not everything was stopped: {error:#}");
         }
     }));
-    let ended = limited(time_max, work);
-    let cleared = clear();
-    ended.and_then(|it| cleared.map(|()| it))
+    let result = limited(time_max, work);
+    let cleaned = cleanup();
+    result.and_then(|it| cleaned.map(|()| it))
 }
 
-/// Runs `work` until it ends, a signal arrives, or `time_max` is over. The caller ends what was
-/// started.
+/// Like `supervise`, but leaves the cleanup to the caller.
 ///
 /// # Errors
-/// The error of `work`, or the reason for an early end.
+/// The error of `work`, or the reason why it was interrupted.
 pub fn limited<T: Send + 'static>(
     time_max: Duration,
     work: impl FnOnce() -> Result<T> + Send + 'static,
@@ -46,16 +46,16 @@ pub fn limited<T: Send + 'static>(
         .enable_all()
         .build()
         .context("starting a runtime")?;
-    let (done, ended) = oneshot::channel();
+    let (done, result) = oneshot::channel();
     std::thread::Builder::new().name("work".to_owned()).spawn(move || {
-        // The receiver is gone only when the process is about to end.
+        // The receiver is gone only when the process is about to exit.
         let _ = done.send(work());
     })?;
     runtime.block_on(async {
         let mut interrupted = signal(SignalKind::interrupt()).context("listening for Ctrl-C")?;
         let mut terminated = signal(SignalKind::terminate()).context("listening for SIGTERM")?;
         tokio::select! {
-            outcome = ended => outcome.map_err(|_| anyhow!("its thread panicked"))?,
+            outcome = result => outcome.map_err(|_| anyhow!("its thread panicked"))?,
             () = tokio::time::sleep(time_max) => bail!("it was not over after {time_max:?}"),
             _ = interrupted.recv() => bail!("interrupted"),
             _ = terminated.recv() => bail!("terminated"),

@@ -1,4 +1,4 @@
-//! An SVG page that is built shape by shape.
+//! A minimal SVG writer.
 
 use std::fmt::Write;
 
@@ -35,7 +35,7 @@ impl Font {
 
 /// A rectangle on the page.
 #[derive(Clone, Copy, Debug)]
-pub struct Place {
+pub struct Rect {
     pub x: f64,
     pub y: f64,
     pub width: f64,
@@ -49,7 +49,7 @@ pub struct Page {
 }
 
 impl Page {
-    /// The whole document.
+    /// Returns the complete document.
     #[must_use]
     pub fn finish(self, width: f64, height: f64, background: &str) -> String {
         format!(
@@ -61,9 +61,9 @@ impl Page {
         )
     }
 
-    /// A rectangle; `hint` is shown under the mouse pointer.
-    pub fn rect(&mut self, place: Place, fill: &str, opacity: f64, round: f64, hint: &str) {
-        let Place { x, y, width, height } = place;
+    /// A rectangle; `hint` is its tooltip.
+    pub fn rect(&mut self, rect: Rect, fill: &str, opacity: f64, round: f64, hint: &str) {
+        let Rect { x, y, width, height } = rect;
         let hint = if hint.is_empty() {
             String::new()
         } else {
@@ -102,7 +102,7 @@ impl Page {
         ));
     }
 
-    pub fn text(&mut self, x: f64, y: f64, font: Font, words: &str) {
+    pub fn text(&mut self, x: f64, y: f64, font: Font, content: &str) {
         let weight = if font.bold { "600" } else { "400" };
         self.add(format_args!(
             "<text x=\"{x:.1}\" y=\"{y:.1}\" font-size=\"{}\" font-weight=\"{weight}\" \
@@ -110,12 +110,12 @@ impl Page {
             font.size,
             font.anchor,
             font.colour,
-            escape(words)
+            escape(content)
         ));
     }
 
     /// Text with a background, so that it is readable on any shape.
-    pub fn note(&mut self, x: f64, y: f64, font: Font, words: &str) {
+    pub fn note(&mut self, x: f64, y: f64, font: Font, content: &str) {
         self.add(format_args!(
             "<text x=\"{x:.1}\" y=\"{y:.1}\" font-size=\"{}\" font-weight=\"600\" \
              text-anchor=\"{}\" fill=\"{}\" stroke=\"#ffffff\" stroke-width=\"3\" \
@@ -123,7 +123,7 @@ impl Page {
             font.size,
             font.anchor,
             font.colour,
-            escape(words)
+            escape(content)
         ));
     }
 
@@ -138,8 +138,8 @@ fn list(points: &[(f64, f64)]) -> String {
     each.join(" ")
 }
 
-fn escape(words: &str) -> String {
-    words.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+fn escape(content: &str) -> String {
+    content.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
 #[cfg(test)]
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_escaped() {
+    fn text_is_escaped() {
         let mut page = Page::default();
         page.text(1.0, 2.0, Font::new(10.0, "#000").bold().end(), "a <-> \"b\" & c");
         let text = page.finish(10.0, 10.0, "#fff");

@@ -1,4 +1,4 @@
-//! Waiting for a condition with a deadline.
+//! Polls a condition until a timeout.
 
 use std::time::Duration;
 
@@ -6,16 +6,15 @@ use anyhow::{Result, bail};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
-/// Between two checks of a condition.
-const PAUSE: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Checks `condition` until it returns `Ok`, and returns its value.
+/// Polls `condition` until it returns `Ok`, and returns its value.
 ///
 /// # Errors
-/// After `patience`, with `what` and the last error.
+/// `timeout` elapsed. The message includes `what` and the last error.
 pub fn until<T>(
     what: &str,
-    patience: Duration,
+    timeout: Duration,
     mut condition: impl FnMut() -> Result<T, String>,
 ) -> Result<T> {
     let begun = clock::now();
@@ -23,28 +22,28 @@ pub fn until<T>(
         match condition() {
             Ok(answer) => return Ok(answer),
             Err(seen) => {
-                if clock::now().since(begun) >= Span::from(patience) {
-                    bail!("{what}: not in {patience:?}; last: {seen}");
+                if clock::now().since(begun) >= Span::from(timeout) {
+                    bail!("{what}: not in {timeout:?}; last: {seen}");
                 }
             }
         }
-        std::thread::park_timeout(PAUSE);
+        std::thread::park_timeout(POLL_INTERVAL);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a wait ends with its condition, and fails at its deadline.
-    //! Method: a condition that is met at the third check, and one that is never met.
+    //! Goal: a wait returns when its condition holds, and fails at its timeout.
+    //! Method: a condition that holds at the third poll, and one that never holds.
 
     use super::*;
 
     #[test]
     fn a_wait_ends_with_its_condition() {
-        let mut looks = 0;
-        let answer = until("the third look", Duration::from_secs(60), || {
-            looks += 1;
-            if looks == 3 { Ok(looks) } else { Err(format!("look {looks}")) }
+        let mut polls = 0;
+        let answer = until("the third poll", Duration::from_secs(60), || {
+            polls += 1;
+            if polls == 3 { Ok(polls) } else { Err(format!("poll {polls}")) }
         });
         assert_eq!(answer.expect("in time"), 3);
     }
@@ -52,7 +51,7 @@ mod tests {
     #[test]
     fn a_wait_fails_at_its_deadline() {
         let failed = until::<()>("rain", Duration::from_millis(20), || Err("sun".to_owned()));
-        let words = failed.expect_err("it never rains").to_string();
-        assert_eq!(words, "rain: not in 20ms; last: sun");
+        let message = failed.expect_err("it never rains").to_string();
+        assert_eq!(message, "rain: not in 20ms; last: sun");
     }
 }

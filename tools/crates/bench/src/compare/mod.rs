@@ -1,10 +1,10 @@
-//! Tandem, Redis, etcd and the bare network under the same load, in turn, round after round.
+//! Compares Tandem, Redis, etcd and the raw network under the same load.
 //!
-//! All systems run all the time and are idle while another one is measured. Within a round they are
-//! measured one after the other, so that other work on the machine affects all of them. Every
-//! figure is the median over the rounds.
+//! All systems run throughout, and are idle while another is measured. Each round measures them in
+//! turn, so that background noise affects all of them alike. Every result is the median over the
+//! rounds.
 
-mod picture;
+mod plot;
 mod row;
 
 use std::cell::Cell;
@@ -16,24 +16,28 @@ use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 use tandem_config::KEY_SETS;
-use tandem_local::figures::median;
-use tandem_local::throughput::{Choice, Found, Pace, Work};
+use tandem_local::stats::median;
+use tandem_local::throughput::{KeyDistribution, RunSettings, RunStats, WorkloadKind};
 use tandem_local::{Output, Plan};
 
-use crate::scene::{Peers, Scene, Shape, System};
+use crate::BenchContext;
+use crate::harness::sut::{LoadShape, Peers, System, SystemsUnderTest};
+use crate::overhead::memory;
+use crate::recovery::bulk;
+use crate::recovery::failover;
+use crate::recovery::handover;
 use crate::systems::etcd;
-use crate::{Setup, bulk, failover, handover, memory};
 
-pub use row::{Open, Row};
+pub use row::{ComparisonRow, OpenLoop};
 
-/// The load of the rows that measure one operation after the other.
-const ALONE: Shape = Shape { sessions: 1, outstanding: 1 };
+/// The load of the rows that measure sequential latency.
+const SEQUENTIAL: LoadShape = LoadShape { sessions: 1, outstanding: 1 };
 
-/// The load whose peak the open loop halves. `outstanding` is also the batch size in the open loop.
-const PEAK: Shape = Shape { sessions: 50, outstanding: 16 };
+/// The load at which peak throughput is measured. `outstanding` is also the open loop's batch size.
+const PEAK: LoadShape = LoadShape { sessions: 50, outstanding: 16 };
 
-/// Time for starting and filling, with some reserve.
-const AROUND: Duration = Duration::from_secs(300);
+/// The time allowed for startup and preloading.
+const SETUP_TIME: Duration = Duration::from_secs(300);
 
 /// Measures Tandem, Redis, etcd and a bare QUIC echo under the same load, in turn.
 ///
@@ -71,11 +75,11 @@ pub struct Options {
     warm_up: Duration,
     /// Only these rows; all of them unless said, and with --durable those of writes.
     #[arg(long, value_delimiter = ',', value_enum)]
-    only: Vec<Op>,
+    only: Vec<RowKind>,
     /// The loads of get and put: 50x1, 50x16 and 8x128 unless said, with --durable 1x1, 50x1 and
     /// 50x16.
     #[arg(long, value_delimiter = ',')]
-    loads: Vec<Shape>,
+    loads: Vec<LoadShape>,
     /// Compare what is synced to disk before it is acknowledged: Tandem's durable engine, Redis
     /// with `appendfsync always` on both, and etcd. Tells the disk's syncs a second as well.
     #[arg(long)]
@@ -113,7 +117,7 @@ pub struct Options {
 
 /// What a row measures.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
-pub enum Op {
+pub enum RowKind {
     /// Reads a second.
     Get,
     /// Writes a second that both copies have.
@@ -134,33 +138,37 @@ pub enum Op {
     Memory,
 }
 
-impl Op {
-    /// The rows that are measured in one cluster with its peers; each other row has its own
-    /// cluster.
-    const BESIDE_PEERS: [Op; 5] = [Op::Get, Op::Put, Op::P50Get, Op::P50Put, Op::P99HalfLoad];
+impl RowKind {
+    /// The rows that share one cluster and its peers; every other row has its own cluster.
+    const WITH_PEERS: [RowKind; 5] =
+        [RowKind::Get, RowKind::Put, RowKind::P50Get, RowKind::P50Put, RowKind::P99HalfLoad];
 
     /// The row's name in the output.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Op::Get => "get",
-            Op::Put => "put",
-            Op::P50Get => "p50_get",
-            Op::P50Put => "p50_put",
-            Op::P99HalfLoad => "p99_half_load",
-            Op::Failover => "failover",
-            Op::Handover => "handover",
-            Op::Bulk => "bulk",
-            Op::Memory => "memory",
+            RowKind::Get => "get",
+            RowKind::Put => "put",
+            RowKind::P50Get => "p50_get",
+            RowKind::P50Put => "p50_put",
+            RowKind::P99HalfLoad => "p99_half_load",
+            RowKind::Failover => "failover",
+            RowKind::Handover => "handover",
+            RowKind::Bulk => "bulk",
+            RowKind::Memory => "memory",
         }
     }
 
-    /// Whether the row is a wait, where less is better.
+    /// Whether the row is a latency, where lower is better.
     #[must_use]
-    pub fn is_wait(self) -> bool {
+    pub fn is_latency(self) -> bool {
         match self {
-            Op::Get | Op::Put | Op::Bulk | Op::Memory => false,
-            Op::P50Get | Op::P50Put | Op::P99HalfLoad | Op::Failover | Op::Handover => true,
+            RowKind::Get | RowKind::Put | RowKind::Bulk | RowKind::Memory => false,
+            RowKind::P50Get
+            | RowKind::P50Put
+            | RowKind::P99HalfLoad
+            | RowKind::Failover
+            | RowKind::Handover => true,
         }
     }
 }
@@ -171,14 +179,15 @@ impl Options {
         Plan { name: "bench".to_owned(), key_sets, durable, ..Plan::default() }
     }
 
-    fn loads(&self) -> Vec<Shape> {
-        let usual: &[(usize, usize)] = if self.durable {
+    fn loads(&self) -> Vec<LoadShape> {
+        let defaults: &[(usize, usize)] = if self.durable {
             &[(1, 1), (50, 1), (50, 16)]
         } else {
             &[(50, 1), (50, 16), (8, 128)]
         };
-        let usual = usual.iter().map(|&(sessions, outstanding)| Shape { sessions, outstanding });
-        if self.loads.is_empty() { usual.collect() } else { self.loads.clone() }
+        let defaults =
+            defaults.iter().map(|&(sessions, outstanding)| LoadShape { sessions, outstanding });
+        if self.loads.is_empty() { defaults.collect() } else { self.loads.clone() }
     }
 
     /// Time limit of the comparison.
@@ -186,14 +195,14 @@ impl Options {
         let rows = 2 * self.loads().len() as u32 + 4;
         let systems = 6;
         let each = self.warm_up + self.length + Duration::from_secs(3);
-        let beside_peers = AROUND + each * rows * systems * u32::from(self.rounds);
+        let with_peers = SETUP_TIME + each * rows * systems * u32::from(self.rounds);
         let others = [
             self.failover().time_max(),
             self.handover().time_max(),
             self.bulk().time_max(),
             self.memory().time_max(),
         ];
-        beside_peers + others.into_iter().sum::<Duration>()
+        with_peers + others.into_iter().sum::<Duration>()
     }
 
     fn failover(&self) -> failover::Options {
@@ -212,13 +221,13 @@ impl Options {
         memory::Options::of(self.memory_keys, self.value, self.key_sets)
     }
 
-    fn pace(&self, outstanding: usize, rate: Option<f64>) -> Pace {
-        Pace { outstanding, rate, warm_up: self.warm_up, length: self.length }
+    fn run_settings(&self, outstanding: usize, rate: Option<f64>) -> RunSettings {
+        RunSettings { outstanding, rate, warm_up: self.warm_up, length: self.length }
     }
 
-    fn wants(&self, op: Op) -> bool {
+    fn wants(&self, op: RowKind) -> bool {
         match self.only[..] {
-            [] if self.durable => matches!(op, Op::Put | Op::P50Put),
+            [] if self.durable => matches!(op, RowKind::Put | RowKind::P50Put),
             [] => true,
             ref only => only.contains(&op),
         }
@@ -228,77 +237,78 @@ impl Options {
 /// Runs the comparison and prints its results.
 ///
 /// # Errors
-/// Redis is missing, something does not come up, or an operation failed.
-pub fn run(setup: &Setup, options: &Options) -> Result<()> {
-    if Op::BESIDE_PEERS.iter().any(|&op| options.wants(op)) {
-        beside_peers(setup, options)?;
+/// Redis is missing, a system does not start, or an operation failed.
+pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
+    if RowKind::WITH_PEERS.iter().any(|&op| options.wants(op)) {
+        with_peers(bench, options)?;
     }
-    if options.wants(Op::Failover) {
-        failover::run(setup, &options.failover())?;
+    if options.wants(RowKind::Failover) {
+        failover::run(bench, &options.failover())?;
     }
-    if options.wants(Op::Handover) {
-        handover::run(setup, &options.handover())?;
+    if options.wants(RowKind::Handover) {
+        handover::run(bench, &options.handover())?;
     }
-    if options.wants(Op::Bulk) {
-        bulk::run(setup, &options.bulk())?;
+    if options.wants(RowKind::Bulk) {
+        bulk::run(bench, &options.bulk())?;
     }
-    if options.wants(Op::Memory) {
-        memory::run(setup, &options.memory())?;
+    if options.wants(RowKind::Memory) {
+        memory::run(bench, &options.memory())?;
     }
     Ok(())
 }
 
-/// The rows of one cluster, beside Redis and the echo.
-fn beside_peers(setup: &Setup, options: &Options) -> Result<()> {
+/// Measures the rows that compare Tandem with Redis, etcd and the echo.
+fn with_peers(bench: &BenchContext, options: &Options) -> Result<()> {
     let peers = Peers::All { etcd: !options.no_etcd, durable: options.durable };
-    let scene = Scene::start(setup, &options.plan(), options.keys, options.value, peers)?;
-    scene.fill()?;
-    let version = scene.redis.as_ref().map(|it| it.version.clone()).unwrap_or_default();
+    let sut = SystemsUnderTest::start(bench, &options.plan(), options.keys, options.value, peers)?;
+    sut.fill()?;
+    let version = sut.redis.as_ref().map(|it| it.version.clone()).unwrap_or_default();
     let synced = if options.durable { " appendfsync always" } else { "" };
     let peer = format!("Redis {version} TLS{synced}");
-    let etcd = scene.etcd.as_ref().map(|it| format!("etcd {} TLS gRPC", it.version));
+    let etcd = sut.etcd.as_ref().map(|it| format!("etcd {} TLS gRPC", it.version));
     if etcd.is_none() && !options.no_etcd {
         eprintln!("etcd is not installed (apt install {}): no figures of it", etcd::PACKAGE);
     }
-    let output = setup.output;
-    let mut rounds = Rounds { scene: &scene, options, peer, etcd, output, failed: Cell::new(0) };
-    if setup.output == Output::Text {
-        row::print_header(&rounds.peer, rounds.etcd.as_deref());
+    let output = bench.output;
+    let mut comparison =
+        Comparison { sut: &sut, options, peer, etcd, output, failed: Cell::new(0) };
+    if bench.output == Output::Text {
+        row::print_header(&comparison.peer, comparison.etcd.as_deref());
     }
     let mut rows = Vec::new();
-    for (op, work) in [(Op::Get, Work::Get), (Op::Put, Work::Put)] {
-        rows.extend(rounds.of(op, work)?);
+    for (op, work) in [(RowKind::Get, WorkloadKind::Get), (RowKind::Put, WorkloadKind::Put)] {
+        rows.extend(comparison.of(op, work)?);
     }
-    let (failed, mistaken) = (rounds.failed.get(), scene.false_failovers()?);
-    if failed > 0 || mistaken > 0 {
+    let (failed, false_failovers) = (comparison.failed.get(), sut.false_failovers()?);
+    if failed > 0 || false_failovers > 0 {
         eprintln!(
-            "{failed} measurements failed and have no figure; {mistaken} servers were taken for \
+            "{failed} measurements failed and have no figure; {false_failovers} servers were taken for \
              dead and replaced: this machine has not enough time for what runs on it"
         );
     }
-    if setup.output == Output::Text {
-        row::print_guarantees(&rounds.peer, rounds.etcd.as_deref(), options.durable);
+    if bench.output == Output::Text {
+        row::print_guarantees(&comparison.peer, comparison.etcd.as_deref(), options.durable);
     }
-    scene.end(setup)?;
-    draw(setup, options, &rows)
+    sut.stop(bench)?;
+    draw(bench, options, &rows)
 }
 
-/// Writes the picture beside the folder of the processes' files, because the next cluster replaces
-/// that folder.
-fn draw(setup: &Setup, options: &Options, rows: &[Row]) -> Result<()> {
-    let beside = setup.place.folder.with_extension("svg");
-    let path = options.picture.clone().unwrap_or(beside);
-    std::fs::write(&path, picture::draw(rows))
+/// Writes the plot next to the cluster's directory, because the next cluster replaces that
+/// directory.
+fn draw(bench: &BenchContext, options: &Options, rows: &[ComparisonRow]) -> Result<()> {
+    let default_path = bench.paths.folder.with_extension("svg");
+    let path = options.picture.clone().unwrap_or(default_path);
+    std::fs::write(&path, plot::draw(rows))
         .with_context(|| format!("writing {}", path.display()))?;
-    if setup.output == Output::Text {
+    if bench.output == Output::Text {
         println!("\nThe picture: {}\n", path.display());
     }
     Ok(())
 }
 
 /// The measurements of one run.
-struct Rounds<'a> {
-    scene: &'a Scene,
+struct Comparison<'a> {
+    sut: &'a SystemsUnderTest,
     options: &'a Options,
     peer: String,
     /// etcd's name, if it takes part.
@@ -308,9 +318,9 @@ struct Rounds<'a> {
     failed: Cell<u32>,
 }
 
-impl Rounds<'_> {
+impl Comparison<'_> {
     /// All rows of reads, or all rows of writes.
-    fn of(&mut self, op: Op, work: Work) -> Result<Vec<Row>> {
+    fn of(&mut self, op: RowKind, work: WorkloadKind) -> Result<Vec<ComparisonRow>> {
         let (mut rows, mut peak) = (Vec::new(), None);
         for shape in self.options.loads().into_iter().filter(|_| self.options.wants(op)) {
             let row = self.throughput(op, work, shape)?;
@@ -319,84 +329,88 @@ impl Rounds<'_> {
             }
             rows.push(row);
         }
-        let alone = if work == Work::Get { Op::P50Get } else { Op::P50Put };
+        let alone = if work == WorkloadKind::Get { RowKind::P50Get } else { RowKind::P50Put };
         if self.options.wants(alone) {
             rows.push(self.alone(alone, work)?);
         }
-        if self.options.wants(Op::P99HalfLoad) {
+        if self.options.wants(RowKind::P99HalfLoad) {
             let peak = peak.map_or_else(|| self.peak(op, work), Ok)?;
             rows.push(self.half_load(op, work, peak / 2.0)?);
         }
         Ok(rows)
     }
 
-    /// The peer's peak, if no row has measured it.
-    fn peak(&self, op: Op, work: Work) -> Result<f64> {
-        let pace = self.options.pace(PEAK.outstanding, None);
+    /// Measures the peer's peak throughput, if no row has done so.
+    fn peak(&self, op: RowKind, work: WorkloadKind) -> Result<f64> {
+        let run_settings = self.options.run_settings(PEAK.outstanding, None);
         let name = format!("peak of {}", op.name());
-        let found = self.measured(&name, &[System::Redis], PEAK, work, pace)?;
-        median_of(&found, System::Redis, Found::per_second).context("Redis has no figure")
+        let found = self.measured(&name, &[System::Redis], PEAK, work, run_settings)?;
+        median_of(&found, System::Redis, RunStats::per_second).context("Redis has no figure")
     }
 
-    /// A row of throughput.
-    fn throughput(&mut self, op: Op, work: Work, shape: Shape) -> Result<Row> {
+    /// A throughput row.
+    fn throughput(
+        &mut self,
+        op: RowKind,
+        work: WorkloadKind,
+        shape: LoadShape,
+    ) -> Result<ComparisonRow> {
         let mut systems = vec![System::Tandem, System::Redis, System::Echo];
         if !self.options.shared_only && !self.options.durable {
-            systems.extend([System::TandemOwn, System::EchoOwn]);
+            systems.extend([System::TandemDedicated, System::EchoDedicated]);
         }
         systems.extend(self.etcd.as_ref().map(|_| System::Etcd));
-        let pace = self.options.pace(shape.outstanding, None);
+        let run_settings = self.options.run_settings(shape.outstanding, None);
         let name = format!("{} {shape}", op.name());
-        let found = self.measured(&name, &systems, shape, work, pace)?;
+        let found = self.measured(&name, &systems, shape, work, run_settings)?;
         let syncs = self.options.durable.then(|| {
             [System::Tandem, System::Redis, System::Etcd].map(|system| {
                 median_of(&found, system, |it| it.syncs_per_second).unwrap_or_default()
             })
         });
         let mut row = self.row(op, shape.to_string(), None, |system| {
-            median_of(&found, system, Found::per_second)
+            median_of(&found, system, RunStats::per_second)
         });
         row.syncs = syncs;
-        self.tell(&row);
+        self.print(&row);
         Ok(row)
     }
 
-    /// A row of single operations. Sessions with shared and with own connections do not differ
-    /// here.
-    fn alone(&mut self, op: Op, work: Work) -> Result<Row> {
+    /// A sequential latency row. Shared and dedicated connections do not differ here.
+    fn alone(&mut self, op: RowKind, work: WorkloadKind) -> Result<ComparisonRow> {
         let mut systems = vec![System::Tandem, System::Redis, System::Echo];
         systems.extend(self.etcd.as_ref().map(|_| System::Etcd));
-        let pace = self.options.pace(ALONE.outstanding, None);
-        let found = self.measured(op.name(), &systems, ALONE, work, pace)?;
-        let row = self.row(op, ALONE.to_string(), None, |system| {
-            median_of(&found, system, |it| it.wait_us(0.5))
+        let run_settings = self.options.run_settings(SEQUENTIAL.outstanding, None);
+        let found = self.measured(op.name(), &systems, SEQUENTIAL, work, run_settings)?;
+        let row = self.row(op, SEQUENTIAL.to_string(), None, |system| {
+            median_of(&found, system, |it| it.latency_us(0.5))
         });
-        self.tell(&row);
+        self.print(&row);
         Ok(row)
     }
 
-    /// A row of waits in an open loop of `rate` operations a second.
-    fn half_load(&mut self, of: Op, work: Work, rate: f64) -> Result<Row> {
+    /// A latency row for an open loop of `rate` operations per second.
+    fn half_load(&mut self, of: RowKind, work: WorkloadKind, rate: f64) -> Result<ComparisonRow> {
         let systems = [System::Tandem, System::Redis, System::Echo];
-        let pace = self.options.pace(PEAK.outstanding, Some(rate));
+        let run_settings = self.options.run_settings(PEAK.outstanding, Some(rate));
         let load = format!("{} at {rate:.0}/s", of.name());
         let name = format!("p99 of {load}");
-        let found = self.measured(&name, &systems, PEAK, work, pace)?;
-        // The verdict of most rounds, in line with the median of the waits.
+        let found = self.measured(&name, &systems, PEAK, work, run_settings)?;
+        // The majority of the rounds decides, consistent with the median latency.
         let kept_up = |system| {
             let all = found.get(&system).map(Vec::as_slice).unwrap_or_default();
             2 * all.iter().filter(|it| it.kept_up(rate)).count() > all.len()
         };
-        let open = Open {
+        let open = OpenLoop {
             rate,
             kept_up: kept_up(System::Tandem),
             peer_kept_up: kept_up(System::Redis),
             limit_kept_up: kept_up(System::Echo),
         };
-        let row = self.row(Op::P99HalfLoad, load, Some(open), |system| {
-            median_of(&found, system, |it| it.wait_us(0.99))
+        let row = self.row(RowKind::P99HalfLoad, load, Some(open), |system| {
+            median_of(&found, system, |it| it.latency_us(0.99))
         });
-        self.tell(&row);
+        self.print(&row);
         Ok(row)
     }
 
@@ -405,21 +419,28 @@ impl Rounds<'_> {
         &self,
         name: &str,
         systems: &[System],
-        shape: Shape,
-        work: Work,
-        pace: Pace,
-    ) -> Result<BTreeMap<System, Vec<Found>>> {
+        shape: LoadShape,
+        work: WorkloadKind,
+        run_settings: RunSettings,
+    ) -> Result<BTreeMap<System, Vec<RunStats>>> {
         let steps = systems.len() * usize::from(self.options.rounds);
         let style = ProgressStyle::with_template("  {msg:<24} {wide_bar} {pos}/{len}")?;
         let bar = ProgressBar::new(steps as u64).with_style(style).with_message(name.to_owned());
-        let mut all: BTreeMap<System, Vec<Found>> = BTreeMap::new();
+        let mut all: BTreeMap<System, Vec<RunStats>> = BTreeMap::new();
         for round in 0..usize::from(self.options.rounds) {
-            // Each round begins with another system, so that none always follows the same one.
+            // Rotates the order in each round, so that no system always follows the same system.
             for turn in 0..systems.len() {
                 let system = systems[(round + turn) % systems.len()];
                 let seed = (round as u64 + 1) << 32;
-                let load = (work, Choice::Uniform);
-                match self.scene.measure(system, shape, load, pace, seed) {
+
+                match self.sut.measure(
+                    system,
+                    shape,
+                    work,
+                    KeyDistribution::Uniform,
+                    run_settings,
+                    seed,
+                ) {
                     Ok(found) => all.entry(system).or_default().push(found),
                     Err(error) => self.on_failed(&bar, system, &error)?,
                 }
@@ -430,39 +451,40 @@ impl Rounds<'_> {
         Ok(all)
     }
 
-    /// A failed measurement has no figure. Waits until the cluster has all its copies again.
+    /// Reports a failed measurement, which has no result, and waits until the cluster is healthy
+    /// again.
     fn on_failed(&self, bar: &ProgressBar, system: System, error: &anyhow::Error) -> Result<()> {
         self.failed.set(self.failed.get() + 1);
         bar.suspend(|| eprintln!("  a measurement of {system:?} failed: {error:#}"));
-        self.scene.stage.until_whole()?;
+        self.sut.testbed.until_healthy()?;
         Ok(())
     }
 
-    /// Makes a row of these figures.
+    /// Builds a row from each system's result.
     fn row(
         &self,
-        op: Op,
+        op: RowKind,
         load: String,
-        open: Option<Open>,
-        figure: impl Fn(System) -> Option<f64>,
-    ) -> Row {
-        Row {
+        open: Option<OpenLoop>,
+        result: impl Fn(System) -> Option<f64>,
+    ) -> ComparisonRow {
+        ComparisonRow {
             op,
             load,
-            tandem: figure(System::Tandem).unwrap_or_default(),
-            tandem_own_connections: figure(System::TandemOwn),
-            peer: figure(System::Redis).unwrap_or_default(),
+            tandem: result(System::Tandem).unwrap_or_default(),
+            tandem_own_connections: result(System::TandemDedicated),
+            peer: result(System::Redis).unwrap_or_default(),
             peer_name: self.peer.clone(),
-            limit: figure(System::Echo).unwrap_or_default(),
-            limit_own_connections: figure(System::EchoOwn),
-            etcd: figure(System::Etcd),
+            limit: result(System::Echo).unwrap_or_default(),
+            limit_own_connections: result(System::EchoDedicated),
+            etcd: result(System::Etcd),
             etcd_name: self.etcd.clone(),
             open,
             syncs: None,
         }
     }
 
-    fn tell(&self, row: &Row) {
+    fn print(&self, row: &ComparisonRow) {
         match self.output {
             Output::Text => println!("{}", row.line()),
             Output::Json => println!("{}", row.json()),
@@ -470,11 +492,11 @@ impl Rounds<'_> {
     }
 }
 
-/// The median figure of a system, if it was measured.
+/// The median result of a system, if it was measured.
 fn median_of(
-    found: &BTreeMap<System, Vec<Found>>,
+    found: &BTreeMap<System, Vec<RunStats>>,
     system: System,
-    figure: impl Fn(&Found) -> f64,
+    result: impl Fn(&RunStats) -> f64,
 ) -> Option<f64> {
-    Some(median(found.get(&system)?.iter().map(figure).collect()))
+    Some(median(found.get(&system)?.iter().map(result).collect()))
 }

@@ -1,62 +1,62 @@
 //! A row of the comparison, as a line of the table and as JSON.
 
 use serde_json::{Value, json};
-use tandem_local::figures::{tenth, thousandth};
+use tandem_local::stats::{tenth, thousandth};
 
-use super::Op;
+use super::RowKind;
 
-/// The medians of one load. Throughput is in operations a second, waits are in microseconds.
+/// The medians for one load. Throughput is in operations per second, latency in microseconds.
 #[derive(Clone, Debug)]
-pub struct Row {
-    pub op: Op,
+pub struct ComparisonRow {
+    pub op: RowKind,
     pub load: String,
     /// All sessions share the connections of one client.
     pub tandem: f64,
-    /// Each session has connections of its own; none if not measured, or if it makes no difference.
+    /// Each session has dedicated connections; none if not measured, or if it makes no difference.
     pub tandem_own_connections: Option<f64>,
     pub peer: f64,
     pub peer_name: String,
-    /// The bare echo with as many connections as the shared sessions use.
+    /// The raw echo with as many connections as the shared sessions use.
     pub limit: f64,
-    /// The bare echo with a connection a session.
+    /// The raw echo with one connection per session.
     pub limit_own_connections: Option<f64>,
-    /// etcd's figure, if it was measured, and its name, if it takes part.
+    /// etcd's result, if it was measured, and its name, if it takes part.
     pub etcd: Option<f64>,
     pub etcd_name: Option<String>,
     /// Set for an open loop.
-    pub open: Option<Open>,
-    /// Syncs a second of the disk under Tandem, its peer and etcd, if all of them sync.
+    pub open: Option<OpenLoop>,
+    /// Disk flushes per second under Tandem, its peer and etcd, in a durable run.
     pub syncs: Option<[f64; 3]>,
 }
 
-/// The rate of an open loop, and which systems kept up with it. The wait of a system that did not
-/// keep up only shows how long the run was.
+/// The rate of an open loop, and which systems kept up with it. The latency of a system that did
+/// not keep up only reflects the length of the run.
 #[derive(Clone, Copy, Debug)]
-pub struct Open {
-    /// Operations a second.
+pub struct OpenLoop {
+    /// Operations per second.
     pub rate: f64,
     pub kept_up: bool,
     pub peer_kept_up: bool,
     pub limit_kept_up: bool,
 }
 
-impl Row {
-    /// Tandem's figure divided by its peer's.
+impl ComparisonRow {
+    /// Tandem's result divided by its peer's.
     #[must_use]
     pub fn ratio(&self) -> f64 {
         self.tandem / self.peer
     }
 
-    /// The same ratio with own connections for each session, as separate programs have them.
+    /// The same ratio with dedicated connections for each session, as separate applications have.
     #[must_use]
     pub fn own_connections_ratio(&self) -> Option<f64> {
         self.tandem_own_connections.map(|it| it / self.peer)
     }
 
-    /// Tandem's share of what the network allows: 1 if nothing above the network costs anything.
+    /// Tandem's efficiency relative to the raw network: 1 means no overhead.
     #[must_use]
     pub fn share_of_limit(&self) -> f64 {
-        if self.op.is_wait() { self.limit / self.tandem } else { self.tandem / self.limit }
+        if self.op.is_latency() { self.limit / self.tandem } else { self.tandem / self.limit }
     }
 
     #[must_use]
@@ -64,7 +64,7 @@ impl Row {
         let mut row = json!({
             "op": self.op.name(),
             "load": self.load,
-            "unit": if self.op.is_wait() { "us" } else { "op/s" },
+            "unit": if self.op.is_latency() { "us" } else { "op/s" },
             "tandem": tenth(self.tandem),
             "tandem_own_connections": self.tandem_own_connections.map(tenth),
             "peer": tenth(self.peer),
@@ -114,23 +114,23 @@ impl Row {
     /// The row as a line of the table.
     #[must_use]
     pub fn line(&self) -> String {
-        let figure = |it: f64| figure(self.op, it);
-        let perhaps = |it: Option<f64>| it.map_or_else(|| "-".to_owned(), figure);
+        let cell = |it: f64| format_value(self.op, it);
+        let optional = |it: Option<f64>| it.map_or_else(|| "-".to_owned(), cell);
         let ratio = |it: f64| format!("{it:.2}");
         let mut line = columns([
             self.op.name(),
             &self.load,
-            &perhaps(self.tandem_own_connections),
+            &optional(self.tandem_own_connections),
             &self.own_connections_ratio().map_or_else(|| "-".to_owned(), ratio),
-            &figure(self.tandem),
+            &cell(self.tandem),
             &ratio(self.ratio()),
-            &figure(self.peer),
-            &perhaps(self.limit_own_connections),
-            &figure(self.limit),
+            &cell(self.peer),
+            &optional(self.limit_own_connections),
+            &cell(self.limit),
             &format!("{:.0} %", self.share_of_limit() * 100.0),
         ]);
         if self.etcd_name.is_some() {
-            line.push_str(&etcd_column(&perhaps(self.etcd)));
+            line.push_str(&etcd_column(&optional(self.etcd)));
         }
         if let Some(syncs) = self.syncs {
             let [tandem, peer, etcd] = syncs.map(|it| format!("{it:.0}"));
@@ -140,10 +140,10 @@ impl Row {
     }
 }
 
-/// A figure of `op` as text.
+/// Formats a result of `op`.
 #[must_use]
-pub fn figure(op: Op, value: f64) -> String {
-    if op.is_wait() { wait(value) } else { grouped(value) }
+pub fn format_value(op: RowKind, value: f64) -> String {
+    if op.is_latency() { format_latency(value) } else { grouped(value) }
 }
 
 fn columns(cells: [&str; 10]) -> String {
@@ -159,7 +159,7 @@ fn etcd_column(cell: &str) -> String {
     format!(" {cell:>11}")
 }
 
-/// Prints the table's head.
+/// Prints the table's header.
 pub fn print_header(peer: &str, etcd: Option<&str>) {
     let peers = etcd.map_or_else(|| peer.to_owned(), |etcd| format!("{peer}, {etcd}"));
     println!("Tandem beside {peers} and a bare QUIC echo; medians, op/s, waits in us:\n");
@@ -206,12 +206,12 @@ pub fn print_guarantees(peer: &str, etcd: Option<&str>, durable: bool) {
     }
 }
 
-/// A number with spaces between its thousands.
-fn grouped(figure: f64) -> String {
-    let digits = format!("{figure:.0}");
+/// Formats a number with thousands separators.
+fn grouped(value: f64) -> String {
+    let digits = format!("{value:.0}");
     let mut text = String::new();
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             text.push(' ');
         }
         text.push(digit);
@@ -219,19 +219,19 @@ fn grouped(figure: f64) -> String {
     text
 }
 
-fn wait(us: f64) -> String {
+fn format_latency(us: f64) -> String {
     format!("{us:.1} us")
 }
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a row has the same content as a line and as JSON, and no ratio is inverted.
-    //! Method: rows made by hand.
+    //! Goal: a row has the same content as text and as JSON, and no ratio is inverted.
+    //! Method: synthetic rows.
 
     use super::*;
 
-    fn row(op: Op) -> Row {
-        Row {
+    fn row(op: RowKind) -> ComparisonRow {
+        ComparisonRow {
             op,
             load: "50x16".to_owned(),
             tandem: 1_234_567.0,
@@ -249,11 +249,11 @@ mod tests {
 
     #[test]
     fn a_row_is_a_line() {
-        let line = row(Op::Get).line();
-        let words: Vec<&str> =
+        let line = row(RowKind::Get).line();
+        let cells: Vec<&str> =
             line.split("  ").map(str::trim).filter(|it| !it.is_empty()).collect();
-        assert_eq!(words[..5], ["get", "50x16", "-", "-", "1 234 567"], "{line}");
-        let own = Row { tandem_own_connections: Some(308_641.75), ..row(Op::Get) };
+        assert_eq!(cells[..5], ["get", "50x16", "-", "-", "1 234 567"], "{line}");
+        let own = ComparisonRow { tandem_own_connections: Some(308_641.75), ..row(RowKind::Get) };
         assert!(own.line().contains("308 642   0.50   1 234 567   2.00"), "{}", own.line());
         assert_eq!(own.json()["own_connections_ratio"], 0.5);
         assert!(line.contains("2.00") && line.ends_with("50 %"), "{line}");
@@ -261,7 +261,7 @@ mod tests {
 
     #[test]
     fn a_row_is_an_object() {
-        let json = row(Op::P50Put).json();
+        let json = row(RowKind::P50Put).json();
         assert_eq!(json["op"], "p50_put");
         assert_eq!(json["ratio"], 2.0);
         assert_eq!(json["share_of_limit"], 2.0, "the wait of the limit over Tandem's");
@@ -271,20 +271,22 @@ mod tests {
 
     #[test]
     fn etcd_has_a_column_where_it_takes_part() {
-        assert_eq!(row(Op::Get).json().get("etcd"), None);
+        assert_eq!(row(RowKind::Get).json().get("etcd"), None);
         let name = Some("etcd 3".to_owned());
-        let beside = Row { etcd: Some(1_234.0), etcd_name: name.clone(), ..row(Op::Get) };
-        assert!(beside.line().ends_with(" 1 234"), "{}", beside.line());
-        assert_eq!(beside.json()["etcd"], 1_234.0);
-        let without = Row { etcd_name: name, ..row(Op::P99HalfLoad) };
+        let with_etcd =
+            ComparisonRow { etcd: Some(1_234.0), etcd_name: name.clone(), ..row(RowKind::Get) };
+        assert!(with_etcd.line().ends_with(" 1 234"), "{}", with_etcd.line());
+        assert_eq!(with_etcd.json()["etcd"], 1_234.0);
+        let without = ComparisonRow { etcd_name: name, ..row(RowKind::P99HalfLoad) };
         assert!(without.line().ends_with(" -"), "{}", without.line());
         assert_eq!(without.json()["etcd"], Value::Null);
     }
 
     #[test]
     fn a_row_says_who_did_not_keep_up() {
-        let open = Open { rate: 1_000.04, kept_up: true, peer_kept_up: false, limit_kept_up: true };
-        let row = Row { open: Some(open), ..row(Op::P99HalfLoad) };
+        let open =
+            OpenLoop { rate: 1_000.04, kept_up: true, peer_kept_up: false, limit_kept_up: true };
+        let row = ComparisonRow { open: Some(open), ..row(RowKind::P99HalfLoad) };
         assert!(row.line().ends_with("not kept up with: Redis"), "{}", row.line());
         let json = row.json();
         assert_eq!((&json["rate"], &json["kept_up"]), (&json!(1_000.0), &json!(true)));

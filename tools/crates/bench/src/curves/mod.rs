@@ -1,9 +1,8 @@
-//! How throughput and memory change as the work grows, along one axis at a time.
+//! Scalability curves: throughput and memory against one parameter at a time.
 //!
-//! Every point is a cluster of its own, filled and measured. All settings that are not on the axis
-//! are the same at all points.
+//! Every point is measured on a new, preloaded cluster. All other parameters are constant.
 
-mod picture;
+mod plot;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,23 +11,23 @@ use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 use tandem_config::KEY_SETS;
-use tandem_local::throughput::{Choice, Pace, Work};
+use tandem_local::throughput::{KeyDistribution, RunSettings, WorkloadKind};
 use tandem_local::{Output, Plan, resident};
 
-use crate::Setup;
-use crate::scene::{self, Peers, Scene, Shape, System};
+use crate::BenchContext;
+use crate::harness::sut::{self, LoadShape, Peers, System, SystemsUnderTest};
 
 /// The settings of a point, except for the one on the axis.
 const KEYS: u64 = 100_000;
 const VALUE_BYTES: usize = 100;
-const SHAPE: Shape = Shape { sessions: 50, outstanding: 16 };
+const SHAPE: LoadShape = LoadShape { sessions: 50, outstanding: 16 };
 
-/// Limit for the values stored and in flight, whatever the size of each.
+/// Limits on the total bytes stored and in flight, for any value size.
 const STORED_BYTES_MAX: usize = 256 << 20;
 const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
 
-/// Time for starting and filling one point.
-const AROUND: Duration = Duration::from_secs(60);
+/// The time allowed for startup and preloading at one point.
+const SETUP_TIME: Duration = Duration::from_secs(60);
 
 /// Measures throughput and memory against keys, value size, key sets, connections, servers and
 /// replicas, one at a time, on this machine: a table, and a picture of curves.
@@ -77,7 +76,7 @@ impl Axis {
         Axis::Replicas,
     ];
 
-    fn words(self) -> &'static str {
+    fn label(self) -> &'static str {
         match self {
             Axis::Keys => "keys",
             Axis::ValueBytes => "bytes of a value",
@@ -99,7 +98,7 @@ impl Axis {
         }
     }
 
-    fn places(self, options: &Options) -> Vec<u64> {
+    fn values(self, options: &Options) -> Vec<u64> {
         let all: &[u64] = match self {
             Axis::Keys => &[10_000, 100_000, 1_000_000, 10_000_000],
             Axis::ValueBytes => &[16, 128, 1_024, 8_192, 65_536, 1_048_576],
@@ -124,17 +123,17 @@ pub struct Point {
 }
 
 /// The settings of one point.
-struct Setting {
+struct PointSettings {
     plan: Plan,
     keys: u64,
     value_bytes: usize,
-    shape: Shape,
+    shape: LoadShape,
     system: System,
 }
 
-impl Setting {
-    fn of(axis: Axis, at: u64) -> Setting {
-        let mut setting = Setting {
+impl PointSettings {
+    fn of(axis: Axis, at: u64) -> PointSettings {
+        let mut setting = PointSettings {
             plan: Plan { name: "bench".to_owned(), key_sets: KEY_SETS, ..Plan::in_memory() },
             keys: KEYS,
             value_bytes: VALUE_BYTES,
@@ -150,12 +149,12 @@ impl Setting {
                 setting.keys = KEYS.min((STORED_BYTES_MAX / size) as u64);
                 let in_flight = (IN_FLIGHT_BYTES_MAX / size).clamp(1, 800);
                 let sessions = SHAPE.sessions.min(in_flight);
-                setting.shape = Shape { sessions, outstanding: in_flight.div_ceil(sessions) };
+                setting.shape = LoadShape { sessions, outstanding: in_flight.div_ceil(sessions) };
             }
             Axis::KeySets => setting.plan.key_sets = small,
             Axis::Connections => {
-                setting.shape = Shape { sessions: size, outstanding: 1 };
-                setting.system = System::TandemOwn;
+                setting.shape = LoadShape { sessions: size, outstanding: 1 };
+                setting.system = System::TandemDedicated;
             }
             Axis::Servers => setting.plan.servers = small,
             Axis::Replicas => setting.plan.replicas = small,
@@ -167,62 +166,64 @@ impl Setting {
 impl Options {
     /// Time limit of the measurement.
     pub fn time_max(&self) -> Duration {
-        let points: Vec<u64> = self.only.iter().flat_map(|it| it.places(self)).collect();
-        let each = AROUND + (self.warm_up + self.length) * 2 + Duration::from_secs(30);
-        each * points.len() as u32 + scene::fill_time_max(2 * self.keys_max)
+        let points: Vec<u64> = self.only.iter().flat_map(|it| it.values(self)).collect();
+        let each = SETUP_TIME + (self.warm_up + self.length) * 2 + Duration::from_secs(30);
+        each * points.len() as u32 + sut::fill_time_max(2 * self.keys_max)
     }
 }
 
 /// Measures all axes and prints them.
 ///
 /// # Errors
-/// A cluster does not come up, or an operation failed.
-pub fn run(setup: &Setup, options: &Options) -> Result<()> {
+/// A cluster does not start, or an operation failed.
+pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
     let mut curves = Vec::new();
     for &axis in &options.only {
-        if setup.output == Output::Text {
-            println!("\n{:>22} {:>12} {:>12} {:>12}", axis.words(), "get/s", "put/s", "MiB in all");
+        if bench.output == Output::Text {
+            println!("\n{:>22} {:>12} {:>12} {:>12}", axis.label(), "get/s", "put/s", "MiB in all");
         }
         let mut points = Vec::new();
-        for at in axis.places(options) {
-            let point = measure(setup, options, axis, at)
-                .with_context(|| format!("at {at} {}", axis.words()))?;
-            match setup.output {
+        for at in axis.values(options) {
+            let point = measure(bench, options, axis, at)
+                .with_context(|| format!("at {at} {}", axis.label()))?;
+            match bench.output {
                 Output::Text => println!("{}", line(&point)),
                 Output::Json => println!("{}", object(axis, &point)),
             }
             points.push(point);
         }
-        curves.push((axis.words(), points));
+        curves.push((axis.label(), points));
     }
-    let beside = setup.place.folder.with_extension("svg");
-    let path = options.picture.clone().unwrap_or(beside);
-    std::fs::write(&path, picture::draw(&curves))
+    let default_path = bench.paths.folder.with_extension("svg");
+    let path = options.picture.clone().unwrap_or(default_path);
+    std::fs::write(&path, plot::draw(&curves))
         .with_context(|| format!("writing {}", path.display()))?;
-    if setup.output == Output::Text {
+    if bench.output == Output::Text {
         println!("\nThe picture: {}", path.display());
     }
     Ok(())
 }
 
-fn measure(setup: &Setup, options: &Options, axis: Axis, at: u64) -> Result<Point> {
-    let Setting { plan, keys, value_bytes, shape, system } = Setting::of(axis, at);
-    let mut scene = Scene::start(setup, &plan, keys, value_bytes, Peers::None)?;
-    scene.fill()?;
-    let pace = Pace {
+fn measure(bench: &BenchContext, options: &Options, axis: Axis, at: u64) -> Result<Point> {
+    let PointSettings { plan, keys, value_bytes, shape, system } = PointSettings::of(axis, at);
+    let mut sut = SystemsUnderTest::start(bench, &plan, keys, value_bytes, Peers::None)?;
+    sut.fill()?;
+    let run_settings = RunSettings {
         outstanding: shape.outstanding,
         rate: None,
         warm_up: options.warm_up,
         length: options.length,
     };
     let per_second = |work| -> Result<f64> {
-        Ok(scene.measure(system, shape, (work, Choice::Uniform), pace, 1)?.per_second())
+        Ok(sut
+            .measure(system, shape, work, KeyDistribution::Uniform, run_settings, 1)?
+            .per_second())
     };
-    let puts = per_second(Work::Put)?;
-    let gets = per_second(Work::Get)?;
-    let servers = scene.server_processes()?;
+    let puts = per_second(WorkloadKind::Put)?;
+    let gets = per_second(WorkloadKind::Get)?;
+    let servers = sut.server_processes()?;
     let bytes = resident(&servers)?;
-    scene.stage.cluster.stop()?;
+    sut.testbed.cluster.stop()?;
     Ok(Point { at, gets, puts, bytes })
 }
 
@@ -244,26 +245,26 @@ fn object(axis: Axis, point: &Point) -> Value {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a point differs from the others in its axis alone, and stays within bounds.
-    //! Method: look at settings.
+    //! Goal: a point differs from the others only along its axis, and stays within the limits.
+    //! Method: inspect the settings of several points.
 
     use super::*;
 
     #[test]
     fn large_values_are_few() {
-        let setting = Setting::of(Axis::ValueBytes, 1 << 20);
+        let setting = PointSettings::of(Axis::ValueBytes, 1 << 20);
         assert_eq!((setting.keys, setting.value_bytes), (256, 1 << 20));
-        assert_eq!(setting.shape, Shape { sessions: 16, outstanding: 1 });
-        let setting = Setting::of(Axis::ValueBytes, 16);
+        assert_eq!(setting.shape, LoadShape { sessions: 16, outstanding: 1 });
+        let setting = PointSettings::of(Axis::ValueBytes, 16);
         assert_eq!((setting.keys, setting.shape), (KEYS, SHAPE));
     }
 
     #[test]
-    fn an_axis_changes_what_it_is_named_for() {
-        assert_eq!(Setting::of(Axis::Servers, 9).plan.servers, 9);
-        assert_eq!(Setting::of(Axis::Replicas, 3).plan.replicas, 3);
-        assert_eq!(Setting::of(Axis::KeySets, 1_024).plan.key_sets, 1_024);
-        assert_eq!(Setting::of(Axis::Keys, 10).keys, 10);
-        assert_eq!(Setting::of(Axis::Connections, 10).system, System::TandemOwn);
+    fn each_axis_changes_its_own_parameter() {
+        assert_eq!(PointSettings::of(Axis::Servers, 9).plan.servers, 9);
+        assert_eq!(PointSettings::of(Axis::Replicas, 3).plan.replicas, 3);
+        assert_eq!(PointSettings::of(Axis::KeySets, 1_024).plan.key_sets, 1_024);
+        assert_eq!(PointSettings::of(Axis::Keys, 10).keys, 10);
+        assert_eq!(PointSettings::of(Axis::Connections, 10).system, System::TandemDedicated);
     }
 }

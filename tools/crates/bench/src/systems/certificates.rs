@@ -1,8 +1,7 @@
-//! Certificates for a peer system: an authority, and one leaf that all its processes share.
+//! Certificates for a peer system: a CA, and one leaf that all its processes share.
 //!
-//! Tandem's own keys are Ed25519 in a format (RFC 5958, with the public key) that Redis's TLS
-//! library does not read, so peers get P-256 keys. The difference does not matter once a connection
-//! is up.
+//! Peers get P-256 keys, because Redis's TLS library does not read every encoding of Ed25519 keys.
+//! The key type does not matter once a connection is established.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,20 +25,20 @@ const LOOPBACK: &str = "127.0.0.1";
 
 /// The files, in PEM.
 #[derive(Clone, Debug)]
-pub struct Files {
+pub struct CertificateFiles {
     pub authority: PathBuf,
     pub certificate: PathBuf,
     pub key: PathBuf,
 }
 
-/// Makes an authority and a leaf in `folder`.
+/// Creates a CA and a leaf in `directory`.
 ///
 /// # Errors
-/// The folder cannot be written.
-pub fn make(folder: &Path) -> Result<Files> {
-    fs::create_dir_all(folder).with_context(|| format!("creating {}", folder.display()))?;
+/// The directory cannot be written.
+pub fn make(directory: &Path) -> Result<CertificateFiles> {
+    fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
     let mut params = CertificateParams::default();
-    // A leaf with the name of its authority would count as self-signed.
+    // A leaf with the same name as its CA would count as self-signed.
     params.distinguished_name.push(DnType::CommonName, "the peer's authority");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
@@ -51,10 +50,10 @@ pub fn make(folder: &Path) -> Result<Files> {
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let leaf = params.signed_by(&key, &issuer)?;
-    let files = Files {
-        authority: folder.join("ca.pem"),
-        certificate: folder.join("peer.pem"),
-        key: folder.join("peer.key"),
+    let files = CertificateFiles {
+        authority: directory.join("ca.pem"),
+        certificate: directory.join("peer.pem"),
+        key: directory.join("peer.key"),
     };
     let all = [
         (&files.authority, authority.pem()),
@@ -71,7 +70,7 @@ pub fn make(folder: &Path) -> Result<Files> {
 ///
 /// # Errors
 /// The files cannot be read.
-pub fn connector(files: &Files, protocols: &[&[u8]]) -> Result<TlsConnector> {
+pub fn connector(files: &CertificateFiles, protocols: &[&[u8]]) -> Result<TlsConnector> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(&files.authority)?)?;
     let chain = CertificateDer::pem_file_iter(&files.certificate)?.collect::<Result<_, _>>()?;

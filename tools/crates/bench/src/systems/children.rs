@@ -1,4 +1,4 @@
-//! Processes that a run starts beside the cluster, and that end with the run.
+//! The child processes that a run starts in addition to the cluster, and kills at its end.
 
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,23 +14,24 @@ impl Children {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts a process; returns its number.
+    /// Starts a process; returns its PID.
     ///
     /// # Errors
-    /// It cannot be started.
+    /// The process cannot be started.
     pub fn start(&self, command: &mut Command) -> Result<u32> {
         let program = command.get_program().display().to_string();
         let child = command.spawn().with_context(|| format!("starting {program}"))?;
-        let number = child.id();
+        let pid = child.id();
         self.lock().push(child);
-        Ok(number)
+        Ok(pid)
     }
 
-    /// Starts a process and returns its output. Its input ends with this process.
+    /// Starts a process and returns its standard output. Its standard input closes when this
+    /// process exits.
     ///
     /// # Errors
-    /// It cannot be started.
-    pub fn start_talking(&self, command: &mut Command) -> Result<ChildStdout> {
+    /// The process cannot be started.
+    pub fn start_piped(&self, command: &mut Command) -> Result<ChildStdout> {
         let program = command.get_program().display().to_string();
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn().with_context(|| format!("starting {program}"))?;
@@ -39,13 +40,13 @@ impl Children {
         output.context("a process without an output")
     }
 
-    /// Fails once process `number` has ended.
+    /// Checks that process `pid` is still running.
     ///
     /// # Errors
-    /// It has ended.
-    pub fn check(&self, number: u32) -> Result<()> {
+    /// The process has exited.
+    pub fn check(&self, pid: u32) -> Result<()> {
         let mut children = self.lock();
-        let child = children.iter_mut().find(|it| it.id() == number);
+        let child = children.iter_mut().find(|it| it.id() == pid);
         let child = child.context("it was never started")?;
         match child.try_wait().context("looking after a process")? {
             None => Ok(()),
@@ -53,13 +54,13 @@ impl Children {
         }
     }
 
-    /// Kills all processes and waits until they have ended.
+    /// Kills all processes and waits until they have exited.
     ///
     /// # Errors
     /// A process cannot be killed.
-    pub fn end(&self) -> Result<()> {
+    pub fn stop(&self) -> Result<()> {
         for mut child in self.lock().drain(..) {
-            // A child that ended by itself only has to be reaped.
+            // A child that has already exited only has to be reaped.
             if child.try_wait().context("looking after a process")?.is_none() {
                 child.kill().with_context(|| format!("killing process {}", child.id()))?;
                 child.wait().with_context(|| format!("waiting for process {}", child.id()))?;
@@ -72,7 +73,7 @@ impl Children {
 #[cfg(test)]
 mod tests {
     //! Goal: no process outlives its run.
-    //! Method: a shell that waits for input that never comes, and one that ends at once.
+    //! Method: a shell that blocks forever, and one that exits immediately.
 
     use super::*;
 
@@ -81,11 +82,11 @@ mod tests {
         let children = Children::default();
         let mut waits = Command::new("sh");
         waits.args(["-c", "exec tail -f /dev/null"]).stdin(Stdio::null());
-        let number = children.start(&mut waits).expect("a shell");
+        let pid = children.start(&mut waits).expect("a shell");
         children.start(Command::new("sh").args(["-c", "exit 3"])).expect("a shell");
-        children.check(number).expect("it waits");
-        children.end().expect("killed");
-        assert!(!std::path::Path::new(&format!("/proc/{number}")).exists());
-        children.check(number).expect_err("it is gone");
+        children.check(pid).expect("it waits");
+        children.stop().expect("killed");
+        assert!(!std::path::Path::new(&format!("/proc/{pid}")).exists());
+        children.check(pid).expect_err("it is gone");
     }
 }

@@ -1,8 +1,8 @@
-//! A bare echo over Tandem's own QUIC connections: what the network allows with nothing above it.
+//! A raw echo over Tandem's QUIC connections, as the upper bound that the network sets.
 //!
-//! Both sides use Tandem's endpoint, with its sockets, transport settings and handshake. Then the
-//! streams carry frames of one length, which the other process sends back. A sink only counts the
-//! bytes that it receives.
+//! Both sides use Tandem's endpoint, with its sockets, transport settings and handshake. The
+//! streams then carry fixed-length frames, which the other process sends back. A sink only counts
+//! the bytes that it receives.
 
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -19,7 +19,7 @@ use anyhow::{Context as _, Result, anyhow};
 use bytes::{Buf, Bytes, BytesMut};
 use quinn::{RecvStream, SendStream, VarInt};
 use tandem_config::{ClusterConfig, CredentialFiles};
-use tandem_local::throughput::{Pipeline, Request, Ticket};
+use tandem_local::throughput::{OpTicket, Pipeline, Request};
 use tandem_local::{CLIENT, on_this_thread};
 use tandem_net::{Acceptor, Connection, Credentials, Endpoint, EndpointOptions};
 use tandem_os::clock;
@@ -34,7 +34,7 @@ use tokio::sync::oneshot;
 use super::children::Children;
 
 /// Chunks of a stream that are sent back in one write.
-const PIECES_MAX: usize = 45;
+const CHUNKS_MAX: usize = 45;
 
 /// Bytes read at once.
 const READ_BYTES: usize = 64 << 10;
@@ -49,18 +49,18 @@ pub struct Echo {
 }
 
 impl Echo {
-    /// Starts the other process with the certificates of a cluster.
+    /// Starts the echo process with the certificates of a cluster.
     ///
     /// # Errors
-    /// It does not come up.
+    /// The process does not start.
     pub fn start(children: &Children, config: &ClusterConfig) -> Result<Echo> {
         Echo::start_as(children, config, &[])
     }
 
-    /// Starts the other process as a sink.
+    /// Starts the echo process as a sink.
     ///
     /// # Errors
-    /// It does not come up.
+    /// The process does not start.
     pub fn start_sink(children: &Children, config: &ClusterConfig) -> Result<Echo> {
         Echo::start_as(children, config, &["--sink"])
     }
@@ -69,28 +69,28 @@ impl Echo {
         let program = std::env::current_exe().context("finding this program")?;
         let mut command = Command::new(program);
         command.arg("echo").arg(config.path()).args(how);
-        let output = children.start_talking(&mut command)?;
+        let output = children.start_piped(&mut command)?;
         let mut line = String::new();
         BufReader::new(output).read_line(&mut line).context("hearing from the echo")?;
         let address = line.trim().parse().with_context(|| format!("the echo says {line:?}"))?;
         Ok(Echo { address, config: config.clone() })
     }
 
-    /// Sends to a sink over one stream for `length`; returns the bytes a second that arrived.
+    /// Sends to a sink over one stream for `length`; returns the bytes per second that arrived.
     ///
     /// # Errors
-    /// The other process does not answer.
-    pub async fn carry(&self, length: Duration) -> Result<f64> {
-        let (_, credentials) = party(&self.config, Side::Dials)?;
+    /// The sink does not respond.
+    pub async fn bandwidth(&self, length: Duration) -> Result<f64> {
+        let (_, credentials) = party(&self.config, EchoSide::Client)?;
         let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
         let endpoint = Endpoint::bind(any, credentials, EndpointOptions::default())?;
-        let (expected, _) = identity(&self.config, Side::Accepts)?;
+        let (expected, _) = identity(&self.config, EchoSide::Server)?;
         let connection = endpoint.dial(self.address, &expected, wire::client_hello(None)).await?;
         let (mut send, mut recv) = connection.bare().open_bi().await?;
-        let piece = Bytes::from(vec![b'b'; BULK_BYTES]);
+        let chunk = Bytes::from(vec![b'b'; BULK_BYTES]);
         let begun = clock::now();
         while clock::now().since(begun) < Span::from(length) {
-            send.write_chunk(piece.clone()).await?;
+            send.write_chunk(chunk.clone()).await?;
         }
         send.finish()?;
         let count = recv.read_to_end(size_of::<u64>()).await?;
@@ -103,10 +103,10 @@ impl Echo {
     /// # Errors
     /// The other process does not answer.
     pub async fn connect(&self, count: usize, frame_bytes: usize) -> Result<Vec<EchoPipeline>> {
-        let (_, credentials) = party(&self.config, Side::Dials)?;
+        let (_, credentials) = party(&self.config, EchoSide::Client)?;
         let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
         let endpoint = Rc::new(Endpoint::bind(any, credentials, EndpointOptions::default())?);
-        let (expected, _) = identity(&self.config, Side::Accepts)?;
+        let (expected, _) = identity(&self.config, EchoSide::Server)?;
         let mut pipelines = Vec::with_capacity(count);
         for _ in 0..count {
             let connection =
@@ -129,15 +129,17 @@ impl Echo {
 }
 
 #[derive(Clone, Copy)]
-enum Side {
-    Dials,
-    Accepts,
+enum EchoSide {
+    Client,
+    Server,
 }
 
-fn identity(config: &ClusterConfig, side: Side) -> Result<(Identity, CredentialFiles)> {
+fn identity(config: &ClusterConfig, side: EchoSide) -> Result<(Identity, CredentialFiles)> {
     let identity = match side {
-        Side::Dials => config.client_or_admin(CLIENT).context("every plan lists this client")?,
-        Side::Accepts => {
+        EchoSide::Client => {
+            config.client_or_admin(CLIENT).context("every plan lists this client")?
+        }
+        EchoSide::Server => {
             let server = config.servers().first().context("a cluster has servers")?;
             config.server_identity(server.id)
         }
@@ -146,28 +148,26 @@ fn identity(config: &ClusterConfig, side: Side) -> Result<(Identity, CredentialF
     Ok((identity, files))
 }
 
-fn party(config: &ClusterConfig, side: Side) -> Result<(Identity, Arc<Credentials>)> {
+fn party(config: &ClusterConfig, side: EchoSide) -> Result<(Identity, Arc<Credentials>)> {
     let (identity, files) = identity(config, side)?;
     let credentials = Credentials::load(&config.ca_file(), &files.certificate, &files.key)?;
     Ok((identity, Arc::new(credentials)))
 }
 
-/// The other process: prints its address, and echoes, or as a sink counts, until its standard input
-/// ends.
+/// The echo process: prints its address, then echoes or counts until its standard input closes.
 ///
 /// # Errors
-/// It cannot listen.
+/// The process cannot listen.
 pub fn serve(config: &Path, sink: bool) -> Result<()> {
     let config = ClusterConfig::load(config)?;
     let (over, input_ended) = oneshot::channel();
     std::thread::spawn(|| {
-        // The end of the input, or an error, means that the run that started this process has
-        // ended.
+        // End of input, or an error, means that the parent has exited.
         let _ = std::io::stdin().read_to_end(&mut Vec::new());
         let _ = over.send(());
     });
     on_this_thread(async {
-        let (_, credentials) = party(&config, Side::Accepts)?;
+        let (_, credentials) = party(&config, EchoSide::Server)?;
         let local = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let options = EndpointOptions { handshakes_max: 1_024, ..EndpointOptions::default() };
         let endpoint = Endpoint::bind(local, credentials, options)?;
@@ -175,18 +175,18 @@ pub fn serve(config: &Path, sink: bool) -> Result<()> {
         writeln!(output, "{}", endpoint.address()?).context("saying the address")?;
         output.flush().context("saying the address")?;
         tokio::select! {
-            () = endpoint.serve(Rc::new(Everyone { sink })) => Ok(()),
+            () = endpoint.serve(Rc::new(AcceptAll { sink })) => Ok(()),
             _ = input_ended => Ok(()),
         }
     })
 }
 
 /// Accepts every peer that passes the TLS handshake.
-struct Everyone {
+struct AcceptAll {
     sink: bool,
 }
 
-impl Acceptor for Everyone {
+impl Acceptor for AcceptAll {
     fn judge(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
         Local { cluster: ClusterId::default(), member: None }.admit(hello)
     }
@@ -209,12 +209,12 @@ impl Acceptor for Everyone {
 }
 
 async fn echo(mut send: SendStream, mut recv: RecvStream) -> Result<()> {
-    let mut pieces: [Bytes; PIECES_MAX] = std::array::from_fn(|_| Bytes::new());
+    let mut chunks: [Bytes; CHUNKS_MAX] = std::array::from_fn(|_| Bytes::new());
     loop {
-        let count = recv.read_chunks(&mut pieces).await?.ok_or_else(|| anyhow!("its end"))?;
-        let mut back = BytesMut::with_capacity(pieces[..count].iter().map(Bytes::len).sum());
-        for piece in &mut pieces[..count] {
-            back.extend_from_slice(&std::mem::take(piece));
+        let count = recv.read_chunks(&mut chunks).await?.ok_or_else(|| anyhow!("its end"))?;
+        let mut back = BytesMut::with_capacity(chunks[..count].iter().map(Bytes::len).sum());
+        for chunk in &mut chunks[..count] {
+            back.extend_from_slice(&std::mem::take(chunk));
         }
         send.write_chunk(back.freeze()).await?;
     }
@@ -222,11 +222,11 @@ async fn echo(mut send: SendStream, mut recv: RecvStream) -> Result<()> {
 
 /// Reads the whole stream, and answers with its length.
 async fn count(mut send: SendStream, mut recv: RecvStream) -> Result<()> {
-    let mut pieces: [Bytes; PIECES_MAX] = std::array::from_fn(|_| Bytes::new());
+    let mut chunks: [Bytes; CHUNKS_MAX] = std::array::from_fn(|_| Bytes::new());
     let mut sum = 0;
-    while let Some(count) = recv.read_chunks(&mut pieces).await? {
-        for piece in &mut pieces[..count] {
-            sum += std::mem::take(piece).len() as u64;
+    while let Some(count) = recv.read_chunks(&mut chunks).await? {
+        for chunk in &mut chunks[..count] {
+            sum += std::mem::take(chunk).len() as u64;
         }
     }
     send.write_all(&sum.to_be_bytes()).await?;
@@ -244,19 +244,19 @@ pub struct EchoPipeline {
     frame: Bytes,
     /// Received bytes of an incomplete frame.
     received: usize,
-    tickets: VecDeque<Ticket>,
+    tickets: VecDeque<OpTicket>,
     buffer: Vec<u8>,
     _connection: Connection,
     _endpoint: Rc<Endpoint>,
 }
 
 impl Pipeline for EchoPipeline {
-    fn submit(&mut self, _: Request, ticket: Ticket) {
+    fn submit(&mut self, _: Request, ticket: OpTicket) {
         self.out.extend_from_slice(&self.frame);
         self.tickets.push_back(ticket);
     }
 
-    fn poll(&mut self, context: &mut Context<'_>, done: &mut Vec<Ticket>) -> Poll<Result<()>> {
+    fn poll(&mut self, context: &mut Context<'_>, done: &mut Vec<OpTicket>) -> Poll<Result<()>> {
         while !self.out.is_empty() {
             match AsyncWrite::poll_write(Pin::new(&mut self.send), context, &self.out) {
                 Poll::Ready(Ok(count)) => self.out.advance(count),

@@ -1,9 +1,9 @@
-//! Another peer: etcd over TLS, with three nodes as processes of this run.
+//! The etcd peer: three nodes over TLS, as child processes.
 //!
-//! The load uses etcd's own interface, gRPC over HTTP/2, with hand-written messages: a session is a
-//! connection, and an operation is a call on it. Sessions are spread over the nodes, as etcd's own
-//! client spreads its requests. etcd keeps all its guarantees: reads are linearizable, and a write
-//! is on the disks of a majority before it is answered.
+//! The load uses etcd's gRPC API with hand-written messages: a session is an HTTP/2 connection, and
+//! an operation is a call on it. Sessions are spread over the nodes, as etcd's own client spreads
+//! its requests. etcd keeps all its guarantees: reads are linearizable, and a write is on the disks
+//! of a majority before it is acknowledged.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -21,26 +21,26 @@ use h2::client::SendRequest;
 use http::{HeaderMap, HeaderValue, Method, Request as HttpRequest, Uri};
 use rustix::process::{Pid, Signal, kill_process};
 use rustls::pki_types::ServerName;
-use tandem_local::throughput::{Pipeline, Request, Ticket};
+use tandem_local::throughput::{OpTicket, Pipeline, Request};
 use tandem_local::{on_this_thread, ports, wait};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::certificates::{self, Files};
+use super::certificates::{self, CertificateFiles};
 use super::children::Children;
 use super::etcd_wire;
 
-/// Debian's name of the program and of its package.
+/// Debian's names of the binary and of its package.
 const PROGRAM: &str = "etcd";
 pub const PACKAGE: &str = "etcd-server";
 
 const NODES: usize = 3;
 
-/// What a node logs when it becomes leader.
+/// The log message of a node that becomes leader.
 const ELECTED: &str = "became leader at term";
 
-/// Deadline for all nodes to run and to have a leader.
-const UP: Duration = Duration::from_secs(60);
+/// The timeout for all nodes to start and elect a leader.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// HTTP/2 flow-control window of a stream, for both sides.
 const STREAM_WINDOW: u32 = 4 << 20;
@@ -51,7 +51,7 @@ pub struct Etcd {
     addresses: Vec<SocketAddr>,
     tls: TlsConnector,
     pub version: String,
-    /// The numbers of the nodes' processes.
+    /// The PIDs of the nodes.
     pub processes: Vec<u32>,
     logs: Vec<PathBuf>,
 }
@@ -67,27 +67,27 @@ impl Etcd {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error).context(format!("starting {PROGRAM}")),
         };
-        let words = String::from_utf8_lossy(&output.stdout).into_owned();
-        let version = words.lines().find_map(|it| it.strip_prefix("etcd Version: "));
+        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        let version = text.lines().find_map(|it| it.strip_prefix("etcd Version: "));
         Ok(Some(version.unwrap_or("of unknown version").trim().to_owned()))
     }
 
-    /// Starts the nodes in `folder`, with certificates of their own, and waits for them.
+    /// Starts the nodes in `directory`, with their own certificates, and waits for them.
     ///
     /// # Errors
-    /// They do not come up.
-    pub fn start(children: &Children, folder: &Path, version: String) -> Result<Etcd> {
-        let files = certificates::make(&folder.join("certs"))?;
+    /// The nodes do not start.
+    pub fn start(children: &Children, directory: &Path, version: String) -> Result<Etcd> {
+        let files = certificates::make(&directory.join("certs"))?;
         let given = ports::free(2 * NODES)?;
-        let nodes: Vec<Node> = (0..NODES)
-            .map(|number| Node {
+        let nodes: Vec<EtcdNode> = (0..NODES)
+            .map(|number| EtcdNode {
                 name: format!("node-{number}"),
                 client_port: given[number],
                 peer_port: given[NODES + number],
-                folder: folder.join(format!("node-{number}")),
+                directory: directory.join(format!("node-{number}")),
             })
             .collect();
-        let members: Vec<String> = nodes.iter().map(Node::member).collect();
+        let members: Vec<String> = nodes.iter().map(EtcdNode::member).collect();
         let members = members.join(",");
         let mut processes = Vec::new();
         for node in &nodes {
@@ -96,9 +96,9 @@ impl Etcd {
         let addresses =
             given[..NODES].iter().map(|&port| (Ipv4Addr::LOCALHOST, port).into()).collect();
         let tls = certificates::connector(&files, &[b"h2"])?;
-        let logs = nodes.iter().map(Node::log).collect();
+        let logs = nodes.iter().map(EtcdNode::log).collect();
         let etcd = Etcd { addresses, tls, version, processes: processes.clone(), logs };
-        wait::until("etcd's nodes", UP, || {
+        wait::until("etcd's nodes", STARTUP_TIMEOUT, || {
             for (number, node) in processes.iter().zip(&nodes) {
                 if let Err(error) = children.check(*number) {
                     return Err(format!("{error:#}; see {}", node.log().display()));
@@ -159,47 +159,47 @@ impl Etcd {
                 range: uri(etcd_wire::RANGE)?,
                 put: uri(etcd_wire::PUT)?,
                 value_bytes,
-                landed: Rc::default(),
+                completions: Rc::default(),
             });
         }
         Ok(pipelines)
     }
 }
 
-/// Stops the threads of a node's process until `resume`.
+/// Sends SIGSTOP to a node.
 ///
 /// # Errors
-/// The process has ended.
+/// The process has exited.
 pub fn pause(process: u32) -> Result<()> {
     signal(process, Signal::STOP)
 }
 
-/// Continues the threads of a node's process after `pause`.
+/// Sends SIGCONT to a node.
 ///
 /// # Errors
-/// The process has ended.
+/// The process has exited.
 pub fn resume(process: u32) -> Result<()> {
     signal(process, Signal::CONT)
 }
 
-/// The number still belongs to the node: it is a child that was not reaped.
+/// The PID cannot have been reused, because the node is a child that has not been reaped.
 fn signal(process: u32, signal: Signal) -> Result<()> {
     let number = i32::try_from(process).ok().and_then(Pid::from_raw);
     let number = number.context("a process number is positive")?;
     kill_process(number, signal).context("signalling a node of etcd")
 }
 
-/// One of the processes.
-struct Node {
+/// One etcd process.
+struct EtcdNode {
     name: String,
     client_port: u16,
     peer_port: u16,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
-impl Node {
+impl EtcdNode {
     fn log(&self) -> PathBuf {
-        self.folder.join("etcd.log")
+        self.directory.join("etcd.log")
     }
 
     fn peer_url(&self) -> String {
@@ -212,13 +212,13 @@ impl Node {
 
     /// The command line: every connection has certificates on both sides. All other settings are
     /// etcd's defaults, with data on disk and synced.
-    fn command(&self, files: &Files, members: &str) -> Result<Command> {
-        std::fs::create_dir_all(&self.folder)
-            .with_context(|| format!("creating {}", self.folder.display()))?;
+    fn command(&self, files: &CertificateFiles, members: &str) -> Result<Command> {
+        std::fs::create_dir_all(&self.directory)
+            .with_context(|| format!("creating {}", self.directory.display()))?;
         let log = File::create(self.log()).context("creating etcd's log")?;
         let client_url = format!("https://127.0.0.1:{}", self.client_port);
         let mut command = Command::new(PROGRAM);
-        command.args(["--name", &self.name, "--data-dir"]).arg(self.folder.join("data"));
+        command.args(["--name", &self.name, "--data-dir"]).arg(self.directory.join("data"));
         command.args(["--listen-client-urls", &client_url]);
         command.args(["--advertise-client-urls", &client_url]);
         command.args(["--listen-peer-urls", &self.peer_url()]);
@@ -254,31 +254,31 @@ async fn call(requests: SendRequest<Bytes>, uri: Uri, message: Bytes) -> Result<
     stream.send_data(message, true)?;
     let (head, mut body) = answer.await?.into_parts();
     let mut bytes = BytesMut::new();
-    while let Some(piece) = body.data().await {
-        let piece = piece?;
-        body.flow_control().release_capacity(piece.len())?;
-        bytes.extend_from_slice(&piece);
+    while let Some(chunk) = body.data().await {
+        let chunk = chunk?;
+        body.flow_control().release_capacity(chunk.len())?;
+        bytes.extend_from_slice(&chunk);
     }
-    // A call that fails at once has its trailers in the head.
+    // A call that fails immediately has its trailers in the headers.
     let trailers = body.trailers().await?.unwrap_or(head.headers);
-    let word = |name| word(&trailers, name);
+    let header = |name| header(&trailers, name);
     ensure!(
-        word("grpc-status") == "0",
+        header("grpc-status") == "0",
         "etcd refused with status {}: {}",
-        word("grpc-status"),
-        word("grpc-message")
+        header("grpc-status"),
+        header("grpc-message")
     );
     Ok(bytes)
 }
 
-fn word<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
+fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
     headers.get(name).and_then(|it| it.to_str().ok()).unwrap_or("(none)")
 }
 
 /// Completed calls that the pipeline has not taken yet.
 #[derive(Default)]
-struct Landed {
-    ended: Vec<Result<Ticket>>,
+struct Completions {
+    ended: Vec<Result<OpTicket>>,
     waker: Option<Waker>,
 }
 
@@ -288,13 +288,13 @@ pub struct EtcdPipeline {
     range: Uri,
     put: Uri,
     value_bytes: usize,
-    landed: Rc<RefCell<Landed>>,
+    completions: Rc<RefCell<Completions>>,
 }
 
 impl Pipeline for EtcdPipeline {
-    fn submit(&mut self, request: Request, ticket: Ticket) {
-        let (requests, landed) = (self.requests.clone(), self.landed.clone());
-        let (uri, message, meant) = match request {
+    fn submit(&mut self, request: Request, ticket: OpTicket) {
+        let (requests, completions) = (self.requests.clone(), self.completions.clone());
+        let (uri, message, expected) = match request {
             Request::Get { key } => {
                 (self.range.clone(), etcd_wire::range(&key), Some(self.value_bytes))
             }
@@ -302,22 +302,23 @@ impl Pipeline for EtcdPipeline {
         };
         tokio::task::spawn_local(async move {
             let answer = call(requests, uri, message).await;
-            let ended = answer.and_then(|answer| judge(&answer, meant)).map(|()| ticket);
-            let mut landed = landed.borrow_mut();
-            landed.ended.push(ended);
-            if let Some(waker) = landed.waker.take() {
+            let ended =
+                answer.and_then(|answer| check_response(&answer, expected)).map(|()| ticket);
+            let mut completions = completions.borrow_mut();
+            completions.ended.push(ended);
+            if let Some(waker) = completions.waker.take() {
                 waker.wake();
             }
         });
     }
 
-    fn poll(&mut self, context: &mut Context<'_>, done: &mut Vec<Ticket>) -> Poll<Result<()>> {
-        let mut landed = self.landed.borrow_mut();
-        if landed.ended.is_empty() {
-            landed.waker = Some(context.waker().clone());
+    fn poll(&mut self, context: &mut Context<'_>, done: &mut Vec<OpTicket>) -> Poll<Result<()>> {
+        let mut completions = self.completions.borrow_mut();
+        if completions.ended.is_empty() {
+            completions.waker = Some(context.waker().clone());
             return Poll::Pending;
         }
-        for ended in landed.ended.drain(..) {
+        for ended in completions.ended.drain(..) {
             match ended {
                 Ok(ticket) => done.push(ticket),
                 Err(error) => return Poll::Ready(Err(error)),
@@ -327,11 +328,11 @@ impl Pipeline for EtcdPipeline {
     }
 }
 
-/// Checks that a read found a value of the expected length `meant`.
-fn judge(answer: &[u8], meant: Option<usize>) -> Result<()> {
-    if meant.is_some() {
+/// Checks that a read returned a value of the `expected` length.
+fn check_response(answer: &[u8], expected: Option<usize>) -> Result<()> {
+    if expected.is_some() {
         let found = etcd_wire::value_bytes(answer)?;
-        ensure!(found == meant, "a read of etcd found a value of {found:?} bytes");
+        ensure!(found == expected, "a read of etcd found a value of {found:?} bytes");
     }
     Ok(())
 }

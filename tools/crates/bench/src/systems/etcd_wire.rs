@@ -1,7 +1,7 @@
-//! etcd's messages, as far as the load needs them: protocol buffers in gRPC frames.
+//! The subset of etcd's messages that the load needs: protocol buffers in gRPC frames.
 //!
-//! Sources: the protocol buffers' encoding, gRPC over HTTP/2 (length-prefixed messages), and
-//! etcd's `rpc.proto` and `kv.proto` for the numbers of fields.
+//! Sources: the protocol buffers encoding, gRPC over HTTP/2 (length-prefixed messages), and etcd's
+//! `rpc.proto` and `kv.proto` for the field numbers.
 
 use std::fmt;
 
@@ -22,17 +22,17 @@ const VALUE: u64 = 2;
 const KVS: u64 = 2;
 const KV_VALUE: u64 = 5;
 
-/// The bytes are no message of etcd.
+/// A malformed response.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct NotAMessage(&'static str);
+pub struct MalformedMessage(&'static str);
 
-impl fmt::Display for NotAMessage {
+impl fmt::Display for MalformedMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "what came is no message of etcd: {}", self.0)
     }
 }
 
-impl std::error::Error for NotAMessage {}
+impl std::error::Error for MalformedMessage {}
 
 /// A linearizable read of one key: the default of `RangeRequest`.
 #[must_use]
@@ -69,16 +69,16 @@ fn varint(to: &mut BytesMut, mut value: u64) {
     to.put_u8(value as u8);
 }
 
-/// The length of the value in the answer to `range`; none if the key does not exist.
+/// The length of the value in the response to `range`; none if the key does not exist.
 ///
 /// # Errors
-/// The bytes are no such answer.
-pub fn value_bytes(answer: &[u8]) -> Result<Option<usize>, NotAMessage> {
+/// The response is malformed.
+pub fn value_bytes(answer: &[u8]) -> Result<Option<usize>, MalformedMessage> {
     let (prefix, rest) =
-        answer.split_at_checked(PREFIX_BYTES).ok_or(NotAMessage("it is too short"))?;
+        answer.split_at_checked(PREFIX_BYTES).ok_or(MalformedMessage("it is too short"))?;
     let length = prefix[1..].iter().fold(0, |sum, &byte| sum << 8 | usize::from(byte));
     if prefix[0] != 0 || rest.len() != length {
-        return Err(NotAMessage("it is compressed, or not alone"));
+        return Err(MalformedMessage("it is compressed, or not alone"));
     }
     let Some(found) = content_of(rest, KVS)? else { return Ok(None) };
     // An empty value is not encoded at all.
@@ -86,8 +86,8 @@ pub fn value_bytes(answer: &[u8]) -> Result<Option<usize>, NotAMessage> {
 }
 
 /// The content of the first field with this number.
-fn content_of(mut message: &[u8], wanted: u64) -> Result<Option<&[u8]>, NotAMessage> {
-    const CUT: NotAMessage = NotAMessage("a field is cut off");
+fn content_of(mut message: &[u8], wanted: u64) -> Result<Option<&[u8]>, MalformedMessage> {
+    const CUT: MalformedMessage = MalformedMessage("a field is cut off");
     while !message.is_empty() {
         let tag = take_varint(&mut message)?;
         let length = match tag & 7 {
@@ -98,7 +98,7 @@ fn content_of(mut message: &[u8], wanted: u64) -> Result<Option<&[u8]>, NotAMess
             1 => 8,
             2 => usize::try_from(take_varint(&mut message)?).map_err(|_| CUT)?,
             5 => 4,
-            _ => return Err(NotAMessage("a field of unknown type")),
+            _ => return Err(MalformedMessage("a field of unknown type")),
         };
         let (content, rest) = message.split_at_checked(length).ok_or(CUT)?;
         if tag >> 3 == wanted && tag & 7 == 2 {
@@ -109,24 +109,23 @@ fn content_of(mut message: &[u8], wanted: u64) -> Result<Option<&[u8]>, NotAMess
     Ok(None)
 }
 
-fn take_varint(from: &mut &[u8]) -> Result<u64, NotAMessage> {
+fn take_varint(from: &mut &[u8]) -> Result<u64, MalformedMessage> {
     let mut value = 0;
-    for place in 0..10 {
-        let (&byte, rest) = from.split_first().ok_or(NotAMessage("a number is cut off"))?;
+    for index in 0..10 {
+        let (&byte, rest) = from.split_first().ok_or(MalformedMessage("a number is cut off"))?;
         *from = rest;
-        value |= u64::from(byte & 0x7f) << (7 * place);
+        value |= u64::from(byte & 0x7f) << (7 * index);
         if byte < 0x80 {
             return Ok(value);
         }
     }
-    Err(NotAMessage("a number without an end"))
+    Err(MalformedMessage("a number without an end"))
 }
 
 #[cfg(test)]
 mod tests {
-    //! Goal: requests are encoded as the sources say, and the value's length is read from an
-    //! answer.
-    //! Method: examples made by hand, also truncated at every byte.
+    //! Goal: requests are encoded as specified, and the value's length is decoded from a response.
+    //! Method: hand-encoded examples, also truncated at every byte.
 
     use super::*;
 
@@ -159,13 +158,13 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_tells_the_length_of_its_value() {
+    fn the_value_length_is_decoded_from_a_response() {
         assert_eq!(value_bytes(&answer(b"value")), Ok(Some(5)));
         assert_eq!(value_bytes(&answer(b"")), Ok(Some(0)));
         assert_eq!(value_bytes(&framed(b"\x0a\x03\x18\xac\x02")), Ok(None));
-        let whole = answer(b"value");
-        for end in 0..whole.len() {
-            value_bytes(&whole[..end]).expect_err("it is cut off");
+        let complete = answer(b"value");
+        for end in 0..complete.len() {
+            value_bytes(&complete[..end]).expect_err("it is cut off");
         }
         value_bytes(&framed(b"\x12\x7fshort")).expect_err("a field is cut off");
         value_bytes(&framed(&[0x80; 12])).expect_err("a number never ends");

@@ -1,4 +1,4 @@
-//! The systems beside Tandem: its peers, and the bare network.
+//! The systems that Tandem is compared with: Redis, etcd and the raw network.
 
 mod certificates;
 pub mod children;

@@ -1,8 +1,8 @@
-//! The peer: Redis over TLS, with a master and a replica as processes of this run.
+//! The Redis peer: a master and a replica over TLS, as child processes.
 //!
-//! Reads are plain `GET`s from the master. `WAIT 1` follows each batch of `SET`s, and the batch is
-//! done when the replica has acknowledged it. With `appendfsync always` the replica does that after
-//! its sync.
+//! Reads are plain `GET`s from the master. `WAIT 1` follows each batch of `SET`s, and the batch
+//! completes when the replica has acknowledged it. With `appendfsync always` the replica does that
+//! after its sync.
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
@@ -16,22 +16,22 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bytes::{Buf, BytesMut};
 use rustls::pki_types::ServerName;
-use tandem_local::throughput::{Pipeline, Request, Ticket};
+use tandem_local::throughput::{OpTicket, Pipeline, Request};
 use tandem_local::{on_this_thread, ports, wait};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::certificates::{self, Files};
+use super::certificates::{self, CertificateFiles};
 use super::children::Children;
 use super::resp::{self, Reply};
 
-/// Debian's name of the program and of its package.
+/// Debian's name of the binary and of its package.
 const PROGRAM: &str = "redis-server";
 
-/// Deadline for master and replica to run and to be in sync.
-const UP: Duration = Duration::from_secs(20);
+/// The timeout for the master and the replica to start and synchronize.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long a batch may wait for the replica; the run fails if this is exceeded.
 const WAIT_MS: &[u8] = b"5000";
@@ -44,7 +44,7 @@ pub struct Redis {
     address: SocketAddr,
     tls: TlsConnector,
     pub version: String,
-    /// Process numbers of master and replica.
+    /// The PIDs of the master and the replica.
     pub processes: [u32; 2],
 }
 
@@ -62,26 +62,30 @@ impl Redis {
             ),
             Err(error) => return Err(error).context(format!("starting {PROGRAM}")),
         };
-        let words = String::from_utf8_lossy(&output.stdout).into_owned();
-        let version = words.split_whitespace().find_map(|it| it.strip_prefix("v="));
+        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        let version = text.split_whitespace().find_map(|it| it.strip_prefix("v="));
         Ok(version.unwrap_or("of unknown version").to_owned())
     }
 
-    /// Starts both in `folder`, with certificates of their own, and waits for them. If `durable`,
-    /// they sync before every answer.
+    /// Starts both in `directory`, with their own certificates, and waits for them. If `durable`,
+    /// they sync before every reply.
     ///
     /// # Errors
-    /// Redis is missing, or does not come up.
-    pub fn start(children: &Children, folder: &Path, durable: bool) -> Result<Redis> {
+    /// Redis is missing, or does not start.
+    pub fn start(children: &Children, directory: &Path, durable: bool) -> Result<Redis> {
         let version = Redis::version()?;
-        let files = certificates::make(&folder.join("certs"))?;
+        let files = certificates::make(&directory.join("certs"))?;
         let given = ports::free(2)?;
-        let master =
-            Instance { port: given[0], replica_of: None, folder: folder.join("master"), durable };
-        let replica = Instance {
+        let master = RedisInstance {
+            port: given[0],
+            replica_of: None,
+            directory: directory.join("master"),
+            durable,
+        };
+        let replica = RedisInstance {
             port: given[1],
             replica_of: Some(given[0]),
-            folder: folder.join("replica"),
+            directory: directory.join("replica"),
             durable,
         };
         let processes = [
@@ -91,7 +95,7 @@ impl Redis {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, given[0]));
         let tls = certificates::connector(&files, &[])?;
         let redis = Redis { address, tls, version, processes };
-        wait::until("Redis and its replica", UP, || {
+        wait::until("Redis and its replica", STARTUP_TIMEOUT, || {
             for (number, instance) in processes.iter().zip([&master, &replica]) {
                 if let Err(error) = children.check(*number) {
                     return Err(format!("{error:#}; see {}", instance.log().display()));
@@ -146,12 +150,12 @@ impl Redis {
     }
 }
 
-/// Connections to a side-car of Tandem. Its answers to `SET` need no `WAIT`: all copies have the
-/// value.
+/// Connects to a Tandem sidecar. Its `SET`s need no `WAIT`, because all replicas have the value
+/// when it replies.
 ///
 /// # Errors
-/// It refuses a connection.
-pub async fn connect_side_car(
+/// The sidecar refuses a connection.
+pub async fn connect_sidecar(
     port: u16,
     count: usize,
     value_bytes: usize,
@@ -167,22 +171,22 @@ pub async fn connect_side_car(
 }
 
 /// The master or the replica.
-struct Instance {
+struct RedisInstance {
     port: u16,
     replica_of: Option<u16>,
-    folder: PathBuf,
+    directory: PathBuf,
     durable: bool,
 }
 
-impl Instance {
+impl RedisInstance {
     fn log(&self) -> PathBuf {
-        self.folder.join("redis.log")
+        self.directory.join("redis.log")
     }
 
     /// The command line: only TLS with certificates on both sides; in memory unless `durable`.
-    fn command(&self, files: &Files) -> Result<Command> {
-        std::fs::create_dir_all(&self.folder)
-            .with_context(|| format!("creating {}", self.folder.display()))?;
+    fn command(&self, files: &CertificateFiles) -> Result<Command> {
+        std::fs::create_dir_all(&self.directory)
+            .with_context(|| format!("creating {}", self.directory.display()))?;
         let mut command = Command::new(PROGRAM);
         command.args(["--bind", "127.0.0.1", "--port", "0", "--tls-port"]);
         command.arg(self.port.to_string());
@@ -197,7 +201,7 @@ impl Instance {
             command.args(["--appendonly", "no"]);
         }
         command.args(["--repl-diskless-sync-delay", "0"]);
-        command.arg("--dir").arg(&self.folder).arg("--logfile").arg(self.log());
+        command.arg("--dir").arg(&self.directory).arg("--logfile").arg(self.log());
         if let Some(master) = self.replica_of {
             command.arg("--replicaof").arg(format!("127.0.0.1 {master}"));
         }
@@ -206,10 +210,10 @@ impl Instance {
     }
 }
 
-/// What the next reply belongs to.
-enum Waiting {
-    Get(Ticket),
-    Set(Ticket),
+/// The command that the next reply belongs to.
+enum PendingCommand {
+    Get(OpTicket),
+    Set(OpTicket),
     /// The replica's acknowledgement of all `SET`s before it.
     Replica,
 }
@@ -221,35 +225,35 @@ pub struct RedisPipeline<S> {
     received: BytesMut,
     buffer: Vec<u8>,
     value_bytes: usize,
-    waiting: VecDeque<Waiting>,
+    pending: VecDeque<PendingCommand>,
     /// Whether `WAIT` follows each batch of `SET`s.
     waits: bool,
     /// The master has answered, and the replica has not acknowledged.
-    unconfirmed: Vec<Ticket>,
+    unconfirmed: Vec<OpTicket>,
     /// `SET`s were sent that no `WAIT` follows yet.
     must_wait: bool,
     must_flush: bool,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Pipeline for RedisPipeline<S> {
-    fn submit(&mut self, request: Request, ticket: Ticket) {
+    fn submit(&mut self, request: Request, ticket: OpTicket) {
         match request {
             Request::Get { key } => {
                 resp::command(&mut self.out, &[b"GET", &key]);
-                self.waiting.push_back(Waiting::Get(ticket));
+                self.pending.push_back(PendingCommand::Get(ticket));
             }
             Request::Put { key, value } => {
                 resp::command(&mut self.out, &[b"SET", &key, &value]);
-                self.waiting.push_back(Waiting::Set(ticket));
+                self.pending.push_back(PendingCommand::Set(ticket));
                 self.must_wait = self.waits;
             }
         }
     }
 
-    fn poll(&mut self, context: &mut Context<'_>, done: &mut Vec<Ticket>) -> Poll<Result<()>> {
+    fn poll(&mut self, context: &mut Context<'_>, done: &mut Vec<OpTicket>) -> Poll<Result<()>> {
         if std::mem::take(&mut self.must_wait) {
             resp::command(&mut self.out, &[b"WAIT", b"1", WAIT_MS]);
-            self.waiting.push_back(Waiting::Replica);
+            self.pending.push_back(PendingCommand::Replica);
         }
         if let Poll::Ready(Err(error)) = self.write(context) {
             return Poll::Ready(Err(error));
@@ -277,7 +281,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RedisPipeline<S> {
             received: BytesMut::new(),
             buffer: vec![0; READ_BYTES],
             value_bytes,
-            waiting: VecDeque::new(),
+            pending: VecDeque::new(),
             waits,
             unconfirmed: Vec::new(),
             must_wait: false,
@@ -309,21 +313,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RedisPipeline<S> {
         Poll::Ready(Ok(()))
     }
 
-    fn take_replies(&mut self, done: &mut Vec<Ticket>) -> Result<()> {
+    fn take_replies(&mut self, done: &mut Vec<OpTicket>) -> Result<()> {
         while let Some((reply, length)) = resp::parse(&self.received)? {
             self.received.advance(length);
-            let waiting = self.waiting.pop_front();
-            match (waiting.context("Redis replied to nothing")?, reply) {
-                (Waiting::Get(ticket), Reply::Bulk { bytes }) if bytes == self.value_bytes => {
+            let pending = self.pending.pop_front();
+            match (pending.context("Redis replied to nothing")?, reply) {
+                (PendingCommand::Get(ticket), Reply::Bulk { bytes })
+                    if bytes == self.value_bytes =>
+                {
                     done.push(ticket);
                 }
-                (Waiting::Set(ticket), Reply::Simple(word)) if word == "OK" => {
+                (PendingCommand::Set(ticket), Reply::Simple(status)) if status == "OK" => {
                     let done = if self.waits { &mut self.unconfirmed } else { &mut *done };
                     done.push(ticket);
                 }
-                (Waiting::Replica, Reply::Integer(1..)) => done.append(&mut self.unconfirmed),
-                (Waiting::Replica, reply) => bail!("the replica did not confirm: {reply:?}"),
-                (Waiting::Get(_) | Waiting::Set(_), reply) => bail!("a wrong reply: {reply:?}"),
+                (PendingCommand::Replica, Reply::Integer(1..)) => {
+                    done.append(&mut self.unconfirmed)
+                }
+                (PendingCommand::Replica, reply) => bail!("the replica did not confirm: {reply:?}"),
+                (PendingCommand::Get(_) | PendingCommand::Set(_), reply) => {
+                    bail!("a wrong reply: {reply:?}")
+                }
             }
         }
         Ok(())

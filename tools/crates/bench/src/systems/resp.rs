@@ -1,4 +1,4 @@
-//! Redis's protocol, as far as the load needs it: commands out, replies in.
+//! The subset of RESP that the load needs: encodes commands and decodes replies.
 //!
 //! Source: the RESP2 specification. A command is an array of bulk strings. The first byte of a
 //! reply is its type.
@@ -21,17 +21,17 @@ pub enum Reply {
     Nil,
 }
 
-/// The bytes are no reply.
+/// A malformed reply.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct NotAReply(String);
+pub struct MalformedReply(String);
 
-impl fmt::Display for NotAReply {
+impl fmt::Display for MalformedReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "what came is no reply of Redis: {}", self.0)
     }
 }
 
-impl std::error::Error for NotAReply {}
+impl std::error::Error for MalformedReply {}
 
 /// Appends a command.
 pub fn command(to: &mut BytesMut, parts: &[&[u8]]) {
@@ -45,78 +45,83 @@ pub fn command(to: &mut BytesMut, parts: &[&[u8]]) {
 
 fn number(to: &mut BytesMut, kind: u8, value: usize) {
     let mut digits = [0; 20];
-    let (mut rest, mut place) = (value, digits.len());
+    let (mut rest, mut index) = (value, digits.len());
     loop {
-        place -= 1;
-        digits[place] = b'0' + (rest % 10) as u8;
+        index -= 1;
+        digits[index] = b'0' + (rest % 10) as u8;
         rest /= 10;
         if rest == 0 {
             break;
         }
     }
     to.put_u8(kind);
-    to.put_slice(&digits[place..]);
+    to.put_slice(&digits[index..]);
     to.put_slice(b"\r\n");
 }
 
 /// The first reply in `bytes` and its length; none while it is incomplete.
 ///
 /// # Errors
-/// The bytes are no reply.
-pub fn parse(bytes: &[u8]) -> Result<Option<(Reply, usize)>, NotAReply> {
+/// The reply is malformed.
+pub fn parse(bytes: &[u8]) -> Result<Option<(Reply, usize)>, MalformedReply> {
     let Some((&kind, rest)) = bytes.split_first() else { return Ok(None) };
     let Some(end) = rest.iter().position(|&it| it == b'\r') else {
         if rest.len() > LINE_BYTES_MAX {
-            return Err(NotAReply("a line without an end".to_owned()));
+            return Err(MalformedReply("a line without an end".to_owned()));
         }
         return Ok(None);
     };
     match rest.get(end + 1) {
         None => return Ok(None),
         Some(b'\n') => {}
-        Some(_) => return Err(NotAReply("a line that ends in CR alone".to_owned())),
+        Some(_) => return Err(MalformedReply("a line that ends in CR alone".to_owned())),
     }
     let (line, length) = (&rest[..end], end + 3);
     let reply = match kind {
-        b'+' => Reply::Simple(words(line)),
-        b'-' => Reply::Error(words(line)),
+        b'+' => Reply::Simple(to_text(line)),
+        b'-' => Reply::Error(to_text(line)),
         b':' => Reply::Integer(integer(line)?),
         b'$' => return bulk(integer(line)?, bytes, length),
-        other => return Err(NotAReply(format!("it begins with byte {other}"))),
+        other => return Err(MalformedReply(format!("it begins with byte {other}"))),
     };
     Ok(Some((reply, length)))
 }
 
-fn bulk(length: i64, bytes: &[u8], header: usize) -> Result<Option<(Reply, usize)>, NotAReply> {
+fn bulk(
+    length: i64,
+    bytes: &[u8],
+    header: usize,
+) -> Result<Option<(Reply, usize)>, MalformedReply> {
     if length == -1 {
         return Ok(Some((Reply::Nil, header)));
     }
     let length = usize::try_from(length).ok().filter(|&it| it <= BULK_BYTES_MAX);
-    let length = length.ok_or_else(|| NotAReply("a bulk string of absurd length".to_owned()))?;
+    let length =
+        length.ok_or_else(|| MalformedReply("a bulk string of absurd length".to_owned()))?;
     let all = header + length + 2;
     if bytes.len() < all {
         return Ok(None);
     }
     if &bytes[all - 2..all] != b"\r\n" {
-        return Err(NotAReply("a bulk string without its end".to_owned()));
+        return Err(MalformedReply("a bulk string without its end".to_owned()));
     }
     Ok(Some((Reply::Bulk { bytes: length }, all)))
 }
 
-fn words(line: &[u8]) -> String {
+fn to_text(line: &[u8]) -> String {
     String::from_utf8_lossy(line).into_owned()
 }
 
-fn integer(line: &[u8]) -> Result<i64, NotAReply> {
+fn integer(line: &[u8]) -> Result<i64, MalformedReply> {
     let text = std::str::from_utf8(line).ok().and_then(|it| it.parse().ok());
-    text.ok_or_else(|| NotAReply(format!("{:?} is no number", words(line))))
+    text.ok_or_else(|| MalformedReply(format!("{:?} is no number", to_text(line))))
 }
 
 #[cfg(test)]
 mod tests {
-    //! Goal: replies are read in one piece and in parts, and refused if they are invalid; commands
-    //! are as the specification shows them.
-    //! Method: examples of each kind, cut at every byte.
+    //! Goal: replies are decoded once they are complete, invalid replies are rejected, and commands
+    //! are encoded as specified.
+    //! Method: examples of each kind, truncated at every byte.
 
     use super::*;
 
@@ -128,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_are_read_once_they_are_whole() {
+    fn replies_are_decoded_once_they_are_complete() {
         let all: &[(&[u8], Reply)] = &[
             (b"+OK\r\n", Reply::Simple("OK".to_owned())),
             (b"-ERR no\r\n", Reply::Error("ERR no".to_owned())),
@@ -148,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_reply_is_refused() {
+    fn malformed_replies_are_rejected() {
         for bytes in [&b"*1\r\n"[..], b":x\r\n", b"$99999999999\r\n", b"+a\rb", b"$1\r\nabc"] {
             parse(bytes).expect_err("it is no reply");
         }

@@ -22,20 +22,20 @@ use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 use tandem_sim::rng::Rng;
 
-use crate::cluster::Stage;
+use crate::cluster::ChaosCluster;
+use crate::failures::FailureLog;
 use crate::nodes::{Edge, Node};
-use crate::relay::Board;
+use crate::relay::NetworkFaults;
 use crate::summary::seconds;
-use crate::verdict::Verdict;
 
 /// The prefix of all keys of the applications.
 const PREFIX: &str = "~app/";
 
 /// How long a workload may take to succeed again after the last fault.
-const PROGRESS: Span = Span::from_millis(60_000);
+const PROGRESS_TIMEOUT: Span = Span::from_millis(60_000);
 
-/// The same in a run that has already failed, whose cluster may never serve again.
-const PROGRESS_AFTER_FAILURE: Span = Span::from_millis(8_000);
+/// The shorter limit for a run that has already failed, whose cluster may never serve again.
+const PROGRESS_TIMEOUT_AFTER_FAILURE: Span = Span::from_millis(8_000);
 
 /// Whether an application writes `key`.
 pub fn owns(key: &[u8]) -> bool {
@@ -49,26 +49,26 @@ pub fn ttl_ms(key: &str) -> Option<u64> {
 
 /// The running applications.
 pub struct Apps {
-    site: Site,
-    redis: redis::Running,
-    lock: lock::Running,
-    settings: settings::Running,
+    context: AppContext,
+    redis: redis::RedisApp,
+    lock: lock::LockApp,
+    settings: settings::SettingsApp,
 }
 
 /// The counts and the failures of the applications.
-pub struct Report {
-    redis: redis::Report,
-    lock: lock::Report,
-    settings: settings::Report,
+pub struct AppsReport {
+    redis: redis::RedisReport,
+    lock: lock::LockReport,
+    settings: settings::SettingsAppReport,
 }
 
 /// The parts of a run that the applications use.
 #[derive(Clone)]
-struct Site {
-    stage: Stage,
-    board: Board,
-    verdict: Verdict,
-    folder: PathBuf,
+struct AppContext {
+    cluster: ChaosCluster,
+    network: NetworkFaults,
+    failure_log: FailureLog,
+    directory: PathBuf,
     seed: u64,
     /// The start of the times in the logs.
     origin: Time,
@@ -82,54 +82,54 @@ impl Apps {
     /// # Errors
     /// A process or a thread cannot start.
     pub fn start(
-        stage: &Stage,
-        board: &Board,
-        verdict: &Verdict,
+        cluster: &ChaosCluster,
+        network: &NetworkFaults,
+        failure_log: &FailureLog,
         seed: u64,
         state_is_lost: bool,
     ) -> Result<Apps> {
-        let site = Site {
-            stage: stage.clone(),
-            board: board.clone(),
-            verdict: verdict.clone(),
-            folder: stage.directory(),
+        let context = AppContext {
+            cluster: cluster.clone(),
+            network: network.clone(),
+            failure_log: failure_log.clone(),
+            directory: cluster.root(),
             seed,
             origin: clock::now(),
             healed: Arc::default(),
         };
         Ok(Apps {
-            redis: redis::Running::start(&site)?,
-            lock: lock::Running::start(&site)?,
-            settings: settings::Running::start(&site, state_is_lost)?,
-            site,
+            redis: redis::RedisApp::start(&context)?,
+            lock: lock::LockApp::start(&context)?,
+            settings: settings::SettingsApp::start(&context, state_is_lost)?,
+            context,
         })
     }
 
-    /// Ends the applications' faults. Each workload stops once it has succeeded again.
+    /// Heals the applications' faults. Each workload stops once it has succeeded again.
     pub fn heal(&self) {
-        self.site.healed.get_or_init(clock::now);
+        self.context.healed.get_or_init(clock::now);
     }
 
     /// Waits until all workloads have stopped, and checks their results.
     ///
     /// # Errors
     /// A thread panicked, or a process cannot be controlled.
-    pub fn finish(self) -> Result<Report> {
+    pub fn finish(self) -> Result<AppsReport> {
         self.heal();
-        Ok(Report {
-            redis: self.redis.finish(&self.site)?,
+        Ok(AppsReport {
+            redis: self.redis.finish(&self.context)?,
             lock: self.lock.finish()?,
             settings: self.settings.finish()?,
         })
     }
 }
 
-impl Report {
-    /// Notes every failure.
-    pub fn judge(&self, verdict: &Verdict) {
-        self.redis.judge(verdict);
-        self.lock.judge(verdict);
-        self.settings.judge(verdict);
+impl AppsReport {
+    /// Records every failure.
+    pub fn record_failures(&self, failure_log: &FailureLog) {
+        self.redis.record_failures(failure_log);
+        self.lock.record_failures(failure_log);
+        self.settings.record_failures(failure_log);
     }
 
     /// The report as lines of the summary.
@@ -144,14 +144,18 @@ impl Report {
     }
 }
 
-impl Site {
+impl AppContext {
     fn healed(&self) -> Option<Time> {
         self.healed.get().copied()
     }
 
     /// Whether a workload should stop without having succeeded again.
-    fn gives_up(&self) -> bool {
-        let limit = if self.verdict.is_broken() { PROGRESS_AFTER_FAILURE } else { PROGRESS };
+    fn is_past_deadline(&self) -> bool {
+        let limit = if self.failure_log.has_failures() {
+            PROGRESS_TIMEOUT_AFTER_FAILURE
+        } else {
+            PROGRESS_TIMEOUT
+        };
         self.healed().is_some_and(|at| clock::now() > at + limit)
     }
 
@@ -163,7 +167,7 @@ impl Site {
 
     /// The edges from `node` to every process of the cluster.
     fn edges_from(&self, node: Node) -> Vec<Edge> {
-        let servers = self.stage.config.servers().iter().map(|it| Node::server(it.id));
+        let servers = self.cluster.config.servers().iter().map(|it| Node::server(it.id));
         servers.chain([Node::Meta]).map(|to| Edge::new(node, to)).collect()
     }
 
@@ -175,7 +179,7 @@ impl Site {
     fn spawn(&self, node: Node, command: &mut Command) -> Result<Child> {
         let log = self.log(node)?;
         command.stdout(log.try_clone()?).stderr(log);
-        let child = self.stage.topology.on(node, || command.spawn())?;
+        let child = self.cluster.topology.on(node, || command.spawn())?;
         child.with_context(|| format!("starting {} for {node}", command.get_program().display()))
     }
 
@@ -186,27 +190,27 @@ impl Site {
     }
 
     fn log(&self, node: Node) -> Result<File> {
-        let path = self.folder.join(format!("logs/{}.log", node.tag()));
+        let path = self.directory.join(format!("logs/{}.log", node.tag()));
         let log = File::options().create(true).append(true).open(&path);
         log.with_context(|| format!("opening {}", path.display()))
     }
 }
 
-/// Draws every card once, in a random order, before any card comes again.
-struct Deck<T: 'static> {
-    cards: &'static [T],
-    left: Vec<T>,
+/// Samples without replacement, and starts over when all items have been drawn.
+struct ShuffleBag<T: 'static> {
+    items: &'static [T],
+    remaining: Vec<T>,
 }
 
-impl<T: Copy> Deck<T> {
-    fn new(cards: &'static [T]) -> Deck<T> {
-        Deck { cards, left: Vec::new() }
+impl<T: Copy> ShuffleBag<T> {
+    fn new(items: &'static [T]) -> ShuffleBag<T> {
+        ShuffleBag { items, remaining: Vec::new() }
     }
 
     fn draw(&mut self, rng: &mut Rng) -> T {
-        if self.left.is_empty() {
-            self.left = self.cards.to_vec();
+        if self.remaining.is_empty() {
+            self.remaining = self.items.to_vec();
         }
-        self.left.swap_remove(rng.below(self.left.len() as u64) as usize)
+        self.remaining.swap_remove(rng.below(self.remaining.len() as u64) as usize)
     }
 }

@@ -1,8 +1,9 @@
-//! An administrator who keeps changing the cluster settings with `admin config apply` (rule 34).
+//! An administrator who repeatedly changes the cluster settings with `admin config apply` (rule
+//! 34).
 //!
-//! Each change lists one client, `generation-N`, in place of the last. The metaserver's file is
-//! never updated, so every metaserver that starts has a stale one. No `admin config show` may
-//! return a generation below one that was acknowledged or shown before.
+//! Each change replaces the previous client `generation-N` with the next. The metaserver's file is
+//! never updated, so every metaserver starts with a stale file. `admin config show` must never
+//! return a generation below one that was already acknowledged or shown.
 
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -10,51 +11,52 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow};
 use serde_json::{Value, json};
 
-use super::Site;
+use super::AppContext;
+use crate::failures::FailureLog;
 use crate::nodes::Node;
-use crate::verdict::Verdict;
 
-const PAUSE: Duration = Duration::from_millis(1_500);
+const INTERVAL: Duration = Duration::from_millis(1_500);
 
 const PREFIX: &str = "generation-";
 
-pub struct Running(JoinHandle<Result<Report>>);
+pub struct SettingsApp(JoinHandle<Result<SettingsAppReport>>);
 
 #[derive(Default)]
-pub struct Report {
+pub struct SettingsAppReport {
     applied: u64,
     /// The highest generation that was acknowledged or shown.
     floor: u64,
     failures: Vec<String>,
 }
 
-impl Running {
+impl SettingsApp {
     /// If `state_is_lost`, the latest changes may be lost with the metaserver's state, but the
     /// settings must not fall back to the file's.
-    pub fn start(site: &Site, state_is_lost: bool) -> Result<Running> {
-        let site = site.clone();
+    pub fn start(context: &AppContext, state_is_lost: bool) -> Result<SettingsApp> {
+        let context = context.clone();
         let thread = thread::Builder::new().name("settings".to_owned());
-        Ok(Running(thread.spawn(move || administer(&site, state_is_lost))?))
+        Ok(SettingsApp(thread.spawn(move || administer(&context, state_is_lost))?))
     }
 
-    pub fn finish(self) -> Result<Report> {
+    pub fn finish(self) -> Result<SettingsAppReport> {
         self.0.join().map_err(|_| anyhow!("the settings thread panicked"))?
     }
 }
 
-fn administer(site: &Site, state_is_lost: bool) -> Result<Report> {
-    let base = std::fs::read_to_string(site.stage.config.path()).context("reading cluster.toml")?;
-    let file = site.folder.join("applied.toml");
-    let mut report = Report::default();
+fn administer(context: &AppContext, state_is_lost: bool) -> Result<SettingsAppReport> {
+    let base =
+        std::fs::read_to_string(context.cluster.config.path()).context("reading cluster.toml")?;
+    let file = context.directory.join("applied.toml");
+    let mut report = SettingsAppReport::default();
     for generation in 1.. {
-        let is_last = site.healed().is_some();
-        if let Some(shown) = config(site, &["show"])? {
+        let is_last = context.healed().is_some();
+        if let Some(shown) = config(context, &["show"])? {
             report.check(&shown, state_is_lost);
             if is_last && report.applied > 0 {
                 break;
             }
         }
-        if site.gives_up() {
+        if context.is_past_deadline() {
             report.failures.push("the settings cannot be read after healing".to_owned());
             break;
         }
@@ -63,24 +65,24 @@ fn administer(site: &Site, state_is_lost: bool) -> Result<Report> {
             if generation % 2 == 0 { "[access]\n\"*\" = { write = [\"\"] }\n" } else { "" };
         let text = format!("{base}\n[[client]]\nname = \"{PREFIX}{generation}\"\n{access}");
         std::fs::write(&file, text).with_context(|| format!("writing {}", file.display()))?;
-        if config(site, &["apply", &file.to_string_lossy()])?.is_some() {
+        if config(context, &["apply", &file.to_string_lossy()])?.is_some() {
             (report.applied, report.floor) = (report.applied + 1, generation);
         }
-        thread::sleep(PAUSE);
+        thread::sleep(INTERVAL);
     }
     Ok(report)
 }
 
 /// Runs `admin config`; none if it failed.
-fn config(site: &Site, arguments: &[&str]) -> Result<Option<Value>> {
-    let mut command = site.stage.admin_command();
+fn config(context: &AppContext, arguments: &[&str]) -> Result<Option<Value>> {
+    let mut command = context.cluster.admin_command();
     command.args(["-o", "json", "admin", "config"]).args(arguments);
-    let output = site.stage.topology.on(Node::Observer, || command.output())?;
+    let output = context.cluster.topology.on(Node::Observer, || command.output())?;
     let output = output.context("starting `admin config`")?;
     Ok(serde_json::from_slice(&output.stdout).ok().filter(|_| output.status.success()))
 }
 
-impl Report {
+impl SettingsAppReport {
     fn check(&mut self, shown: &Value, state_is_lost: bool) {
         let clients = shown["clients"].as_array().into_iter().flatten();
         let generation = clients.filter_map(|it| it.as_str()?.strip_prefix(PREFIX)?.parse().ok());
@@ -94,8 +96,8 @@ impl Report {
         self.floor = self.floor.max(generation);
     }
 
-    pub fn judge(&self, verdict: &Verdict) {
-        self.failures.iter().for_each(|it| verdict.note(it.clone()));
+    pub fn record_failures(&self, failure_log: &FailureLog) {
+        self.failures.iter().for_each(|it| failure_log.record(it.clone()));
     }
 
     pub fn line(&self) -> String {
@@ -109,7 +111,8 @@ impl Report {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: settings that go back are found. Method: outputs of `show` by hand.
+    //! Goal: a rollback of the settings is detected.
+    //! Method: synthetic outputs of `show`.
 
     use super::*;
 
@@ -121,7 +124,7 @@ mod tests {
             (json!(["generation-4"]), true, 0),
             (json!(["app"]), true, 1),
         ] {
-            let mut report = Report { floor: 5, ..Report::default() };
+            let mut report = SettingsAppReport { floor: 5, ..SettingsAppReport::default() };
             report.check(&json!({ "clients": clients }), state_is_lost);
             assert_eq!(report.failures.len(), failures, "{clients}");
         }

@@ -20,14 +20,14 @@ use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 use tandem_sim::rng::Rng;
 
-use crate::cluster::Stage;
+use crate::cluster::ChaosCluster;
+use crate::failures::FailureLog;
 use crate::nodes::Node;
-use crate::verdict::Verdict;
 
-/// How long the archive may take to reach a moment, and the process to exit.
+/// The timeout for the archive to reach a point in time, and for the process to exit.
 const CATCH_UP: Duration = Duration::from_secs(90);
 
-/// The pause between two reads of the whole archive.
+/// The interval between two verifications of the archive.
 const POLL: Duration = Duration::from_millis(500);
 
 /// How long the process runs until it is interrupted, and how long it then stays down.
@@ -44,7 +44,7 @@ pub fn timestamp(time: Time) -> String {
 }
 
 #[derive(Clone)]
-pub struct Options {
+pub struct ArchiverOptions {
     pub node: Node,
     pub directory: PathBuf,
     pub log: PathBuf,
@@ -56,40 +56,44 @@ pub struct Options {
 /// A finished archive.
 pub struct Archive {
     pub directory: PathBuf,
-    /// The restorable moments of each segment.
+    /// The restorable time range of each segment.
     pub spans: Vec<Range<Time>>,
     /// How often the process was interrupted.
     pub restarts: u64,
 }
 
-/// A running archiver. Its supervisor ends when this is dropped.
+/// A running archiver. Its supervisor thread exits when this is dropped.
 pub struct Archiver {
-    commands: Commands,
+    commands: ArchiveCommands,
     stop: Sender<()>,
     supervisor: JoinHandle<Result<(Child, u64)>>,
 }
 
 #[derive(Clone)]
-struct Commands {
-    stage: Stage,
-    options: Options,
+struct ArchiveCommands {
+    cluster: ChaosCluster,
+    options: ArchiverOptions,
 }
 
 impl Archiver {
-    /// Starts the process, and waits until the present is restorable.
+    /// Starts the process, and waits until the current time is restorable.
     ///
     /// # Errors
     /// The process cannot start, or its first backup does not finish.
-    pub fn start(stage: &Stage, options: Options, verdict: Verdict) -> Result<Archiver> {
-        let commands = Commands { stage: stage.clone(), options };
+    pub fn start(
+        cluster: &ChaosCluster,
+        options: ArchiverOptions,
+        failure_log: FailureLog,
+    ) -> Result<Archiver> {
+        let commands = ArchiveCommands { cluster: cluster.clone(), options };
         let mut child = commands.spawn()?;
-        commands.until_restorable(&mut child, clock::now())?;
+        commands.wait_until_restorable(&mut child, clock::now())?;
         let (stop, stopped) = mpsc::channel();
         let supervisor = std::thread::Builder::new().name("archiver".to_owned()).spawn({
             let commands = commands.clone();
             move || {
                 let supervised = commands.supervise(child, &stopped);
-                supervised.inspect_err(|error| verdict.note(format!("{error:#}")))
+                supervised.inspect_err(|error| failure_log.record(format!("{error:#}")))
             }
         })?;
         Ok(Archiver { commands, stop, supervisor })
@@ -104,7 +108,7 @@ impl Archiver {
         drop(stop);
         let (mut child, restarts) =
             supervisor.join().map_err(|_| anyhow!("the archiver's supervisor panicked"))??;
-        commands.until_restorable(&mut child, end)?;
+        commands.wait_until_restorable(&mut child, end)?;
         commands.ensure_running(&mut child)?;
         let status = signal(&mut child, Signal::TERM)?;
         ensure!(status.success(), "the archiver failed at SIGTERM: {status}");
@@ -112,17 +116,17 @@ impl Archiver {
     }
 }
 
-impl Commands {
+impl ArchiveCommands {
     fn spawn(&self) -> Result<Child> {
-        let Options { node, directory, log, full_every_s, .. } = &self.options;
+        let ArchiverOptions { node, directory, log, full_every_s, .. } = &self.options;
         let log = File::options().create(true).append(true).open(log);
         let log = log.context("opening the archiver's log")?;
-        let mut command = self.stage.admin_command();
+        let mut command = self.cluster.admin_command();
         // The timeout outlasts any fault, because the process may start during one.
         command.args(["--timeout", "1m", "admin", "archive"]).arg(directory);
         command.args(["--full-every", &format!("{full_every_s}s")]);
         command.stdout(log.try_clone()?).stderr(log);
-        self.stage.topology.on(*node, || command.spawn())?.context("starting the archiver")
+        self.cluster.topology.on(*node, || command.spawn())?.context("starting the archiver")
     }
 
     /// Interrupts the process until `stopped` is closed; returns it and the number of restarts.
@@ -146,7 +150,7 @@ impl Commands {
         Err(anyhow!("the archiver exited by itself ({status}): see {}", self.options.log.display()))
     }
 
-    fn until_restorable(&self, child: &mut Child, moment: Time) -> Result<()> {
+    fn wait_until_restorable(&self, child: &mut Child, time: Time) -> Result<()> {
         wait::until("an up-to-date archive", CATCH_UP, || {
             std::thread::sleep(POLL);
             if let Err(exited) = self.ensure_running(child) {
@@ -154,15 +158,15 @@ impl Commands {
             }
             let spans = self.verify().map_err(|error| format!("{error:#}"))?;
             match spans.iter().map(|it| it.end).max() {
-                Some(end) if end >= moment => Ok(Ok(())),
+                Some(end) if end >= time => Ok(Ok(())),
                 end => Err(format!("it ends at {:?}", end.map(timestamp))),
             }
         })?
     }
 
-    /// Runs `admin verify-backup`; returns the restorable moments of each segment.
+    /// Runs `admin verify-backup`; returns the restorable time range of each segment.
     fn verify(&self) -> Result<Vec<Range<Time>>> {
-        let mut command = self.stage.admin_command();
+        let mut command = self.cluster.admin_command();
         command.args(["-o", "json", "admin", "verify-backup"]).arg(&self.options.directory);
         let output = command.output().context("starting verify-backup")?;
         let errors = String::from_utf8_lossy(&output.stderr);

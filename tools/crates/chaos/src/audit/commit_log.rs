@@ -1,14 +1,14 @@
 //! The commit log of each key set, reconstructed from the clients' writes and the watch's events.
 //!
-//! Acknowledged writes carry their revision, so they do not depend on the watch. The watch adds
-//! the revisions of expiries and of writes with an unknown outcome. Building the log checks the
+//! Acknowledged writes carry their revision, so they do not depend on the watch. The watch adds the
+//! revisions of expirations and of writes with an unknown outcome. Building the log checks the
 //! watch:
 //!
-//! - Events of a key set arrive in revision order, and none arrives twice.
-//! - Every event is an acknowledged write, an unknown write (used once), or the end of a TTL.
+//! - Events of a key set arrive in revision order, without duplicates.
+//! - Every event is an acknowledged write, an unknown write (used once), or a TTL expiration.
 //!   Changes of the applications' keys are accepted as delivered: `apps` checks their values.
 //! - Every change in the log was delivered, unless a restart skipped it.
-//! - A restart follows a documented loss of history.
+//! - Every restart follows a documented loss of history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, Revision};
 
 use super::limits::HistoryLosses;
-use super::watcher::{Event, Observation};
+use super::watcher::{Observation, WatchRecord};
 use super::{Change, Effect, Write};
 use crate::apps;
 
@@ -28,7 +28,7 @@ pub struct CommitLog {
 
 #[derive(Default)]
 pub struct SetLog {
-    pub commits: BTreeMap<Revision, Commit>,
+    pub commits: BTreeMap<Revision, LogEntry>,
     /// The changes of `commits`, by key.
     pub versions: BTreeMap<Text, BTreeMap<Revision, Effect>>,
     /// Unknown writes without a revision, by invocation. After `build`, only those that a restart
@@ -36,25 +36,25 @@ pub struct SetLog {
     pub unresolved: Vec<Write>,
 }
 
-pub struct Commit {
+pub struct LogEntry {
     /// None for an expiry, and for a write of an application.
     pub invoked: Option<Time>,
     pub acknowledged: Option<Time>,
 }
 
 /// The changes that a restart of the watch may skip.
-struct Skip {
+struct WatchGap {
     /// The last delivered revision of each key set.
     after: Vec<Revision>,
-    /// When the listing of the state ended; none while it lasts.
+    /// When the snapshot after the restart finished; none while it is in progress.
     until: Option<Time>,
 }
 
 /// The progress of the watch.
-struct Delivery {
+struct WatchProgress {
     last: Vec<Revision>,
     delivered: BTreeSet<(KeySet, Revision, Text)>,
-    skips: Vec<Skip>,
+    skips: Vec<WatchGap>,
 }
 
 impl CommitLog {
@@ -62,7 +62,7 @@ impl CommitLog {
     pub fn build(
         key_sets: u16,
         mut writes: Vec<Write>,
-        events: &[Event],
+        events: &[WatchRecord],
         losses: &HistoryLosses,
     ) -> (CommitLog, Vec<String>) {
         let mut log = CommitLog { sets: (0..key_sets).map(|_| SetLog::default()).collect() };
@@ -72,19 +72,21 @@ impl CommitLog {
             failures.extend(log.sets[usize::from(write.set.0)].add(write).err());
         }
         let last = vec![Revision::default(); key_sets.into()];
-        let mut delivery = Delivery { last, delivered: BTreeSet::new(), skips: Vec::new() };
+        let mut delivery = WatchProgress { last, delivered: BTreeSet::new(), skips: Vec::new() };
         for event in events {
             let has_restarted = !delivery.skips.is_empty();
             let result = match event {
-                Event::Changed(it) => {
+                WatchRecord::Changed(it) => {
                     let order = delivery.on_changed(it);
                     order.and(log.sets[usize::from(it.set.0)].explain(it, has_restarted))
                 }
-                Event::Present(it) if has_restarted => {
+                WatchRecord::Present(it) if has_restarted => {
                     log.sets[usize::from(it.set.0)].explain(it, true)
                 }
-                Event::Present(it) => Err(format!("{} was listed without a restart", describe(it))),
-                Event::Restarted { received } => delivery.on_restart(*received, &log, losses),
+                WatchRecord::Present(it) => {
+                    Err(format!("{} was listed without a restart", describe(it)))
+                }
+                WatchRecord::Restarted { received } => delivery.on_restart(*received, &log, losses),
             };
             failures.extend(result.err());
         }
@@ -109,12 +111,12 @@ impl SetLog {
             return Err(format!("two writes to key set {} have op {}", write.set, revision.op.0));
         }
         let commit =
-            Commit { invoked: Some(write.invoked), acknowledged: Some(acknowledgement.received) };
+            LogEntry { invoked: Some(write.invoked), acknowledged: Some(acknowledgement.received) };
         self.insert(revision, commit, write.changes);
         Ok(())
     }
 
-    fn insert(&mut self, revision: Revision, commit: Commit, changes: Vec<Change>) {
+    fn insert(&mut self, revision: Revision, commit: LogEntry, changes: Vec<Change>) {
         self.commits.insert(revision, commit);
         for Change { key, effect } in changes {
             self.versions.entry(key).or_default().insert(revision, effect);
@@ -126,8 +128,8 @@ impl SetLog {
         Some(self.versions.get(key)?.range(..=revision).next_back()?.1)
     }
 
-    /// Finds the cause of an event, and adds it to the log if it is not there yet. After a restart
-    /// the previous version of the key may be missing from the log.
+    /// Finds the write that caused an event, and adds it to the log if it is missing. After a
+    /// restart, the previous version of the key may be missing from the log.
     fn explain(&mut self, event: &Observation, has_restarted: bool) -> Result<(), String> {
         let Observation { key, value, revision, .. } = event;
         let unwritten = || Err(format!("{} was never written", describe(event)));
@@ -136,7 +138,7 @@ impl SetLog {
         if apps::owns(key.as_bytes()) && commit.is_none_or(|it| it.invoked.is_none()) {
             let put = |value| Effect::Put { value, ttl_ms: apps::ttl_ms(key) };
             let effect = value.clone().map_or(Effect::Delete, put);
-            let commit = Commit { invoked: None, acknowledged: None };
+            let commit = LogEntry { invoked: None, acknowledged: None };
             self.insert(*revision, commit, vec![Change { key: key.clone(), effect }]);
             return Ok(());
         }
@@ -178,19 +180,19 @@ impl SetLog {
                 (Some(write.invoked), write.changes)
             }
         };
-        self.insert(*revision, Commit { invoked, acknowledged: None }, changes);
+        self.insert(*revision, LogEntry { invoked, acknowledged: None }, changes);
         Ok(())
     }
 }
 
-impl Skip {
+impl WatchGap {
     /// Whether a write invoked at `invoked` may have been committed before the listing ended.
     fn follows(&self, invoked: Time) -> bool {
         self.until.is_none_or(|until| invoked <= until)
     }
 }
 
-impl Delivery {
+impl WatchProgress {
     fn on_changed(&mut self, event: &Observation) -> Result<(), String> {
         for skip in self.skips.iter_mut().rev().take_while(|it| it.until.is_none()) {
             skip.until = Some(event.received);
@@ -212,7 +214,7 @@ impl Delivery {
         log: &CommitLog,
         losses: &HistoryLosses,
     ) -> Result<(), String> {
-        self.skips.push(Skip { after: self.last.clone(), until: None });
+        self.skips.push(WatchGap { after: self.last.clone(), until: None });
         // The watch needs the history since the oldest of its positions.
         let reached = |(set, last): (&SetLog, &Revision)| {
             set.commits.range(..=last).rev().find_map(|it| it.1.acknowledged).unwrap_or_default()
@@ -235,7 +237,7 @@ impl Delivery {
             for &revision in versions.keys() {
                 let invoked = log.commits[&revision].invoked.unwrap_or_default();
                 let skips =
-                    |it: &Skip| revision >= it.after[usize::from(set.0)] && it.follows(invoked);
+                    |it: &WatchGap| revision >= it.after[usize::from(set.0)] && it.follows(invoked);
                 if !self.delivered.contains(&(set, revision, key.clone()))
                     && !self.skips.iter().any(skips)
                 {
@@ -278,7 +280,7 @@ mod tests {
         ]
     }
 
-    fn events() -> Vec<Event> {
+    fn events() -> Vec<WatchRecord> {
         vec![
             changed("a", "1", 1),
             changed("x", "t", 2),
@@ -293,14 +295,14 @@ mod tests {
         ]
     }
 
-    fn failures(losses: &HistoryLosses, edit: impl FnOnce(&mut Vec<Event>)) -> Vec<String> {
+    fn failures(losses: &HistoryLosses, edit: impl FnOnce(&mut Vec<WatchRecord>)) -> Vec<String> {
         let mut events = events();
         edit(&mut events);
         CommitLog::build(1, writes(), &events, losses).1
     }
 
     #[track_caller]
-    fn fails(expected: &str, edit: impl FnOnce(&mut Vec<Event>)) {
+    fn fails(expected: &str, edit: impl FnOnce(&mut Vec<WatchRecord>)) {
         let failures = failures(&HistoryLosses::default(), edit);
         assert!(failures.iter().any(|it| it.contains(expected)), "{failures:?}");
     }
@@ -336,7 +338,9 @@ mod tests {
         fails("never written", |it| it.push(changed("n", "10", 9)));
         fails("never written", |it| it.push(deleted("a", 9)));
         fails("never written", |it| it.push(deleted("long", 9)));
-        fails("without a restart", |it| it.push(Event::Present(observation("a", Some("2"), 3))));
+        fails("without a restart", |it| {
+            it.push(WatchRecord::Present(observation("a", Some("2"), 3)))
+        });
     }
 
     #[test]
@@ -351,9 +355,9 @@ mod tests {
 
     #[test]
     fn a_restart_needs_a_loss_of_history_and_excuses_only_earlier_changes() {
-        let restart = |events: &mut Vec<Event>| {
-            let listed = Event::Present(observation("a", Some("2"), 3));
-            events.splice(3..5, [Event::Restarted { received: at(450) }, listed]);
+        let restart = |events: &mut Vec<WatchRecord>| {
+            let listed = WatchRecord::Present(observation("a", Some("2"), 3));
+            events.splice(3..5, [WatchRecord::Restarted { received: at(450) }, listed]);
         };
         fails("although no limit was exceeded", restart);
         let earlier = HistoryLosses(vec![at(0)..at(50), at(600)..at(700)]);

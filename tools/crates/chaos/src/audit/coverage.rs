@@ -1,4 +1,4 @@
-//! The moments of a run that the archive can restore, and the gaps between them.
+//! The time ranges of a run that the archive can restore, and the gaps between them.
 
 use std::ops::Range;
 
@@ -48,7 +48,7 @@ impl Coverage {
         self.gaps().into_iter().filter(is_wrong).map(describe).collect()
     }
 
-    /// A restorable moment, uniformly distributed; none if there is none.
+    /// A uniformly random restorable time, if there is any.
     pub fn draw(&self, rng: &mut Rng) -> Option<Time> {
         let lengths: Vec<u64> = self.covered.iter().map(|it| it.end.since(it.start).0).collect();
         let span = (!lengths.is_empty()).then(|| &self.covered[rng.weighted(&lengths)])?;
@@ -58,7 +58,7 @@ impl Coverage {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: every gap fails unless history was lost during it, and only covered moments are drawn.
+    //! Goal: every gap fails unless history was lost during it, and only covered times are drawn.
     //! Method: a run from 100 to 900 ms, and segments with and without gaps.
 
     use super::*;
@@ -81,10 +81,10 @@ mod tests {
     }
 
     #[test]
-    fn moments_are_drawn_from_all_covered_periods() {
+    fn restore_times_are_drawn_from_all_covered_periods() {
         let (mut rng, two) = (Rng::new(1), coverage(&[(0, 200), (800, 1_000)]));
-        let moments: Vec<Time> = (0..100).filter_map(|_| two.draw(&mut rng)).collect();
-        let count = |from, to| moments.iter().filter(|it| (at(from)..at(to)).contains(it)).count();
+        let times: Vec<Time> = (0..100).filter_map(|_| two.draw(&mut rng)).collect();
+        let count = |from, to| times.iter().filter(|it| (at(from)..at(to)).contains(it)).count();
         assert_eq!(count(100, 200) + count(800, 900), 100);
         assert!(count(100, 200) > 20 && count(800, 900) > 20);
         assert_eq!(coverage(&[]).draw(&mut rng), None);

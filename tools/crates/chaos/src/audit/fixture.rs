@@ -5,7 +5,7 @@ use tandem_history::Text;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{KeySet, LossEpoch, Op, Revision};
 
-use super::watcher::{Event, Observation};
+use super::watcher::{Observation, WatchRecord};
 use super::{Acknowledgement, Change, Effect, Write};
 
 pub fn at(ms: u64) -> Time {
@@ -51,10 +51,10 @@ pub fn observation(key: &str, value: Option<&str>, op: u64) -> Observation {
     }
 }
 
-pub fn changed(key: &str, value: &str, op: u64) -> Event {
-    Event::Changed(observation(key, Some(value), op))
+pub fn changed(key: &str, value: &str, op: u64) -> WatchRecord {
+    WatchRecord::Changed(observation(key, Some(value), op))
 }
 
-pub fn deleted(key: &str, op: u64) -> Event {
-    Event::Changed(observation(key, None, op))
+pub fn deleted(key: &str, op: u64) -> WatchRecord {
+    WatchRecord::Changed(observation(key, None, op))
 }

@@ -9,10 +9,10 @@ use std::ops::Range;
 use tandem_protocol::time::{Span, Time};
 
 use super::{Write, overlap};
-use crate::nemesis::Kind;
+use crate::nemesis::FaultKind;
 use crate::nodes::Node;
-use crate::observer::{Sample, SetSample};
-use crate::timeline::Record;
+use crate::observer::{SetSample, StatusSample};
+use crate::timeline::FaultRecord;
 
 /// The default of `watch_history`.
 const HISTORY_BYTES: usize = 64 << 20;
@@ -27,7 +27,11 @@ const TRANSFER: Span = Span::from_millis(2_000);
 pub struct HistoryLosses(pub Vec<Range<Time>>);
 
 impl HistoryLosses {
-    pub fn new(faults: &[Record], samples: &[Sample], writes: &[Write]) -> HistoryLosses {
+    pub fn new(
+        faults: &[FaultRecord],
+        samples: &[StatusSample],
+        writes: &[Write],
+    ) -> HistoryLosses {
         let acknowledged = |it: &Write| Some((it.acknowledgement?.received, it.bytes()));
         let mut sizes: Vec<(Time, usize)> = writes.iter().filter_map(acknowledged).collect();
         sizes.sort_unstable();
@@ -36,7 +40,7 @@ impl HistoryLosses {
             let during = later.iter().take_while(|it| it.0 < period.end);
             during.map(|it| it.1).sum::<usize>() > HISTORY_BYTES
         };
-        let loses = |it: &&Record| {
+        let loses = |it: &&FaultRecord| {
             restarts_all_replicas(it, faults, samples)
                 || interrupts_transfer(it, samples)
                 || overflows(&period(it))
@@ -50,13 +54,17 @@ impl HistoryLosses {
     }
 }
 
-fn period(fault: &Record) -> Range<Time> {
+fn period(fault: &FaultRecord) -> Range<Time> {
     fault.begin..fault.end.unwrap_or(fault.begin) + RECOVERY
 }
 
 /// Whether `fault` is a kill after which a key set had only recently restarted replicas.
-fn restarts_all_replicas(fault: &Record, faults: &[Record], samples: &[Sample]) -> bool {
-    let kills = |it: &&Record| matches!(it.kind, Kind::Kill | Kind::Power);
+fn restarts_all_replicas(
+    fault: &FaultRecord,
+    faults: &[FaultRecord],
+    samples: &[StatusSample],
+) -> bool {
+    let kills = |it: &&FaultRecord| matches!(it.kind, FaultKind::Kill | FaultKind::Power);
     if !kills(&fault) {
         return false;
     }
@@ -69,8 +77,8 @@ fn restarts_all_replicas(fault: &Record, faults: &[Record], samples: &[Sample]) 
         .any(|set| !set.members.is_empty() && set.members.iter().all(|it| restarted.contains(it)))
 }
 
-/// Whether `fault` kills a primary whose secondaries all joined a moment ago.
-fn interrupts_transfer(fault: &Record, samples: &[Sample]) -> bool {
+/// Whether `fault` kills a primary whose secondaries have all joined within `TRANSFER`.
+fn interrupts_transfer(fault: &FaultRecord, samples: &[StatusSample]) -> bool {
     let at = |time: Time| samples[..samples.partition_point(|it| it.at <= time)].last();
     let (Some(now), Some(before)) = (at(fault.begin), at(fault.begin - TRANSFER)) else {
         return false;
@@ -81,7 +89,7 @@ fn interrupts_transfer(fault: &Record, samples: &[Sample]) -> bool {
                 && !secondaries.iter().any(|it| before.members.contains(it))
         })
     };
-    fault.kind == Kind::Kill && now.sets.iter().zip(before.sets.iter()).any(is_interrupted)
+    fault.kind == FaultKind::Kill && now.sets.iter().zip(before.sets.iter()).any(is_interrupted)
 }
 
 #[cfg(test)]
@@ -92,30 +100,38 @@ mod tests {
     use super::*;
     use crate::audit::fixture::{at, put};
 
-    fn fault(kind: Kind, servers: &[u8], ms: u64) -> Record {
+    fn fault(kind: FaultKind, servers: &[u8], ms: u64) -> FaultRecord {
         let nodes = servers.iter().copied().map(Node::Server).collect();
         let (begin, end) = (at(ms), Some(at(ms + 100)));
-        Record { kind, label: String::new(), begin, end, edges: Vec::new(), nodes, storm: false }
+        FaultRecord {
+            kind,
+            label: String::new(),
+            begin,
+            end,
+            edges: Vec::new(),
+            nodes,
+            storm: false,
+        }
     }
 
-    fn is_excused(faults: &[Record], members: &[u8], writes: &[Write]) -> bool {
+    fn is_excused(faults: &[FaultRecord], members: &[u8], writes: &[Write]) -> bool {
         let members = members.iter().copied().map(Node::Server).collect();
         let sets = vec![SetSample { members, redundant: true, open: true }].into();
         let losses =
-            HistoryLosses::new(faults, &[Sample { at: at(0), servers: None, sets }], writes);
+            HistoryLosses::new(faults, &[StatusSample { at: at(0), servers: None, sets }], writes);
         assert!(!losses.during(&(at(20_000)..at(30_000))), "long after the faults");
         losses.during(&(at(0)..at(10_000)))
     }
 
     #[test]
     fn history_may_be_lost_only_with_all_replicas() {
-        let kill = |server, ms| fault(Kind::Kill, &[server], ms);
-        assert!(is_excused(&[fault(Kind::Power, &[1, 2, 3], 50)], &[1, 2], &[]));
+        let kill = |server, ms| fault(FaultKind::Kill, &[server], ms);
+        assert!(is_excused(&[fault(FaultKind::Power, &[1, 2, 3], 50)], &[1, 2], &[]));
         assert!(is_excused(&[kill(1, 50)], &[1], &[]));
         assert!(is_excused(&[kill(1, 50), kill(2, 500)], &[1, 2], &[]));
         assert!(!is_excused(&[kill(1, 50)], &[1, 2], &[]));
         assert!(!is_excused(&[kill(1, 50), kill(2, 5_000)], &[1, 2], &[]));
-        assert!(!is_excused(&[fault(Kind::Pause, &[1, 2], 50)], &[1, 2], &[]));
+        assert!(!is_excused(&[fault(FaultKind::Pause, &[1, 2], 50)], &[1, 2], &[]));
     }
 
     #[test]
@@ -126,18 +142,18 @@ mod tests {
                 redundant: true,
                 open: true,
             };
-            Sample { at: at(ms), servers: None, sets: vec![set].into() }
+            StatusSample { at: at(ms), servers: None, sets: vec![set].into() }
         };
         let samples = [sample(0, [1, 2]), sample(5_000, [1, 3])];
-        assert!(interrupts_transfer(&fault(Kind::Kill, &[1], 5_500), &samples));
-        assert!(!interrupts_transfer(&fault(Kind::Kill, &[3], 5_500), &samples));
-        assert!(!interrupts_transfer(&fault(Kind::Kill, &[1], 7_500), &samples));
+        assert!(interrupts_transfer(&fault(FaultKind::Kill, &[1], 5_500), &samples));
+        assert!(!interrupts_transfer(&fault(FaultKind::Kill, &[3], 5_500), &samples));
+        assert!(!interrupts_transfer(&fault(FaultKind::Kill, &[1], 7_500), &samples));
     }
 
     #[test]
     fn history_may_be_lost_when_it_overflows_during_a_fault() {
         let write = put("k", &"x".repeat(1 << 20), 10);
-        let cut = [fault(Kind::Cut, &[], 50)];
+        let cut = [fault(FaultKind::Cut, &[], 50)];
         assert!(!is_excused(&cut, &[1, 2], &vec![write.clone(); 63]));
         assert!(is_excused(&cut, &[1, 2], &vec![write; 64]));
     }

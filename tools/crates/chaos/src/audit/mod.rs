@@ -1,7 +1,7 @@
-//! The audit of the features that follow the commit log: watches and point-in-time recovery.
+//! Audits the features that follow the commit log: watches and point-in-time recovery.
 //!
 //! ```text
-//!   load ----> acknowledged and unknown writes --+--> CommitLog --> state at any moment
+//!   load ----> acknowledged and unknown writes --+--> CommitLog --> state at any time
 //!   Watcher -> events ---------------------------+                        | compared with
 //!   Archiver -> `admin archive` --> `admin restore --at` into a new cluster
 //! ```
@@ -26,28 +26,28 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
-use tandem_local::Place;
+use tandem_local::ClusterPaths;
 use tandem_os::clock;
 use tandem_protocol::time::Time;
 use tandem_sim::rng::Rng;
 
 use crate::Arguments;
 use crate::apps;
-use crate::cluster::Stage;
-use crate::nemesis::Kind;
+use crate::cluster::ChaosCluster;
+use crate::failures::FailureLog;
+use crate::nemesis::FaultKind;
 use crate::nodes::Node;
-use crate::run::Outcome;
-use crate::verdict::Verdict;
+use crate::run::RunTrace;
 use archiver::{Archive, Archiver};
 use commit_log::CommitLog;
 use coverage::Coverage;
 use limits::HistoryLosses;
-use watcher::{Event, Watcher};
+use watcher::{WatchRecord, Watcher};
 
 pub use writes::{Acknowledgement, Change, Effect, Write};
 
 /// The running watcher and archiver.
-pub struct Followers {
+pub struct LogConsumers {
     watcher: Watcher,
     archiver: Archiver,
 }
@@ -56,7 +56,7 @@ pub struct Followers {
 pub struct Recording {
     /// The writes that the history does not contain.
     writes: Vec<Write>,
-    events: Vec<Event>,
+    events: Vec<WatchRecord>,
     archive: Archive,
     /// A time after the last acknowledged write.
     end: Time,
@@ -64,7 +64,7 @@ pub struct Recording {
 
 /// The counts of an audit.
 #[derive(Clone, Debug, Default)]
-pub struct Report {
+pub struct AuditReport {
     watch_events: usize,
     watch_restarts: usize,
     transactions: usize,
@@ -75,27 +75,30 @@ pub struct Report {
     restores_exact: usize,
 }
 
-impl Followers {
-    /// Starts both, and waits until they follow the cluster, which must be empty.
+impl LogConsumers {
+    /// Starts both, and waits until they have caught up with the cluster, which must be empty.
     ///
     /// # Errors
     /// The watch or the archive does not start.
     pub fn start(
         arguments: &Arguments,
         seed: u64,
-        stage: &Stage,
-        verdict: &Verdict,
-    ) -> Result<Followers> {
-        let watcher = Watcher::start(&stage.connect(Node::Client(1))?, arguments.key_sets)?;
-        let options = archiver::Options {
+        cluster: &ChaosCluster,
+        failure_log: &FailureLog,
+    ) -> Result<LogConsumers> {
+        let watcher = Watcher::start(&cluster.connect(Node::Client(1))?, arguments.key_sets)?;
+        let options = archiver::ArchiverOptions {
             node: Node::Client(arguments.clients),
             directory: arguments.folder.join("archive"),
             log: arguments.folder.join("logs/archive.log"),
             // Several segments in every run, and none so long that a restore takes minutes.
             full_every_s: (arguments.seconds / 3).min(60),
-            restart_seed: arguments.kinds().contains(&Kind::Kill).then_some(seed),
+            restart_seed: arguments.kinds().contains(&FaultKind::Kill).then_some(seed),
         };
-        Ok(Followers { watcher, archiver: Archiver::start(stage, options, verdict.clone())? })
+        Ok(LogConsumers {
+            watcher,
+            archiver: Archiver::start(cluster, options, failure_log.clone())?,
+        })
     }
 
     /// Waits until both have caught up with the stopped load, and stops them. `writes` are those
@@ -103,70 +106,70 @@ impl Followers {
     ///
     /// # Errors
     /// The watcher or the archiver failed, or did not catch up.
-    pub fn finish(self, stage: &Stage, mut writes: Vec<Write>) -> Result<Recording> {
-        let (events, markers) = self.watcher.finish(&stage.connect(Node::Observer)?)?;
+    pub fn finish(self, cluster: &ChaosCluster, mut writes: Vec<Write>) -> Result<Recording> {
+        let (events, markers) = self.watcher.finish(&cluster.connect(Node::Observer)?)?;
         writes.extend(markers);
         let end = clock::now() + state::TOLERANCE;
         Ok(Recording { writes, events, archive: self.archiver.finish(end)?, end })
     }
 }
 
-/// Checks the watch and the archive against the writes of the run, and notes every failure.
+/// Checks the watch and the archive against the writes of the run, and records every failure.
 ///
 /// # Errors
 /// A cluster for a restore cannot be started, or the archive cannot be removed.
 pub fn audit(
     arguments: &Arguments,
-    outcome: &Outcome,
+    trace: &RunTrace,
     recording: Recording,
-    verdict: &Verdict,
-) -> Result<Report> {
+    failure_log: &FailureLog,
+) -> Result<AuditReport> {
     let Recording { mut writes, mut events, archive, end } = recording;
-    let mut report = Report {
+    let mut report = AuditReport {
         transactions: writes.iter().filter(|it| it.is_committed_transaction()).count(),
         archiver_restarts: archive.restarts,
-        ..Report::default()
+        ..AuditReport::default()
     };
-    writes.extend(writes::of_history(&outcome.history, outcome.key_sets));
-    let losses = HistoryLosses::new(&outcome.faults, &outcome.fortunes, &writes);
+    writes.extend(writes::of_history(&trace.history, trace.key_sets));
+    let losses = HistoryLosses::new(&trace.faults, &trace.statuses, &writes);
     // The watch is the only record of the applications' changes, and a restart leaves gaps in it.
-    let has_restarted = events.iter().any(|it| matches!(it, Event::Restarted { .. }));
+    let has_restarted = events.iter().any(|it| matches!(it, WatchRecord::Restarted { .. }));
     let is_audited = |key: &str| !(has_restarted && apps::owns(key.as_bytes()));
     report.count_events(&events);
     events.retain(|event| match event {
-        Event::Changed(it) | Event::Present(it) => is_audited(&it.key),
-        Event::Restarted { .. } => true,
+        WatchRecord::Changed(it) | WatchRecord::Present(it) => is_audited(&it.key),
+        WatchRecord::Restarted { .. } => true,
     });
 
-    let (log, mut failures) = CommitLog::build(outcome.key_sets, writes, &events, &losses);
+    let (log, mut failures) = CommitLog::build(trace.key_sets, writes, &events, &losses);
     failures.extend(state::check(&log, &watcher::final_state(&events), end));
-    verdict.note_all("watch", &failures);
+    failure_log.record_all("watch", &failures);
 
-    let coverage = Coverage::new(archive.spans, outcome.begin..end);
+    let coverage = Coverage::new(archive.spans, trace.begin..end);
     report.archive_gaps = coverage.gaps().len();
-    verdict.note_all("archive", &coverage.check(&losses));
+    failure_log.record_all("archive", &coverage.check(&losses));
 
-    let place =
-        Place { binary: arguments.binary.clone(), folder: arguments.folder.join("restore") };
-    let mut rng = Rng::new(!outcome.seed);
+    let paths =
+        ClusterPaths { binary: arguments.binary.clone(), folder: arguments.folder.join("restore") };
+    let mut rng = Rng::new(!trace.seed);
     for _ in 0..arguments.restores {
-        let Some(moment) = coverage.draw(&mut rng) else { break };
-        let failures = match restore::restore(&place, &archive.directory, moment)? {
+        let Some(time) = coverage.draw(&mut rng) else { break };
+        let failures = match restore::restore(&paths, &archive.directory, time)? {
             Ok(mut restored) => {
                 restored.retain(|key, _| is_audited(key));
-                state::check(&log, &restored, moment)
+                state::check(&log, &restored, time)
             }
             Err(refusal) => vec![refusal],
         };
         report.restores += 1;
         report.restores_exact += usize::from(failures.is_empty());
-        let at = crate::summary::seconds(moment.since(outcome.begin));
+        let at = crate::summary::seconds(time.since(trace.begin));
         let result = if failures.is_empty() { "exact" } else { "WRONG" };
         println!("  {at:7.1} s  restored: {result}");
-        verdict
-            .note_all(&format!("restore of {} ({at} s)", archiver::timestamp(moment)), &failures);
+        failure_log
+            .record_all(&format!("restore of {} ({at} s)", archiver::timestamp(time)), &failures);
     }
-    if !verdict.is_broken() {
+    if !failure_log.has_failures() {
         remove(&archive.directory)?;
     }
     Ok(report)
@@ -181,16 +184,16 @@ fn overlap(one: &Range<Time>, other: &Range<Time>) -> bool {
     one.start <= other.end && other.start <= one.end
 }
 
-impl Report {
-    fn count_events(&mut self, events: &[Event]) {
+impl AuditReport {
+    fn count_events(&mut self, events: &[WatchRecord]) {
         for event in events {
             match event {
-                Event::Changed(change) => {
+                WatchRecord::Changed(change) => {
                     self.watch_events += 1;
                     self.largest_value_bytes = self.largest_value_bytes.max(change.value_bytes);
                 }
-                Event::Restarted { .. } => self.watch_restarts += 1,
-                Event::Present(_) => {}
+                WatchRecord::Restarted { .. } => self.watch_restarts += 1,
+                WatchRecord::Present(_) => {}
             }
         }
     }

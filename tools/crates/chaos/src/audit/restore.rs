@@ -1,39 +1,43 @@
-//! Restores a moment of the archive into a new cluster, and reads all of its keys.
+//! Restores the archive to a point in time in a new cluster, and reads all of its keys.
 
 use std::path::Path;
 
 use anyhow::{Context, Result};
 use tandem_client::{ScanOptions, Session, block_on};
 use tandem_history::Text;
-use tandem_local::{ADMIN, Place, Plan, Stage};
+use tandem_local::{ADMIN, ClusterPaths, Plan, Testbed};
 use tandem_protocol::time::Time;
 
 use super::archiver::timestamp;
-use super::state::{State, Stored};
-use crate::load::{may_have_ttl, named};
+use super::state::{Snapshot, StoredValue};
+use crate::load::{may_have_ttl, value_name};
 
 /// The restored keys, or the error message of `admin restore`.
 ///
 /// # Errors
 /// The new cluster does not start or cannot be read.
-pub fn restore(place: &Place, archive: &Path, moment: Time) -> Result<Result<State, String>> {
+pub fn restore(
+    paths: &ClusterPaths,
+    archive: &Path,
+    time: Time,
+) -> Result<Result<Snapshot, String>> {
     let plan = Plan { servers: 1, replicas: 1, key_sets: 3, spawn: false, ..Plan::in_memory() };
-    let stage = Stage::start(place, &plan).context("starting a cluster for a restore")?;
-    let mut command = stage.cluster.client(ADMIN);
+    let testbed = Testbed::start(paths, &plan).context("starting a cluster for a restore")?;
+    let mut command = testbed.cluster.client(ADMIN);
     command.args(["--timeout", "1m", "admin", "restore"]).arg(archive);
-    let output = command.args(["--at", &timestamp(moment)]).output();
+    let output = command.args(["--at", &timestamp(time)]).output();
     let output = output.context("starting the restore")?;
     let restored = if output.status.success() {
-        Ok(block_on(read_all(&stage.client.session())).context("reading the restored keys")?)
+        Ok(block_on(read_all(&testbed.client.session())).context("reading the restored keys")?)
     } else {
         Err(format!("it failed: {}", String::from_utf8_lossy(&output.stderr).trim()))
     };
-    block_on(stage.client.close());
+    block_on(testbed.client.close());
     Ok(restored)
 }
 
-async fn read_all(session: &Session) -> Result<State> {
-    let mut state = State::new();
+async fn read_all(session: &Session) -> Result<Snapshot> {
+    let mut state = Snapshot::new();
     let mut scan = session.scan("", ScanOptions::default());
     while let Some(record) = scan.next().await? {
         let key = Text::from(String::from_utf8_lossy(&record.key));
@@ -46,8 +50,8 @@ async fn read_all(session: &Session) -> Result<State> {
             }
             has_ttl = Some(current.expires_in.is_some());
         }
-        let value = Text::from(String::from_utf8_lossy(&named(&key, record.value)));
-        state.insert(key, Stored { value, has_ttl });
+        let value = Text::from(String::from_utf8_lossy(&value_name(&key, record.value)));
+        state.insert(key, StoredValue { value, has_ttl });
     }
     Ok(state)
 }

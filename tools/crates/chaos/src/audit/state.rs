@@ -1,8 +1,8 @@
-//! Checks that a set of keys is the state of the cluster at a moment.
+//! Checks that a snapshot equals the state of the cluster at a point in time.
 //!
-//! For each key set there must be one revision such that the keys are exactly the result of all
-//! commits up to it, which implies whole transactions. That prefix of the log must contain every
-//! write acknowledged before the moment, and no write invoked after it.
+//! For each key set there must be a revision such that the snapshot is exactly the result of all
+//! commits up to that revision, which implies that transactions are atomic. That prefix of the log
+//! must contain every write acknowledged before the point in time, and no write invoked after it.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::Revision;
 
 use super::Effect;
-use super::commit_log::{Commit, CommitLog, SetLog};
+use super::commit_log::{CommitLog, LogEntry, SetLog};
 
 /// The allowed error of a commit timestamp, in either direction.
 pub const TOLERANCE: Span = Span::from_millis(50);
@@ -20,17 +20,17 @@ pub const TOLERANCE: Span = Span::from_millis(50);
 /// Earlier revisions that are tried to describe a failure.
 const EARLIER_MAX: usize = 500;
 
-pub type State = BTreeMap<Text, Stored>;
+pub type Snapshot = BTreeMap<Text, StoredValue>;
 
 #[derive(Clone, Debug)]
-pub struct Stored {
+pub struct StoredValue {
     pub value: Text,
     /// None if it was not read.
     pub has_ttl: Option<bool>,
 }
 
-/// The differences between `state` and the state at `moment`; at most one for each key set.
-pub fn check(log: &CommitLog, state: &State, moment: Time) -> Vec<String> {
+/// The differences between `state` and the state at `time`; at most one per key set.
+pub fn check(log: &CommitLog, state: &Snapshot, time: Time) -> Vec<String> {
     let key_sets = log.sets.len() as u16;
     let mut keys: Vec<Vec<&Text>> =
         log.sets.iter().map(|it| it.versions.keys().collect()).collect();
@@ -41,7 +41,7 @@ pub fn check(log: &CommitLog, state: &State, moment: Time) -> Vec<String> {
         }
     }
     let failure = |(set, (log, keys)): (usize, (&SetLog, Vec<&Text>))| {
-        let difference = Comparison { log, state, moment }.difference(&keys)?;
+        let difference = Comparison { log, state, time }.difference(&keys)?;
         Some(format!("key set {set} matches no revision of that moment: {difference}"))
     };
     log.sets.iter().zip(keys).enumerate().filter_map(failure).collect()
@@ -49,8 +49,8 @@ pub fn check(log: &CommitLog, state: &State, moment: Time) -> Vec<String> {
 
 struct Comparison<'a> {
     log: &'a SetLog,
-    state: &'a State,
-    moment: Time,
+    state: &'a Snapshot,
+    time: Time,
 }
 
 impl Comparison<'_> {
@@ -83,19 +83,19 @@ impl Comparison<'_> {
         ))
     }
 
-    /// If the state is exactly that of a revision shortly before `first`: how long before the
-    /// moment the first missing write was acknowledged.
+    /// If the state is exactly that of a revision shortly before `first`: how long before `time`
+    /// the first missing write was acknowledged.
     fn age(&self, keys: &[&Text], first: Revision) -> Option<Span> {
         let mut earlier = self.log.commits.range(..first).rev().take(EARLIER_MAX).map(|it| *it.0);
         let revision = earlier.find(|it| keys.iter().all(|key| self.fits(key, *it)))?;
         let missing =
             self.log.commits.range(revision..).skip(1).find_map(|it| it.1.acknowledged)?;
-        Some(self.moment.since(missing))
+        Some(self.time.since(missing))
     }
 
-    /// The revisions that the key set may have had at the moment; at least one.
+    /// The revisions that the key set may have had at `time`; at least one.
     fn revisions(&self) -> Vec<Revision> {
-        let is_due = |it: &Commit| it.acknowledged.is_some_and(|at| at + TOLERANCE < self.moment);
+        let is_due = |it: &LogEntry| it.acknowledged.is_some_and(|at| at + TOLERANCE < self.time);
         let due = self.log.commits.iter().rfind(|it| is_due(it.1));
         let first = due.map(|it| *it.0).unwrap_or_default();
         let later = self.log.commits.range(first..).filter(|it| *it.0 != first);
@@ -104,7 +104,7 @@ impl Comparison<'_> {
     }
 
     fn may_precede(&self, invoked: Time) -> bool {
-        invoked <= self.moment + TOLERANCE
+        invoked <= self.time + TOLERANCE
     }
 
     /// Whether the key has its version of `revision`, or that of a write whose revision is unknown.
@@ -117,12 +117,12 @@ impl Comparison<'_> {
     }
 }
 
-fn results_in(effect: &Effect, found: Option<&Stored>) -> bool {
+fn results_in(effect: &Effect, found: Option<&StoredValue>) -> bool {
     match (effect, found) {
         (Effect::Put { value, ttl_ms }, Some(found)) => {
             found.value == *value && found.has_ttl.is_none_or(|it| it == ttl_ms.is_some())
         }
-        // A short TTL may end between the restore and the read.
+        // A short TTL may expire between the restore and the read.
         (Effect::Put { .. }, None) => effect.may_expire(),
         (Effect::Delete, _) => found.is_none(),
         (Effect::Add(_), _) => found.is_some(),
@@ -131,29 +131,33 @@ fn results_in(effect: &Effect, found: Option<&Stored>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: only the exact state of a moment passes.
-    //! Method: a short log, and states that are old, new, torn, incomplete or have a wrong TTL.
+    //! Goal: only the exact state at the given time passes.
+    //! Method: a short log, and states that are stale, too new, torn, incomplete or have a wrong
+    //! TTL.
 
     use super::*;
     use crate::audit::Write;
     use crate::audit::fixture::*;
     use crate::audit::limits::HistoryLosses;
-    use crate::audit::watcher::Event;
+    use crate::audit::watcher::WatchRecord;
     use crate::load::LONG_TTL_MS;
 
     /// `keys` is a list like `a=1 b=2*`, where a star marks a key with a TTL.
-    fn passes(writes: &[Write], events: &[Event], keys: &str, ms: u64) -> bool {
+    fn passes(writes: &[Write], events: &[WatchRecord], keys: &str, ms: u64) -> bool {
         let (log, _) = CommitLog::build(1, writes.to_vec(), events, &HistoryLosses::default());
         let stored = |(key, value): (&str, &str)| {
             let has_ttl = Some(value.ends_with('*'));
-            (Text::from(key), Stored { value: Text::from(value.trim_end_matches('*')), has_ttl })
+            (
+                Text::from(key),
+                StoredValue { value: Text::from(value.trim_end_matches('*')), has_ttl },
+            )
         };
         let state = keys.split(' ').filter_map(|it| it.split_once('=')).map(stored).collect();
         check(&log, &state, at(ms)).is_empty()
     }
 
     #[test]
-    fn a_state_has_the_writes_before_its_moment_and_none_after() {
+    fn a_state_has_the_writes_before_its_time_and_none_after() {
         let writes = [put("a", "1", 1), put("a", "2", 5), write(&["a"], &Effect::Delete, 9)];
         let passing = |ms| ["", "a=1", "a=2"].map(|keys| passes(&writes, &[], keys, ms));
         assert_eq!(passing(0), [true, false, false]);
@@ -163,13 +167,13 @@ mod tests {
         assert_eq!(passing(2_000), [true, false, false]);
         assert!(!passes(&writes, &[], "a=1 foreign=1", 300));
         let (log, _) = CommitLog::build(1, writes.to_vec(), &[], &HistoryLosses::default());
-        let old = State::from([("a".into(), Stored { value: "1".into(), has_ttl: None })]);
+        let old = Snapshot::from([("a".into(), StoredValue { value: "1".into(), has_ttl: None })]);
         assert!(check(&log, &old, at(710))[0].ends_with("in the last 200 ms"));
     }
 
     #[test]
-    fn a_state_is_a_prefix_with_whole_transactions() {
-        // Both writes are in flight at the moment.
+    fn a_state_is_a_prefix_with_atomic_transactions() {
+        // Both writes are in flight at the restore time.
         let later = Write { invoked: at(100), ..put("b", "1", 2) };
         let writes = [write(&["x", "y"], &Effect::put("t"), 1), later];
         for keys in ["", "x=t y=t", "x=t y=t b=1"] {
@@ -181,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_has_whole_transactions_of_the_applications() {
+    fn application_transactions_are_atomic() {
         let writes = [put("a", "1", 2)];
         let events = [changed("~app/x", "t", 1), changed("~app/y", "t", 1), changed("a", "1", 2)];
         assert!(passes(&writes, &events, "~app/x=t ~app/y=t a=1", 500));
@@ -207,7 +211,7 @@ mod tests {
         let delivered = [changed("a", "1", 2)];
         assert!(passes(&writes, &delivered, "a=1 b=1", 500));
         assert!(!passes(&writes, &delivered, "b=1", 500));
-        let restarted = [Event::Restarted { received: at(400) }];
+        let restarted = [WatchRecord::Restarted { received: at(400) }];
         assert!(passes(&writes, &restarted, "a=1 b=1", 500));
         assert!(passes(&writes, &restarted, "b=1", 500));
         assert!(!passes(&writes, &restarted, "a=1", 100));

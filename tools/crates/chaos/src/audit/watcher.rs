@@ -1,4 +1,4 @@
-//! The watcher: one watch of all keys that runs for the whole run and records its events.
+//! A watch on all keys that records its events for the duration of the run.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,9 +16,9 @@ use tandem_protocol::placement;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, Revision};
 
-use super::state::{State, Stored};
+use super::state::{Snapshot, StoredValue};
 use super::{Acknowledgement, Change, Effect, Write};
-use crate::load::named;
+use crate::load::value_name;
 
 /// How long the watch may take to deliver the last writes, and the timeout of those writes.
 const CATCH_UP: Duration = Duration::from_secs(60);
@@ -30,7 +30,7 @@ const IDLE: Duration = Duration::from_millis(100);
 const MARKER: &str = "~end";
 
 #[derive(Clone, Debug)]
-pub enum Event {
+pub enum WatchRecord {
     Changed(Observation),
     Restarted { received: Time },
     Present(Observation),
@@ -52,7 +52,7 @@ pub struct Observation {
 pub struct Watcher {
     key_sets: u16,
     cancelled: Arc<AtomicBool>,
-    thread: Option<JoinHandle<Result<Vec<Event>>>>,
+    thread: Option<JoinHandle<Result<Vec<WatchRecord>>>>,
 }
 
 impl Watcher {
@@ -76,7 +76,7 @@ impl Watcher {
     ///
     /// # Errors
     /// A marker cannot be written, or the watch failed or did not deliver a marker in time.
-    pub fn finish(mut self, client: &Client) -> Result<(Vec<Event>, Vec<Write>)> {
+    pub fn finish(mut self, client: &Client) -> Result<(Vec<WatchRecord>, Vec<Write>)> {
         let session = client.session().with_timeout(CATCH_UP);
         let mut markers = Vec::new();
         for set in (0..self.key_sets).map(KeySet) {
@@ -102,7 +102,11 @@ impl Drop for Watcher {
 }
 
 /// Records events until every key set's marker has arrived.
-async fn follow(mut watch: Watch, key_sets: u16, cancelled: &AtomicBool) -> Result<Vec<Event>> {
+async fn follow(
+    mut watch: Watch,
+    key_sets: u16,
+    cancelled: &AtomicBool,
+) -> Result<Vec<WatchRecord>> {
     let (mut events, mut marked) = (Vec::new(), BTreeSet::new());
     while !cancelled.load(Ordering::Relaxed) {
         let Ok(event) = tokio::time::timeout(IDLE, watch.next()).await else {
@@ -119,19 +123,19 @@ async fn follow(mut watch: Watch, key_sets: u16, cancelled: &AtomicBool) -> Resu
                 marked.insert(set);
             }
             let value_bytes = value.as_ref().map_or(0, Bytes::len);
-            let value = value.map(|it| Text::from(String::from_utf8_lossy(&named(&key, it))));
+            let value = value.map(|it| Text::from(String::from_utf8_lossy(&value_name(&key, it))));
             Observation { set, key, value, value_bytes, revision, received }
         };
         events.push(match event.context("the watch failed")? {
             WatchEvent::Changed { key, value, revision, .. } => {
-                Event::Changed(observe(&key, value, revision))
+                WatchRecord::Changed(observe(&key, value, revision))
             }
             WatchEvent::Present { key, value, revision } => {
-                Event::Present(observe(&key, Some(value), revision))
+                WatchRecord::Present(observe(&key, Some(value), revision))
             }
             WatchEvent::Restarted => {
                 marked.clear();
-                Event::Restarted { received }
+                WatchRecord::Restarted { received }
             }
             other => bail!("the watch delivered an unexpected event: {other:?}"),
         });
@@ -140,15 +144,17 @@ async fn follow(mut watch: Watch, key_sets: u16, cancelled: &AtomicBool) -> Resu
 }
 
 /// The state of a cache that applied all `events`.
-pub fn final_state(events: &[Event]) -> State {
-    let mut state = State::new();
+pub fn final_state(events: &[WatchRecord]) -> Snapshot {
+    let mut state = Snapshot::new();
     for event in events {
         match event {
-            Event::Changed(it) | Event::Present(it) => match it.value.clone() {
-                Some(value) => drop(state.insert(it.key.clone(), Stored { value, has_ttl: None })),
+            WatchRecord::Changed(it) | WatchRecord::Present(it) => match it.value.clone() {
+                Some(value) => {
+                    drop(state.insert(it.key.clone(), StoredValue { value, has_ttl: None }))
+                }
                 None => drop(state.remove(&it.key)),
             },
-            Event::Restarted { .. } => state.clear(),
+            WatchRecord::Restarted { .. } => state.clear(),
         }
     }
     state

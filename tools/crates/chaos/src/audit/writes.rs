@@ -1,6 +1,6 @@
-//! The writes of a run as their clients saw them, in one form for all kinds of operations.
+//! The writes of a run as their clients observed them, in one form for all kinds of operations.
 
-use tandem_history::{Ending, History, Operation, Reply, Text, What};
+use tandem_history::{Completion, History, Operation, Reply, Request, Text};
 use tandem_protocol::placement;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, Revision};
@@ -55,7 +55,7 @@ impl Effect {
         }
     }
 
-    /// Whether it stores a value whose TTL can end during the run.
+    /// Whether the effect stores a value whose TTL can expire during the run.
     pub fn may_expire(&self) -> bool {
         matches!(self, Effect::Put { ttl_ms: Some(ttl_ms), .. } if *ttl_ms < LONG_TTL_MS)
     }
@@ -81,25 +81,25 @@ pub fn of_history(history: &History, key_sets: u16) -> impl Iterator<Item = Writ
 }
 
 fn of_operation(operation: &Operation, key_sets: u16) -> Option<Write> {
-    let Operation { key, what, lifetime_ms, invoke_ns, ending, .. } = operation;
-    let mut effect = match what {
-        What::Get => return None,
-        What::Put { value } | What::Cas { value: Some(value), .. } => {
+    let Operation { key, request, lifetime_ms, invoke_ns, completion, .. } = operation;
+    let mut effect = match request {
+        Request::Get => return None,
+        Request::Put { value } | Request::Cas { value: Some(value), .. } => {
             Effect::Put { value: value.clone(), ttl_ms: *lifetime_ms }
         }
-        What::Delete | What::Cas { value: None, .. } => Effect::Delete,
-        What::Incr { by } => Effect::Add(*by),
+        Request::Delete | Request::Cas { value: None, .. } => Effect::Delete,
+        Request::Incr { by } => Effect::Add(*by),
     };
-    let acknowledgement = match ending {
-        Ending::Ok { return_ns, answer } if answer.has_effect() => {
+    let acknowledgement = match completion {
+        Completion::Ok { return_ns, answer } if answer.has_effect() => {
             if let Reply::Number(Some(number)) = answer.reply {
                 effect = Effect::put(&number.to_string());
             }
             let revision = answer.revision.expect("the load records the revision of every write");
             Some(Acknowledgement { received: Time(*return_ns), revision })
         }
-        Ending::Ok { .. } | Ending::Fail { .. } => return None,
-        Ending::Unknown => None,
+        Completion::Ok { .. } | Completion::Fail { .. } => return None,
+        Completion::Unknown => None,
     };
     Some(Write {
         set: placement::key_set(key.as_bytes(), key_sets),

@@ -1,5 +1,5 @@
-// Lets a mounted file system stop at this instant, as if its disk had lost power: nothing that its
-// cache or its journal still holds is written any more. Usage: cut FOLDER
+// Shuts a mounted ext4 file system down without flushing its cache or journal, as if its disk had
+// lost power. Usage: cut DIRECTORY
 #include <fcntl.h>
 #include <stdint.h>
 #include <stdio.h>

@@ -1,19 +1,19 @@
-//! Disks whose power can be cut: the state of every process is on an ext4 image of its own.
+//! Simulated power loss: every process keeps its state on its own ext4 image.
 //!
-//! Data that a process has written and not synced is in the file system's cache, and survives the
-//! process. The image's file holds what has reached the disk. A cut stops the file system at one
-//! instant (`cut.c`; xfstests does the same), drops its cache by unmounting it, and mounts the
-//! image again, which replays the journal:
+//! Unsynced data is in the page cache, and survives the process. The image file holds the data that
+//! has reached the disk. A power cut shuts the file system down at one instant (`cut.c`, as
+//! xfstests does), drops its cache by unmounting it, and mounts the image again, which replays the
+//! journal:
 //!
 //! ```text
-//!   write -> cache -- sync, or the kernel in its own time --> image
-//!              |                                                |
-//!              x  gone with the cut                             what the next process finds
+//!   write -> page cache -- fsync, or kernel writeback --> image
+//!              |                                           |
+//!              x  lost in the power cut                    read by the next process
 //! ```
 //!
-//! Nothing is copied, so a cut takes some hundredths of a second, and the remaining data is from
-//! one instant. Mounts belong to the namespace that `topology` made, and every loop device belongs
-//! to its mount. So the kernel removes them however a run ends.
+//! Nothing is copied, so a power cut takes tens of milliseconds and is crash-consistent. Mounts
+//! belong to the namespace that `topology` created, and every loop device belongs to its mount, so
+//! the kernel cleans up however a run exits.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -24,20 +24,20 @@ use anyhow::{Context, Result, ensure};
 use tandem_config::ClusterConfig;
 use tandem_local::wait;
 
-/// The size of an image; only written data takes space.
+/// The size of an image, which is a sparse file.
 const IMAGE_BYTES: u64 = 2 << 30;
 
-/// How long a file system may be busy after its last process has ended.
-const BUSY: Duration = Duration::from_secs(10);
+/// How long a file system may stay busy after its last process has exited.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a machine needs for these disks.
+/// The prerequisites of disk images.
 pub const REMEDY: &str = "run as root, with loop devices (modprobe loop) and mkfs.ext4 \
     (apt install e2fsprogs)";
 
-/// How fast the disks of a process sync.
+/// The behaviour of `fsync` in the cluster's processes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Syncs {
-    /// At the machine's own speed.
+pub enum SyncMode {
+    /// Unmodified.
     Real,
     /// Each sync begins up to this many milliseconds late, so that most kills hit between a write
     /// and its sync.
@@ -46,17 +46,17 @@ pub enum Syncs {
     Never,
 }
 
-impl Syncs {
-    fn word(self) -> String {
+impl SyncMode {
+    fn env_value(self) -> String {
         match self {
-            Syncs::Real => "0".to_owned(),
-            Syncs::Late(ms) => ms.to_string(),
-            Syncs::Never => "never".to_owned(),
+            SyncMode::Real => "0".to_owned(),
+            SyncMode::Late(ms) => ms.to_string(),
+            SyncMode::Never => "never".to_owned(),
         }
     }
 }
 
-/// The disks of a cluster; dropped, they are unmounted.
+/// The disk images of a cluster, unmounted on drop.
 #[derive(Debug)]
 pub struct Disks {
     images: Vec<Image>,
@@ -72,20 +72,21 @@ struct Image {
 }
 
 impl Disks {
-    /// Makes a disk for every process of a new cluster; the image files go to `folder`.
+    /// Creates an image in `directory` for every process of a new cluster.
     ///
     /// # Errors
-    /// The machine does not allow it; `REMEDY` says what it needs.
-    pub fn make(config: &ClusterConfig, folder: &Path) -> Result<Disks> {
-        std::fs::create_dir_all(folder).with_context(|| format!("in {}", folder.display()))?;
-        let cut = compile(folder, "cut", include_str!("cut.c"), &[])?;
-        let sync = compile(folder, "sync.so", include_str!("sync.c"), &["-shared", "-fPIC"])?;
+    /// The machine lacks a prerequisite; see `REMEDY`.
+    pub fn make(config: &ClusterConfig, directory: &Path) -> Result<Disks> {
+        std::fs::create_dir_all(directory)
+            .with_context(|| format!("in {}", directory.display()))?;
+        let cut = compile(directory, "cut", include_str!("cut.c"), &[])?;
+        let sync = compile(directory, "sync.so", include_str!("sync.c"), &["-shared", "-fPIC"])?;
         let servers = config.servers().iter().map(|it| it.state.clone());
         let states = std::iter::once(config.meta().state.clone()).chain(servers);
         let mut disks = Disks { images: Vec::new(), cut, sync };
         for state in states {
             let name = state.file_name().context("a state directory has a name")?;
-            let file = folder.join(name).with_extension("img");
+            let file = directory.join(name).with_extension("img");
             let image = Image { file, state };
             image.make()?;
             disks.images.push(image);
@@ -93,7 +94,7 @@ impl Disks {
         Ok(disks)
     }
 
-    /// Cuts the power of all disks and restores it. Their processes must have ended.
+    /// Cuts the power of all disks and restores it. Their processes must have exited.
     ///
     /// # Errors
     /// An image cannot be mounted again.
@@ -112,15 +113,18 @@ impl Disks {
         })
     }
 
-    /// The environment that makes a process sync as `syncs` says. Libraries that this run preloads
+    /// The environment that makes a process sync as `sync_mode` says. Libraries that this run preloads
     /// itself come first, and take precedence.
-    pub fn environment(&self, syncs: Syncs) -> Vec<(String, OsString)> {
+    pub fn environment(&self, sync_mode: SyncMode) -> Vec<(String, OsString)> {
         let mut preload = std::env::var_os("LD_PRELOAD").unwrap_or_default();
         if !preload.is_empty() {
             preload.push(":");
         }
         preload.push(&self.sync);
-        vec![("LD_PRELOAD".to_owned(), preload), ("CHAOS_SYNC".to_owned(), syncs.word().into())]
+        vec![
+            ("LD_PRELOAD".to_owned(), preload),
+            ("CHAOS_SYNC".to_owned(), sync_mode.env_value().into()),
+        ]
     }
 }
 
@@ -152,28 +156,28 @@ impl Image {
     }
 
     fn unmount(&self) -> Result<()> {
-        wait::until("an idle disk", BUSY, || {
+        wait::until("an idle disk", UNMOUNT_TIMEOUT, || {
             run(Command::new("umount").arg(&self.state)).map_err(|error| format!("{error:#}"))
         })
     }
 }
 
-/// Unmounts what an interrupted run left mounted below `folder`. The run's processes have ended, or
-/// end with this one.
+/// Unmounts everything that an interrupted run left mounted below `directory`. The run's processes
+/// have exited, or exit with this process.
 ///
 /// # Errors
-/// A file system stays mounted; the kernel unmounts it when this process ends.
-pub fn release(folder: &Path) -> Result<()> {
-    let Ok(folder) = folder.canonicalize() else { return Ok(()) };
+/// A file system stays mounted; the kernel unmounts it when this process exits.
+pub fn release(directory: &Path) -> Result<()> {
+    let Ok(directory) = directory.canonicalize() else { return Ok(()) };
     let mounts = std::fs::read_to_string("/proc/self/mounts").context("reading the mounts")?;
-    let places = mounts.lines().filter_map(|it| it.split(' ').nth(1)).map(Path::new);
-    let mut ours = places.filter(|it| it.starts_with(&folder));
+    let mount_points = mounts.lines().filter_map(|it| it.split(' ').nth(1)).map(Path::new);
+    let mut ours = mount_points.filter(|it| it.starts_with(&directory));
     ours.try_for_each(|it| run(Command::new("umount").arg("--lazy").arg(it)))
 }
 
-/// Builds a small program for this machine.
-fn compile(folder: &Path, name: &str, source: &str, options: &[&str]) -> Result<PathBuf> {
-    let (text, built) = (folder.join(name).with_extension("c"), folder.join(name));
+/// Compiles a C helper.
+fn compile(directory: &Path, name: &str, source: &str, options: &[&str]) -> Result<PathBuf> {
+    let (text, built) = (directory.join(name).with_extension("c"), directory.join(name));
     std::fs::write(&text, source).with_context(|| format!("writing {}", text.display()))?;
     run(Command::new("cc").args(["-O1", "-o"]).arg(&built).args(options).arg(&text))?;
     Ok(built)
@@ -181,8 +185,8 @@ fn compile(folder: &Path, name: &str, source: &str, options: &[&str]) -> Result<
 
 fn run(command: &mut Command) -> Result<()> {
     let program = command.get_program().to_string_lossy().into_owned();
-    let ended = command.output().with_context(|| format!("{program} cannot be run"))?;
-    let said = String::from_utf8_lossy(&ended.stderr);
-    ensure!(ended.status.success(), "{program}: {}", said.lines().next().unwrap_or("it failed"));
+    let output = command.output().with_context(|| format!("{program} cannot be run"))?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{program}: {}", stderr.lines().next().unwrap_or("it failed"));
     Ok(())
 }

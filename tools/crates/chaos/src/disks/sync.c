@@ -1,5 +1,5 @@
-// Preloaded into the processes of a cluster: their disks take their time to sync, or never do.
-// CHAOS_SYNC is how many milliseconds a sync waits at most before it begins, or "never".
+// An LD_PRELOAD library that delays or skips the syncs of a cluster's processes.
+// CHAOS_SYNC is the maximum delay before a sync, in milliseconds, or "never".
 #define _GNU_SOURCE
 #include <stdlib.h>
 #include <string.h>

@@ -1,6 +1,5 @@
-//! The keys in use. Every key set has only a few at a time, so that clients work on the same keys.
-//! A key is replaced after a while, so that its history stays short enough for an exhaustive
-//! search.
+//! The active keys. Each key set has only a few at a time, so that clients contend. Keys are
+//! rotated, so that each key's history stays short enough for an exhaustive search.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,58 +9,57 @@ use tandem_local::key_in;
 use tandem_protocol::types::KeySet;
 use tandem_sim::rng::Rng;
 
-/// Keys of a key set that are in use at a time.
+/// The number of active keys per key set.
 pub const SLOTS: usize = 5;
 
-/// How the keys of a slot are used: every checker has keys that suit it best.
+/// The operations applied to a slot's keys. Each checker gets keys that suit it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Use {
-    /// Only put, each value once, and read.
+pub enum KeyUsage {
+    /// Put with unique values, and get.
     Plain,
-    /// Put, deleted, compared and swapped.
+    /// Put, delete and compare-and-swap.
     Mixed,
-    /// Added to.
+    /// Increment.
     Counter,
     /// Large values.
     Big,
-    /// Values that expire.
+    /// Values with a TTL.
     Timed,
 }
 
-impl Use {
-    pub fn of(slot: usize) -> Use {
+impl KeyUsage {
+    pub fn of(slot: usize) -> KeyUsage {
         match slot {
-            0 => Use::Plain,
-            1 => Use::Mixed,
-            2 => Use::Counter,
-            3 => Use::Big,
-            _ => Use::Timed,
+            0 => KeyUsage::Plain,
+            1 => KeyUsage::Mixed,
+            2 => KeyUsage::Counter,
+            3 => KeyUsage::Big,
+            _ => KeyUsage::Timed,
         }
     }
 
-    /// Whether `key` belongs to this use.
+    /// Whether `key` has this usage.
     pub fn is_of(self, key: &str) -> bool {
         key.split_once('-').is_some_and(|(name, _)| name == self.name())
     }
 
     pub fn name(self) -> &'static str {
         match self {
-            Use::Plain => "plain",
-            Use::Mixed => "mixed",
-            Use::Counter => "counter",
-            Use::Big => "big",
-            Use::Timed => "timed",
+            KeyUsage::Plain => "plain",
+            KeyUsage::Mixed => "mixed",
+            KeyUsage::Counter => "counter",
+            KeyUsage::Big => "big",
+            KeyUsage::Timed => "timed",
         }
     }
 }
 
 /// Whether the load ever stores `key` with a TTL.
 pub fn may_have_ttl(key: &str) -> bool {
-    Use::Timed.is_of(key)
+    KeyUsage::Timed.is_of(key)
 }
 
-/// Operations after which a new key replaces a key; up to a tenth more or fewer, so that not all
-/// change at once.
+/// Operations after which a key is rotated, with 10 % jitter so that rotations are staggered.
 const USES: u64 = 300;
 
 /// The keys of a run.
@@ -96,8 +94,8 @@ impl Keys {
 
     /// The current key of `slot` in `set`, for one operation.
     pub fn take(&self, set: KeySet, slot: usize) -> Text {
-        let place = usize::from(set.0) * SLOTS + slot;
-        let mut it = lock(&self.slots[place]);
+        let index = usize::from(set.0) * SLOTS + slot;
+        let mut it = lock(&self.slots[index]);
         if it.uses_left == 0 {
             it.generation += 1;
             it.uses_left = it.rng.between(USES - USES / 10, USES + USES / 10);
@@ -131,7 +129,7 @@ impl Keys {
 
     /// A name that belongs to `set`.
     fn name(&self, set: KeySet, slot: usize, generation: u64) -> Text {
-        let name = format!("{}-{}-{generation}", Use::of(slot).name(), set.0);
+        let name = format!("{}-{}-{generation}", KeyUsage::of(slot).name(), set.0);
         Text::from(key_in(set, self.key_sets, &name))
     }
 }

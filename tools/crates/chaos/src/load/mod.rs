@@ -1,21 +1,21 @@
-//! The load: sessions that read and write a few shared keys all the time. The history records every
-//! operation before it is sent.
+//! The workload: sessions that continuously read and write a few shared keys. The history records
+//! every operation before it is sent.
 //!
-//! The operations are put, cas, incr and delete. Some values have the largest allowed size, some
-//! expire. Sessions scan, have several operations in flight, and often have a timeout that is too
-//! short to learn the outcome. Each client also runs transactions.
+//! The operations are get, put, cas, incr and delete. Some values have the maximum size, and some
+//! have a TTL. Sessions also scan and pipeline, and their timeouts are often too short to learn the
+//! outcome. Each client also runs transactions.
 //!
-//! Every client node has one session for each key set, so that a blocked key set delays no other
-//! one. In addition, pinned readers each ask one server, whichever server is primary: they would
-//! detect a deposed primary that still answers.
+//! Every client node has one session per key set, so that a blocked key set delays no other. In
+//! addition, pinned readers each query one server regardless of which server is primary, to detect
+//! a deposed primary that still serves reads.
 
-mod ages;
-mod asked;
-mod choose;
+mod generator;
 mod keys;
 mod pinned;
+mod request;
 mod scan;
 mod session;
+mod staleness;
 mod transactions;
 
 use std::path::Path;
@@ -31,31 +31,31 @@ use tandem_protocol::time::Time;
 use tandem_protocol::types::KeySet;
 
 use crate::audit::Write;
-use crate::cluster::Stage;
+use crate::cluster::ChaosCluster;
+use crate::failures::FailureLog;
 use crate::nodes::Node;
-use crate::verdict::Verdict;
-use asked::Asked;
 use keys::Keys;
+use request::KeyRequest;
 use session::operate;
 
-pub use asked::{named, value_bytes};
-pub use choose::LONG_TTL_MS;
+pub use generator::LONG_TTL_MS;
 pub use keys::may_have_ttl;
+pub use request::{value_bytes, value_name};
 
-/// One operation, for rates and waits.
+/// One operation, for throughput and latency.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Sample {
+pub struct OpSample {
     pub client: Node,
     pub set: KeySet,
     pub is_write: bool,
     pub sent: Time,
     pub answered: Time,
-    pub ending: Ending,
+    pub status: OpStatus,
 }
 
 /// The outcome of an operation.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
-pub enum Ending {
+pub enum OpStatus {
     Ok,
     Fail,
     Unknown,
@@ -63,15 +63,15 @@ pub enum Ending {
 
 /// Running sessions.
 pub struct Load {
-    shared: Arc<Shared>,
-    workers: Vec<JoinHandle<Result<Vec<Sample>>>>,
+    shared: Arc<LoadState>,
+    workers: Vec<JoinHandle<Result<Vec<OpSample>>>>,
 }
 
 /// State that all sessions share.
-pub struct Shared {
+pub struct LoadState {
     pub recorder: Recorder,
     pub keys: Keys,
-    ages: ages::Ages,
+    staleness: staleness::StalenessChecker,
     /// The writes that the history does not contain.
     other_writes: Mutex<Vec<Write>>,
     pub stop: AtomicBool,
@@ -82,11 +82,11 @@ pub struct Shared {
     /// Number of acknowledged writes so far, by key set.
     acknowledged: Vec<AtomicU64>,
     pub seed: u64,
-    /// Records wrong content of pages.
-    pub verdict: Verdict,
+    /// Receives the failures that the workload detects itself.
+    pub failure_log: FailureLog,
 }
 
-impl Shared {
+impl LoadState {
     /// A new process number for the history.
     pub fn new_process(&self) -> u64 {
         self.process.fetch_add(1, Ordering::Relaxed) + 1
@@ -97,7 +97,7 @@ impl Shared {
         self.other_writes.lock().unwrap_or_else(PoisonError::into_inner).push(write);
     }
 
-    pub fn goes_on(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         !self.stop.load(Ordering::Relaxed)
     }
 }
@@ -107,20 +107,20 @@ impl Load {
     ///
     /// # Errors
     /// The history cannot be written.
-    pub fn new(history: &Path, key_sets: u16, seed: u64, verdict: Verdict) -> Result<Load> {
+    pub fn new(history: &Path, key_sets: u16, seed: u64, failure_log: FailureLog) -> Result<Load> {
         let recorder = Recorder::create(history, clock::now)
             .with_context(|| format!("writing {}", history.display()))?;
-        let shared = Shared {
+        let shared = LoadState {
             recorder,
             keys: Keys::new(key_sets, seed),
-            ages: Default::default(),
+            staleness: Default::default(),
             other_writes: Mutex::default(),
             stop: AtomicBool::new(false),
             process: AtomicU64::new(0),
             done: AtomicU64::new(0),
             acknowledged: (0..key_sets).map(|_| AtomicU64::new(0)).collect(),
             seed,
-            verdict,
+            failure_log,
         };
         Ok(Load { shared: Arc::new(shared), workers: Vec::new() })
     }
@@ -138,7 +138,7 @@ impl Load {
                 .spawn(move || session::run(node, &client, set, &shared))?;
             self.workers.push(worker);
         }
-        for run in [ages::run, transactions::run] {
+        for run in [staleness::run, transactions::run] {
             let (client, shared) = (client.clone(), self.shared.clone());
             self.workers.push(std::thread::Builder::new().spawn(move || {
                 run(&client, &shared);
@@ -152,11 +152,11 @@ impl Load {
     ///
     /// # Errors
     /// A thread cannot start.
-    pub fn join_pinned(&mut self, node: Node, stage: &Stage, key_sets: u16) -> Result<()> {
-        for server in stage.config.servers() {
-            for target in pinned::Target::all(&stage.config, server)? {
+    pub fn join_pinned(&mut self, node: Node, cluster: &ChaosCluster, key_sets: u16) -> Result<()> {
+        for server in cluster.config.servers() {
+            for target in pinned::PinnedTarget::all(&cluster.config, server)? {
                 let shared = self.shared.clone();
-                let (topology, name) = (stage.topology, format!("pinned-{}", server.id));
+                let (topology, name) = (cluster.topology, format!("pinned-{}", server.id));
                 let worker = topology.on(node, || {
                     std::thread::Builder::new()
                         .name(name)
@@ -178,9 +178,9 @@ impl Load {
         self.shared.acknowledged.iter().map(|it| it.load(Ordering::Relaxed)).collect()
     }
 
-    /// The reads that allowed an old value, and how many of them got one.
-    pub fn aged_reads(&self) -> (u64, u64) {
-        let counts = self.shared.ages.lock();
+    /// The number of bounded-staleness reads, and how many of them returned a stale value.
+    pub fn stale_reads(&self) -> (u64, u64) {
+        let counts = self.shared.staleness.lock();
         (counts.reads, counts.old)
     }
 
@@ -194,11 +194,11 @@ impl Load {
         self.shared.keys.used()
     }
 
-    /// Ends all sessions after their current operation; returns all their operations.
+    /// Stops all sessions after their current operation, and returns their samples.
     ///
     /// # Errors
     /// A session failed.
-    pub fn stop(&mut self) -> Result<Vec<Sample>> {
+    pub fn stop(&mut self) -> Result<Vec<OpSample>> {
         self.shared.stop.store(true, Ordering::Relaxed);
         let mut samples = Vec::new();
         for worker in self.workers.drain(..) {
@@ -214,7 +214,7 @@ impl Load {
     /// The history cannot be written.
     pub fn read(&self, client: &Client, process: u64, key: &Text) -> Result<bool> {
         let session = client.session();
-        let outcome = operate(&self.shared, &session, process, &Asked::get(key.clone()))?;
+        let outcome = operate(&self.shared, &session, process, &KeyRequest::get(key.clone()))?;
         Ok(matches!(outcome, Outcome::Ok(_)))
     }
 

@@ -1,8 +1,8 @@
-//! A reader pinned to one server: it asks this server for keys of all key sets, whichever server is
+//! A reader pinned to one server: it reads keys of all key sets there, even if another server is
 //! primary.
 //!
-//! The client library would follow the newest view, so this reader speaks the wire protocol itself.
-//! Answers and refusals of the server go into the history like all others.
+//! The client library would follow the newest view, so this reader speaks the wire protocol
+//! directly. The server's responses and refusals are recorded in the history like all others.
 
 use std::cell::RefCell;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -25,58 +25,63 @@ use tandem_sim::rng::Rng;
 use tokio::sync::oneshot;
 use tokio::task::spawn_local;
 
-use super::asked::Asked;
 use super::keys::SLOTS;
-use super::{Sample, Shared};
+use super::{LoadState, OpSample};
+use crate::load::request::KeyRequest;
 use crate::nodes::Node;
 
-/// Deadline of an answer. It is long, because the late answers of a paused server are what the
-/// reader looks for.
-const PATIENCE: Duration = Duration::from_secs(6);
+/// The read timeout. It is long, because late responses from a paused server are the interesting
+/// case.
+const TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Pause between two reads, and between two attempts to connect.
-const THINK: Duration = Duration::from_millis(15);
+/// The delay between two reads, and between two connection attempts.
+const THINK_TIME: Duration = Duration::from_millis(15);
 
-/// The server that a reader asks, and the reader's credentials.
-pub struct Target {
+/// The server that a reader queries, and the reader's credentials.
+pub struct PinnedTarget {
     address: SocketAddr,
     server: Identity,
     credentials: Arc<Credentials>,
 }
 
-impl Target {
+impl PinnedTarget {
     /// One target for each worker of `server`.
     ///
     /// # Errors
     /// The certificates cannot be read.
-    pub fn all(config: &ClusterConfig, server: &ServerConfig) -> Result<Vec<Target>> {
+    pub fn all(config: &ClusterConfig, server: &ServerConfig) -> Result<Vec<PinnedTarget>> {
         let identity = config.client_or_admin(CLIENT).context("every plan lists this client")?;
         let files = config.credential_files(&identity);
         let credentials = Credentials::load(&config.ca_file(), &files.certificate, &files.key)?;
         let (credentials, identity) = (Arc::new(credentials), config.server_identity(server.id));
         let of_worker = |&address| {
             let (server, credentials) = (identity.clone(), credentials.clone());
-            Target { address, server, credentials }
+            PinnedTarget { address, server, credentials }
         };
         Ok(server.advertise.iter().map(of_worker).collect())
     }
 }
 
-/// Reads until the load ends. Only the history records the results: most are refusals, which would
-/// distort rates and waits.
+/// Reads until the load stops. Results go to the history only: most are refusals, which would
+/// distort throughput and latency.
 ///
 /// # Errors
 /// A socket cannot be opened, or the history cannot be written.
-pub fn run(_node: Node, target: &Target, key_sets: u16, shared: &Shared) -> Result<Vec<Sample>> {
+pub fn run(
+    _node: Node,
+    target: &PinnedTarget,
+    key_sets: u16,
+    shared: &LoadState,
+) -> Result<Vec<OpSample>> {
     on_this_thread(async {
         let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
         let endpoint = Endpoint::bind(any, target.credentials.clone(), EndpointOptions::default())?;
         let mut rng = Rng::new(shared.seed ^ u64::from(target.address.port()));
-        while shared.goes_on() {
+        while shared.is_running() {
             match endpoint.dial(target.address, &target.server, wire::client_hello(None)).await {
                 Ok(connection) => read_on(&connection, key_sets, shared, &mut rng).await?,
                 // The server is down or unreachable, as the faults of this run intend.
-                Err(_) => tokio::time::sleep(THINK).await,
+                Err(_) => tokio::time::sleep(THINK_TIME).await,
             }
         }
         endpoint.shutdown().await;
@@ -84,43 +89,43 @@ pub fn run(_node: Node, target: &Target, key_sets: u16, shared: &Shared) -> Resu
     })
 }
 
-/// Reads on one connection until it ends, or an answer is missing.
+/// Reads on one connection until it closes or the load stops.
 async fn read_on(
     connection: &Connection,
     key_sets: u16,
-    shared: &Shared,
+    shared: &LoadState,
     rng: &mut Rng,
 ) -> Result<()> {
-    let waiting: Waiting = Rc::default();
-    let reader = Reader { waiting: waiting.clone() };
+    let waiting: PendingRead = Rc::default();
+    let reader = ResponseHandler { waiting: waiting.clone() };
     let running = connection.clone();
     let task = spawn_local(async move { running.run(reader).await });
     let mut process = shared.new_process();
     for number in 1.. {
-        if !shared.goes_on() || task.is_finished() {
+        if !shared.is_running() || task.is_finished() {
             break;
         }
-        tokio::time::sleep(THINK).await;
+        tokio::time::sleep(THINK_TIME).await;
         let set = KeySet(rng.below(u64::from(key_sets)) as u16);
         let slot = rng.below(SLOTS as u64) as usize;
         let Some(key) = shared.keys.peek(set, slot) else { continue };
-        let asked = Asked::get(key);
+        let key_request = KeyRequest::get(key);
         let request = Request {
-            operation: asked.request(),
+            operation: key_request.to_operation(),
             origin: None,
             read_level: ReadLevel::Linearizable,
             ack_level: AckLevel::Every,
             expiry_ms: None,
         };
-        let begun = shared.recorder.begin(process, &asked.key, &asked.what)?;
+        let begun = shared.recorder.begin(process, &key_request.key, &key_request.request)?;
         let (reply, answered) = oneshot::channel();
         waiting.replace(Some((number, reply)));
-        // If sending fails, the connection ends.
+        // A failed send closes the connection.
         let _ = connection.send(Lane::Control, |buffer, limits| {
             wire::encode_request(buffer, limits, number, &request)
         });
-        let outcome = match tokio::time::timeout(PATIENCE, answered).await {
-            Ok(Ok(answer)) => asked.answered(answer),
+        let outcome = match tokio::time::timeout(TIMEOUT, answered).await {
+            Ok(Ok(answer)) => key_request.answered(answer),
             Ok(Err(_)) | Err(_) => Outcome::Unknown,
         };
         shared.recorder.end(begun, &outcome)?;
@@ -129,20 +134,20 @@ async fn read_on(
         }
     }
     connection.close(CloseReason::Done);
-    // The reader opens a new connection, however this one ended.
+    // The reader reconnects regardless of why this connection closed.
     let _ = task.await;
     Ok(())
 }
 
 /// The current request, and the channel for its answer.
-type Waiting = Rc<RefCell<Option<(u64, oneshot::Sender<Answer>)>>>;
+type PendingRead = Rc<RefCell<Option<(u64, oneshot::Sender<Answer>)>>>;
 
 /// Delivers answers to the waiting read; dropped at the end of the connection.
-struct Reader {
-    waiting: Waiting,
+struct ResponseHandler {
+    waiting: PendingRead,
 }
 
-impl FrameHandler for Reader {
+impl FrameHandler for ResponseHandler {
     fn on_frame(&mut self, _: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let answer = wire::decode_answer(frame).map_err(CloseReason::Wire)?;
         // The outcome of a read whose answer comes too late is already unknown.
@@ -161,7 +166,7 @@ impl FrameHandler for Reader {
     fn on_batch_end(&mut self) {}
 }
 
-impl Drop for Reader {
+impl Drop for ResponseHandler {
     fn drop(&mut self) {
         self.waiting.replace(None);
     }

@@ -1,67 +1,67 @@
-//! Scans: a page is a read of every key in its range, all at one position of the key set.
+//! Scans. A page is a read of every key in its range, all at one position of the key set.
 //!
-//! The history records a page in this way, so that its checkers handle pages like reads: a key that
-//! is missing in a page was read as absent, and the one position of all the reads has to fit the
-//! history of each key. This module checks all other content of a page.
+//! The history records a page as such reads, so the linearizability checkers cover scans: a key
+//! that is missing from a page was read as absent, and the common position must fit the history of
+//! each key. This module checks the order and the range of a page.
 
 use anyhow::Result;
 use bytes::Bytes;
 use tandem_client::{Session, block_on};
-use tandem_history::{Answer as Read, Outcome, Reply, Text, What};
+use tandem_history::{Answer as Read, Outcome, Reply, Request, Text};
 use tandem_protocol::message::{Answer, Operation};
 use tandem_protocol::placement;
 use tandem_protocol::types::{KeySet, Position, Record};
 use tandem_sim::rng::Rng;
 
-use super::Shared;
-use super::asked::named;
-use super::keys::Use;
+use super::LoadState;
+use super::keys::KeyUsage;
+use crate::load::request::value_name;
 
 /// The most keys of one page that the history records; the page may have more.
-const JUDGED_MAX: usize = 24;
+const RECORDED_MAX: usize = 24;
 
 /// The range of a page.
-struct Range {
+struct ScanRange {
     set: KeySet,
     prefix: String,
     after: Option<Text>,
 }
 
-impl Range {
-    fn holds(&self, key: &[u8]) -> bool {
+impl ScanRange {
+    fn contains(&self, key: &[u8]) -> bool {
         let after = self.after.as_ref().is_none_or(|after| key > after.as_bytes());
         after && key.starts_with(self.prefix.as_bytes())
     }
 }
 
-/// Reads a page of `set` at a random place; returns whether it was answered.
+/// Reads a page of `set` from a random start key; returns whether it was answered.
 ///
 /// # Errors
 /// The history cannot be written.
-pub fn scan(shared: &Shared, session: &Session, set: KeySet, rng: &mut Rng) -> Result<bool> {
+pub fn scan(shared: &LoadState, session: &Session, set: KeySet, rng: &mut Rng) -> Result<bool> {
     let prefix = match rng.below(8) {
         0 => String::new(),
-        _ => format!("{}-", Use::of(super::choose::slot(rng)).name()),
+        _ => format!("{}-", KeyUsage::of(crate::load::generator::slot(rng)).name()),
     };
     let mut known = shared.keys.used_in(set);
     known.retain(|it| it.starts_with(&*prefix));
     let begin = rng.below(known.len() as u64 + 1) as usize;
     let after = begin.checked_sub(1).map(|last| known[last].clone());
-    let judged = known.into_iter().skip(begin).take(JUDGED_MAX);
+    let recorded = known.into_iter().skip(begin).take(RECORDED_MAX);
     let items_max = if rng.below(2) == 0 { 1_000 } else { rng.between(1, 8) as u32 };
-    read(shared, session, &Range { set, prefix, after }, judged, items_max)
+    read(shared, session, &ScanRange { set, prefix, after }, recorded, items_max)
 }
 
 /// Reads all of `set`; returns whether it was answered.
 ///
 /// # Errors
 /// The history cannot be written.
-pub fn scan_all(shared: &Shared, session: &Session, set: KeySet) -> Result<bool> {
+pub fn scan_all(shared: &LoadState, session: &Session, set: KeySet) -> Result<bool> {
     let known = shared.keys.used_in(set);
     let mut after = None;
     // A page of large values ends early, so the next one begins after the last recorded key.
-    for part in known.chunks(JUDGED_MAX) {
-        let range = Range { set, prefix: String::new(), after };
+    for part in known.chunks(RECORDED_MAX) {
+        let range = ScanRange { set, prefix: String::new(), after };
         if !read(shared, session, &range, part.iter().cloned(), 1_000)? {
             return Ok(false);
         }
@@ -71,16 +71,16 @@ pub fn scan_all(shared: &Shared, session: &Session, set: KeySet) -> Result<bool>
 }
 
 fn read(
-    shared: &Shared,
+    shared: &LoadState,
     session: &Session,
-    range: &Range,
-    judged: impl Iterator<Item = Text>,
+    range: &ScanRange,
+    recorded: impl Iterator<Item = Text>,
     items_max: u32,
 ) -> Result<bool> {
-    let mut begun = Vec::new();
-    for key in judged {
-        let on_file = shared.recorder.begin(shared.new_process(), &key, &What::Get)?;
-        begun.push((key, on_file));
+    let mut invocations = Vec::new();
+    for key in recorded {
+        let invocation = shared.recorder.begin(shared.new_process(), &key, &Request::Get)?;
+        invocations.push((key, invocation));
     }
     let answer = block_on(session.begin(Operation::Scan {
         set: range.set,
@@ -96,26 +96,28 @@ fn read(
     if let Some((_, records, _)) = page {
         let wrote = |key: &[u8]| {
             shared.keys.was_used(range.set, key)
-                || key == super::ages::COUNTER.as_bytes()
+                || key == crate::load::staleness::COUNTER.as_bytes()
                 || super::transactions::owns(key)
                 || crate::apps::owns(key)
         };
-        if let Some(words) = fault(range, records, shared.keys.key_sets, wrote) {
-            shared.verdict.note(format!("a page of key set {} {words}", range.set));
+        if let Some(text) = page_error(range, records, shared.keys.key_sets, wrote) {
+            shared.failure_log.record(format!("a page of key set {} {text}", range.set));
         }
     }
-    for (key, on_file) in begun {
-        let outcome = page.map_or(Outcome::Fail, |page| outcome(&key, page));
-        shared.recorder.end(on_file, &outcome)?;
+    for (key, invocation) in invocations {
+        let outcome = page.map_or(Outcome::Fail, |(position, records, more)| {
+            outcome(&key, position, records, more)
+        });
+        shared.recorder.end(invocation, &outcome)?;
     }
     Ok(page.is_some())
 }
 
 /// The outcome of reading `key` by a page; unknown if the page ends before the key.
-fn outcome(key: &Text, (position, records, more): (Position, &[Record], bool)) -> Outcome {
+fn outcome(key: &Text, position: Position, records: &[Record], more: bool) -> Outcome {
     let found = records.iter().find(|it| it.key[..] == *key.as_bytes());
     let covered = !more || records.last().is_some_and(|it| it.key[..] > *key.as_bytes());
-    let value = found.map(|it| named(key, it.value.clone()));
+    let value = found.map(|it| value_name(key, it.value.clone()));
     let value = value.map(|it| Text::from(String::from_utf8_lossy(&it)));
     if value.is_none() && !covered {
         return Outcome::Unknown;
@@ -124,9 +126,9 @@ fn outcome(key: &Text, (position, records, more): (Position, &[Record], bool)) -
     Outcome::Ok(Read { reply: Reply::Value(value), revision, position })
 }
 
-/// An error of a page that does not depend on its values.
-fn fault(
-    range: &Range,
+/// Checks the order, range and origin of a page's keys; returns the first error.
+fn page_error(
+    range: &ScanRange,
     records: &[Record],
     key_sets: u16,
     wrote: impl Fn(&[u8]) -> bool,
@@ -135,9 +137,10 @@ fn fault(
     if let Some(pair) = records.windows(2).find(|pair| pair[0].key >= pair[1].key) {
         return Some(format!("has '{}' before '{}'", name(&pair[0]), name(&pair[1])));
     }
-    let strange =
-        |it: &&Record| !range.holds(&it.key) || placement::key_set(&it.key, key_sets) != range.set;
-    if let Some(record) = records.iter().find(strange) {
+    let foreign = |it: &&Record| {
+        !range.contains(&it.key) || placement::key_set(&it.key, key_sets) != range.set
+    };
+    if let Some(record) = records.iter().find(foreign) {
         return Some(format!("has '{}', which is not in its range", name(record)));
     }
     let unknown = records.iter().find(|it| !wrote(&it.key));
@@ -146,10 +149,10 @@ fn fault(
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a page that misses a key, has an old value, or has a wrong record fails a run.
-    //! Method: pages made by hand, and the history's checkers on the resulting reads.
+    //! Goal: a page with a missing key, a stale value or a foreign record fails the run.
+    //! Method: synthetic pages, and the history's checkers on the resulting reads.
 
-    use tandem_history::{Conclusion, Ending, History, Operation, Options, check};
+    use tandem_history::{Completion, Conclusion, History, Operation, Options, check};
     use tandem_protocol::types::{Epoch, LossEpoch, Op, Revision};
 
     use super::*;
@@ -166,65 +169,77 @@ mod tests {
     }
 
     /// The checkers' conclusion if `page` was read after x = 1, y = 1 and x = 2 were written.
-    fn judged(position: u64, page: &[Record], more: bool) -> Conclusion {
+    fn conclusion(position: u64, page: &[Record], more: bool) -> Conclusion {
         let puts = [("x", "1"), ("y", "1"), ("x", "2")];
         let mut operations: Vec<Operation> = Vec::new();
-        let mut add = |key: &str, what: What, outcome: Outcome| {
+        let mut add = |key: &str, request: Request, outcome: Outcome| {
             let number = operations.len();
             let invoke_ns = number as u64 * 10;
-            let ending = match outcome {
-                Outcome::Ok(answer) => Ending::Ok { return_ns: invoke_ns + 5, answer },
-                Outcome::Fail => Ending::Fail { return_ns: invoke_ns + 5 },
-                Outcome::Unknown => Ending::Unknown,
+            let completion = match outcome {
+                Outcome::Ok(answer) => Completion::Ok { return_ns: invoke_ns + 5, answer },
+                Outcome::Fail => Completion::Fail { return_ns: invoke_ns + 5 },
+                Outcome::Unknown => Completion::Unknown,
             };
             let (line, process, key) = (number + 1, number as u64, Text::from(key));
             let lifetime_ms = None;
-            operations.push(Operation { line, process, key, what, lifetime_ms, invoke_ns, ending });
+            operations.push(Operation {
+                line,
+                process,
+                key,
+                request,
+                lifetime_ms,
+                invoke_ns,
+                completion,
+            });
         };
         for (op, (key, value)) in (1..).zip(puts) {
             let (position, reply) = (Some(at(op)), Reply::Stored);
             let answer = Read { reply, revision: Some(at(op).revision()), position };
-            add(key, What::Put { value: Text::from(value) }, Outcome::Ok(answer));
+            add(key, Request::Put { value: Text::from(value) }, Outcome::Ok(answer));
         }
         for key in ["x", "y"] {
-            let outcome = outcome(&Text::from(key), (at(position), page, more));
-            add(key, What::Get, outcome);
+            let outcome = outcome(&Text::from(key), at(position), page, more);
+            add(key, Request::Get, outcome);
         }
         let options = Options { key_sets: Some(1), ..Options::default() };
         check(&History { operations }, &options).conclusion()
     }
 
     #[test]
-    fn a_page_is_judged_by_what_it_has_and_what_it_lacks() {
+    fn present_and_missing_keys_of_a_page_are_checked() {
         let (x, y) = (record("x", "2", 3), record("y", "1", 2));
         let right = Conclusion::Linearizable;
-        assert_eq!(judged(3, &[x.clone(), y.clone()], false), right);
-        assert_eq!(judged(3, std::slice::from_ref(&x), true), right, "it ended before the second");
-        let wrong = Conclusion::Violated;
-        assert_eq!(judged(3, std::slice::from_ref(&x), false), wrong, "a key is missing");
+        assert_eq!(conclusion(3, &[x.clone(), y.clone()], false), right);
         assert_eq!(
-            judged(3, std::slice::from_ref(&y), true),
+            conclusion(3, std::slice::from_ref(&x), true),
+            right,
+            "it ended before the second"
+        );
+        let wrong = Conclusion::Violated;
+        assert_eq!(conclusion(3, std::slice::from_ref(&x), false), wrong, "a key is missing");
+        assert_eq!(
+            conclusion(3, std::slice::from_ref(&y), true),
             wrong,
             "a key is missing before another"
         );
-        assert_eq!(judged(3, &[record("x", "1", 1), y.clone()], false), wrong, "an old value");
-        assert_eq!(judged(2, &[record("x", "1", 1), y], false), wrong, "an old page");
+        assert_eq!(conclusion(3, &[record("x", "1", 1), y.clone()], false), wrong, "an old value");
+        assert_eq!(conclusion(2, &[record("x", "1", 1), y], false), wrong, "an old page");
     }
 
     #[test]
-    fn a_page_has_nothing_but_its_range_in_order() {
-        let range = Range { set: SET, prefix: "k".to_owned(), after: Some(Text::from("k1")) };
+    fn a_page_is_sorted_and_within_its_range() {
+        let range = ScanRange { set: SET, prefix: "k".to_owned(), after: Some(Text::from("k1")) };
         let [two, three] = [record("k2", "", 1), record("k3", "", 1)];
-        let look = |page: &[Record]| fault(&range, page, 1, |key| key != b"k9");
-        assert_eq!(look(&[two.clone(), three.clone()]), None);
-        for (page, words) in [
+        let error_of = |page: &[Record]| page_error(&range, page, 1, |key| key != b"k9");
+        assert_eq!(error_of(&[two.clone(), three.clone()]), None);
+        for (page, text) in [
             (vec![three.clone(), two.clone()], "has 'k3' before 'k2'"),
             (vec![two.clone(), two], "has 'k2' before 'k2'"),
             (vec![record("k1", "", 1), three], "has 'k1', which is not in its range"),
             (vec![record("l", "", 1)], "has 'l', which is not in its range"),
             (vec![record("k9", "", 1)], "has 'k9', which nobody wrote"),
         ] {
-            assert_eq!(look(&page).as_deref(), Some(words));
+            assert_eq!(error_of(&page).as_deref(), Some(text));
         }
     }
 }

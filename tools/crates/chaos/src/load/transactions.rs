@@ -13,16 +13,16 @@ use tandem_os::clock;
 use tandem_protocol::types::KeySet;
 use tandem_sim::rng::Rng;
 
-use super::Shared;
-use super::asked::padded;
+use super::LoadState;
 use crate::audit::{Acknowledgement, Change, Effect, Write};
+use crate::load::request::padded;
 
 const PAIR: [&str; 2] = ["txn-a", "txn-b"];
 
 /// A third key of some transactions. Its prefix makes its values large.
 const LARGE: &str = "big-txn";
 
-const THINK: Duration = Duration::from_millis(30);
+const THINK_TIME: Duration = Duration::from_millis(30);
 
 /// The short timeout leaves some outcomes unknown.
 const TIMEOUTS: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(700)];
@@ -39,11 +39,11 @@ struct Prepared {
     read: [Option<Bytes>; 2],
 }
 
-/// Runs transactions on random key sets until the load ends.
-pub fn run(client: &Client, shared: &Shared) {
+/// Runs transactions on random key sets until the load stops.
+pub fn run(client: &Client, shared: &LoadState) {
     let mut rng = Rng::new(shared.seed ^ shared.new_process());
-    while shared.goes_on() {
-        std::thread::sleep(THINK);
+    while shared.is_running() {
+        std::thread::sleep(THINK_TIME);
         let session = client.session().with_timeout(TIMEOUTS[rng.weighted(&[1, 4])]);
         let set = KeySet(rng.below(shared.keys.key_sets.into()) as u16);
         // A failed read has no effect.
@@ -56,7 +56,7 @@ pub fn run(client: &Client, shared: &Shared) {
 async fn prepare(
     session: &Session,
     set: KeySet,
-    shared: &Shared,
+    shared: &LoadState,
     rng: &mut Rng,
 ) -> tandem_client::Result<Prepared> {
     let key = |name| key_in(set, shared.keys.key_sets, name);
@@ -82,19 +82,21 @@ async fn prepare(
     Ok(Prepared { transaction, changes, read })
 }
 
-fn commit(Prepared { transaction, changes, read }: Prepared, set: KeySet, shared: &Shared) {
+fn commit(Prepared { transaction, changes, read }: Prepared, set: KeySet, shared: &LoadState) {
     let invoked = clock::now();
     let acknowledgement = match block_on(transaction.commit()) {
         Ok(Commit::Done { position: Some(position) }) => {
             if read[0] != read[1] {
-                shared.verdict.note(format!("a committed transaction read a torn pair: {read:?}"));
+                shared
+                    .failure_log
+                    .record(format!("a committed transaction read a torn pair: {read:?}"));
             }
             Some(Acknowledgement { received: clock::now(), revision: position.revision() })
         }
         Ok(Commit::Conflict) => return,
         Err(CommitError::Failed(error)) if error.is_surely_not_done() => return,
         Err(CommitError::Failed(_)) => None,
-        other => return shared.verdict.note(format!("a transaction ended with {other:?}")),
+        other => return shared.failure_log.record(format!("a transaction ended with {other:?}")),
     };
     shared.record(Write { set, invoked, changes, acknowledgement });
 }

@@ -1,4 +1,4 @@
-//! The kinds of faults, by the names that people use for them.
+//! The kinds of faults, as named by `--nemesis`.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use clap::ValueEnum;
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, ValueEnum)]
-pub enum Kind {
+pub enum FaultKind {
     /// A link between two nodes cut, one way or both.
     Cut,
     /// A link that comes and goes.
@@ -47,78 +47,82 @@ pub enum Kind {
     Power,
 }
 
-impl Kind {
-    /// The kinds that can be combined. Power cuts exclude them, because they leave no running
-    /// process.
-    pub const ALL: [Kind; 18] = [
-        Kind::Cut,
-        Kind::Flap,
-        Kind::Isolate,
-        Kind::Loss,
-        Kind::Delay,
-        Kind::Duplicate,
-        Kind::Corrupt,
-        Kind::Rate,
-        Kind::Kill,
-        Kind::Pause,
-        Kind::KillMeta,
-        Kind::PauseMeta,
-        Kind::Restart,
-        Kind::Drain,
-        Kind::Join,
-        Kind::Copies,
-        Kind::Rebalance,
-        Kind::Storm,
+impl FaultKind {
+    /// The kinds that can be combined. Power cuts run alone, because they leave no running process.
+    pub const ALL: [FaultKind; 18] = [
+        FaultKind::Cut,
+        FaultKind::Flap,
+        FaultKind::Isolate,
+        FaultKind::Loss,
+        FaultKind::Delay,
+        FaultKind::Duplicate,
+        FaultKind::Corrupt,
+        FaultKind::Rate,
+        FaultKind::Kill,
+        FaultKind::Pause,
+        FaultKind::KillMeta,
+        FaultKind::PauseMeta,
+        FaultKind::Restart,
+        FaultKind::Drain,
+        FaultKind::Join,
+        FaultKind::Copies,
+        FaultKind::Rebalance,
+        FaultKind::Storm,
     ];
 
-    /// Whether the protocol stops a key set that this fault hits. Lost, late, duplicated, corrupt
-    /// and rate-limited packets only slow it down; an orderly stop and an absent metaserver do not
-    /// even do that.
+    /// Whether this fault makes an affected key set unavailable. Lost, delayed, duplicated, corrupt
+    /// and rate-limited packets only slow it down; a graceful stop and an absent metaserver have no
+    /// effect.
     pub fn blocks(self) -> bool {
         match self {
-            Kind::Cut | Kind::Flap | Kind::Isolate | Kind::Kill | Kind::Pause | Kind::Storm => true,
-            Kind::Power => true,
-            Kind::Loss
-            | Kind::Delay
-            | Kind::Duplicate
-            | Kind::Corrupt
-            | Kind::Rate
-            | Kind::KillMeta
-            | Kind::PauseMeta
-            | Kind::Restart
-            | Kind::Drain
-            | Kind::Join
-            | Kind::Copies
-            | Kind::Rebalance => false,
+            FaultKind::Cut
+            | FaultKind::Flap
+            | FaultKind::Isolate
+            | FaultKind::Kill
+            | FaultKind::Pause
+            | FaultKind::Storm => true,
+            FaultKind::Power => true,
+            FaultKind::Loss
+            | FaultKind::Delay
+            | FaultKind::Duplicate
+            | FaultKind::Corrupt
+            | FaultKind::Rate
+            | FaultKind::KillMeta
+            | FaultKind::PauseMeta
+            | FaultKind::Restart
+            | FaultKind::Drain
+            | FaultKind::Join
+            | FaultKind::Copies
+            | FaultKind::Rebalance => false,
         }
     }
 
     pub fn name(self) -> &'static str {
         match self {
-            Kind::Cut => "cut",
-            Kind::Flap => "flap",
-            Kind::Isolate => "isolate",
-            Kind::Loss => "loss",
-            Kind::Delay => "delay",
-            Kind::Duplicate => "duplicate",
-            Kind::Corrupt => "corrupt",
-            Kind::Rate => "rate",
-            Kind::Kill => "kill",
-            Kind::Pause => "pause",
-            Kind::KillMeta => "kill-meta",
-            Kind::PauseMeta => "pause-meta",
-            Kind::Restart => "restart",
-            Kind::Drain => "drain",
-            Kind::Join => "join",
-            Kind::Copies => "copies",
-            Kind::Rebalance => "rebalance",
-            Kind::Storm => "storm",
-            Kind::Power => "power",
+            FaultKind::Cut => "cut",
+            FaultKind::Flap => "flap",
+            FaultKind::Isolate => "isolate",
+            FaultKind::Loss => "loss",
+            FaultKind::Delay => "delay",
+            FaultKind::Duplicate => "duplicate",
+            FaultKind::Corrupt => "corrupt",
+            FaultKind::Rate => "rate",
+            FaultKind::Kill => "kill",
+            FaultKind::Pause => "pause",
+            FaultKind::KillMeta => "kill-meta",
+            FaultKind::PauseMeta => "pause-meta",
+            FaultKind::Restart => "restart",
+            FaultKind::Drain => "drain",
+            FaultKind::Join => "join",
+            FaultKind::Copies => "copies",
+            FaultKind::Rebalance => "rebalance",
+            FaultKind::Storm => "storm",
+            FaultKind::Power => "power",
         }
     }
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for FaultKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }

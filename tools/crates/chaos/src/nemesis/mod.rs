@@ -1,11 +1,11 @@
-//! The nemesis injects the faults of the schedule, within the budget of faults.
+//! The nemesis: injects the scheduled faults, within the fault budget.
 //!
 //! ```text
-//!   step -> (destroys copies? heal, wait until whole, ask the budget) -> strike ... end -> rest
+//!   step -> (destroys replicas? wait until healthy and within budget) -> inject ... heal -> rest
 //! ```
 //!
-//! If the cluster does not get all its copies back in time although no fault is in force, the run
-//! fails. So every wait before a kill is a check of liveness.
+//! The run fails if the cluster does not regain full redundancy in time while no fault is active.
+//! Every wait before a kill is therefore a liveness check.
 
 mod budget;
 mod kind;
@@ -23,64 +23,64 @@ use tandem_protocol::message::{ClusterRequest, ElasticRequest, Membership};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{KeySet, ServerId};
 
-use crate::cluster::Stage;
+use crate::cluster::ChaosCluster;
 use crate::disks::Disks;
+use crate::failures::FailureLog;
 use crate::load::Load;
 use crate::nodes::Node;
 use crate::observer::Observer;
-use crate::relay::{Board, FaultId};
-use crate::timeline::{Record, Timeline};
-use crate::verdict::Verdict;
+use crate::relay::{FaultId, NetworkFaults};
+use crate::timeline::{FaultRecord, Timeline};
 
-pub use budget::is_whole;
-pub use kind::Kind;
-pub use power::{Cuts, Harm, Power};
-pub use schedule::{Action, Cast, Planned, Schedule, Step};
+pub use budget::is_healthy;
+pub use kind::FaultKind;
+pub use power::{ExtraDamage, PowerCutStats, PowerCutter};
+pub use schedule::{FaultAction, FaultStep, FaultTargets, PlannedFault, Schedule};
 
-/// How long an undisturbed cluster may take until every key set has all its copies.
-pub const WHOLE: Duration = Duration::from_secs(60);
+/// How long a cluster without faults may take to regain full redundancy.
+pub const HEALTH_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a server may take to stop in order.
-const STOPPED: Duration = Duration::from_secs(60);
+/// The timeout of a graceful stop.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The longest sleep between two checks of the time and of `stop`.
-const NAP: Span = Span::from_millis(20);
+const POLL: Span = Span::from_millis(20);
 
 /// Injects the faults of a schedule.
 pub struct Nemesis {
-    pub stage: Stage,
-    pub board: Board,
+    pub cluster: ChaosCluster,
+    pub network: NetworkFaults,
     pub observer: Observer,
     pub timeline: Timeline,
-    pub verdict: Verdict,
+    pub failure_log: FailureLog,
     /// The start of the times in the output.
     pub origin: Time,
     pub stop: Arc<AtomicBool>,
 }
 
 /// A fault of the current step.
-struct Struck<'a> {
-    planned: &'a Planned,
+struct ActiveFault<'a> {
+    planned: &'a PlannedFault,
     begin: Time,
     end: Time,
     record: usize,
     imposed: Option<FaultId>,
     /// When a flapping link changes next.
-    turn: Option<Time>,
+    next_flap: Option<Time>,
 }
 
 impl Nemesis {
-    /// Injects faults until `end`. Afterwards all processes run on a good network.
+    /// Injects faults until `end`. Afterwards all processes are running and the network is healed.
     ///
     /// # Errors
-    /// The undisturbed cluster does not get all its copies back, or a process cannot be controlled.
+    /// The cluster does not regain full redundancy, or a process cannot be controlled.
     pub fn run(&self, mut schedule: Schedule, end: Time) -> Result<()> {
         while clock::now() < end && !self.stop.load(Ordering::Relaxed) {
             let step = schedule.step();
             self.step(&step, end)?;
             self.sleep_until((clock::now() + step.rest).min(end));
         }
-        self.board.heal();
+        self.network.heal();
         Ok(())
     }
 
@@ -92,89 +92,100 @@ impl Nemesis {
         &self,
         load: &Load,
         disks: Option<&Disks>,
-        harm: Harm,
+        damage: ExtraDamage,
         rounds: u16,
         seed: u64,
-    ) -> Result<Cuts> {
-        let (stage, observer) = (self.stage.clone(), self.observer.clone());
+    ) -> Result<PowerCutStats> {
+        let (cluster, observer) = (self.cluster.clone(), self.observer.clone());
         let (timeline, origin) = (self.timeline.clone(), self.origin);
-        let (verdict, stop) = (self.verdict.clone(), self.stop.clone());
-        let power = Power { stage, observer, timeline, verdict, origin, stop, load, disks, harm };
+        let (failure_log, stop) = (self.failure_log.clone(), self.stop.clone());
+        let power = PowerCutter {
+            cluster,
+            observer,
+            timeline,
+            failure_log,
+            origin,
+            stop,
+            load,
+            disks,
+            damage,
+        };
         power.run(rounds, seed)
     }
 
-    fn step(&self, step: &Step, end: Time) -> Result<()> {
-        let victims: Vec<u8> = step.faults.iter().filter_map(Planned::victim).collect();
+    fn step(&self, step: &FaultStep, end: Time) -> Result<()> {
+        let victims: Vec<u8> = step.faults.iter().filter_map(PlannedFault::victim).collect();
         if !victims.is_empty() {
-            self.until_killable(&victims)?;
+            self.wait_until_killable(&victims)?;
         }
-        if matches!(step.faults.first(), Some(Planned { action: Action::Restart, .. })) {
+        if matches!(step.faults.first(), Some(PlannedFault { action: FaultAction::Restart, .. })) {
             return self.restart(&step.faults[0], end);
         }
-        let mut waiting: Vec<&Planned> = step.faults.iter().collect();
+        let mut waiting: Vec<&PlannedFault> = step.faults.iter().collect();
         waiting.sort_by_key(|it| it.at);
         waiting.reverse();
-        let mut struck: Vec<Struck<'_>> = Vec::new();
+        let mut active: Vec<ActiveFault<'_>> = Vec::new();
         let begin = clock::now();
         loop {
             let now = clock::now();
             while let Some(planned) = waiting.pop_if(|it| begin + it.at <= now) {
-                struck.push(self.strike(planned, step.storm)?);
+                active.push(self.inject(planned, step.storm)?);
             }
-            for fault in &mut struck {
+            for fault in &mut active {
                 self.flap(fault, now);
             }
-            for over in struck.extract_if(.., |it| it.end <= now) {
-                self.end(&over)?;
+            for over in active.extract_if(.., |it| it.end <= now) {
+                self.heal(&over)?;
             }
             let stopped = self.stop.load(Ordering::Relaxed);
-            if stopped || (waiting.is_empty() && struck.is_empty()) {
-                return struck.iter().try_for_each(|it| self.end(it));
+            if stopped || (waiting.is_empty() && active.is_empty()) {
+                return active.iter().try_for_each(|it| self.heal(it));
             }
-            let next = struck.iter().flat_map(|it| [Some(it.end), it.turn]).flatten();
+            let next = active.iter().flat_map(|it| [Some(it.end), it.next_flap]).flatten();
             let next = next.chain(waiting.last().map(|it| begin + it.at)).min().unwrap_or(now);
-            self.sleep_until(next.min(now + NAP));
+            self.sleep_until(next.min(now + POLL));
         }
     }
 
     /// Waits until the budget allows killing `victims`.
-    fn until_killable(&self, victims: &[u8]) -> Result<()> {
-        wait::until("a whole cluster, undisturbed", WHOLE, || {
+    fn wait_until_killable(&self, victims: &[u8]) -> Result<()> {
+        wait::until("a whole cluster, undisturbed", HEALTH_TIMEOUT, || {
             let status = self.observer.status()?;
             budget::may_kill(victims, &status, &self.timeline.records(), clock::now())
         })
     }
 
-    fn strike<'a>(&self, planned: &'a Planned, storm: bool) -> Result<Struck<'a>> {
-        let (mut edges, mut nodes, mut imposed, mut turn) = (Vec::new(), Vec::new(), None, None);
+    fn inject<'a>(&self, planned: &'a PlannedFault, storm: bool) -> Result<ActiveFault<'a>> {
+        let (mut edges, mut nodes, mut imposed, mut next_flap) =
+            (Vec::new(), Vec::new(), None, None);
         let begin = clock::now();
         match &planned.action {
-            Action::Impair { edges: all, what, flap } => {
+            FaultAction::Impair { edges: all, impairment, flap } => {
                 edges.clone_from(all);
-                imposed = Some(self.board.impose(all, *what));
-                turn = flap.map(|half| begin + half);
+                imposed = Some(self.network.impose(all, *impairment));
+                next_flap = flap.map(|half| begin + half);
             }
-            Action::Kill { server, .. } => {
+            FaultAction::Kill { server, .. } => {
                 nodes.push(Node::Server(*server));
-                self.stage.kill(role(Node::Server(*server))?)?;
+                self.cluster.kill(role(Node::Server(*server))?)?;
             }
-            Action::KillMeta => {
+            FaultAction::KillMeta => {
                 nodes.push(Node::Meta);
-                self.stage.kill(Role::Meta)?;
+                self.cluster.kill(Role::Meta)?;
             }
-            Action::Pause { node } => {
+            FaultAction::Pause { node } => {
                 nodes.push(*node);
-                self.stage.pause(role(*node)?)?;
+                self.cluster.pause(role(*node)?)?;
             }
-            Action::Move { server } => {
+            FaultAction::Move { server } => {
                 nodes.push(Node::Server(*server));
-                // Without enough other servers it is refused.
-                self.stage.administer(&self.commands(planned.kind, *server, true))?;
+                // The request is refused if there are too few other servers.
+                self.cluster.administer(&self.commands(planned.kind, *server, true))?;
             }
-            Action::Restart => bail!("a restart is a step of its own"),
+            FaultAction::Restart => bail!("a restart is a step of its own"),
         }
-        self.say(planned);
-        let record = Record {
+        self.print_fault(planned);
+        let record = FaultRecord {
             kind: planned.kind,
             label: planned.label.clone(),
             begin,
@@ -184,70 +195,71 @@ impl Nemesis {
             storm,
         };
         let record = self.timeline.begin(record);
-        Ok(Struck { planned, begin, end: begin + planned.lasts, record, imposed, turn })
+        Ok(ActiveFault { planned, begin, end: begin + planned.lasts, record, imposed, next_flap })
     }
 
-    /// What an administrator asks for as a move begins, or ends.
-    fn commands(&self, kind: Kind, server: u8, begins: bool) -> Vec<ClusterRequest> {
-        let (server, config) = (ServerId(server.into()), &self.stage.config);
+    /// The admin requests that start a data movement, or revert it.
+    fn commands(&self, kind: FaultKind, server: u8, begins: bool) -> Vec<ClusterRequest> {
+        let (server, config) = (ServerId(server.into()), &self.cluster.config);
         match kind {
-            Kind::Join => {
-                let wish = if begins { Membership::Forbidden } else { Membership::Joined };
-                vec![ClusterRequest::Elastic(ElasticRequest::Membership(server, wish))]
+            FaultKind::Join => {
+                let membership = if begins { Membership::Forbidden } else { Membership::Joined };
+                vec![ClusterRequest::Elastic(ElasticRequest::Membership(server, membership))]
             }
-            Kind::Copies => {
+            FaultKind::Copies => {
                 let copies = config.replicas() as u16 + u16::from(begins);
                 vec![ClusterRequest::SetCopies { copies }]
             }
-            Kind::Rebalance if begins => {
+            FaultKind::Rebalance if begins => {
                 let sets = (0..config.key_sets()).map(KeySet);
                 sets.map(|set| ClusterRequest::ChoosePrimary { set, server }).collect()
             }
-            Kind::Rebalance => vec![ClusterRequest::Elastic(ElasticRequest::Rebalance)],
+            FaultKind::Rebalance => vec![ClusterRequest::Elastic(ElasticRequest::Rebalance)],
             _ => vec![ClusterRequest::Drain { server, drained: begins }],
         }
     }
 
-    fn say(&self, planned: &Planned) {
+    fn print_fault(&self, planned: &PlannedFault) {
         let at = clock::now().since(self.origin).as_millis() as f64 / 1_000.0;
         println!("  {at:7.1} s  {:<10} {}", planned.kind.name(), planned.label);
     }
 
-    /// Changes a flapping link when it is due.
-    fn flap(&self, fault: &mut Struck<'_>, now: Time) {
-        let Action::Impair { edges, what, flap: Some(half) } = &fault.planned.action else {
+    /// Toggles a flapping link when it is due.
+    fn flap(&self, fault: &mut ActiveFault<'_>, now: Time) {
+        let FaultAction::Impair { edges, impairment, flap: Some(half) } = &fault.planned.action
+        else {
             return;
         };
-        if fault.turn.is_none_or(|turn| turn > now) {
+        if fault.next_flap.is_none_or(|next_flap| next_flap > now) {
             return;
         }
-        fault.turn = Some(now + *half);
+        fault.next_flap = Some(now + *half);
         fault.imposed = match fault.imposed {
             Some(imposed) => {
-                self.board.lift(imposed);
+                self.network.lift(imposed);
                 None
             }
-            None => Some(self.board.impose(edges, *what)),
+            None => Some(self.network.impose(edges, *impairment)),
         };
     }
 
-    fn end(&self, fault: &Struck<'_>) -> Result<()> {
+    fn heal(&self, fault: &ActiveFault<'_>) -> Result<()> {
         if let Some(imposed) = fault.imposed {
-            self.board.lift(imposed);
+            self.network.lift(imposed);
         }
         match &fault.planned.action {
-            Action::Impair { .. } | Action::Restart => {}
-            Action::Kill { server, forgets } => {
+            FaultAction::Impair { .. } | FaultAction::Restart => {}
+            FaultAction::Kill { server, wipes } => {
                 let role = role(Node::Server(*server))?;
-                if *forgets {
-                    self.stage.forget(role)?;
+                if *wipes {
+                    self.cluster.wipe_state(role)?;
                 }
-                self.stage.start(role)?;
+                self.cluster.start(role)?;
             }
-            Action::KillMeta => self.stage.start(Role::Meta)?,
-            Action::Pause { node } => self.stage.resume(role(*node)?)?,
-            Action::Move { server } => {
-                self.stage.administer(&self.commands(fault.planned.kind, *server, false))?;
+            FaultAction::KillMeta => self.cluster.start(Role::Meta)?,
+            FaultAction::Pause { node } => self.cluster.resume(role(*node)?)?,
+            FaultAction::Move { server } => {
+                self.cluster.administer(&self.commands(fault.planned.kind, *server, false))?;
             }
         }
         debug_assert!(fault.begin <= fault.end, "a fault ends after it began");
@@ -255,19 +267,19 @@ impl Nemesis {
         Ok(())
     }
 
-    /// Stops every server in order and starts it again, one after the other.
-    fn restart(&self, planned: &Planned, end: Time) -> Result<()> {
-        let servers: Vec<ServerId> = self.stage.config.servers().iter().map(|it| it.id).collect();
+    /// Performs a graceful rolling restart of all servers.
+    fn restart(&self, planned: &PlannedFault, end: Time) -> Result<()> {
+        let servers: Vec<ServerId> = self.cluster.config.servers().iter().map(|it| it.id).collect();
         for id in servers {
             if clock::now() >= end || self.stop.load(Ordering::Relaxed) {
                 break;
             }
             let node = Node::server(id);
             let number = u8::try_from(id.0).context("arguments allow at most 9 servers")?;
-            self.until_killable(&[number])?;
+            self.wait_until_killable(&[number])?;
             let label = node.to_string();
-            self.say(&Planned { label: label.clone(), ..planned.clone() });
-            let record = self.timeline.begin(Record {
+            self.print_fault(&PlannedFault { label: label.clone(), ..planned.clone() });
+            let record = self.timeline.begin(FaultRecord {
                 kind: planned.kind,
                 label,
                 begin: clock::now(),
@@ -276,8 +288,8 @@ impl Nemesis {
                 nodes: vec![node],
                 storm: false,
             });
-            self.stage.terminate(Role::Server(id), STOPPED)?;
-            self.stage.start(Role::Server(id))?;
+            self.cluster.terminate(Role::Server(id), STOP_TIMEOUT)?;
+            self.cluster.start(Role::Server(id))?;
             self.timeline.end(record, clock::now());
         }
         Ok(())
@@ -289,7 +301,7 @@ impl Nemesis {
             if left == 0 {
                 return;
             }
-            std::thread::sleep(Duration::from(Span(left).min(NAP)));
+            std::thread::sleep(Duration::from(Span(left).min(POLL)));
         }
     }
 }

@@ -3,8 +3,7 @@
 use tandem_protocol::time::{Span, Time};
 use tandem_sim::rng::Rng;
 
-/// The longest queue of a rate-limited edge, in time; further packets are dropped, as by a small
-/// buffer.
+/// The queueing limit of a rate-limited edge. Packets beyond it are tail-dropped.
 const QUEUE_MAX: Span = Span::from_millis(200);
 
 /// The impairments of an edge; none by default.
@@ -50,42 +49,52 @@ impl Impairment {
     }
 }
 
-/// What happens to a packet.
+/// The relay's decision for one packet.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct Fate {
-    /// When it leaves; none if it is dropped.
-    pub leaves: Option<Time>,
-    /// When a second copy leaves.
-    pub copy_leaves: Option<Time>,
+pub struct PacketDecision {
+    /// When the packet is forwarded; none if it is dropped.
+    pub forward_at: Option<Time>,
+    /// When a duplicate is forwarded.
+    pub duplicate_at: Option<Time>,
     pub corrupt: bool,
 }
 
-/// When a rate-limited edge is free again.
+/// The transmit queue of a rate-limited edge.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Line {
+pub struct LinkQueue {
     free: Time,
 }
 
-impl Line {
+impl LinkQueue {
     /// Decides what happens to a packet of `bytes`.
-    pub fn fate(&mut self, what: &Impairment, rng: &mut Rng, now: Time, bytes: usize) -> Fate {
-        if what.cut || (what.loss_ppm > 0 && rng.chance(what.loss_ppm)) {
-            return Fate::default();
+    pub fn decide(
+        &mut self,
+        impairment: &Impairment,
+        rng: &mut Rng,
+        now: Time,
+        bytes: usize,
+    ) -> PacketDecision {
+        if impairment.cut || (impairment.loss_ppm > 0 && rng.chance(impairment.loss_ppm)) {
+            return PacketDecision::default();
         }
         let mut ready = now;
-        if let Some(rate) = what.bytes_per_s {
+        if let Some(rate) = impairment.bytes_per_s {
             let begins = self.free.max(now);
             if begins.since(now) > QUEUE_MAX {
-                return Fate::default();
+                return PacketDecision::default();
             }
             self.free = begins + Span(bytes as u64 * 1_000_000_000 / rate.max(1));
             ready = self.free;
         }
-        let mut late = || ready + what.delay + rng.span(Span::ZERO, what.jitter);
-        let (leaves, copy) = (late(), late());
-        let copied = what.duplicate_ppm > 0 && rng.chance(what.duplicate_ppm);
-        let corrupt = what.corrupt_ppm > 0 && rng.chance(what.corrupt_ppm);
-        Fate { leaves: Some(leaves), copy_leaves: copied.then_some(copy), corrupt }
+        let mut late = || ready + impairment.delay + rng.span(Span::ZERO, impairment.jitter);
+        let (forward_at, copy) = (late(), late());
+        let copied = impairment.duplicate_ppm > 0 && rng.chance(impairment.duplicate_ppm);
+        let corrupt = impairment.corrupt_ppm > 0 && rng.chance(impairment.corrupt_ppm);
+        PacketDecision {
+            forward_at: Some(forward_at),
+            duplicate_at: copied.then_some(copy),
+            corrupt,
+        }
     }
 }
 
@@ -109,56 +118,58 @@ mod tests {
     const PACKETS: u64 = 10_000;
     const NOW: Time = Time(1_000_000_000);
 
-    fn fates(what: Impairment) -> Vec<Fate> {
-        let (mut line, mut rng) = (Line::default(), Rng::new(7));
-        (0..PACKETS).map(|_| line.fate(&what, &mut rng, NOW, 1_000)).collect()
+    fn decisions(impairment: Impairment) -> Vec<PacketDecision> {
+        let (mut line, mut rng) = (LinkQueue::default(), Rng::new(7));
+        (0..PACKETS).map(|_| line.decide(&impairment, &mut rng, NOW, 1_000)).collect()
     }
 
-    fn dropped(fates: &[Fate]) -> usize {
-        fates.iter().filter(|it| it.leaves.is_none()).count()
+    fn dropped(decisions: &[PacketDecision]) -> usize {
+        decisions.iter().filter(|it| it.forward_at.is_none()).count()
     }
 
     #[test]
     fn an_unimpaired_edge_passes_everything_at_once() {
-        let passed = Fate { leaves: Some(NOW), copy_leaves: None, corrupt: false };
-        assert!(fates(Impairment::default()).iter().all(|it| *it == passed));
+        let passed = PacketDecision { forward_at: Some(NOW), duplicate_at: None, corrupt: false };
+        assert!(decisions(Impairment::default()).iter().all(|it| *it == passed));
     }
 
     #[test]
     fn a_cut_edge_passes_nothing() {
-        assert_eq!(dropped(&fates(Impairment::CUT)), 10_000);
+        assert_eq!(dropped(&decisions(Impairment::CUT)), 10_000);
     }
 
     #[test]
-    fn chances_are_kept() {
-        let what = Impairment {
+    fn probabilities_are_respected() {
+        let impairment = Impairment {
             loss_ppm: 100_000,
             duplicate_ppm: 200_000,
             corrupt_ppm: 50_000,
             ..Impairment::default()
         };
-        let fates = fates(what);
-        assert!((800..1_200).contains(&dropped(&fates)), "{}", dropped(&fates));
-        let copies = fates.iter().filter(|it| it.copy_leaves.is_some()).count();
+        let decisions = decisions(impairment);
+        assert!((800..1_200).contains(&dropped(&decisions)), "{}", dropped(&decisions));
+        let copies = decisions.iter().filter(|it| it.duplicate_at.is_some()).count();
         assert!((1_600..2_000).contains(&copies), "{copies}");
-        let corrupt = fates.iter().filter(|it| it.corrupt).count();
+        let corrupt = decisions.iter().filter(|it| it.corrupt).count();
         assert!((350..550).contains(&corrupt), "{corrupt}");
     }
 
     #[test]
     fn jitter_reorders_within_its_bounds() {
         let (delay, jitter) = (Span::from_millis(10), Span::from_millis(20));
-        let fates = fates(Impairment { delay, jitter, ..Impairment::default() });
-        let times: Vec<Time> = fates.iter().filter_map(|it| it.leaves).collect();
+        let decisions = decisions(Impairment { delay, jitter, ..Impairment::default() });
+        let times: Vec<Time> = decisions.iter().filter_map(|it| it.forward_at).collect();
         assert!(times.iter().all(|&it| it >= NOW + delay && it <= NOW + delay + jitter));
         assert!(!times.is_sorted());
     }
 
     #[test]
     fn a_limited_edge_passes_its_rate_and_drops_beyond_its_queue() {
-        let fates = fates(Impairment { bytes_per_s: Some(1_000_000), ..Impairment::default() });
-        // One packet a millisecond; those that fit the queue of 200 ms leave one after the other.
-        let times: Vec<Time> = fates.iter().filter_map(|it| it.leaves).collect();
+        let decisions =
+            decisions(Impairment { bytes_per_s: Some(1_000_000), ..Impairment::default() });
+        // One packet per millisecond; the packets that fit into the 200 ms queue are forwarded in
+        // order.
+        let times: Vec<Time> = decisions.iter().filter_map(|it| it.forward_at).collect();
         assert_eq!(times.len(), 201);
         assert!(times.windows(2).all(|it| it[1].since(it[0]) == Span::from_millis(1)));
     }

@@ -1,4 +1,4 @@
-//! Measures the cost of the relay: round trips between two nodes, and within one node.
+//! Measures the relay's overhead: round-trip times between two nodes, and within one node.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
-use super::Board;
+use super::NetworkFaults;
 use crate::nodes::Node;
 use crate::topology::Topology;
 
@@ -20,9 +20,9 @@ const ROUNDS: usize = 20_000;
 const PACKET_BYTES: usize = 1_200;
 
 /// Far longer than a packet takes between two nodes of one machine.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Measures in a network of its own, and prints the result.
+/// Runs the measurement on an isolated network, and prints the result.
 ///
 /// # Errors
 /// The network cannot be created, or a packet is lost.
@@ -31,24 +31,23 @@ pub fn measure() -> Result<()> {
     let topology = Topology::new(&nodes)?;
     let address = |node: Node| SocketAddr::new(node.address(), PORT);
     let listening = nodes.map(address).to_vec();
-    topology.on_hub(|| super::start(Board::default(), listening, 1))??;
-    for (from, words) in
-        [(Node::Client(2), "within a node"), (Node::Client(1), "through the relay")]
+    topology.on_hub(|| super::start(NetworkFaults::default(), listening, 1))??;
+    for (from, text) in [(Node::Client(2), "within a node"), (Node::Client(1), "through the relay")]
     {
         let echo = topology.on(Node::Client(2), || UdpSocket::bind(address(Node::Client(2))))??;
-        let back = std::thread::spawn(move || answer(&echo));
+        let back = std::thread::spawn(move || run_echo(&echo));
         let mut trips = topology.on(from, || round_trips(address(Node::Client(2))))??;
         back.join().ok().context("the echo panicked")??;
         trips.sort_unstable();
         let us = |part: usize| trips[ROUNDS * part / 100].0 / 1_000;
-        println!("{words}: median {} us, p99 {} us there and back", us(50), us(99));
+        println!("{text}: median {} us, p99 {} us there and back", us(50), us(99));
     }
     Ok(())
 }
 
-/// Sends each packet back, as often as a measurement needs.
-fn answer(socket: &UdpSocket) -> Result<()> {
-    socket.set_read_timeout(Some(PATIENCE))?;
+/// Echoes `ROUNDS` packets.
+fn run_echo(socket: &UdpSocket) -> Result<()> {
+    socket.set_read_timeout(Some(TIMEOUT))?;
     let mut packet = [0; PACKET_BYTES];
     for _ in 0..ROUNDS {
         let (length, from) = socket.recv_from(&mut packet)?;
@@ -59,7 +58,7 @@ fn answer(socket: &UdpSocket) -> Result<()> {
 
 fn round_trips(to: SocketAddr) -> Result<Vec<Span>> {
     let socket = UdpSocket::bind("0.0.0.0:0")?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     socket.connect(to)?;
     let mut packet = [7; PACKET_BYTES];
     (0..ROUNDS)

@@ -6,8 +6,8 @@
 //! These sockets may use foreign addresses (IP_TRANSPARENT). The kernel computes new checksums, so
 //! a corrupt packet arrives as a valid UDP packet with wrong content, and only QUIC can detect it.
 
-mod board;
 mod edge;
+mod faults;
 mod measure;
 
 use std::cell::RefCell;
@@ -27,12 +27,12 @@ use tokio::net::UdpSocket;
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 
-pub use board::{Board, FaultId, Traffic};
 pub use edge::Impairment;
+pub use faults::{FaultId, NetworkFaults, Traffic};
 pub use measure::measure;
 
 use crate::nodes::{Edge, Node};
-use edge::{Line, corrupt};
+use edge::{LinkQueue, corrupt};
 
 /// The longest packet.
 const PACKET_BYTES_MAX: usize = 2_048;
@@ -40,15 +40,15 @@ const PACKET_BYTES_MAX: usize = 2_048;
 /// Size of the sockets' buffers; the system may grant less.
 const BUFFER_BYTES: usize = 4 << 20;
 
-/// The most packets that are read from one socket before the others get their turn.
-const TURN_PACKETS: usize = 64;
+/// The most packets that are read from one socket before yielding to the others.
+const BATCH_PACKETS: usize = 64;
 
-/// Starts the relay in this thread's network, on a thread of its own, until the process ends.
+/// Starts the relay thread in this thread's network namespace; it runs until the process exits.
 /// `listening` are the addresses on which nodes accept connections.
 ///
 /// # Errors
 /// An address cannot be bound.
-pub fn start(board: Board, listening: Vec<SocketAddr>, seed: u64) -> Result<()> {
+pub fn start(network: NetworkFaults, listening: Vec<SocketAddr>, seed: u64) -> Result<()> {
     // Each short-lived client leaves a socket behind, so a long run needs many descriptors.
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })
@@ -65,8 +65,8 @@ pub fn start(board: Board, listening: Vec<SocketAddr>, seed: u64) -> Result<()> 
         };
         tokio::task::LocalSet::new().block_on(&runtime, async move {
             let relay = Rc::new(Relay {
-                board,
-                state: RefCell::new(State::new(seed)),
+                network,
+                state: RefCell::new(RelayState::new(seed)),
                 earlier: Notify::new(),
             });
             let bound = listening.iter().try_for_each(|&it| relay.socket(it).map(drop));
@@ -81,35 +81,35 @@ pub fn start(board: Board, listening: Vec<SocketAddr>, seed: u64) -> Result<()> 
 }
 
 struct Relay {
-    board: Board,
-    state: RefCell<State>,
+    network: NetworkFaults,
+    state: RefCell<RelayState>,
     /// Signals that the earliest delayed packet has changed.
     earlier: Notify,
 }
 
-struct State {
+struct RelayState {
     sockets: BTreeMap<SocketAddr, Rc<UdpSocket>>,
-    lines: BTreeMap<Edge, Line>,
-    late: BinaryHeap<Reverse<Late>>,
+    queues: BTreeMap<Edge, LinkQueue>,
+    late: BinaryHeap<Reverse<DelayedPacket>>,
     number: u64,
     rng: Rng,
 }
 
 /// A delayed packet, ordered by its time, then by its arrival.
 #[derive(Eq, PartialEq, Ord, PartialOrd)]
-struct Late {
-    leaves: Time,
+struct DelayedPacket {
+    forward_at: Time,
     number: u64,
     from: SocketAddr,
     to: SocketAddr,
     packet: Vec<u8>,
 }
 
-impl State {
-    fn new(seed: u64) -> State {
-        State {
+impl RelayState {
+    fn new(seed: u64) -> RelayState {
+        RelayState {
             sockets: BTreeMap::new(),
-            lines: BTreeMap::new(),
+            queues: BTreeMap::new(),
             late: BinaryHeap::new(),
             number: 0,
             rng: Rng::new(seed),
@@ -137,11 +137,11 @@ impl Relay {
             if socket.readable().await.is_err() {
                 continue;
             }
-            for _ in 0..TURN_PACKETS {
+            for _ in 0..BATCH_PACKETS {
                 match socket.try_recv_from(&mut buffer) {
                     Ok((length, from)) => self.on_packet(from, to, &mut buffer[..length]),
-                    // Nothing more to read, or an ICMP error about an earlier packet. A broken line
-                    // would not send that either, so it is dropped.
+                    // Nothing more to read, or an ICMP error about an earlier packet. A broken link
+                    // would not deliver that error either, so it is dropped.
                     Err(_) => break,
                 }
             }
@@ -154,28 +154,28 @@ impl Relay {
             return;
         };
         let edge = Edge::new(sender, receiver);
-        let what = self.board.impairment(edge);
+        let impairment = self.network.impairment(edge);
         let now = clock::now();
-        let fate = {
+        let decision = {
             let mut state = self.state.borrow_mut();
-            let State { lines, rng, .. } = &mut *state;
-            lines.entry(edge).or_default().fate(&what, rng, now, packet.len())
+            let RelayState { queues, rng, .. } = &mut *state;
+            queues.entry(edge).or_default().decide(&impairment, rng, now, packet.len())
         };
-        self.board.count(|it| match fate.leaves {
+        self.network.count(|it| match decision.forward_at {
             None => it.dropped += 1,
-            Some(leaves) => {
+            Some(forward_at) => {
                 it.passed += 1;
-                it.late += u64::from(leaves > now);
-                it.duplicated += u64::from(fate.copy_leaves.is_some());
-                it.corrupted += u64::from(fate.corrupt);
+                it.late += u64::from(forward_at > now);
+                it.duplicated += u64::from(decision.duplicate_at.is_some());
+                it.corrupted += u64::from(decision.corrupt);
             }
         });
-        if fate.corrupt {
+        if decision.corrupt {
             corrupt(packet, &mut self.state.borrow_mut().rng);
         }
-        for leaves in [fate.leaves, fate.copy_leaves].into_iter().flatten() {
-            if leaves > now {
-                self.delay(leaves, from, to, packet.to_vec());
+        for forward_at in [decision.forward_at, decision.duplicate_at].into_iter().flatten() {
+            if forward_at > now {
+                self.delay(forward_at, from, to, packet.to_vec());
             } else {
                 self.send(from, to, packet);
             }
@@ -189,12 +189,12 @@ impl Relay {
         }
     }
 
-    fn delay(&self, leaves: Time, from: SocketAddr, to: SocketAddr, packet: Vec<u8>) {
+    fn delay(&self, forward_at: Time, from: SocketAddr, to: SocketAddr, packet: Vec<u8>) {
         let mut state = self.state.borrow_mut();
         state.number += 1;
         let number = state.number;
-        let first = state.late.peek().is_none_or(|it| leaves < it.0.leaves);
-        state.late.push(Reverse(Late { leaves, number, from, to, packet }));
+        let first = state.late.peek().is_none_or(|it| forward_at < it.0.forward_at);
+        state.late.push(Reverse(DelayedPacket { forward_at, number, from, to, packet }));
         if first {
             self.earlier.notify_one();
         }
@@ -204,17 +204,17 @@ impl Relay {
     async fn release(self: Rc<Self>) {
         loop {
             let now = clock::now();
-            let next = self.state.borrow().late.peek().map(|it| it.0.leaves);
+            let next = self.state.borrow().late.peek().map(|it| it.0.forward_at);
             match next {
                 None => self.earlier.notified().await,
-                Some(leaves) if leaves > now => {
-                    let wait = Duration::from(leaves.since(now));
+                Some(forward_at) if forward_at > now => {
+                    let wait = Duration::from(forward_at.since(now));
                     // A timeout and an earlier packet both lead to the next check of the queue.
                     let _ = tokio::time::timeout(wait, self.earlier.notified()).await;
                 }
                 Some(_) => {
                     let due = self.state.borrow_mut().late.pop();
-                    if let Some(Reverse(Late { from, to, packet, .. })) = due {
+                    if let Some(Reverse(DelayedPacket { from, to, packet, .. })) = due {
                         self.send(from, to, &packet);
                     }
                 }

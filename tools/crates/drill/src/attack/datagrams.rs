@@ -1,13 +1,13 @@
-//! Datagrams that are not QUIC, or only look like it.
+//! Datagrams that are not QUIC, or only resemble it.
 
 use std::net::{Ipv4Addr, UdpSocket};
 
 use anyhow::{Context, Result};
 use indicatif::ProgressBar;
 
-use super::handshakes::Target;
+use super::handshakes::AttackTarget;
 
-/// Datagrams between two pauses; the kernel would drop more.
+/// Datagrams per burst; the kernel would drop larger bursts.
 const BURST: u64 = 64;
 
 /// The longest datagram on a path with an MTU of 1500 bytes.
@@ -17,7 +17,7 @@ const LENGTH_MAX: usize = 1_452;
 ///
 /// # Errors
 /// A socket cannot be opened.
-pub async fn attack(target: &Target, count: u64, bar: &ProgressBar) -> Result<u64> {
+pub async fn attack(target: &AttackTarget, count: u64, bar: &ProgressBar) -> Result<u64> {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).context("no free UDP port")?;
     let mut random = Random(0x5eed ^ u64::from(target.address.port()));
     for number in 0..count {

@@ -19,52 +19,52 @@ use tandem_net::ALPN;
 use tandem_protocol::identity::NODE_NAME;
 use tandem_protocol::wire::{self, Limits};
 
-use super::Met;
-use super::handshakes::{Kind, Target};
+use super::AttackResults;
+use super::handshakes::{AttackKind, AttackTarget};
 
 /// Deadline for the other side to close the connection.
-const CLOSED: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Concurrent attempts.
-const AT_ONCE: u64 = 6;
+const CONCURRENCY: u64 = 6;
 
-/// Sends `count` invalid frames to `target`, each on a connection of its own.
+/// Sends `count` invalid frames to `target`, each on a new connection.
 ///
 /// # Errors
 /// The credentials cannot be used, or a socket cannot be opened.
 pub async fn attack(
     config: &ClusterConfig,
-    kind: Kind,
-    target: &Target,
+    kind: AttackKind,
+    target: &AttackTarget,
     count: u64,
     bar: &ProgressBar,
-) -> Result<Met> {
+) -> Result<AttackResults> {
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let mut endpoint = quinn::Endpoint::client(any).context("no free UDP port")?;
     endpoint.set_default_client_config(good_tls(config, target)?);
     let bytes = bytes(kind, target)?;
-    let mut met = Met::default();
+    let mut results = AttackResults::default();
     let mut done = 0;
     while done < count {
-        let mut flying = tokio::task::JoinSet::new();
-        for _ in 0..AT_ONCE.min(count - done) {
+        let mut in_flight = tokio::task::JoinSet::new();
+        for _ in 0..CONCURRENCY.min(count - done) {
             let connecting = endpoint.connect(target.address, NODE_NAME)?;
             let bytes = bytes.clone();
-            flying.spawn_local(async move { attempt(connecting, &bytes).await });
+            in_flight.spawn_local(async move { attempt(connecting, &bytes).await });
             done += 1;
         }
-        while let Some(ended) = flying.join_next().await {
+        while let Some(ended) = in_flight.join_next().await {
             match ended.context("an attempt panicked")? {
-                None => met.on_let_in(),
-                Some(error) => met.on_refused(name(&error), || error.to_string()),
+                None => results.on_accepted(),
+                Some(error) => results.on_refused(name(&error), || error.to_string()),
             }
             bar.inc(1);
         }
     }
-    Ok(met)
+    Ok(results)
 }
 
-/// Sends `bytes` and the end of the stream; returns how the other side closes, none if it does not.
+/// Sends `bytes` and finishes the stream; returns the error with which the peer closes, if it does.
 async fn attempt(connecting: quinn::Connecting, bytes: &[u8]) -> Option<ConnectionError> {
     let connection: Connection = match connecting.await {
         Ok(connection) => connection,
@@ -80,30 +80,31 @@ async fn attempt(connecting: quinn::Connecting, bytes: &[u8]) -> Option<Connecti
         while let Ok(Some(_)) = recv.read_chunk(usize::MAX, true).await {}
         connection.closed().await
     };
-    tokio::time::timeout(CLOSED, drain).await.ok()
+    tokio::time::timeout(CLOSE_TIMEOUT, drain).await.ok()
 }
 
 /// The bytes of this kind of attack.
-fn bytes(kind: Kind, target: &Target) -> Result<BytesMut> {
+fn bytes(kind: AttackKind, target: &AttackTarget) -> Result<BytesMut> {
     let mut bytes = BytesMut::new();
     let hello = target.good_hello();
     match kind {
-        Kind::Truncated | Kind::Huge => {
+        AttackKind::Truncated | AttackKind::Huge => {
             wire::encode_hello(&mut bytes, &Limits::default(), &hello)?;
         }
-        Kind::TruncatedHello | Kind::HugeHello => {}
-        Kind::ForeignAuthority
-        | Kind::Expired
-        | Kind::ClientAsServer
-        | Kind::OtherName
-        | Kind::OtherCluster => anyhow::bail!("'{}' is no wrong frame", kind.name()),
+        AttackKind::TruncatedHello | AttackKind::HugeHello => {}
+        AttackKind::ForeignAuthority
+        | AttackKind::Expired
+        | AttackKind::ClientAsServer
+        | AttackKind::OtherName
+        | AttackKind::OtherCluster => anyhow::bail!("'{}' is no wrong frame", kind.name()),
     }
     let number = match kind {
-        Kind::TruncatedHello | Kind::HugeHello => wire::Kind::Hello,
+        AttackKind::TruncatedHello | AttackKind::HugeHello => wire::Kind::Hello,
         _ if target.member.is_none() && target.good_hello().from.is_some() => wire::Kind::ToMeta,
         _ => wire::Kind::ClusterRequest,
     };
-    let claimed = if matches!(kind, Kind::Huge | Kind::HugeHello) { u32::MAX } else { 200 };
+    let claimed =
+        if matches!(kind, AttackKind::Huge | AttackKind::HugeHello) { u32::MAX } else { 200 };
     bytes.put_u32_le(claimed);
     bytes.put_u8(number as u8);
     bytes.put_bytes(0, 40);
@@ -111,7 +112,7 @@ fn bytes(kind: Kind, target: &Target) -> Result<BytesMut> {
 }
 
 /// The TLS configuration of a peer that `target` accepts.
-fn good_tls(config: &ClusterConfig, target: &Target) -> Result<quinn::ClientConfig> {
+fn good_tls(config: &ClusterConfig, target: &AttackTarget) -> Result<quinn::ClientConfig> {
     let files = config.credential_files(&target.good_party(config)?);
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(config.ca_file())?)?;
@@ -125,7 +126,7 @@ fn good_tls(config: &ClusterConfig, target: &Target) -> Result<quinn::ClientConf
     Ok(quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls)?)))
 }
 
-/// A short name for the end of a connection, the same for all ends of its kind.
+/// A short name for the class of a connection error.
 fn name(error: &ConnectionError) -> String {
     let ConnectionError::ApplicationClosed(close) = error else { return error.to_string() };
     let text = String::from_utf8_lossy(&close.reason).into_owned();

@@ -20,21 +20,21 @@ use tandem_protocol::types::{ClusterId, Incarnation, Member, ServerId};
 use tandem_protocol::wire::{self, HelloRefusal};
 use tokio::task::JoinSet;
 
-use super::Met;
+use super::AttackResults;
 
-/// The identity in the attacker's certificates of servers.
+/// The identity in the attacker's server certificates.
 const ATTACKER: Member = Member { server: ServerId(2), incarnation: Incarnation(1_000) };
 
 /// Concurrent attempts: few enough that an endpoint does not ask for address validation.
-const AT_ONCE: u64 = 6;
+const CONCURRENCY: u64 = 6;
 
 /// The kinds of invalid connections.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Kind {
+pub enum AttackKind {
     ForeignAuthority,
     Expired,
     ClientAsServer,
-    /// A leaf of the cluster's own authority that names another cluster.
+    /// A leaf from the cluster's own CA that names another cluster.
     OtherName,
     /// An earlier cluster with the same name.
     OtherCluster,
@@ -44,56 +44,56 @@ pub enum Kind {
     Huge,
 }
 
-impl Kind {
-    pub const ALL: [Kind; super::KINDS as usize] = [
-        Kind::ForeignAuthority,
-        Kind::Expired,
-        Kind::ClientAsServer,
-        Kind::OtherName,
-        Kind::OtherCluster,
-        Kind::TruncatedHello,
-        Kind::Truncated,
-        Kind::HugeHello,
-        Kind::Huge,
+impl AttackKind {
+    pub const ALL: [AttackKind; super::KINDS as usize] = [
+        AttackKind::ForeignAuthority,
+        AttackKind::Expired,
+        AttackKind::ClientAsServer,
+        AttackKind::OtherName,
+        AttackKind::OtherCluster,
+        AttackKind::TruncatedHello,
+        AttackKind::Truncated,
+        AttackKind::HugeHello,
+        AttackKind::Huge,
     ];
 
     pub fn name(self) -> &'static str {
         match self {
-            Kind::ForeignAuthority => "foreign authority",
-            Kind::Expired => "expired leaf",
-            Kind::ClientAsServer => "client dialling as a server",
-            Kind::OtherName => "wrong cluster name",
-            Kind::OtherCluster => "another cluster's number",
-            Kind::TruncatedHello => "truncated Hello",
-            Kind::Truncated => "truncated frame",
-            Kind::HugeHello => "Hello that claims 4 GiB",
-            Kind::Huge => "frame that claims 4 GiB",
+            AttackKind::ForeignAuthority => "foreign authority",
+            AttackKind::Expired => "expired leaf",
+            AttackKind::ClientAsServer => "client dialling as a server",
+            AttackKind::OtherName => "wrong cluster name",
+            AttackKind::OtherCluster => "another cluster's number",
+            AttackKind::TruncatedHello => "truncated Hello",
+            AttackKind::Truncated => "truncated frame",
+            AttackKind::HugeHello => "Hello that claims 4 GiB",
+            AttackKind::Huge => "frame that claims 4 GiB",
         }
     }
 
     /// Whether `target` refuses this kind at the handshake. The metaserver checks a server's
     /// cluster only at its registration.
-    pub fn fits(self, target: &Target) -> bool {
-        self != Kind::OtherCluster || target.purpose != Purpose::Control
+    pub fn applies_to(self, target: &AttackTarget) -> bool {
+        self != AttackKind::OtherCluster || target.purpose != Purpose::Control
     }
 
     /// Whether `name` is the expected error.
     pub fn is_refused_by(self, name: &str) -> bool {
         match self {
-            Kind::ForeignAuthority => ["alert 48", "alert 51"].contains(&name),
-            Kind::Expired => name == "alert 45",
-            Kind::ClientAsServer => name == "role",
-            Kind::OtherName => name == "wrong party",
-            Kind::OtherCluster => name == "other cluster",
-            Kind::TruncatedHello | Kind::Truncated => name == "truncated",
-            Kind::HugeHello | Kind::Huge => name == "too long",
+            AttackKind::ForeignAuthority => ["alert 48", "alert 51"].contains(&name),
+            AttackKind::Expired => name == "alert 45",
+            AttackKind::ClientAsServer => name == "role",
+            AttackKind::OtherName => name == "wrong party",
+            AttackKind::OtherCluster => name == "other cluster",
+            AttackKind::TruncatedHello | AttackKind::Truncated => name == "truncated",
+            AttackKind::HugeHello | AttackKind::Huge => name == "too long",
         }
     }
 }
 
 /// The process under attack.
 #[derive(Clone, Debug)]
-pub struct Target {
+pub struct AttackTarget {
     pub name: &'static str,
     pub address: SocketAddr,
     pub identity: Identity,
@@ -103,32 +103,32 @@ pub struct Target {
     purpose: Purpose,
 }
 
-impl Target {
+impl AttackTarget {
     /// A server, and the metaserver's port for clients.
     ///
     /// # Errors
     /// The cluster has no servers.
-    pub fn all(cluster: &Cluster, status: &Status) -> Result<Vec<Target>> {
+    pub fn all(cluster: &Cluster, status: &Status) -> Result<Vec<AttackTarget>> {
         let config = cluster.config();
         let server = config.servers().first().context("a cluster has servers")?;
         let known = status.servers.iter().find(|it| it.id == server.id);
         let member = known.map(|it| Member { server: it.id, incarnation: it.incarnation });
         Ok(vec![
-            Target {
+            AttackTarget {
                 name: "server",
                 address: server.advertise[0],
                 identity: config.server_identity(server.id),
                 member,
                 purpose: Purpose::Replication,
             },
-            Target {
+            AttackTarget {
                 name: "metaserver",
                 address: config.meta().client_advertise,
                 identity: config.meta_identity(),
                 member: None,
                 purpose: Purpose::Client,
             },
-            Target {
+            AttackTarget {
                 name: "metaserver's port for servers",
                 address: config.meta().advertise,
                 identity: config.meta_identity(),
@@ -165,38 +165,38 @@ impl Target {
 /// The certificates cannot be made, or a socket cannot be opened.
 pub async fn attack(
     config: &ClusterConfig,
-    kind: Kind,
-    target: &Target,
+    kind: AttackKind,
+    target: &AttackTarget,
     count: u64,
     bar: &ProgressBar,
-) -> Result<Met> {
+) -> Result<AttackResults> {
     let credentials = Arc::new(credentials(config, kind, target)?);
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let endpoint = Rc::new(Endpoint::bind(any, credentials, EndpointOptions::default())?);
     let hello = hello(kind, target);
-    let (mut met, mut started) = (Met::default(), 0);
-    let mut flying = JoinSet::new();
+    let (mut results, mut started) = (AttackResults::default(), 0);
+    let mut in_flight = JoinSet::new();
     loop {
-        while started < count && (flying.len() as u64) < AT_ONCE {
+        while started < count && (in_flight.len() as u64) < CONCURRENCY {
             let (endpoint, target, hello) = (endpoint.clone(), target.clone(), hello.clone());
-            flying.spawn_local(async move {
+            in_flight.spawn_local(async move {
                 endpoint.dial(target.address, &target.identity, hello).await
             });
             started += 1;
         }
-        let Some(ended) = flying.join_next().await else { return Ok(met) };
+        let Some(ended) = in_flight.join_next().await else { return Ok(results) };
         match ended.context("an attempt panicked")? {
             Ok(connection) => {
-                met.on_let_in();
+                results.on_accepted();
                 connection.close(CloseReason::Done);
             }
-            Err(error) => met.on_refused(name(&error), || error.to_string()),
+            Err(error) => results.on_refused(name(&error), || error.to_string()),
         }
         bar.inc(1);
     }
 }
 
-fn hello(kind: Kind, target: &Target) -> Hello {
+fn hello(kind: AttackKind, target: &AttackTarget) -> Hello {
     let server = Hello {
         purpose: target.purpose,
         from: Some(ATTACKER),
@@ -204,7 +204,7 @@ fn hello(kind: Kind, target: &Target) -> Hello {
         ..wire::client_hello(None)
     };
     match kind {
-        Kind::ClientAsServer => Hello {
+        AttackKind::ClientAsServer => Hello {
             // On the port for clients, the invalid connection is a client that claims to be a
             // server.
             purpose: if target.purpose == Purpose::Client {
@@ -215,22 +215,26 @@ fn hello(kind: Kind, target: &Target) -> Hello {
             from: None,
             ..server
         },
-        Kind::OtherCluster if target.purpose == Purpose::Client => {
+        AttackKind::OtherCluster if target.purpose == Purpose::Client => {
             Hello { cluster: ClusterId([0xee; 16]), from: None, ..server }
         }
-        Kind::OtherCluster => Hello { cluster: ClusterId([0xee; 16]), ..server },
-        Kind::ForeignAuthority
-        | Kind::Expired
-        | Kind::OtherName
-        | Kind::TruncatedHello
-        | Kind::Truncated
-        | Kind::HugeHello
-        | Kind::Huge => server,
+        AttackKind::OtherCluster => Hello { cluster: ClusterId([0xee; 16]), ..server },
+        AttackKind::ForeignAuthority
+        | AttackKind::Expired
+        | AttackKind::OtherName
+        | AttackKind::TruncatedHello
+        | AttackKind::Truncated
+        | AttackKind::HugeHello
+        | AttackKind::Huge => server,
     }
 }
 
-/// The attacker's credentials; it trusts the cluster's authority, as all peers do.
-fn credentials(config: &ClusterConfig, kind: Kind, target: &Target) -> Result<Credentials> {
+/// The attacker's credentials. Like all peers, the attacker trusts the cluster's CA.
+fn credentials(
+    config: &ClusterConfig,
+    kind: AttackKind,
+    target: &AttackTarget,
+) -> Result<Credentials> {
     let server = config.server_identity(ATTACKER.server);
     let client = config.client_or_admin(CLIENT).context("every plan lists this client")?;
     let own = |identity: &Identity| {
@@ -238,27 +242,27 @@ fn credentials(config: &ClusterConfig, kind: Kind, target: &Target) -> Result<Cr
         Ok(Credentials::load(&config.ca_file(), &files.certificate, &files.key)?)
     };
     let pem = match kind {
-        Kind::ForeignAuthority => {
+        AttackKind::ForeignAuthority => {
             let day = Validity::from_now(Duration::from_secs(86_400))?;
             issue_leaf(&make_ca(config.name(), day)?, &server, day)?
         }
-        Kind::Expired => {
+        AttackKind::Expired => {
             let now = clock::wall_clock();
             let validity = Validity { not_before: now - DAY * 20, not_after: now - DAY };
             issue_leaf(&authority(config)?, &server, validity)?
         }
-        Kind::OtherName => misnamed(config)?,
-        Kind::OtherCluster if target.purpose != Purpose::Client => return own(&server),
-        Kind::OtherCluster
-        | Kind::ClientAsServer
-        | Kind::TruncatedHello
-        | Kind::Truncated
-        | Kind::HugeHello
-        | Kind::Huge => return own(&client),
+        AttackKind::OtherName => misnamed(config)?,
+        AttackKind::OtherCluster if target.purpose != Purpose::Client => return own(&server),
+        AttackKind::OtherCluster
+        | AttackKind::ClientAsServer
+        | AttackKind::TruncatedHello
+        | AttackKind::Truncated
+        | AttackKind::HugeHello
+        | AttackKind::Huge => return own(&client),
     };
-    let folder = config.certs().join("attack");
-    std::fs::create_dir_all(&folder).context("a folder for wrong certificates")?;
-    let (certificate, key) = (folder.join("leaf.pem"), folder.join("leaf.key"));
+    let directory = config.certs().join("attack");
+    std::fs::create_dir_all(&directory).context("a folder for wrong certificates")?;
+    let (certificate, key) = (directory.join("leaf.pem"), directory.join("leaf.key"));
     std::fs::write(&certificate, pem.certificate).context("writing a wrong certificate")?;
     std::fs::write(&key, pem.key).context("writing a wrong certificate's key")?;
     Ok(Credentials::load(&config.ca_file(), &certificate, &key)?)
@@ -266,7 +270,7 @@ fn credentials(config: &ClusterConfig, kind: Kind, target: &Target) -> Result<Cr
 
 const DAY: time::Duration = time::Duration::DAY;
 
-/// The cluster's own authority.
+/// The cluster's own CA.
 fn authority(config: &ClusterConfig) -> Result<Authority> {
     let pem = ca(config)?;
     Authority::from_pem(pem)
@@ -281,7 +285,7 @@ fn ca(config: &ClusterConfig) -> Result<Pem> {
     Ok(Pem { certificate: read(&certificate)?, key: read(&key)? })
 }
 
-/// A leaf that the cluster's authority never issues: it names another cluster.
+/// A leaf that `tandem-certs` refuses to issue: it names another cluster.
 fn misnamed(config: &ClusterConfig) -> Result<Pem> {
     use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, SanType};
     let pem = ca(config)?;
@@ -297,7 +301,7 @@ fn misnamed(config: &ClusterConfig) -> Result<Pem> {
     Ok(Pem { certificate, key: key.serialize_pem() })
 }
 
-/// A short name for an error, the same for all errors of its kind.
+/// A short name for the class of a handshake error.
 fn name(error: &HandshakeError) -> String {
     match error {
         HandshakeError::Certificate(refusal) => format!("certificate: {:?}", refusal.fault),
@@ -309,7 +313,7 @@ fn name(error: &HandshakeError) -> String {
         HandshakeError::Wire(error) => format!("wire: {error}"),
         HandshakeError::TimedOut => "timed out".to_owned(),
         HandshakeError::TurnedAway => "turned away".to_owned(),
-        HandshakeError::NotStarted(words) => format!("not started: {words}"),
+        HandshakeError::NotStarted(text) => format!("not started: {text}"),
     }
 }
 

@@ -1,51 +1,51 @@
-//! How much the memory of attacked processes grows.
+//! Tracks the memory growth of the attacked processes.
 
 use anyhow::Result;
 use tandem_local::{Process, resident};
 
-use crate::report::Report;
+use crate::report::DrillReport;
 
-/// The memory of each process: at the start, and the highest value seen.
-pub struct Memory {
+/// The resident set size of each process: at the start, and the peak.
+pub struct MemoryGrowth {
     processes: Vec<(Process, u64, u64)>,
 }
 
-impl Memory {
-    /// Begins to watch `processes`.
+impl MemoryGrowth {
+    /// Takes the initial sample.
     ///
     /// # Errors
-    /// A process has ended.
-    pub fn start(processes: &[Process]) -> Result<Memory> {
-        let look = |it: &Process| bytes_of(it).map(|bytes| (*it, bytes, bytes));
-        Ok(Memory { processes: processes.iter().map(look).collect::<Result<_>>()? })
+    /// A process has exited.
+    pub fn start(processes: &[Process]) -> Result<MemoryGrowth> {
+        let sample = |it: &Process| bytes_of(it).map(|bytes| (*it, bytes, bytes));
+        Ok(MemoryGrowth { processes: processes.iter().map(sample).collect::<Result<_>>()? })
     }
 
-    /// Reads the memory of all processes again.
+    /// Samples all processes again.
     ///
     /// # Errors
-    /// A process has ended.
-    pub fn look(&mut self) -> Result<()> {
-        for (process, _, most) in &mut self.processes {
-            *most = (*most).max(bytes_of(process)?);
+    /// A process has exited.
+    pub fn sample(&mut self) -> Result<()> {
+        for (process, _, peak) in &mut self.processes {
+            *peak = (*peak).max(bytes_of(process)?);
         }
         Ok(())
     }
 
-    /// Reports how much each process grew, which must be less than `growth_max` bytes.
+    /// Reports each process's growth, which must be less than `growth_max` bytes.
     ///
     /// # Errors
-    /// A process has ended.
-    pub fn tell(&self, report: &mut Report, growth_max: u64) -> Result<()> {
-        for (process, start, most) in &self.processes {
+    /// A process has exited.
+    pub fn add_to(&self, report: &mut DrillReport, growth_max: u64) -> Result<()> {
+        for (process, start, peak) in &self.processes {
             let end = bytes_of(process)?;
-            let growth = end.max(*most).saturating_sub(*start);
+            let growth = end.max(*peak).saturating_sub(*start);
             let name = format!("{:?}", process.role);
-            report.figure(
+            report.metric(
                 &format!("memory of {name}"),
-                format!("{} KiB, at most {}, at the end {}", start >> 10, most >> 10, end >> 10),
+                format!("{} KiB, at most {}, at the end {}", start >> 10, peak >> 10, end >> 10),
             );
-            let words = format!("{name} grew by {} KiB", growth >> 10);
-            report.demand(growth < growth_max, words);
+            let message = format!("{name} grew by {} KiB", growth >> 10);
+            report.check(growth < growth_max, message);
         }
         Ok(())
     }

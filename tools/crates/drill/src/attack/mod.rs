@@ -1,8 +1,8 @@
-//! Attacks on a running server and metaserver: each is refused with the right error, and memory
-//! does not grow.
+//! Invalid input to a running server and metaserver: each attempt must be refused with the right
+//! error, and memory must not grow.
 //!
-//! A full handshake costs a thousand times as much as a garbage datagram. So some of the attempts
-//! are handshakes of every invalid kind, and all others are garbage.
+//! A full handshake costs a thousand times as much as a garbage datagram, so only some of the
+//! attempts are handshakes, of every invalid kind, and the rest are garbage.
 
 mod datagrams;
 mod frames;
@@ -16,12 +16,12 @@ use anyhow::{Context, Result};
 use clap::Args;
 use serde_json::json;
 use tandem_client::block_on;
-use tandem_local::stage::epochs;
-use tandem_local::{Place, Plan, Stage, bar, on_this_thread};
+use tandem_local::testbed::epochs;
+use tandem_local::{ClusterPaths, Plan, Testbed, bar, on_this_thread};
 
-use self::handshakes::{Kind, Target};
-use self::memory::Memory;
-use crate::report::Report;
+use self::handshakes::{AttackKind, AttackTarget};
+use self::memory::MemoryGrowth;
+use crate::report::DrillReport;
 
 /// The most that a process may grow during all attempts.
 const GROWTH_BYTES_MAX: u64 = 16 << 20;
@@ -38,7 +38,7 @@ pub struct Options {
 
 impl Options {
     pub fn time_max(&self) -> Duration {
-        // A busy machine needs a hundredth of a second for a handshake.
+        // A busy machine needs 10 ms per handshake.
         Duration::from_millis(self.handshakes * 10 * KINDS) + Duration::from_secs(120)
     }
 }
@@ -46,27 +46,27 @@ impl Options {
 /// Number of kinds with a handshake.
 const KINDS: u64 = 9;
 
-/// The results of one kind of attempts on one target: the names of the errors with their counts,
-/// and one full error text.
+/// The results of one kind of attack on one target: for each error name, its count and one full
+/// message.
 #[derive(Debug, Default)]
-pub struct Met {
+pub struct AttackResults {
     errors: BTreeMap<String, (u64, String)>,
     /// Attempts that were accepted.
-    let_in: u64,
+    accepted: u64,
 }
 
-impl Met {
+impl AttackResults {
     /// Counts an attempt that was refused with the error `name`.
-    pub fn on_refused(&mut self, name: String, words: impl FnOnce() -> String) {
-        self.errors.entry(name).or_insert_with(|| (0, words())).0 += 1;
+    pub fn on_refused(&mut self, name: String, message: impl FnOnce() -> String) {
+        self.errors.entry(name).or_insert_with(|| (0, message())).0 += 1;
     }
 
-    pub fn on_let_in(&mut self) {
-        self.let_in += 1;
+    pub fn on_accepted(&mut self) {
+        self.accepted += 1;
     }
 
     fn count(&self) -> u64 {
-        self.let_in + self.errors.values().map(|it| it.0).sum::<u64>()
+        self.accepted + self.errors.values().map(|it| it.0).sum::<u64>()
     }
 }
 
@@ -74,70 +74,79 @@ impl Met {
 ///
 /// # Errors
 /// The cluster does not come up, or does not serve afterwards.
-pub fn run(place: &Place, options: &Options) -> Result<Report> {
-    let stage = Stage::start(place, &Plan::in_memory())?;
-    let session = stage.client.session();
+pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
+    let testbed = Testbed::start(paths, &Plan::in_memory())?;
+    let session = testbed.client.session();
     block_on(session.put("before", "here"))?;
-    let before = stage.until_whole()?;
-    let processes = stage.cluster.processes()?;
-    let mut memory = Memory::start(&processes)?;
-    let mut report = Report::default();
+    let before = testbed.until_healthy()?;
+    let processes = testbed.cluster.processes()?;
+    let mut memory = MemoryGrowth::start(&processes)?;
+    let mut report = DrillReport::default();
     let bar = bar("attack", options.attempts)?;
-    let targets = Target::all(&stage.cluster, &before)?;
+    let targets = AttackTarget::all(&testbed.cluster, &before)?;
     let garbage = options.attempts.saturating_sub(KINDS * options.handshakes);
     on_this_thread(async {
-        for kind in Kind::ALL {
-            let fitting: Vec<&Target> = targets.iter().filter(|it| kind.fits(it)).collect();
+        for kind in AttackKind::ALL {
+            let fitting: Vec<&AttackTarget> =
+                targets.iter().filter(|it| kind.applies_to(it)).collect();
             let share = options.handshakes.div_ceil(fitting.len() as u64);
             for target in fitting {
-                let met = match kind {
-                    Kind::Truncated | Kind::TruncatedHello | Kind::Huge | Kind::HugeHello => {
-                        frames::attack(stage.cluster.config(), kind, target, share, &bar).await?
+                let results = match kind {
+                    AttackKind::Truncated
+                    | AttackKind::TruncatedHello
+                    | AttackKind::Huge
+                    | AttackKind::HugeHello => {
+                        frames::attack(testbed.cluster.config(), kind, target, share, &bar).await?
                     }
-                    Kind::ForeignAuthority
-                    | Kind::Expired
-                    | Kind::ClientAsServer
-                    | Kind::OtherName
-                    | Kind::OtherCluster => {
-                        let config = stage.cluster.config();
+                    AttackKind::ForeignAuthority
+                    | AttackKind::Expired
+                    | AttackKind::ClientAsServer
+                    | AttackKind::OtherName
+                    | AttackKind::OtherCluster => {
+                        let config = testbed.cluster.config();
                         handshakes::attack(config, kind, target, share, &bar).await?
                     }
                 };
-                memory.look()?;
-                bar.suspend(|| tell(&mut report, kind, target, &met));
+                memory.sample()?;
+                bar.suspend(|| report_results(&mut report, kind, target, &results));
             }
         }
         for target in &targets {
             let sent =
                 datagrams::attack(target, garbage.div_ceil(targets.len() as u64), &bar).await?;
-            memory.look()?;
-            report.figure(&format!("garbage datagrams at the {}", target.name), sent);
+            memory.sample()?;
+            report.metric(&format!("garbage datagrams at the {}", target.name), sent);
         }
         anyhow::Ok(())
     })?;
     bar.finish_and_clear();
-    // A process that serves is neither dead nor full.
+    // The processes must still serve valid clients.
     block_on(session.put("after", "here")).context("a good client after the attack")?;
-    let fresh = stage.connect()?.session();
+    let fresh = testbed.connect()?.session();
     block_on(fresh.get("before")).context("a new client after the attack")?;
-    let after = stage.until_whole()?;
-    report.demand(epochs(&before) == epochs(&after), "an epoch changed under attack");
-    report.demand(processes == stage.cluster.processes()?, "a process died under attack");
-    memory.tell(&mut report, GROWTH_BYTES_MAX)?;
+    let after = testbed.until_healthy()?;
+    report.check(epochs(&before) == epochs(&after), "an epoch changed under attack");
+    report.check(processes == testbed.cluster.processes()?, "a process died under attack");
+    memory.add_to(&mut report, GROWTH_BYTES_MAX)?;
     Ok(report)
 }
 
-fn tell(report: &mut Report, kind: Kind, target: &Target, met: &Met) {
+fn report_results(
+    report: &mut DrillReport,
+    kind: AttackKind,
+    target: &AttackTarget,
+    results: &AttackResults,
+) {
     let label = format!("{} at the {}", kind.name(), target.name);
-    println!("  {label}: {} attempts", met.count());
-    for (name, (count, words)) in &met.errors {
+    println!("  {label}: {} attempts", results.count());
+    for (name, (count, message)) in &results.errors {
         println!("    {count:>6} x {name}");
-        println!("             {words}");
+        println!("             {message}");
         let right = kind.is_refused_by(name);
-        report.demand(right, format!("{label}: refused {count} times by another error: {words}"));
+        report.check(right, format!("{label}: refused {count} times by another error: {message}"));
     }
     let errors: BTreeMap<&str, u64> =
-        met.errors.iter().map(|(name, it)| (name.as_str(), it.0)).collect();
-    report.figure(&label, json!(errors));
-    report.demand(met.let_in == 0, format!("{label}: {} were let in", met.let_in));
+        results.errors.iter().map(|(name, it)| (name.as_str(), it.0)).collect();
+    report.metric(&label, json!(errors));
+    report.check(results.accepted == 0, format!("{label}: {} were let in", results.accepted));
 }

@@ -1,10 +1,10 @@
-//! Arrivals of an open loop: one clock for all sessions, which take turns.
+//! The arrival process of an open loop: one schedule, distributed round-robin over all sessions.
 //!
-//! Everything that became due since the last tick is handed over at once. A session gets up to a
-//! batch of consecutive arrivals, then the next session gets its batch. A batch costs every system
-//! less than the same number of single operations, so the sessions of an open loop have batches as
-//! large as those of the closed loop that it is compared with. Waiting for a tick gives no
-//! advantage: each wait counts from the due time of its own operation.
+//! All operations that became due since the last tick are dispatched at once. A session gets up to
+//! one batch of consecutive arrivals, then the next session gets its batch. Batching is cheaper for
+//! every system, so an open loop uses the same batch size as the closed loop that it is compared
+//! with. Waiting for a tick gives no advantage, because latency is measured from each operation's
+//! due time.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -18,16 +18,16 @@ use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 use tokio::sync::Notify;
 
-/// Interval between two checks of what is due. The runtime's timers tick in milliseconds, longer
-/// than most answers take. More ticks would take processor time from the measured systems.
+/// The dispatch interval. Tokio's timers have a resolution of a millisecond, which exceeds most
+/// latencies. A shorter interval would take CPU time from the measured systems.
 const TICK: Duration = Duration::from_micros(250);
 
 /// The operations that are due for one session.
 #[derive(Clone, Default)]
-pub(super) struct Inbox(Rc<RefCell<Due>>);
+pub(super) struct Inbox(Rc<RefCell<DueQueue>>);
 
 #[derive(Default)]
-struct Due {
+struct DueQueue {
     times: VecDeque<Time>,
     over: bool,
     listener: Option<Waker>,
@@ -39,7 +39,7 @@ impl Inbox {
         self.0.borrow_mut().times.pop_front()
     }
 
-    /// Registers the task to be woken when more is due; returns whether the loop has ended.
+    /// Registers the task to be woken when more is due; returns whether the run is over.
     pub(super) fn listen(&self, context: &Context<'_>) -> bool {
         let mut due = self.0.borrow_mut();
         if !due.listener.as_ref().is_some_and(|it| it.will_wake(context.waker())) {
@@ -48,7 +48,7 @@ impl Inbox {
         due.over
     }
 
-    fn change(&self, change: impl FnOnce(&mut Due)) {
+    fn change(&self, change: impl FnOnce(&mut DueQueue)) {
         let mut due = self.0.borrow_mut();
         change(&mut due);
         if let Some(listener) = &due.listener {
@@ -87,8 +87,8 @@ impl Schedule {
     }
 }
 
-/// Creates a pacer of `rate` operations a second until `end`, in batches of up to `batch`, and each
-/// session's inbox.
+/// Creates a pacer of `rate` operations per second until `end`, in batches of up to `batch`, and
+/// each session's inbox.
 ///
 /// # Errors
 /// The system cannot start a thread.
@@ -144,13 +144,14 @@ fn tick(ticks: &Weak<Notify>) {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: arrivals keep their rate however late they are handed over, and sessions take turns.
-    //! Method: a schedule that is rarely asked, with times made by hand.
+    //! Goal: arrivals keep their rate however late they are dispatched, and are distributed
+    //! round-robin.
+    //! Method: poll a schedule rarely, with synthetic times.
 
     use super::*;
 
     #[test]
-    fn a_late_look_finds_all_that_was_due() {
+    fn a_late_poll_returns_every_due_arrival() {
         let mut schedule = Schedule { begun: Time(1_000), rate: 1e6, count: 0 };
         assert_eq!(schedule.next(Time(999)), None);
         assert_eq!(schedule.next(Time(1_000)), Some((0, Time(1_000))));
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn sessions_take_turns_by_batches() {
+    fn batches_are_distributed_round_robin() {
         let turns: Vec<usize> = (0..14).map(|number| session_of(number, 4, 3)).collect();
         assert_eq!(turns, [0, 0, 0, 0, 1, 1, 1, 1, 2, 2, 2, 2, 0, 0]);
     }

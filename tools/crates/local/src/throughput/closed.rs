@@ -1,19 +1,19 @@
-//! A closed loop: an operation begins when one ends.
+//! A closed loop: each completion starts the next operation.
 
 use std::future::poll_fn;
 
 use anyhow::Result;
 use tandem_os::clock;
 
-use super::found::SharedFound;
-use super::{Pipeline, Source, Window};
+use super::{OpGenerator, Pipeline, Window};
+use crate::throughput::stats::SharedStats;
 
 /// One session of a closed loop.
 pub(super) struct Session<P> {
     pub(super) pipeline: P,
-    pub(super) source: Source,
+    pub(super) source: OpGenerator,
     pub(super) outstanding: usize,
-    pub(super) found: SharedFound,
+    pub(super) stats: SharedStats,
     pub(super) window: Window,
 }
 
@@ -35,7 +35,7 @@ impl<P: Pipeline> Session<P> {
                     self.pipeline.submit(request, ticket);
                     continue;
                 }
-                self.found.borrow_mut().on_done(&self.window, now, &ticket);
+                self.stats.borrow_mut().on_done(&self.window, now, &ticket);
                 if now < self.window.to {
                     let (request, ticket) = self.source.next(now);
                     self.pipeline.submit(request, ticket);
@@ -48,10 +48,10 @@ impl<P: Pipeline> Session<P> {
     }
 }
 
-/// Does `count` operations from `source`.
-pub(super) async fn some<P: Pipeline>(
+/// Runs `count` operations from `source`.
+pub(super) async fn run_count<P: Pipeline>(
     mut pipeline: P,
-    mut source: Source,
+    mut source: OpGenerator,
     count: u64,
     outstanding: usize,
 ) -> Result<()> {

@@ -1,22 +1,22 @@
-//! The load loop that drives every system in the same way: N sessions with M operations in flight
-//! each.
+//! The load generator that drives every system in the same way: N sessions with M operations in
+//! flight each.
 //!
 //! ```text
-//!   Source (which operation next) --> Pipeline::submit --> the system
-//!   Found  (waits, counts)        <-- Pipeline::poll   <--
+//!   OpGenerator (next operation)    --> Pipeline::submit --> the system
+//!   RunStats    (latencies, counts) <-- Pipeline::poll   <--
 //! ```
 //!
-//! In a **closed** loop a session begins an operation when one ends. In an **open** loop operations
-//! begin by the clock, and a wait counts from the time at which the operation was *due*. While a
-//! system stalls, all operations that become due wait, and the figures show it. (A closed loop
-//! would send nothing meanwhile: "coordinated omission".)
+//! In a **closed** loop, each completion starts the next operation. In an **open** loop, operations
+//! start on a fixed schedule, and latency is measured from the time at which an operation was
+//! *due*. This avoids coordinated omission: while a system stalls, a closed loop would send
+//! nothing, whereas here every operation that becomes due records the stall.
 
 mod arrivals;
 mod closed;
-mod found;
+mod generator;
 mod open;
 mod session;
-mod source;
+mod stats;
 mod zipfian;
 
 use std::rc::Rc;
@@ -28,12 +28,12 @@ use bytes::Bytes;
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 
-pub use found::Found;
+pub use generator::{KEY_BYTES, KeyDistribution, OpGenerator, WorkloadKind, YcsbMix, key};
 pub use open::IN_FLIGHT_MAX;
 pub use session::pipeline;
-pub use source::{Choice, KEY_BYTES, Mix, Source, Work, key};
+pub use stats::RunStats;
 
-/// The run counts as stuck if an answer takes this much longer than the run.
+/// A run is stuck if it exceeds its planned length by this much.
 const STUCK_AFTER: Duration = Duration::from_secs(20);
 
 /// One operation.
@@ -43,19 +43,19 @@ pub enum Request {
     Put { key: Bytes, value: Bytes },
 }
 
-/// What the loop records of an operation in flight.
+/// The bookkeeping of an operation in flight.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Ticket {
-    /// When it began, or was due.
+pub struct OpTicket {
+    /// When the operation started, or was due.
     pub begun: Time,
-    pub kind: Kind,
+    pub kind: OpKind,
     /// The key to write once this read is answered.
     pub then_write: Option<u64>,
 }
 
-/// The kinds of operations that the figures separate.
+/// The kinds of operations that are reported separately.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
-pub enum Kind {
+pub enum OpKind {
     Read,
     Write,
     ReadModifyWrite,
@@ -63,30 +63,30 @@ pub enum Kind {
 
 /// A session of a system, with operations in flight.
 pub trait Pipeline {
-    /// Begins an operation; it may be sent only with the next `poll`.
-    fn submit(&mut self, request: Request, ticket: Ticket);
+    /// Queues an operation; it may be sent only by the next `poll`.
+    fn submit(&mut self, request: Request, ticket: OpTicket);
 
-    /// Sends what was submitted, and adds the tickets of answered operations to `done`. Ready once
-    /// there is one; pending while nothing is in flight.
+    /// Sends the queued operations, and adds the tickets of completed operations to `done`. Ready
+    /// once there is at least one; pending while nothing is in flight.
     ///
     /// # Errors
-    /// An operation failed, or its answer is wrong.
-    fn poll(&mut self, context: &mut Context<'_>, done: &mut Vec<Ticket>) -> Poll<Result<()>>;
+    /// An operation failed, or its response is wrong.
+    fn poll(&mut self, context: &mut Context<'_>, done: &mut Vec<OpTicket>) -> Poll<Result<()>>;
 }
 
 /// The length and the intensity of a run.
 #[derive(Clone, Copy, Debug)]
-pub struct Pace {
+pub struct RunSettings {
     /// Operations that each session keeps in flight. In an open loop, the size of a session's
     /// batch.
     pub outstanding: usize,
-    /// Operations a second over all sessions; none for a closed loop.
+    /// Operations per second over all sessions; none for a closed loop.
     pub rate: Option<f64>,
     pub warm_up: Duration,
     pub length: Duration,
 }
 
-/// The window of a run: operations that end between `from` and `to` count.
+/// The measurement window of a run, which excludes the warm-up.
 #[derive(Clone, Copy, Debug)]
 struct Window {
     from: Time,
@@ -94,9 +94,9 @@ struct Window {
 }
 
 impl Window {
-    fn begin(pace: &Pace) -> Window {
-        let from = clock::now() + Span::from(pace.warm_up);
-        Window { from, to: from + Span::from(pace.length) }
+    fn begin(run_settings: &RunSettings) -> Window {
+        let from = clock::now() + Span::from(run_settings.warm_up);
+        Window { from, to: from + Span::from(run_settings.length) }
     }
 }
 
@@ -106,20 +106,21 @@ impl Window {
 /// An operation failed, or the system stopped answering.
 pub async fn drive<P: Pipeline + 'static>(
     pipelines: Vec<P>,
-    source: impl Fn(usize) -> Source,
-    pace: Pace,
-) -> Result<Found> {
-    let window = Window::begin(&pace);
-    let found = found::shared();
+    source: impl Fn(usize) -> OpGenerator,
+    run_settings: RunSettings,
+) -> Result<RunStats> {
+    let window = Window::begin(&run_settings);
+    let stats = stats::shared();
     let mut tasks = tokio::task::JoinSet::new();
-    if let Some(rate) = pace.rate {
-        let (pacer, inboxes) = arrivals::pacer(rate, pace.outstanding, pipelines.len(), window.to)?;
+    if let Some(rate) = run_settings.rate {
+        let (pacer, inboxes) =
+            arrivals::pacer(rate, run_settings.outstanding, pipelines.len(), window.to)?;
         for (number, (pipeline, inbox)) in pipelines.into_iter().zip(inboxes).enumerate() {
             let session = open::Session {
                 pipeline,
                 source: source(number),
                 inbox,
-                found: found.clone(),
+                stats: stats.clone(),
                 window,
             };
             tasks.spawn_local(session.run());
@@ -130,8 +131,8 @@ pub async fn drive<P: Pipeline + 'static>(
             let session = closed::Session {
                 pipeline,
                 source: source(number),
-                outstanding: pace.outstanding,
-                found: found.clone(),
+                outstanding: run_settings.outstanding,
+                stats: stats.clone(),
                 window,
             };
             tasks.spawn_local(session.run());
@@ -143,13 +144,14 @@ pub async fn drive<P: Pipeline + 'static>(
         }
         anyhow::Ok(())
     };
-    match tokio::time::timeout(pace.warm_up + pace.length + STUCK_AFTER, all).await {
+    match tokio::time::timeout(run_settings.warm_up + run_settings.length + STUCK_AFTER, all).await
+    {
         Ok(ended) => ended?,
         Err(_) => bail!("operations were not answered for {STUCK_AFTER:?}"),
     }
     drop(tasks);
-    let found = Rc::into_inner(found).context("a session outlived its run")?.into_inner();
-    Ok(found)
+    let stats = Rc::into_inner(stats).context("a session outlived its run")?.into_inner();
+    Ok(stats)
 }
 
 /// Stores the keys 0 to `keys - 1`, each once, or twice where the ranges of two sessions meet.
@@ -163,24 +165,24 @@ pub async fn fill<P: Pipeline + 'static>(
     outstanding: usize,
 ) -> Result<()> {
     let sessions = pipelines.len();
-    let all = Source::new(Work::Put, Choice::Sequential, keys, value.clone());
+    let all = OpGenerator::new(WorkloadKind::Put, KeyDistribution::Sequential, keys, value.clone());
     let each = keys.div_ceil(sessions as u64);
-    each_does(pipelines, |number| all.of_session(number, sessions, 0), each, outstanding).await
+    run_each(pipelines, |number| all.of_session(number, sessions, 0), each, outstanding).await
 }
 
-/// Each pipeline does `each` operations of its source, `outstanding` at a time.
+/// Runs `each` operations on every pipeline, `outstanding` at a time.
 ///
 /// # Errors
 /// An operation failed.
-pub async fn each_does<P: Pipeline + 'static>(
+pub async fn run_each<P: Pipeline + 'static>(
     pipelines: Vec<P>,
-    source: impl Fn(usize) -> Source,
+    source: impl Fn(usize) -> OpGenerator,
     each: u64,
     outstanding: usize,
 ) -> Result<()> {
     let mut tasks = tokio::task::JoinSet::new();
     for (number, pipeline) in pipelines.into_iter().enumerate() {
-        tasks.spawn_local(closed::some(pipeline, source(number), each, outstanding));
+        tasks.spawn_local(closed::run_count(pipeline, source(number), each, outstanding));
     }
     while let Some(ended) = tasks.join_next().await {
         ended.context("a session panicked")??;

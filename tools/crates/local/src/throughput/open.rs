@@ -1,6 +1,7 @@
-//! An open loop: operations begin when they are due, whether or not earlier ones have ended.
+//! An open loop: operations start when they are due, whether or not earlier operations have
+//! completed.
 //!
-//! A session sends everything that is due as one batch: one write to the system.
+//! A session sends all due operations as one batch, in one write.
 
 use std::future::poll_fn;
 use std::task::{Context, Poll};
@@ -9,19 +10,19 @@ use anyhow::Result;
 use tandem_os::clock;
 
 use super::arrivals::Inbox;
-use super::found::SharedFound;
-use super::{Pipeline, Source, Ticket, Window};
+use super::{OpGenerator, OpTicket, Pipeline, Window};
+use crate::throughput::stats::SharedStats;
 
-/// The most operations in flight of one session; further due operations wait, and their wait
-/// counts.
+/// The limit on a session's operations in flight. Further due operations queue, and the queueing
+/// counts as latency.
 pub const IN_FLIGHT_MAX: usize = 2_048;
 
 /// One session of an open loop.
 pub(super) struct Session<P> {
     pub(super) pipeline: P,
-    pub(super) source: Source,
+    pub(super) source: OpGenerator,
     pub(super) inbox: Inbox,
-    pub(super) found: SharedFound,
+    pub(super) stats: SharedStats,
     pub(super) window: Window,
 }
 
@@ -38,17 +39,17 @@ impl<P: Pipeline> Session<P> {
                     continue;
                 }
                 in_flight -= 1;
-                self.found.borrow_mut().on_due_done(&self.window, now, &ticket);
+                self.stats.borrow_mut().on_due_done(&self.window, now, &ticket);
             }
             if over {
                 break;
             }
         }
-        // An operation that was due and never began has waited at least until now.
+        // An operation that was due but never started has a latency of at least this much.
         let now = clock::now();
-        let mut found = self.found.borrow_mut();
+        let mut stats = self.stats.borrow_mut();
         while let Some(due) = self.inbox.take() {
-            found.on_left_over(&self.window, due, now.since(due));
+            stats.on_left_over(&self.window, due, now.since(due));
         }
         Ok(())
     }
@@ -58,7 +59,7 @@ impl<P: Pipeline> Session<P> {
         &mut self,
         context: &mut Context<'_>,
         in_flight: &mut usize,
-        done: &mut Vec<Ticket>,
+        done: &mut Vec<OpTicket>,
     ) -> Poll<Result<bool>> {
         let over = self.inbox.listen(context);
         while !over && *in_flight < IN_FLIGHT_MAX {

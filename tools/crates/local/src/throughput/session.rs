@@ -1,18 +1,18 @@
-//! Tandem through its client library, as programs that need high throughput use it.
+//! The `Pipeline` for Tandem, on top of the client library's pipelining.
 
 use std::task::{Context, Poll, ready};
 
 use anyhow::{Result, bail};
 use tandem_client::{self as client, Answer, Ended, Operation, Session};
 
-use super::{Pipeline, Request, Ticket};
+use super::{OpTicket, Pipeline, Request};
 
 /// A session's pipeline, and the tickets of the operations in flight.
-struct Tickets {
+struct TandemPipeline {
     pipeline: client::Pipeline,
     value_bytes: usize,
     /// Indexed by the operations' tags, which are reused.
-    tickets: Vec<Ticket>,
+    tickets: Vec<OpTicket>,
     free: Vec<u64>,
     ended: Vec<Ended>,
 }
@@ -20,11 +20,17 @@ struct Tickets {
 /// Drives `session`, whose reads expect values of `value_bytes`.
 pub fn pipeline(session: Session, value_bytes: usize) -> impl Pipeline {
     let pipeline = session.pipeline();
-    Tickets { pipeline, value_bytes, tickets: Vec::new(), free: Vec::new(), ended: Vec::new() }
+    TandemPipeline {
+        pipeline,
+        value_bytes,
+        tickets: Vec::new(),
+        free: Vec::new(),
+        ended: Vec::new(),
+    }
 }
 
-impl Pipeline for Tickets {
-    fn submit(&mut self, request: Request, ticket: Ticket) {
+impl Pipeline for TandemPipeline {
+    fn submit(&mut self, request: Request, ticket: OpTicket) {
         let operation = match request {
             Request::Get { key } => Operation::Get { key },
             Request::Put { key, value } => Operation::Put { key, value },
@@ -42,13 +48,13 @@ impl Pipeline for Tickets {
         self.pipeline.submit(operation, tag);
     }
 
-    fn poll(&mut self, context: &mut Context<'_>, done: &mut Vec<Ticket>) -> Poll<Result<()>> {
+    fn poll(&mut self, context: &mut Context<'_>, done: &mut Vec<OpTicket>) -> Poll<Result<()>> {
         if self.pipeline.in_flight() == 0 {
             return Poll::Pending;
         }
         ready!(self.pipeline.poll_done(context, &mut self.ended));
         for (tag, result) in self.ended.drain(..) {
-            if let Err(error) = judge(result, self.value_bytes) {
+            if let Err(error) = check_response(result, self.value_bytes) {
                 return Poll::Ready(Err(error));
             }
             done.push(self.tickets[tag as usize]);
@@ -58,7 +64,7 @@ impl Pipeline for Tickets {
     }
 }
 
-fn judge(outcome: client::Result<Answer>, value_bytes: usize) -> Result<()> {
+fn check_response(outcome: client::Result<Answer>, value_bytes: usize) -> Result<()> {
     match outcome? {
         Answer::Written { .. } => Ok(()),
         Answer::Found { value, .. } if value.len() == value_bytes => Ok(()),

@@ -1,7 +1,7 @@
-//! Zipf-distributed numbers: a few are drawn very often and most rarely, as YCSB draws its keys.
+//! The scrambled Zipfian distribution that YCSB uses for keys.
 //!
-//! Source: Gray et al., "Quickly Generating Billion-Record Synthetic Databases", SIGMOD 1994;
-//! the constant and the scattering of popular numbers over the whole range are YCSB's.
+//! Source: Gray et al., "Quickly Generating Billion-Record Synthetic Databases", SIGMOD 1994. The
+//! skew constant and the scrambling of popular numbers over the range are YCSB's.
 
 /// How skewed: YCSB's constant.
 const THETA: f64 = 0.99;
@@ -52,8 +52,8 @@ fn fnv(number: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: the shares are Zipf's, and every number is in range.
-    //! Method: evenly spaced draws, counted.
+    //! Goal: frequencies follow Zipf's law, and every number is in range.
+    //! Method: count evenly spaced draws.
 
     use super::*;
 

@@ -1,4 +1,4 @@
-//! A node that runs one `tandem lock` process after the other, and injects each one's fault.
+//! A node that runs `tandem lock` processes one at a time, and injects each process's fault.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -8,17 +8,17 @@ use rustix::process::{Pid, Signal, kill_process};
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 
-use super::plan::{Fault, LONG, Plan};
+use super::plan::{AttemptPlan, HolderFault, LONG};
 use super::{TTL, key};
-use crate::apps::Site;
+use crate::apps::AppContext;
 use crate::nodes::{Edge, Node};
 use crate::relay::{FaultId, Impairment};
 
-/// The pause before the next process, which limits the load while the cluster is unavailable.
+/// The delay before the next process, which limits the load while the cluster is unavailable.
 const BACKOFF: Span = Span::from_millis(200);
 
 pub struct Contender {
-    site: Site,
+    context: AppContext,
     node: Node,
     running: Option<Attempt>,
     idle_until: Time,
@@ -29,7 +29,7 @@ pub struct Contender {
 struct Attempt {
     number: usize,
     child: Child,
-    plan: Plan,
+    plan: AttemptPlan,
     /// When its fault is due; none before its command starts, and after the fault.
     fault_due: Option<Time>,
 }
@@ -40,8 +40,14 @@ struct Partition {
 }
 
 impl Contender {
-    pub fn new(site: &Site, node: Node) -> Contender {
-        Contender { site: site.clone(), node, running: None, idle_until: Time(0), partition: None }
+    pub fn new(context: &AppContext, node: Node) -> Contender {
+        Contender {
+            context: context.clone(),
+            node,
+            running: None,
+            idle_until: Time(0),
+            partition: None,
+        }
     }
 
     pub fn process(&self) -> Option<Pid> {
@@ -57,8 +63,8 @@ impl Contender {
     ///
     /// # Errors
     /// The process cannot start.
-    pub fn start(&mut self, number: usize, plan: Plan, directory: &Path) -> Result<()> {
-        let tandem = self.site.stage.client_command();
+    pub fn start(&mut self, number: usize, plan: AttemptPlan, directory: &Path) -> Result<()> {
+        let tandem = self.context.cluster.client_command();
         // As under a service manager: no terminal, no ignored signals, and no core dumps.
         let mut command = Command::new("setsid");
         command.args(["prlimit", "--core=0", "env", "--default-signal"]);
@@ -66,8 +72,8 @@ impl Contender {
         command.args(["lock", &key(), "--ttl", &format!("{}ms", TTL.as_millis()), "--", "sh"]);
         command.args(["job.sh", &number.to_string()]).args(plan.arguments());
         command.current_dir(directory).stdin(Stdio::null());
-        self.site.record(self.node, &format!("attempt {number} ({plan})"))?;
-        let child = self.site.spawn(self.node, &mut command)?;
+        self.context.record(self.node, &format!("attempt {number} ({plan})"))?;
+        let child = self.context.spawn(self.node, &mut command)?;
         self.running = Some(Attempt { number, child, plan, fault_due: None });
         Ok(())
     }
@@ -81,40 +87,40 @@ impl Contender {
             return Ok(());
         };
         attempt.fault_due = Some(clock::now() + attempt.plan.delay);
-        self.site.record(self.node, "the command started")
+        self.context.record(self.node, "the command started")
     }
 
-    /// Collects an exited process, and begins and ends faults. Returns the fault that began.
+    /// Reaps an exited process, and injects and heals faults. Returns the fault that was injected.
     ///
     /// # Errors
     /// The process cannot be controlled.
-    pub fn poll(&mut self) -> Result<Option<Fault>> {
-        let (now, is_healed) = (clock::now(), self.site.healed().is_some());
+    pub fn poll(&mut self) -> Result<Option<HolderFault>> {
+        let (now, is_healed) = (clock::now(), self.context.healed().is_some());
         if let Some(partition) = self.partition.take_if(|it| it.end <= now || is_healed) {
-            self.site.board.lift(partition.fault);
+            self.context.network.lift(partition.fault);
         }
         let Some(attempt) = &mut self.running else { return Ok(None) };
         if let Some(status) = attempt.child.try_wait()? {
             (self.running, self.idle_until) = (None, now + BACKOFF);
-            self.site.record(self.node, &status.to_string())?;
+            self.context.record(self.node, &status.to_string())?;
             return Ok(None);
         }
         let is_due = attempt.fault_due.take_if(|due| *due <= now).is_some();
         let Some(fault) = attempt.plan.fault.filter(|_| is_due && !is_healed) else {
             return Ok(None);
         };
-        self.site.record(self.node, fault.name())?;
-        let (from, to) = (self.site.edges_from(self.node), self.site.edges_to(self.node));
+        self.context.record(self.node, fault.name())?;
+        let (from, to) = (self.context.edges_from(self.node), self.context.edges_to(self.node));
         match fault {
-            Fault::Signal(signal, _) => self.signal(signal)?,
-            Fault::Partition => self.cut(&[from, to].concat()),
-            Fault::RepliesLost => self.cut(&to),
+            HolderFault::Signal(signal, _) => self.signal(signal)?,
+            HolderFault::Partition => self.cut(&[from, to].concat()),
+            HolderFault::RepliesLost => self.cut(&to),
         }
         Ok(Some(fault))
     }
 
     fn cut(&mut self, edges: &[Edge]) {
-        let fault = self.site.board.impose(edges, Impairment::CUT);
+        let fault = self.context.network.impose(edges, Impairment::CUT);
         self.partition = Some(Partition { fault, end: clock::now() + LONG });
     }
 

@@ -1,5 +1,5 @@
-//! The journal that the commands write when they start, and its check: no command overlaps another,
-//! and fencing tokens increase.
+//! The journal that commands write when they start, and its check: mutual exclusion and increasing
+//! fencing tokens.
 
 use std::fs::File;
 use std::io::Read;
@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 
 /// The start of a command.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Start {
+pub struct CommandStart {
     /// The number of its `tandem lock` process.
     pub attempt: usize,
     pub token: u64,
@@ -17,27 +17,27 @@ pub struct Start {
     pub overlaps: bool,
 }
 
-pub struct Journal {
+pub struct LockJournal {
     file: File,
-    /// The beginning of a line that is being written.
+    /// An incomplete last line.
     partial: String,
 }
 
-impl Journal {
+impl LockJournal {
     /// Creates the journal in the commands' working directory.
     ///
     /// # Errors
     /// The file cannot be created.
-    pub fn create(directory: &Path) -> Result<Journal> {
+    pub fn create(directory: &Path) -> Result<LockJournal> {
         let file = File::create_new(directory.join("journal"));
-        Ok(Journal { file: file.context("creating the journal")?, partial: String::new() })
+        Ok(LockJournal { file: file.context("creating the journal")?, partial: String::new() })
     }
 
     /// The commands that have started since the last call.
     ///
     /// # Errors
     /// The file cannot be read, or has a malformed line.
-    pub fn read(&mut self) -> Result<Vec<Start>> {
+    pub fn read(&mut self) -> Result<Vec<CommandStart>> {
         self.file.read_to_string(&mut self.partial).context("reading the journal")?;
         let length = self.partial.rfind('\n').map_or(0, |end| end + 1);
         let lines: String = self.partial.drain(..length).collect();
@@ -46,14 +46,14 @@ impl Journal {
     }
 }
 
-fn parse(line: &str) -> Option<Start> {
+fn parse(line: &str) -> Option<CommandStart> {
     let [attempt, token, state] = line.split(' ').collect::<Vec<_>>().try_into().ok()?;
     let overlaps = state != "alone";
-    Some(Start { attempt: attempt.parse().ok()?, token: token.parse().ok()?, overlaps })
+    Some(CommandStart { attempt: attempt.parse().ok()?, token: token.parse().ok()?, overlaps })
 }
 
 /// The failures among `starts`; `describe` names an attempt and its fault.
-pub fn check(starts: &[Start], describe: impl Fn(usize) -> String) -> Vec<String> {
+pub fn check(starts: &[CommandStart], describe: impl Fn(usize) -> String) -> Vec<String> {
     let mut failures = Vec::new();
     for (index, start) in starts.iter().enumerate() {
         let (attempt, token, earlier) = (start.attempt, start.token, &starts[..index]);
@@ -75,8 +75,8 @@ pub fn check(starts: &[Start], describe: impl Fn(usize) -> String) -> Vec<String
 
 #[cfg(test)]
 mod tests {
-    //! Goal: overlapping commands and tokens that do not increase are found.
-    //! Method: made-up journals, and the real command without `tandem lock`.
+    //! Goal: overlapping commands and tokens that do not increase are detected.
+    //! Method: synthetic journals, and the real command without `tandem lock`.
 
     use std::os::unix::process::CommandExt;
     use std::process::Command;
@@ -88,14 +88,18 @@ mod tests {
     use super::*;
     use crate::apps::lock::JOB;
 
-    fn failures(starts: &[Start]) -> Vec<String> {
+    fn failures(starts: &[CommandStart]) -> Vec<String> {
         check(starts, |attempt| format!("command {attempt}"))
     }
 
     #[test]
     fn tokens_must_increase() {
         let check = |tokens: [u64; 2]| {
-            failures(&[0, 1].map(|it| Start { attempt: it, token: tokens[it], overlaps: false }))
+            failures(&[0, 1].map(|it| CommandStart {
+                attempt: it,
+                token: tokens[it],
+                overlaps: false,
+            }))
         };
         assert_eq!(check([5, 6]), [""; 0]);
         assert_eq!(check([5, 5]), ["command 1 got fencing token 5 after command 0 had 5"]);
@@ -107,7 +111,7 @@ mod tests {
         let name = format!("tandem-chaos-{}-journal", std::process::id());
         let directory = std::env::temp_dir().join(name);
         std::fs::create_dir_all(&directory).expect("a temporary directory");
-        let mut journal = Journal::create(&directory).expect("a journal");
+        let mut journal = LockJournal::create(&directory).expect("a journal");
         let run = |attempt: &str, parent: &str, work: &str| {
             let mut command = Command::new("sh");
             command.args(["-c", JOB, "job.sh", attempt, parent, work, "never"]);

@@ -23,12 +23,12 @@ use serde_json::{Value, json};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
-use super::{PREFIX, Site};
+use super::{AppContext, PREFIX};
+use crate::failures::FailureLog;
 use crate::nodes::{CONTENDERS, Node};
-use crate::verdict::Verdict;
 use contender::Contender;
-use journal::{Journal, Start};
-use plan::{Plan, Plans};
+use journal::{CommandStart, LockJournal};
+use plan::{AttemptPlan, AttemptPlanner};
 
 pub const TTL: Span = Span::from_millis(2_000);
 
@@ -37,19 +37,19 @@ const JOB: &str = include_str!("job.sh");
 const POLL: Duration = Duration::from_millis(50);
 
 /// How long the processes may take to exit at the end of the run.
-const EXIT: Span = Span::from_millis(30_000);
+const EXIT_TIMEOUT: Span = Span::from_millis(30_000);
 
 pub fn key() -> String {
     format!("{PREFIX}lock")
 }
 
-pub struct Running(JoinHandle<Result<Report>>);
+pub struct LockApp(JoinHandle<Result<LockReport>>);
 
 #[derive(Default)]
-pub struct Report {
+pub struct LockReport {
     /// The plan of each attempt.
-    attempts: Vec<Plan>,
-    starts: Vec<Start>,
+    attempts: Vec<AttemptPlan>,
+    starts: Vec<CommandStart>,
     /// The faults that hit a holder, by name.
     faults: BTreeMap<&'static str, u64>,
     /// Whether a command started after the last fault.
@@ -58,46 +58,46 @@ pub struct Report {
     stuck: usize,
 }
 
-struct Contest {
-    site: Site,
+struct LockWorkload {
+    context: AppContext,
     directory: PathBuf,
-    journal: Journal,
+    journal: LockJournal,
     contenders: Vec<Contender>,
-    report: Report,
+    report: LockReport,
 }
 
-impl Running {
+impl LockApp {
     /// # Errors
     /// The commands' directory cannot be made, or the thread cannot start.
-    pub fn start(site: &Site) -> Result<Running> {
-        let directory = site.folder.join("lock");
+    pub fn start(context: &AppContext) -> Result<LockApp> {
+        let directory = context.directory.join("lock");
         std::fs::create_dir(&directory).context("making the directory of the lock's commands")?;
         std::fs::write(directory.join("job.sh"), JOB).context("writing the lock's command")?;
-        let contest = Contest {
-            site: site.clone(),
-            journal: Journal::create(&directory)?,
+        let workload = LockWorkload {
+            context: context.clone(),
+            journal: LockJournal::create(&directory)?,
             directory,
             contenders: (1..=CONTENDERS)
-                .map(|it| Contender::new(site, Node::Contender(it)))
+                .map(|it| Contender::new(context, Node::Contender(it)))
                 .collect(),
-            report: Report::default(),
+            report: LockReport::default(),
         };
-        Ok(Running(std::thread::Builder::new().name("lock".to_owned()).spawn(|| contest.run())?))
+        Ok(LockApp(std::thread::Builder::new().name("lock".to_owned()).spawn(|| workload.run())?))
     }
 
     /// Waits until all contenders have exited.
     ///
     /// # Errors
     /// A process could not be controlled.
-    pub fn finish(self) -> Result<Report> {
+    pub fn finish(self) -> Result<LockReport> {
         self.0.join().map_err(|_| anyhow!("the thread of the lock's contenders panicked"))?
     }
 }
 
-impl Contest {
-    fn run(mut self) -> Result<Report> {
-        let mut plans = Plans::new(self.site.rng("lock"));
-        while !self.report.has_recovered && !self.site.gives_up() {
+impl LockWorkload {
+    fn run(mut self) -> Result<LockReport> {
+        let mut plans = AttemptPlanner::new(self.context.rng("lock"));
+        while !self.report.has_recovered && !self.context.is_past_deadline() {
             for contender in self.contenders.iter_mut().filter(|it| it.is_idle()) {
                 let plan = plans.draw();
                 contender.start(self.report.attempts.len(), plan, &self.directory)?;
@@ -106,7 +106,7 @@ impl Contest {
             self.poll()?;
         }
         self.contenders.iter().try_for_each(|it| it.signal(Signal::TERM))?;
-        let deadline = clock::now() + EXIT;
+        let deadline = clock::now() + EXIT_TIMEOUT;
         loop {
             self.poll()?;
             self.report.stuck = self.contenders.iter().filter_map(Contender::process).count();
@@ -117,7 +117,7 @@ impl Contest {
     }
 
     fn poll(&mut self) -> Result<()> {
-        let is_healed = self.site.healed().is_some();
+        let is_healed = self.context.healed().is_some();
         std::thread::sleep(POLL);
         for start in self.journal.read()? {
             self.contenders.iter_mut().try_for_each(|it| it.on_command_started(start.attempt))?;
@@ -133,16 +133,18 @@ impl Contest {
     }
 }
 
-impl Report {
-    pub fn judge(&self, verdict: &Verdict) {
+impl LockReport {
+    pub fn record_failures(&self, failure_log: &FailureLog) {
         if !self.has_recovered {
-            verdict.note("lock: no progress: no command started after the last fault".to_owned());
+            failure_log
+                .record("lock: no progress: no command started after the last fault".to_owned());
         }
         if self.stuck > 0 {
-            verdict.note(format!("lock: {} processes did not exit after SIGTERM", self.stuck));
+            failure_log
+                .record(format!("lock: {} processes did not exit after SIGTERM", self.stuck));
         }
         let describe = |attempt: usize| format!("command {attempt} ({})", self.attempts[attempt]);
-        verdict.note_all("lock", &journal::check(&self.starts, describe));
+        failure_log.record_all("lock", &journal::check(&self.starts, describe));
     }
 
     fn overlaps(&self) -> usize {
@@ -172,16 +174,17 @@ impl Report {
 #[cfg(test)]
 mod tests {
     //! Goal: a lock that is never acquired again, or a process that never exits, fails the run.
-    //! Method: made-up reports.
+    //! Method: synthetic reports.
 
     use super::*;
 
     #[test]
     fn the_contenders_must_make_progress_and_exit() {
         let broken = |has_recovered, stuck| {
-            let verdict = Verdict::default();
-            Report { has_recovered, stuck, ..Report::default() }.judge(&verdict);
-            verdict.broken().concat()
+            let failure_log = FailureLog::default();
+            LockReport { has_recovered, stuck, ..LockReport::default() }
+                .record_failures(&failure_log);
+            failure_log.all().concat()
         };
         assert_eq!(broken(true, 0), "");
         assert!(broken(false, 0).contains("no progress"));

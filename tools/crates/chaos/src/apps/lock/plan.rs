@@ -1,4 +1,4 @@
-//! What one `tandem lock` process runs, and the fault that hits it while it holds the lock.
+//! The command that one `tandem lock` process runs, and the fault injected while it holds the lock.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use tandem_protocol::time::Span;
 use tandem_sim::rng::Rng;
 
 use super::TTL;
-use crate::apps::Deck;
+use crate::apps::ShuffleBag;
 use crate::summary::seconds;
 
 const SHORT: Span = Span::from_millis(200);
@@ -16,7 +16,7 @@ const SHORT: Span = Span::from_millis(200);
 pub const LONG: Span = Span(TTL.0 + Span::from_millis(1_000).0);
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Fault {
+pub enum HolderFault {
     /// A signal to the `tandem lock` process alone, with its name.
     Signal(Signal, &'static str),
     /// The holder is cut off from the cluster.
@@ -25,16 +25,16 @@ pub enum Fault {
     RepliesLost,
 }
 
-const FAULTS: &[Option<Fault>] = &[
+const FAULTS: &[Option<HolderFault>] = &[
     None,
     None,
-    Some(Fault::Signal(Signal::TERM, "SIGTERM")),
-    Some(Fault::Signal(Signal::HUP, "SIGHUP")),
-    Some(Fault::Signal(Signal::QUIT, "SIGQUIT")),
-    Some(Fault::Signal(Signal::INT, "SIGINT")),
-    Some(Fault::Signal(Signal::KILL, "SIGKILL")),
-    Some(Fault::Partition),
-    Some(Fault::RepliesLost),
+    Some(HolderFault::Signal(Signal::TERM, "SIGTERM")),
+    Some(HolderFault::Signal(Signal::HUP, "SIGHUP")),
+    Some(HolderFault::Signal(Signal::QUIT, "SIGQUIT")),
+    Some(HolderFault::Signal(Signal::INT, "SIGINT")),
+    Some(HolderFault::Signal(Signal::KILL, "SIGKILL")),
+    Some(HolderFault::Partition),
+    Some(HolderFault::RepliesLost),
 ];
 
 /// What the command does while its worker runs: it waits even after a signal, dies at a signal, or
@@ -42,28 +42,28 @@ const FAULTS: &[Option<Fault>] = &[
 const PARENTS: &[&str] = &["waits", "dies", "detaches"];
 
 /// How long the worker takes to exit after a signal; none if it ignores signals.
-const STOPS: &[Option<Span>] = &[Some(SHORT), Some(SHORT), Some(LONG), None];
+const STOP_DELAYS: &[Option<Span>] = &[Some(SHORT), Some(SHORT), Some(LONG), None];
 
-impl Fault {
+impl HolderFault {
     pub fn name(self) -> &'static str {
         match self {
-            Fault::Signal(_, name) => name,
-            Fault::Partition => "partition",
-            Fault::RepliesLost => "one-way partition",
+            HolderFault::Signal(_, name) => name,
+            HolderFault::Partition => "partition",
+            HolderFault::RepliesLost => "one-way partition",
         }
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Plan {
-    pub fault: Option<Fault>,
+pub struct AttemptPlan {
+    pub fault: Option<HolderFault>,
     /// The time from the start of the command to the fault.
     pub delay: Span,
     parent: &'static str,
     stop: Option<Span>,
 }
 
-impl Plan {
+impl AttemptPlan {
     /// The arguments of `job.sh` after the attempt's number.
     pub fn arguments(&self) -> [String; 3] {
         let work = if self.fault.is_some() { LONG + self.delay } else { SHORT };
@@ -72,34 +72,34 @@ impl Plan {
     }
 }
 
-impl fmt::Display for Plan {
+impl fmt::Display for AttemptPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [parent, work, stop] = self.arguments();
-        let fault = self.fault.map_or("no fault", Fault::name);
+        let fault = self.fault.map_or("no fault", HolderFault::name);
         write!(f, "{fault}; parent={parent} work={work} stop={stop}")
     }
 }
 
 /// An endless sequence of plans.
-pub struct Plans {
+pub struct AttemptPlanner {
     rng: Rng,
-    faults: Deck<Option<Fault>>,
-    parents: Deck<&'static str>,
-    stops: Deck<Option<Span>>,
+    faults: ShuffleBag<Option<HolderFault>>,
+    parents: ShuffleBag<&'static str>,
+    stops: ShuffleBag<Option<Span>>,
 }
 
-impl Plans {
-    pub fn new(rng: Rng) -> Plans {
-        Plans {
+impl AttemptPlanner {
+    pub fn new(rng: Rng) -> AttemptPlanner {
+        AttemptPlanner {
             rng,
-            faults: Deck::new(FAULTS),
-            parents: Deck::new(PARENTS),
-            stops: Deck::new(STOPS),
+            faults: ShuffleBag::new(FAULTS),
+            parents: ShuffleBag::new(PARENTS),
+            stops: ShuffleBag::new(STOP_DELAYS),
         }
     }
 
-    pub fn draw(&mut self) -> Plan {
-        Plan {
+    pub fn draw(&mut self) -> AttemptPlan {
+        AttemptPlan {
             fault: self.faults.draw(&mut self.rng),
             delay: self.rng.span(Span::ZERO, SHORT),
             parent: self.parents.draw(&mut self.rng),

@@ -8,9 +8,11 @@ use anyhow::{Context, Result};
 use tandem_os::clock;
 use tandem_protocol::time::Time;
 
-use super::connection::{Outcome, numbers, ok, request};
+use super::connection::{CommandOutcome, numbers, ok, request};
 use super::sequence::new_id;
-use super::workload::{Caller, Generations, ReadKey, Tally, Workload, about, lock};
+use super::workload::{
+    CommandCounts, Generations, ReadKey, Workload, WorkloadClient, lock, with_key_prefix,
+};
 
 const KEYS: usize = 4;
 
@@ -30,7 +32,7 @@ struct Group {
 struct Mset {
     sent: Time,
     answered: Time,
-    outcome: Outcome<()>,
+    outcome: CommandOutcome<()>,
 }
 
 struct Mget {
@@ -56,27 +58,27 @@ impl Workload for Batches {
         "MSET/MGET"
     }
 
-    fn round(&self, caller: &mut Caller) -> Result<Tally> {
+    fn round(&self, client: &mut WorkloadClient) -> Result<CommandCounts> {
         let (generation, id) = (self.generations.next(), new_id());
         let mut keys = self.keys(generation);
-        keys.rotate_left(caller.rng.below(KEYS as u64) as usize);
+        keys.rotate_left(client.rng.below(KEYS as u64) as usize);
         let pairs = keys.each_ref().map(|key| format!("{key} {id}")).join(" ");
         let mget = request(&format!("MGET {}", keys.join(" ")));
         let sent = clock::now();
-        caller.own.send(&[request(&format!("MSET {pairs}")), mget.clone()])?;
-        let concurrent = caller.other.pipeline(&[mget])?;
-        let replies = caller.own.receive(2)?;
+        client.own.send(&[request(&format!("MSET {pairs}")), mget.clone()])?;
+        let concurrent = client.other.pipeline(&[mget])?;
+        let replies = client.own.receive(2)?;
 
-        let (answered, mut tally) = (clock::now(), Tally::default());
+        let (answered, mut counts) = (clock::now(), CommandCounts::default());
         let mut groups = lock(&self.groups);
         let group = groups.entry(generation).or_default();
-        let outcome = tally.write(Outcome::of(&replies[0], ok)?);
+        let outcome = counts.write(CommandOutcome::of(&replies[0], ok)?);
         group.writes.insert(id, Mset { sent, answered, outcome });
         for (reply, follows) in [(&concurrent[0], None), (&replies[1], Some(id))] {
-            let values = tally.read(Outcome::of(reply, numbers)?);
+            let values = counts.read(CommandOutcome::of(reply, numbers)?);
             group.reads.extend(values.map(|values| Mget { sent, follows, values }));
         }
-        Ok(tally)
+        Ok(counts)
     }
 
     fn check(&self, read: ReadKey<'_>) -> Result<Vec<String>> {
@@ -91,7 +93,7 @@ impl Workload for Batches {
             }
             group.reads.push(Mget { sent: clock::now(), follows: None, values });
             let found = group.reads.iter().filter_map(|it| group.check(it).err());
-            failures.extend(about(&keys[0], found.collect()));
+            failures.extend(with_key_prefix(&keys[0], found.collect()));
         }
         Ok(failures)
     }
@@ -105,15 +107,15 @@ impl Group {
         }
         let applied_by = match self.writes.get(&id) {
             None if id == 0 => Time(0),
-            Some(Mset { outcome: Outcome::Applied(()), answered, .. }) => *answered,
+            Some(Mset { outcome: CommandOutcome::Applied(()), answered, .. }) => *answered,
             // It may have been applied at any later time.
-            Some(Mset { outcome: Outcome::Uncertain, .. }) => return Ok(()),
+            Some(Mset { outcome: CommandOutcome::Uncertain, .. }) => return Ok(()),
             _ => {
                 return Err(format!("it has the value of MSET {id}, which failed or was not sent"));
             }
         };
         let overwrites = |(other, write): &(&u64, &Mset)| {
-            write.outcome == Outcome::Applied(())
+            write.outcome == CommandOutcome::Applied(())
                 && write.sent > applied_by
                 && (write.answered < read.sent || read.follows == Some(**other))
         };
@@ -128,10 +130,10 @@ impl Group {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: torn, stale and failed writes fail; concurrent and uncertain ones pass.
-    //! Method: four writes, one after the other, and reads during and after them.
+    //! Goal: torn, stale and failed writes are detected; concurrent and uncertain writes pass.
+    //! Method: four sequential writes, and reads during and after them.
 
-    use super::Outcome::{Applied, NotApplied, Uncertain};
+    use super::CommandOutcome::{Applied, NotApplied, Uncertain};
     use super::*;
 
     /// Write `n` lasts from `10 n` to `10 n + 5`.

@@ -1,4 +1,4 @@
-//! A blocking Redis connection, and the meaning of the sidecar's replies.
+//! A blocking Redis connection, and the classification of the sidecar's replies.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -12,19 +12,19 @@ use redis_protocol::resp2::encode::extend_encode;
 use redis_protocol::resp2::types::{BytesFrame, OwnedFrame};
 
 /// Far more than the sidecar's timeout for every command of a pipeline, plus a stall.
-const REPLY: Duration = Duration::from_secs(60);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A command and its arguments.
-pub type Request = Vec<String>;
+pub type RedisRequest = Vec<String>;
 
 /// A request whose arguments contain no spaces.
-pub fn request(line: &str) -> Request {
+pub fn request(line: &str) -> RedisRequest {
     line.split(' ').map(str::to_owned).collect()
 }
 
 /// The outcome of a command.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Outcome<T> {
+pub enum CommandOutcome<T> {
     Applied(T),
     /// `TRYAGAIN`, or a transaction that `WATCH` aborted.
     NotApplied,
@@ -32,26 +32,30 @@ pub enum Outcome<T> {
     Uncertain,
 }
 
-impl<T> Outcome<T> {
-    /// Classifies `reply`; `parse` reads a reply that is no error.
+impl<T> CommandOutcome<T> {
+    /// Classifies `reply`; `parse` decodes a successful reply.
     ///
     /// # Errors
-    /// The reply is another error, or `parse` rejects it.
+    /// The reply is an unexpected error, or `parse` rejects it.
     pub fn of(reply: &OwnedFrame, parse: impl FnOnce(&OwnedFrame) -> Option<T>) -> Result<Self> {
         match reply {
-            OwnedFrame::Error(text) if text.starts_with("TRYAGAIN") => Ok(Outcome::NotApplied),
-            OwnedFrame::Error(text) if text.starts_with("UNCERTAIN") => Ok(Outcome::Uncertain),
+            OwnedFrame::Error(text) if text.starts_with("TRYAGAIN") => {
+                Ok(CommandOutcome::NotApplied)
+            }
+            OwnedFrame::Error(text) if text.starts_with("UNCERTAIN") => {
+                Ok(CommandOutcome::Uncertain)
+            }
             OwnedFrame::Error(text) => bail!("unexpected error reply: {text}"),
             _ => parse(reply)
-                .map(Outcome::Applied)
+                .map(CommandOutcome::Applied)
                 .ok_or_else(|| anyhow!("unexpected reply: {reply:?}")),
         }
     }
 
     pub fn applied(self) -> Option<T> {
         match self {
-            Outcome::Applied(result) => Some(result),
-            Outcome::NotApplied | Outcome::Uncertain => None,
+            CommandOutcome::Applied(result) => Some(result),
+            CommandOutcome::NotApplied | CommandOutcome::Uncertain => None,
         }
     }
 }
@@ -80,29 +84,30 @@ pub fn numbers<T: FromStr + Default, const N: usize>(reply: &OwnedFrame) -> Opti
     values.iter().map(number).collect::<Option<Vec<T>>>()?.try_into().ok()
 }
 
-pub struct Connection {
+pub struct RedisConnection {
     stream: TcpStream,
     received: Vec<u8>,
 }
 
-impl Connection {
+impl RedisConnection {
     /// # Errors
     /// The socket's options cannot be set.
-    pub fn new(stream: TcpStream) -> Result<Connection> {
+    pub fn new(stream: TcpStream) -> Result<RedisConnection> {
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(REPLY))?;
-        Ok(Connection { stream, received: Vec::new() })
+        stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
+        Ok(RedisConnection { stream, received: Vec::new() })
     }
 
     /// Sends `requests` in one write.
     ///
     /// # Errors
     /// The connection is closed.
-    pub fn send(&mut self, requests: &[Request]) -> Result<()> {
+    pub fn send(&mut self, requests: &[RedisRequest]) -> Result<()> {
         let mut bytes = BytesMut::new();
         for request in requests {
-            let words = request.iter().map(|it| BytesFrame::BulkString(Bytes::from(it.clone())));
-            extend_encode(&mut bytes, &BytesFrame::Array(words.collect()), false)?;
+            let arguments =
+                request.iter().map(|it| BytesFrame::BulkString(Bytes::from(it.clone())));
+            extend_encode(&mut bytes, &BytesFrame::Array(arguments.collect()), false)?;
         }
         self.stream.write_all(&bytes).context("sending to the sidecar")
     }
@@ -122,7 +127,9 @@ impl Connection {
             let mut buffer = [0; 4_096];
             let length = match self.stream.read(&mut buffer) {
                 Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
-                read => read.with_context(|| format!("waiting up to {REPLY:?} for a reply"))?,
+                read => {
+                    read.with_context(|| format!("waiting up to {REPLY_TIMEOUT:?} for a reply"))?
+                }
             };
             ensure!(length > 0, "the sidecar closed the connection");
             self.received.extend_from_slice(&buffer[..length]);
@@ -134,7 +141,7 @@ impl Connection {
     ///
     /// # Errors
     /// See `send` and `receive`.
-    pub fn pipeline(&mut self, requests: &[Request]) -> Result<Vec<OwnedFrame>> {
+    pub fn pipeline(&mut self, requests: &[RedisRequest]) -> Result<Vec<OwnedFrame>> {
         self.send(requests)?;
         self.receive(requests.len())
     }
@@ -149,11 +156,11 @@ mod tests {
 
     #[test]
     fn other_errors_and_replies_of_the_wrong_type_fail() {
-        let outcome = |reply| Outcome::of(&reply, integer).ok();
+        let outcome = |reply| CommandOutcome::of(&reply, integer).ok();
         let error = |text: &str| outcome(OwnedFrame::Error(text.to_owned()));
-        assert_eq!(outcome(OwnedFrame::Integer(3)), Some(Outcome::Applied(3)));
-        assert_eq!(error("TRYAGAIN timed out"), Some(Outcome::NotApplied));
-        assert_eq!(error("UNCERTAIN timed out"), Some(Outcome::Uncertain));
+        assert_eq!(outcome(OwnedFrame::Integer(3)), Some(CommandOutcome::Applied(3)));
+        assert_eq!(error("TRYAGAIN timed out"), Some(CommandOutcome::NotApplied));
+        assert_eq!(error("UNCERTAIN timed out"), Some(CommandOutcome::Uncertain));
         assert_eq!(error("ERR timed out"), None);
         assert_eq!(outcome(OwnedFrame::Null), None);
     }

@@ -6,9 +6,11 @@ use std::sync::Mutex;
 use anyhow::{Context, Result};
 use tandem_os::clock;
 
-use super::connection::{Outcome, integer, request};
-use super::sequence::{Call, check_counter, check_log, entry, new_id, position};
-use super::workload::{Caller, Generations, ReadKey, Tally, Workload, about, lock};
+use super::connection::{CommandOutcome, integer, request};
+use super::sequence::{SequencedCall, check_counter, check_log, entry, new_id, position};
+use super::workload::{
+    CommandCounts, Generations, ReadKey, Workload, WorkloadClient, lock, with_key_prefix,
+};
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
 enum Verb {
@@ -18,7 +20,7 @@ enum Verb {
 
 pub struct Counters {
     generations: Generations,
-    calls: Mutex<BTreeMap<(String, Verb), Vec<Call>>>,
+    calls: Mutex<BTreeMap<(String, Verb), Vec<SequencedCall>>>,
 }
 
 impl Counters {
@@ -39,14 +41,14 @@ impl Workload for Counters {
         "INCR/APPEND"
     }
 
-    fn round(&self, caller: &mut Caller) -> Result<Tally> {
+    fn round(&self, client: &mut WorkloadClient) -> Result<CommandCounts> {
         let generation = self.generations.next();
         let mut verbs = [Verb::Incr, Verb::Append];
-        verbs.rotate_left(caller.rng.below(2) as usize);
+        verbs.rotate_left(client.rng.below(2) as usize);
         let (mut planned, mut requests) = (Vec::new(), Vec::new());
         for verb in verbs {
             let key = self.key(generation, verb);
-            for _ in 0..caller.rng.between(2, 4) {
+            for _ in 0..client.rng.between(2, 4) {
                 let id = new_id();
                 requests.push(request(&match verb {
                     Verb::Incr => format!("INCR {key}"),
@@ -56,19 +58,19 @@ impl Workload for Counters {
             }
         }
         let sent = clock::now();
-        let replies = caller.own.pipeline(&requests)?;
-        let (answered, mut tally) = (clock::now(), Tally::default());
+        let replies = client.own.pipeline(&requests)?;
+        let (answered, mut counts) = (clock::now(), CommandCounts::default());
         for ((id, key, verb), reply) in planned.into_iter().zip(&replies) {
             let parse = if verb == Verb::Incr { integer } else { position };
-            let outcome = tally.write(Outcome::of(reply, parse)?);
-            let call = Call { id, sidecar: caller.sidecar, sent, answered, outcome };
+            let outcome = counts.write(CommandOutcome::of(reply, parse)?);
+            let call = SequencedCall { id, sidecar: client.sidecar, sent, answered, outcome };
             lock(&self.calls).entry((key, verb)).or_default().push(call);
         }
         // Each uncertain increment that was not applied could hide a later duplicate.
-        if tally.uncertain > 0 {
+        if counts.uncertain > 0 {
             self.generations.retire(generation);
         }
-        Ok(tally)
+        Ok(counts)
     }
 
     fn check(&self, read: ReadKey<'_>) -> Result<Vec<String>> {
@@ -83,7 +85,7 @@ impl Workload for Counters {
                 }
                 Verb::Append => check_log(calls, &value),
             };
-            failures.extend(about(key, found));
+            failures.extend(with_key_prefix(key, found));
         }
         Ok(failures)
     }

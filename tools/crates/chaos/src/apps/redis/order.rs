@@ -1,9 +1,9 @@
-//! The order of a pipeline across keys and key sets.
+//! Checks that a pipeline is applied in order, across keys and key sets.
 //!
 //! A writer numbers its commands, and pipelines `SET key number` for a few keys. Meanwhile a reader
 //! at the other sidecar pipelines `GET`s of these keys in reverse order. Once the reader has seen
-//! write `n`, it must see every acknowledged write before `n`. Programs rely on this when they send
-//! `SET total` and `DEL lock` together.
+//! write `n`, it must see every acknowledged write before `n`. Applications rely on this when they
+//! send `SET total` and `DEL lock` together.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -13,8 +13,8 @@ use tandem_local::key_in;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::KeySet;
 
-use super::connection::{Outcome, Request, number, ok, request};
-use super::workload::{Caller, ReadKey, Tally, Workload, lock};
+use super::connection::{CommandOutcome, RedisRequest, number, ok, request};
+use super::workload::{CommandCounts, ReadKey, Workload, WorkloadClient, lock};
 use crate::apps::PREFIX;
 
 /// The keys of a writer, and how many of them one pipeline writes.
@@ -24,7 +24,7 @@ const PIPELINE: usize = 3;
 /// The reads begin at a random time while the writes are in flight.
 const READ_DELAY_MAX: Span = Span::from_millis(40);
 
-pub struct Order {
+pub struct PipelineOrder {
     key_sets: u16,
     /// By the writer's sidecar.
     traces: Mutex<BTreeMap<u8, Trace>>,
@@ -40,7 +40,7 @@ struct Trace {
 
 struct Set {
     key: String,
-    outcome: Outcome<()>,
+    outcome: CommandOutcome<()>,
 }
 
 struct Get {
@@ -51,49 +51,51 @@ struct Get {
     answered: usize,
 }
 
-impl Order {
-    pub fn new(key_sets: u16) -> Order {
-        Order { key_sets, traces: Mutex::default() }
+impl PipelineOrder {
+    pub fn new(key_sets: u16) -> PipelineOrder {
+        PipelineOrder { key_sets, traces: Mutex::default() }
     }
 
     /// Distinct random keys of the caller.
-    fn draw(&self, caller: &mut Caller) -> Vec<String> {
+    fn draw(&self, client: &mut WorkloadClient) -> Vec<String> {
         let mut left: Vec<u16> = (0..KEYS).collect();
         let draw = |_| {
-            let index = left.swap_remove(caller.rng.below(left.len() as u64) as usize);
-            let name = format!("{PREFIX}order-{}-{index}", caller.sidecar);
+            let index = left.swap_remove(client.rng.below(left.len() as u64) as usize);
+            let name = format!("{PREFIX}order-{}-{index}", client.sidecar);
             key_in(KeySet(index % self.key_sets), self.key_sets, &name)
         };
         (0..PIPELINE).map(draw).collect()
     }
 }
 
-impl Workload for Order {
+impl Workload for PipelineOrder {
     fn name(&self) -> &'static str {
         "SET order"
     }
 
-    fn round(&self, caller: &mut Caller) -> Result<Tally> {
-        let keys = self.draw(caller);
-        let answered = lock(&self.traces).entry(caller.sidecar).or_default().writes.len();
+    fn round(&self, client: &mut WorkloadClient) -> Result<CommandCounts> {
+        let keys = self.draw(client);
+        let answered = lock(&self.traces).entry(client.sidecar).or_default().writes.len();
         let set = |(key, number): (&String, usize)| request(&format!("SET {key} {number}"));
-        caller.own.send(&keys.iter().zip(answered + 1..).map(set).collect::<Vec<Request>>())?;
-        std::thread::sleep(caller.rng.span(Span::ZERO, READ_DELAY_MAX).into());
-        let gets: Vec<Request> =
+        client
+            .own
+            .send(&keys.iter().zip(answered + 1..).map(set).collect::<Vec<RedisRequest>>())?;
+        std::thread::sleep(client.rng.span(Span::ZERO, READ_DELAY_MAX).into());
+        let gets: Vec<RedisRequest> =
             keys.iter().rev().map(|it| request(&format!("GET {it}"))).collect();
-        let values = caller.other.pipeline(&gets)?;
-        let replies = caller.own.receive(keys.len())?;
+        let values = client.other.pipeline(&gets)?;
+        let replies = client.own.receive(keys.len())?;
 
-        let (mut tally, mut traces) = (Tally::default(), lock(&self.traces));
-        let trace = traces.entry(caller.sidecar).or_default();
+        let (mut counts, mut traces) = (CommandCounts::default(), lock(&self.traces));
+        let trace = traces.entry(client.sidecar).or_default();
         for (key, reply) in keys.iter().cloned().zip(&replies) {
-            trace.writes.push(Set { key, outcome: tally.write(Outcome::of(reply, ok)?) });
+            trace.writes.push(Set { key, outcome: counts.write(CommandOutcome::of(reply, ok)?) });
         }
         for (key, reply) in keys.into_iter().rev().zip(&values) {
-            let value = tally.read(Outcome::of(reply, number)?);
+            let value = counts.read(CommandOutcome::of(reply, number)?);
             trace.reads.extend(value.map(|value| Get { key, value, answered }));
         }
-        Ok(tally)
+        Ok(counts)
     }
 
     fn check(&self, read: ReadKey<'_>) -> Result<Vec<String>> {
@@ -118,15 +120,15 @@ impl Trace {
         for Get { key, value, answered } in &self.reads {
             let source = self.writes.get(value.wrapping_sub(1)).filter(|it| it.key == *key);
             let outcome = source.map(|it| it.outcome);
-            if *value > 0 && outcome.is_none_or(|it| it == Outcome::NotApplied) {
+            if *value > 0 && outcome.is_none_or(|it| it == CommandOutcome::NotApplied) {
                 failures.push(format!("'{key}' is {value}, a write that failed or was not sent"));
                 continue;
             }
-            let is_due = |it: &Set| it.key == *key && it.outcome == Outcome::Applied(());
+            let is_due = |it: &Set| it.key == *key && it.outcome == CommandOutcome::Applied(());
             let due = self.writes[..seen.max(*answered)].iter().rposition(is_due);
             let due = due.map_or(0, |index| index + 1);
             // An uncertain write may overwrite later ones.
-            if *value < due && outcome != Some(Outcome::Uncertain) {
+            if *value < due && outcome != Some(CommandOutcome::Uncertain) {
                 failures.push(if due <= *answered {
                     format!("lost: '{key}' is {value} after write {due} to it was acknowledged")
                 } else {
@@ -144,13 +146,18 @@ mod tests {
     //! Goal: a reader that sees a write must see the acknowledged writes before it.
     //! Method: the writes a=1, b=2, a=3, b=4 with various outcomes, and a read of b and then of a.
 
-    use super::Outcome::{Applied, NotApplied, Uncertain};
+    use super::CommandOutcome::{Applied, NotApplied, Uncertain};
     use super::*;
     use crate::apps::redis::sequence::tests::fails;
 
-    const OK: Outcome<()> = Applied(());
+    const OK: CommandOutcome<()> = Applied(());
 
-    fn check(outcomes: [Outcome<()>; 4], answered: usize, b: usize, a: usize) -> Vec<String> {
+    fn check(
+        outcomes: [CommandOutcome<()>; 4],
+        answered: usize,
+        b: usize,
+        a: usize,
+    ) -> Vec<String> {
         let set = |(key, outcome): (&str, _)| Set { key: key.to_owned(), outcome };
         let get = |(key, value): (&str, _)| Get { key: key.to_owned(), value, answered };
         let writes = ["a", "b", "a", "b"].into_iter().zip(outcomes).map(set).collect();

@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use redis_protocol::resp2::types::OwnedFrame;
 use tandem_protocol::time::Time;
 
-use super::connection::{Outcome, integer};
+use super::connection::{CommandOutcome, integer};
 
 const ENTRY_BYTES: usize = 10;
 
 /// A command as its client saw it.
 #[derive(Clone, Copy, Debug)]
-pub struct Call {
+pub struct SequencedCall {
     /// Unique, and increasing in the order in which a connection sends its commands.
     pub id: u64,
     /// Identifies the connection: a workload has one writer at each sidecar.
@@ -21,7 +21,7 @@ pub struct Call {
     pub sent: Time,
     pub answered: Time,
     /// The position counts from 1.
-    pub outcome: Outcome<u64>,
+    pub outcome: CommandOutcome<u64>,
 }
 
 /// A new ID, from 1 on.
@@ -48,9 +48,10 @@ pub fn position(reply: &OwnedFrame) -> Option<u64> {
 }
 
 /// Checks the increments of a counter whose final value is `value`.
-pub fn check_counter(calls: &[Call], value: u64) -> Vec<String> {
+pub fn check_counter(calls: &[SequencedCall], value: u64) -> Vec<String> {
     let mut failures = check_positions(calls, value);
-    let possible = calls.iter().filter(|it| it.outcome != Outcome::NotApplied).count() as u64;
+    let possible =
+        calls.iter().filter(|it| it.outcome != CommandOutcome::NotApplied).count() as u64;
     if value > possible {
         failures.push(format!(
             "duplicated: the counter is {value}, but at most {possible} increments were applied"
@@ -60,10 +61,10 @@ pub fn check_counter(calls: &[Call], value: u64) -> Vec<String> {
 }
 
 /// Checks the appends to a log whose final value is `log`.
-pub fn check_log(calls: &[Call], log: &str) -> Vec<String> {
+pub fn check_log(calls: &[SequencedCall], log: &str) -> Vec<String> {
     let Some(ids) = entries(log) else { return vec![format!("malformed: {log:?}")] };
     let mut failures = check_positions(calls, ids.len() as u64);
-    let outcomes: BTreeMap<u64, Outcome<u64>> =
+    let outcomes: BTreeMap<u64, CommandOutcome<u64>> =
         calls.iter().map(|it| (it.id, it.outcome)).collect();
     let mut seen = BTreeSet::new();
     for (position, id) in (1..).zip(ids) {
@@ -71,11 +72,13 @@ pub fn check_log(calls: &[Call], log: &str) -> Vec<String> {
         failures.push(match outcomes.get(&id) {
             _ if !is_first => format!("duplicated: entry {id} was appended twice"),
             None => format!("entry {id} was never sent"),
-            Some(Outcome::NotApplied) => format!("entry {id} is there, but was reported as failed"),
-            Some(&Outcome::Applied(reported)) if reported != position => {
+            Some(CommandOutcome::NotApplied) => {
+                format!("entry {id} is there, but was reported as failed")
+            }
+            Some(&CommandOutcome::Applied(reported)) if reported != position => {
                 format!("entry {id} is at position {position}, but was reported at {reported}")
             }
-            Some(Outcome::Applied(_) | Outcome::Uncertain) => continue,
+            Some(CommandOutcome::Applied(_) | CommandOutcome::Uncertain) => continue,
         });
     }
     let lost = calls.iter().filter(|it| it.outcome.applied().is_some() && !seen.contains(&it.id));
@@ -85,8 +88,8 @@ pub fn check_log(calls: &[Call], log: &str) -> Vec<String> {
 
 /// Checks that acknowledged calls have distinct positions up to `last`, in an order that respects
 /// each connection and real time.
-fn check_positions(calls: &[Call], last: u64) -> Vec<String> {
-    let mut applied: Vec<(u64, &Call)> =
+fn check_positions(calls: &[SequencedCall], last: u64) -> Vec<String> {
+    let mut applied: Vec<(u64, &SequencedCall)> =
         calls.iter().filter_map(|it| Some((it.outcome.applied()?, it))).collect();
     applied.sort_by_key(|it| it.0);
     let mut failures = Vec::new();
@@ -117,13 +120,18 @@ pub mod tests {
     //! Goal: every lost, duplicated or reordered command fails, and every allowed outcome passes.
     //! Method: a pipeline with each kind of outcome, and final values with one defect at a time.
 
-    use super::Outcome::{Applied, NotApplied, Uncertain};
+    use super::CommandOutcome::{Applied, NotApplied, Uncertain};
     use super::*;
 
     /// One pipeline of sidecar 1; the IDs count from 1.
-    pub fn pipeline(outcomes: &[Outcome<u64>]) -> Vec<Call> {
-        let call =
-            |(id, &outcome)| Call { id, sidecar: 1, sent: Time(1), answered: Time(2), outcome };
+    pub fn pipeline(outcomes: &[CommandOutcome<u64>]) -> Vec<SequencedCall> {
+        let call = |(id, &outcome)| SequencedCall {
+            id,
+            sidecar: 1,
+            sent: Time(1),
+            answered: Time(2),
+            outcome,
+        };
         (1..).zip(outcomes).map(call).collect()
     }
 

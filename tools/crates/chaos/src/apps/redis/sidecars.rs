@@ -1,4 +1,4 @@
-//! The sidecar processes, and the stalls that hit one of them at a time.
+//! The sidecar processes, and the stalls that are injected into one sidecar at a time.
 
 use std::net::{Ipv4Addr, TcpStream};
 use std::ops::Range;
@@ -13,8 +13,8 @@ use tandem_os::clock;
 use tandem_protocol::time::Span;
 use tandem_sim::rng::Rng;
 
-use super::connection::Connection;
-use crate::apps::{Deck, Site};
+use super::connection::RedisConnection;
+use crate::apps::{AppContext, ShuffleBag};
 use crate::nodes::{Edge, Node, SIDECARS};
 use crate::relay::Impairment;
 
@@ -25,7 +25,7 @@ pub const TIMEOUT: Span = Span::from_millis(500);
 const STALL: Range<Span> = Span::from_millis(800)..Span::from_millis(1_600);
 
 /// The time between two stalls.
-const REST: Range<Span> = Span::from_millis(500)..Span::from_millis(2_000);
+const STALL_INTERVAL: Range<Span> = Span::from_millis(500)..Span::from_millis(2_000);
 
 /// The delay of a slow link. Commands still succeed, but those for other servers can overtake them.
 const DELAY: Span = Span::from_millis(150);
@@ -39,7 +39,7 @@ const POLL: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Debug)]
 enum Stall {
-    /// Writes are applied, but the sidecar does not learn it.
+    /// Writes are applied, but the replies never reach the sidecar.
     RepliesLost,
     /// Writes arrive when QUIC retransmits them, possibly after their timeout.
     RequestsLost,
@@ -63,12 +63,12 @@ pub struct Sidecars(Vec<Child>);
 impl Sidecars {
     /// # Errors
     /// A process cannot start.
-    pub fn start(site: &Site) -> Result<Sidecars> {
+    pub fn start(context: &AppContext) -> Result<Sidecars> {
         let start = |number| {
-            let mut command = site.stage.client_command();
+            let mut command = context.cluster.client_command();
             command.args(["--timeout", &format!("{}ms", TIMEOUT.as_millis())]);
             command.args(["--resp", &PORT.to_string()]).process_group(0);
-            site.spawn(Node::Sidecar(number), &mut command)
+            context.spawn(Node::Sidecar(number), &mut command)
         };
         Ok(Sidecars((1..=SIDECARS).map(start).collect::<Result<_>>()?))
     }
@@ -77,24 +77,24 @@ impl Sidecars {
     ///
     /// # Errors
     /// A process cannot be signalled.
-    pub fn disturb(&self, site: &Site) -> Result<u64> {
-        let (mut rng, mut deck, mut stalls) = (site.rng("stalls"), Deck::new(STALLS), 0);
-        while elapses(site, rng.span(REST.start, REST.end)) {
-            self.stall(site, deck.draw(&mut rng), &mut rng)?;
+    pub fn inject_stalls(&self, context: &AppContext) -> Result<u64> {
+        let (mut rng, mut bag, mut stalls) = (context.rng("stalls"), ShuffleBag::new(STALLS), 0);
+        while sleep_unless_healed(context, rng.span(STALL_INTERVAL.start, STALL_INTERVAL.end)) {
+            self.stall(context, bag.draw(&mut rng), &mut rng)?;
             stalls += 1;
         }
         Ok(stalls)
     }
 
-    fn stall(&self, site: &Site, stall: Stall, rng: &mut Rng) -> Result<()> {
+    fn stall(&self, context: &AppContext, stall: Stall, rng: &mut Rng) -> Result<()> {
         let number = rng.between(1, SIDECARS.into()) as u8;
         let (node, length) = (Node::Sidecar(number), rng.span(STALL.start, STALL.end));
-        let server = rng.pick(site.stage.config.servers()).context("a cluster has servers")?;
+        let server = rng.pick(context.cluster.config.servers()).context("a cluster has servers")?;
         let server = Node::server(server.id);
-        site.record(node, &format!("{stall:?} for {} ms", length.as_millis()))?;
+        context.record(node, &format!("{stall:?} for {} ms", length.as_millis()))?;
         let (edges, impairment) = match stall {
-            Stall::RepliesLost => (site.edges_to(node), Impairment::CUT),
-            Stall::RequestsLost => (site.edges_from(node), Impairment::CUT),
+            Stall::RepliesLost => (context.edges_to(node), Impairment::CUT),
+            Stall::RequestsLost => (context.edges_from(node), Impairment::CUT),
             Stall::ServerUnreachable => (Edge::both(node, server).to_vec(), Impairment::CUT),
             Stall::ServerSlow => {
                 (vec![Edge::new(node, server)], Impairment { delay: DELAY, ..Default::default() })
@@ -102,13 +102,13 @@ impl Sidecars {
             Stall::Paused => {
                 let process = Pid::from_child(&self.0[usize::from(number) - 1]);
                 kill_process(process, Signal::STOP).context("pausing a sidecar")?;
-                elapses(site, length);
+                sleep_unless_healed(context, length);
                 return kill_process(process, Signal::CONT).context("resuming a sidecar");
             }
         };
-        let fault = site.board.impose(&edges, impairment);
-        elapses(site, length);
-        site.board.lift(fault);
+        let fault = context.network.impose(&edges, impairment);
+        sleep_unless_healed(context, length);
+        context.network.lift(fault);
         Ok(())
     }
 
@@ -132,18 +132,20 @@ impl Sidecars {
 ///
 /// # Errors
 /// It does not listen in time.
-pub fn connect(site: &Site, number: u8) -> Result<Connection> {
+pub fn connect(context: &AppContext, number: u8) -> Result<RedisConnection> {
     let node = Node::Sidecar(number);
     let connect = || TcpStream::connect((Ipv4Addr::LOCALHOST, PORT)).map_err(|it| it.to_string());
     let what = format!("a connection to {node}");
-    Connection::new(site.stage.topology.on(node, || wait::until(&what, STARTUP, connect))??)
+    RedisConnection::new(
+        context.cluster.topology.on(node, || wait::until(&what, STARTUP, connect))??,
+    )
 }
 
 /// Waits for `span`; returns false as soon as the cluster is healed.
-fn elapses(site: &Site, span: Span) -> bool {
+fn sleep_unless_healed(context: &AppContext, span: Span) -> bool {
     let end = clock::now() + span;
-    while site.healed().is_none() && clock::now() < end {
+    while context.healed().is_none() && clock::now() < end {
         std::thread::sleep(POLL);
     }
-    site.healed().is_none()
+    context.healed().is_none()
 }

@@ -10,9 +10,11 @@ use anyhow::{Context, Result, ensure};
 use redis_protocol::resp2::types::OwnedFrame;
 use tandem_os::clock;
 
-use super::connection::{Connection, Outcome, Request, numbers, ok, request};
-use super::sequence::{Call, check_log, entries, entry, new_id, position};
-use super::workload::{Caller, Generations, ReadKey, Tally, Workload, about, lock};
+use super::connection::{CommandOutcome, RedisConnection, RedisRequest, numbers, ok, request};
+use super::sequence::{SequencedCall, check_log, entries, entry, new_id, position};
+use super::workload::{
+    CommandCounts, Generations, ReadKey, Workload, WorkloadClient, lock, with_key_prefix,
+};
 
 /// With three accounts, any two transfers conflict.
 const ACCOUNTS: usize = 3;
@@ -41,7 +43,7 @@ pub struct Transfers {
 /// The commands on the keys of one generation.
 #[derive(Default)]
 struct Bank {
-    calls: Vec<Call>,
+    calls: Vec<SequencedCall>,
     /// By ID.
     transfers: BTreeMap<u64, Transfer>,
     /// The results of `MGET`.
@@ -71,42 +73,47 @@ impl Transfers {
         Keys { accounts, ledger: key("ledger") }
     }
 
-    fn transfer(&self, caller: &mut Caller, method: Method, tally: &mut Tally) -> Result<()> {
+    fn transfer(
+        &self,
+        client: &mut WorkloadClient,
+        method: Method,
+        counts: &mut CommandCounts,
+    ) -> Result<()> {
         let (generation, id) = (self.generations.next(), new_id());
         let keys = self.keys(generation);
-        let from = caller.rng.below(ACCOUNTS as u64) as usize;
-        let to = (from + caller.rng.between(1, ACCOUNTS as u64 - 1) as usize) % ACCOUNTS;
-        let amount = caller.rng.between(1, 1_000) as i64;
+        let from = client.rng.below(ACCOUNTS as u64) as usize;
+        let to = (from + client.rng.between(1, ACCOUNTS as u64 - 1) as usize) % ACCOUNTS;
+        let amount = client.rng.between(1, 1_000) as i64;
         let (source, target, ledger) = (&keys.accounts[from], &keys.accounts[to], &keys.ledger);
         let append = request(&format!("APPEND {ledger} {}", entry(id)));
         let (sent, mut snapshot) = (clock::now(), None);
         let outcome = match method {
             Method::Watch => {
-                snapshot = watch(&mut caller.own, &keys, [source, target], tally)?;
+                snapshot = watch(&mut client.own, &keys, [source, target], counts)?;
                 let Some(balances) = snapshot else { return Ok(()) };
                 let debit = request(&format!("SET {source} {}", balances[from] - amount));
                 let credit = request(&format!("SET {target} {}", balances[to] + amount));
-                match exec(&mut caller.own, [debit, credit, append])? {
-                    OwnedFrame::Null => Outcome::NotApplied,
-                    reply => Outcome::of(&reply, last_position)?,
+                match exec(&mut client.own, [debit, credit, append])? {
+                    OwnedFrame::Null => CommandOutcome::NotApplied,
+                    reply => CommandOutcome::of(&reply, last_position)?,
                 }
             }
             Method::Multi => {
                 let debit = request(&format!("DECRBY {source} {amount}"));
                 let credit = request(&format!("INCRBY {target} {amount}"));
-                Outcome::of(&exec(&mut caller.own, [debit, credit, append])?, last_position)?
+                CommandOutcome::of(&exec(&mut client.own, [debit, credit, append])?, last_position)?
             }
             Method::Eval => {
                 let mut eval =
                     request(&format!("EVAL 3 {source} {target} {ledger} {amount} {}", entry(id)));
                 eval.insert(1, SCRIPT.to_owned());
-                Outcome::of(&caller.own.pipeline(&[eval])?[0], position)?
+                CommandOutcome::of(&client.own.pipeline(&[eval])?[0], position)?
             }
         };
-        let (answered, outcome) = (clock::now(), tally.write(outcome));
+        let (answered, outcome) = (clock::now(), counts.write(outcome));
         let mut banks = lock(&self.banks);
         let bank = banks.entry(generation).or_default();
-        bank.calls.push(Call { id, sidecar: caller.sidecar, sent, answered, outcome });
+        bank.calls.push(SequencedCall { id, sidecar: client.sidecar, sent, answered, outcome });
         bank.transfers.insert(id, Transfer { from, to, amount });
         bank.snapshots.extend(snapshot);
         Ok(())
@@ -115,16 +122,16 @@ impl Transfers {
 
 /// Watches two accounts and reads all balances. After a failure no key is watched.
 fn watch(
-    connection: &mut Connection,
+    connection: &mut RedisConnection,
     keys: &Keys,
     watched: [&str; 2],
-    tally: &mut Tally,
+    counts: &mut CommandCounts,
 ) -> Result<Option<Balances>> {
     let watch = request(&format!("WATCH {}", watched.join(" ")));
     let mget = request(&format!("MGET {}", keys.accounts.join(" ")));
     let replies = connection.pipeline(&[watch, mget])?;
-    let watching = tally.read(Outcome::of(&replies[0], ok)?);
-    let balances = watching.and(tally.read(Outcome::of(&replies[1], numbers)?));
+    let watching = counts.read(CommandOutcome::of(&replies[0], ok)?);
+    let balances = watching.and(counts.read(CommandOutcome::of(&replies[1], numbers)?));
     if balances.is_none() {
         let replies = connection.pipeline(&[request("UNWATCH")])?;
         ok(&replies[0]).with_context(|| format!("unexpected reply to UNWATCH: {replies:?}"))?;
@@ -133,7 +140,7 @@ fn watch(
 }
 
 /// Sends `commands` as a transaction; returns the reply to `EXEC`.
-fn exec(connection: &mut Connection, commands: [Request; 3]) -> Result<OwnedFrame> {
+fn exec(connection: &mut RedisConnection, commands: [RedisRequest; 3]) -> Result<OwnedFrame> {
     connection.send(&[&[request("MULTI")], &commands[..], &[request("EXEC")]].concat())?;
     let queued = connection.receive(1 + commands.len())?;
     let is_status = |it: &OwnedFrame| matches!(it, OwnedFrame::SimpleString(_));
@@ -152,14 +159,14 @@ impl Workload for Transfers {
         "transfers"
     }
 
-    fn round(&self, caller: &mut Caller) -> Result<Tally> {
+    fn round(&self, client: &mut WorkloadClient) -> Result<CommandCounts> {
         let mut methods = [Method::Watch, Method::Multi, Method::Eval];
-        methods.rotate_left(caller.rng.below(3) as usize);
-        let mut tally = Tally::default();
+        methods.rotate_left(client.rng.below(3) as usize);
+        let mut counts = CommandCounts::default();
         for method in methods {
-            self.transfer(caller, method, &mut tally).with_context(|| format!("by {method:?}"))?;
+            self.transfer(client, method, &mut counts).with_context(|| format!("by {method:?}"))?;
         }
-        Ok(tally)
+        Ok(counts)
     }
 
     fn check(&self, read: ReadKey<'_>) -> Result<Vec<String>> {
@@ -167,14 +174,15 @@ impl Workload for Transfers {
         for (&generation, bank) in lock(&self.banks).iter() {
             let keys = self.keys(generation);
             let (ledger, balances) = keys.read(read)?;
-            failures.extend(about(&keys.ledger, bank.check(&ledger, balances)));
+            failures.extend(with_key_prefix(&keys.ledger, bank.check(&ledger, balances)));
         }
         Ok(failures)
     }
 }
 
 impl Keys {
-    /// The ledger and the balances at one moment. An uncertain transfer may still be in flight.
+    /// A consistent snapshot of the ledger and the balances. Retries, because an uncertain transfer
+    /// may still be in flight.
     fn read(&self, read: ReadKey<'_>) -> Result<(String, Balances)> {
         loop {
             let (ledger, mut balances) = (read(&self.ledger)?, [0; ACCOUNTS]);
@@ -215,7 +223,7 @@ mod tests {
     //! Goal: the balances are exactly the result of the transfers in the ledger.
     //! Method: an acknowledged, an uncertain and an aborted transfer, with one defect at a time.
 
-    use super::Outcome::{Applied, NotApplied, Uncertain};
+    use super::CommandOutcome::{Applied, NotApplied, Uncertain};
     use super::*;
     use crate::apps::redis::sequence::tests::{fails, log, pipeline};
 

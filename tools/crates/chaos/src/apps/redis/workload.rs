@@ -1,4 +1,4 @@
-//! What all Redis workloads have in common: their clients, their keys and their counts.
+//! The `Workload` trait, and the clients, keys and counters that all Redis workloads share.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -8,7 +8,7 @@ use tandem_local::key_in;
 use tandem_protocol::types::KeySet;
 use tandem_sim::rng::Rng;
 
-use super::connection::{Connection, Outcome};
+use super::connection::{CommandOutcome, RedisConnection};
 use crate::apps::PREFIX;
 
 /// Rounds after which a workload moves to new keys.
@@ -26,7 +26,7 @@ pub trait Workload: Send + Sync {
     ///
     /// # Errors
     /// The connection failed, or a reply was unexpected.
-    fn round(&self, caller: &mut Caller) -> Result<Tally>;
+    fn round(&self, client: &mut WorkloadClient) -> Result<CommandCounts>;
 
     /// The failures in the recorded outcomes and the final values.
     ///
@@ -36,18 +36,18 @@ pub trait Workload: Send + Sync {
 }
 
 /// A client of a workload.
-pub struct Caller {
+pub struct WorkloadClient {
     /// The number of its sidecar.
     pub sidecar: u8,
-    pub own: Connection,
+    pub own: RedisConnection,
     /// A connection to the other sidecar.
-    pub other: Connection,
+    pub other: RedisConnection,
     pub rng: Rng,
 }
 
 /// Counts of commands by their outcome.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct Tally {
+pub struct CommandCounts {
     pub applied: u64,
     pub not_applied: u64,
     pub uncertain: u64,
@@ -55,26 +55,26 @@ pub struct Tally {
     pub failed_reads: u64,
 }
 
-impl Tally {
+impl CommandCounts {
     /// Counts a write, and returns its outcome.
-    pub fn write<T>(&mut self, outcome: Outcome<T>) -> Outcome<T> {
+    pub fn write<T>(&mut self, outcome: CommandOutcome<T>) -> CommandOutcome<T> {
         match outcome {
-            Outcome::Applied(_) => self.applied += 1,
-            Outcome::NotApplied => self.not_applied += 1,
-            Outcome::Uncertain => self.uncertain += 1,
+            CommandOutcome::Applied(_) => self.applied += 1,
+            CommandOutcome::NotApplied => self.not_applied += 1,
+            CommandOutcome::Uncertain => self.uncertain += 1,
         }
         outcome
     }
 
     /// Counts a read, and returns its result.
-    pub fn read<T>(&mut self, outcome: Outcome<T>) -> Option<T> {
+    pub fn read<T>(&mut self, outcome: CommandOutcome<T>) -> Option<T> {
         let result = outcome.applied();
         self.reads += u64::from(result.is_some());
         self.failed_reads += u64::from(result.is_none());
         result
     }
 
-    pub fn add(&mut self, other: Tally) {
+    pub fn add(&mut self, other: CommandCounts) {
         self.applied += other.applied;
         self.not_applied += other.not_applied;
         self.uncertain += other.uncertain;
@@ -88,8 +88,8 @@ impl Tally {
     }
 }
 
-/// The keys of a workload. They change regularly, so that values stay short and every key set gets
-/// its turn. All keys of a generation are in one key set.
+/// The keys of a workload. They are rotated regularly, so that values stay short and every key set
+/// is exercised. All keys of a generation are in one key set.
 pub struct Generations {
     key_sets: u16,
     rounds: AtomicU64,
@@ -121,6 +121,6 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Prefixes each failure with the key that it concerns.
-pub fn about(key: &str, failures: Vec<String>) -> impl Iterator<Item = String> {
+pub fn with_key_prefix(key: &str, failures: Vec<String>) -> impl Iterator<Item = String> {
     failures.into_iter().map(move |it| format!("'{key}': {it}"))
 }

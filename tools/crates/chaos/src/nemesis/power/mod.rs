@@ -1,19 +1,18 @@
-//! Power cuts: every process of the cluster ends at once, all unsynced data is lost, and all
-//! processes start again.
+//! Power cuts: all processes are killed at once, unsynced data is lost, and all processes restart.
 //!
 //! ```text
-//!   start -> (moment) -> kill -9 of some or all -> start -> (moment) -> power cut -> start -> ...
+//!   start -> crash point -> kill -9 of one or all -> start -> crash point -> power cut -> start ...
 //! ```
 //!
-//! Most cuts come after kills. A killed process leaves its writes in the page cache, where the next
-//! process finds them, whether or not they are on a disk. A cut removes them (`disks`). Without
-//! disks of their own, a cut only kills all processes.
+//! Most power cuts follow kills. A killed process leaves its writes in the page cache, where the
+//! next process reads them even if they are not durable. A power cut then discards them (`disks`).
+//! Without disk images, a power cut only kills all processes.
 //!
-//! The moments are drawn from the seed. Servers are durable, and all rounds of a run use the same
-//! state directories.
+//! Crash points are drawn from the seed. Servers use the durable engine, and all rounds of a run
+//! use the same state directories.
 
+mod crash_point;
 mod logs;
-mod moment;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,36 +26,36 @@ use tandem_protocol::time::Time;
 use tandem_protocol::types::ServerId;
 use tandem_sim::rng::Rng;
 
-use super::budget::is_whole;
-use super::kind::Kind;
-use crate::cluster::Stage;
-use crate::disks::{Disks, Syncs};
+use super::budget::is_healthy;
+use super::kind::FaultKind;
+use crate::cluster::ChaosCluster;
+use crate::disks::{Disks, SyncMode};
+use crate::failures::FailureLog;
 use crate::load::Load;
 use crate::nodes::Node;
 use crate::observer::Observer;
-use crate::timeline::{Record, Timeline};
-use crate::verdict::Verdict;
-use logs::Files;
+use crate::timeline::{FaultRecord, Timeline};
+use logs::LogFileRange;
 
-pub use moment::Moment;
+pub use crash_point::CrashPoint;
 
-/// Bytes of log between two checkpoints: so few that most rounds have some checkpoints.
+/// A checkpoint interval so small that most rounds contain several checkpoints.
 pub const CHECKPOINT_LOG: &str = "checkpoint_log = \"32KiB\"";
 
-/// How long a round may wait for its moment.
-const MOMENT: Duration = Duration::from_secs(60);
+/// How long a round may wait for its crash point.
+const CRASH_POINT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The most acknowledged writes between the return of the last key set and the cut.
+/// The most acknowledged writes between the recovery of the last key set and the power cut.
 const WRITES_MAX: u64 = 400;
 
 /// The longest delay of syncs until the next cut, in milliseconds.
-const LATE_MS: [u32; 3] = [0, 5, 30];
+const SYNC_DELAYS_MS: [u32; 3] = [0, 5, 30];
 
 /// The results of a run of power cuts.
 #[derive(Clone, Debug, Default)]
-pub struct Cuts {
-    /// Cuts by the moment at which they struck.
-    pub moments: BTreeMap<Moment, u64>,
+pub struct PowerCutStats {
+    /// The number of power cuts at each crash point.
+    pub crash_points: BTreeMap<CrashPoint, u64>,
     /// Kills before the cuts.
     pub kills: u64,
     /// Completed checkpoints of all servers that were observed.
@@ -65,9 +64,9 @@ pub struct Cuts {
 
 /// What every cut destroys in addition to unsynced data.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Harm {
+pub struct ExtraDamage {
     /// The newest synced data: the run must fail.
-    pub forget_newest: bool,
+    pub erase_newest: bool,
     /// All data, because no sync has an effect: the run must fail.
     pub never_sync: bool,
     /// The metaserver's state, which is rebuilt from the servers' disks.
@@ -75,47 +74,48 @@ pub struct Harm {
 }
 
 /// Cuts the power repeatedly.
-pub struct Power<'a> {
-    pub stage: Stage,
+pub struct PowerCutter<'a> {
+    pub cluster: ChaosCluster,
     pub observer: Observer,
     pub timeline: Timeline,
-    pub verdict: Verdict,
+    pub failure_log: FailureLog,
     /// The start of the times in the output.
     pub origin: Time,
     pub stop: Arc<AtomicBool>,
     pub load: &'a Load,
     pub disks: Option<&'a Disks>,
-    pub harm: Harm,
+    pub damage: ExtraDamage,
 }
 
 /// The state before the latest start of a process.
-struct Since {
+struct RestartBaseline {
     /// Acknowledged writes by key set.
     writes: Vec<u64>,
     /// The newest file is 0 for a server that kept running, so that its log counts as opened.
-    logs: Vec<Files>,
+    logs: Vec<LogFileRange>,
 }
 
-impl Power<'_> {
+impl PowerCutter<'_> {
     /// Cuts the power `rounds` times, and waits until every key set is served again.
     ///
     /// # Errors
     /// The cluster does not recover, or a process ended by itself.
-    pub fn run(&self, rounds: u16, seed: u64) -> Result<Cuts> {
+    pub fn run(&self, rounds: u16, seed: u64) -> Result<PowerCutStats> {
         let bar = bar("power", u64::from(rounds))?;
         let mut rng = Rng::new(seed);
-        let mut cuts = Cuts::default();
-        let mut since = self.since(&self.everybody());
+        let mut cuts = PowerCutStats::default();
+        let mut baseline = self.baseline(&self.all_roles());
         for round in 1..=rounds {
-            let (moment, next) = self
-                .round(round, since, &mut rng, &mut cuts)
+            let (crash_point, next) = self
+                .round(round, baseline, &mut rng, &mut cuts)
                 .with_context(|| format!("after power cut {}", round - 1))?;
-            since = next;
+            baseline = next;
             bar.inc(1);
             let at = clock::now().since(self.origin).as_millis() as f64 / 1_000.0;
-            bar.suspend(|| println!("  {at:7.1} s  power {round}, {}", moment.name()));
+            bar.suspend(|| println!("  {at:7.1} s  power {round}, {}", crash_point.name()));
         }
-        self.until(Moment::Serving, 0, &since, &mut cuts).context("after the last power cut")?;
+        self.wait_for(CrashPoint::Serving, 0, &baseline, &mut cuts)
+            .context("after the last power cut")?;
         bar.finish_and_clear();
         Ok(cuts)
     }
@@ -124,81 +124,83 @@ impl Power<'_> {
     fn round(
         &self,
         round: u16,
-        mut since: Since,
+        mut baseline: RestartBaseline,
         rng: &mut Rng,
-        cuts: &mut Cuts,
-    ) -> Result<(Moment, Since)> {
-        let mut moment = Moment::draw(rng);
+        cuts: &mut PowerCutStats,
+    ) -> Result<(CrashPoint, RestartBaseline)> {
+        let mut crash_point = CrashPoint::draw(rng);
         for _ in 0..rng.weighted(&[2, 3, 1]) {
-            self.until(moment, rng.below(WRITES_MAX), &since, cuts)?;
+            self.wait_for(crash_point, rng.below(WRITES_MAX), &baseline, cuts)?;
             let victims = self.victims(rng);
-            since = self.kill(&victims, moment)?;
+            baseline = self.kill(&victims, crash_point)?;
             cuts.kills += 1;
             let early = rng.below(2) == 0;
-            moment = if early { Moment::draw_early(rng) } else { Moment::draw(rng) };
+            crash_point = if early { CrashPoint::draw_early(rng) } else { CrashPoint::draw(rng) };
         }
-        self.until(moment, rng.below(WRITES_MAX), &since, cuts)?;
-        *cuts.moments.entry(moment).or_default() += 1;
-        let late_ms = LATE_MS[rng.below(LATE_MS.len() as u64) as usize];
-        since = self.cut(round, moment, late_ms)?;
-        Ok((moment, since))
+        self.wait_for(crash_point, rng.below(WRITES_MAX), &baseline, cuts)?;
+        *cuts.crash_points.entry(crash_point).or_default() += 1;
+        let late_ms = SYNC_DELAYS_MS[rng.below(SYNC_DELAYS_MS.len() as u64) as usize];
+        baseline = self.cut(round, crash_point, late_ms)?;
+        Ok((crash_point, baseline))
     }
 
     /// All processes, or one.
     fn victims(&self, rng: &mut Rng) -> BTreeSet<Role> {
-        let everybody = self.everybody();
+        let all_roles = self.all_roles();
         if rng.below(2) == 0 {
-            return everybody;
+            return all_roles;
         }
-        let one = rng.below(everybody.len() as u64) as usize;
-        everybody.into_iter().skip(one).take(1).collect()
+        let one = rng.below(all_roles.len() as u64) as usize;
+        all_roles.into_iter().skip(one).take(1).collect()
     }
 
-    fn everybody(&self) -> BTreeSet<Role> {
-        let servers = self.stage.config.servers().iter().map(|it| Role::Server(it.id));
+    fn all_roles(&self) -> BTreeSet<Role> {
+        let servers = self.cluster.config.servers().iter().map(|it| Role::Server(it.id));
         servers.chain([Role::Meta]).collect()
     }
 
     /// Kills `victims` at once, and starts them again; their disks keep their power.
-    fn kill(&self, victims: &BTreeSet<Role>, moment: Moment) -> Result<Since> {
-        let record = self.begin(Kind::Kill, moment.name().to_owned(), victims);
-        self.stage.kill_all(victims)?;
-        let since = self.since(victims);
+    fn kill(&self, victims: &BTreeSet<Role>, crash_point: CrashPoint) -> Result<RestartBaseline> {
+        let record = self.begin(FaultKind::Kill, crash_point.name().to_owned(), victims);
+        self.cluster.kill_all(victims)?;
+        let baseline = self.baseline(victims);
         self.timeline.end(record, clock::now());
-        victims.iter().try_for_each(|&role| self.stage.start(role))?;
-        Ok(since)
+        victims.iter().try_for_each(|&role| self.cluster.start(role))?;
+        Ok(baseline)
     }
 
     /// Kills all processes, cuts the power of all disks, and starts all processes again.
-    fn cut(&self, round: u16, moment: Moment, late_ms: u32) -> Result<Since> {
-        let everybody = self.everybody();
-        let record = self.begin(Kind::Power, format!("{round}, {}", moment.name()), &everybody);
-        self.stage.kill_all(&everybody)?;
+    fn cut(&self, round: u16, crash_point: CrashPoint, late_ms: u32) -> Result<RestartBaseline> {
+        let all_roles = self.all_roles();
+        let record =
+            self.begin(FaultKind::Power, format!("{round}, {}", crash_point.name()), &all_roles);
+        self.cluster.kill_all(&all_roles)?;
         if let Some(disks) = self.disks {
             disks.cut_power()?;
-            let syncs = if self.harm.never_sync { Syncs::Never } else { Syncs::Late(late_ms) };
-            self.stage.set_environment(disks.environment(syncs));
+            let sync_mode =
+                if self.damage.never_sync { SyncMode::Never } else { SyncMode::Late(late_ms) };
+            self.cluster.set_environment(disks.environment(sync_mode));
         }
-        if self.harm.forget_newest {
-            for (_, folder) in logs::folders(&self.stage.config) {
-                logs::forget_newest(&folder)?;
+        if self.damage.erase_newest {
+            for (_, directory) in logs::directories(&self.cluster.config) {
+                logs::erase_newest(&directory)?;
             }
         }
-        let since = self.since(&everybody);
+        let baseline = self.baseline(&all_roles);
         self.timeline.end(record, clock::now());
-        if self.harm.lose_state {
-            self.stage.lose_state()?;
+        if self.damage.lose_state {
+            self.cluster.lose_state()?;
         }
-        self.stage.start_all()?;
-        Ok(since)
+        self.cluster.start_all()?;
+        Ok(baseline)
     }
 
-    fn begin(&self, kind: Kind, label: String, victims: &BTreeSet<Role>) -> usize {
+    fn begin(&self, kind: FaultKind, label: String, victims: &BTreeSet<Role>) -> usize {
         let nodes = victims.iter().map(|role| match role {
             Role::Server(id) => Node::server(*id),
             Role::Meta | Role::Standby(_) | Role::Client => Node::Meta,
         });
-        self.timeline.begin(Record {
+        self.timeline.begin(FaultRecord {
             kind,
             label,
             begin: clock::now(),
@@ -210,41 +212,48 @@ impl Power<'_> {
     }
 
     /// Records the state before `started` are started.
-    fn since(&self, started: &BTreeSet<Role>) -> Since {
-        let logs = logs::folders(&self.stage.config).map(|(server, folder)| {
-            let files = logs::files(&folder);
-            let goes_on = !started.contains(&Role::Server(ServerId(server)));
-            Files { newest: if goes_on { 0 } else { files.newest }, ..files }
+    fn baseline(&self, started: &BTreeSet<Role>) -> RestartBaseline {
+        let logs = logs::directories(&self.cluster.config).map(|(server, directory)| {
+            let files = logs::files(&directory);
+            let kept_running = !started.contains(&Role::Server(ServerId(server)));
+            LogFileRange { newest: if kept_running { 0 } else { files.newest }, ..files }
         });
-        Since { writes: self.load.acknowledged(), logs: logs.collect() }
+        RestartBaseline { writes: self.load.acknowledged(), logs: logs.collect() }
     }
 
-    /// Waits for `moment`, with `more` writes after the return of the last key set.
-    fn until(&self, moment: Moment, more: u64, since: &Since, cuts: &mut Cuts) -> Result<()> {
-        let mut known = since.logs.clone();
+    /// Waits for `crash_point`. `Serving` also requires `more` acknowledged writes.
+    fn wait_for(
+        &self,
+        crash_point: CrashPoint,
+        more: u64,
+        baseline: &RestartBaseline,
+        cuts: &mut PowerCutStats,
+    ) -> Result<()> {
+        let mut known = baseline.logs.clone();
         let mut finished = 0;
-        wait::until(moment.name(), MOMENT, || {
+        wait::until(crash_point.name(), CRASH_POINT_TIMEOUT, || {
             if self.is_over() {
                 return Ok(());
             }
-            let folders = logs::folders(&self.stage.config);
-            let logs: Vec<Files> = folders.map(|(_, folder)| logs::files(&folder)).collect();
+            let directories = logs::directories(&self.cluster.config);
+            let logs: Vec<LogFileRange> =
+                directories.map(|(_, directory)| logs::files(&directory)).collect();
             // A completed checkpoint removes the log up to the checkpoint before it.
             let ended = logs.iter().zip(&known).filter(|(now, known)| now.oldest > known.oldest);
             finished += ended.count() as u64;
             known.clone_from(&logs);
             let writes = self.load.acknowledged();
-            let gains = writes.iter().zip(&since.writes).map(|(now, then)| now - then);
+            let gains = writes.iter().zip(&baseline.writes).map(|(now, then)| now - then);
             let gains: Vec<u64> = gains.collect();
             let served = !gains.contains(&0);
-            let reached = match moment {
-                Moment::Starting => {
-                    logs.iter().zip(&since.logs).all(|(now, then)| now.newest > then.newest)
+            let reached = match crash_point {
+                CrashPoint::Starting => {
+                    logs.iter().zip(&baseline.logs).all(|(now, then)| now.newest > then.newest)
                 }
-                Moment::FirstWrite => gains.iter().any(|&gain| gain > 0),
-                Moment::Serving => served && gains.iter().sum::<u64>() >= more,
-                Moment::Checkpointed => served && finished > 0,
-                Moment::Whole => served && is_whole(&self.observer.status()?).is_ok(),
+                CrashPoint::FirstWrite => gains.iter().any(|&gain| gain > 0),
+                CrashPoint::Serving => served && gains.iter().sum::<u64>() >= more,
+                CrashPoint::Checkpointed => served && finished > 0,
+                CrashPoint::Healthy => served && is_healthy(&self.observer.status()?).is_ok(),
             };
             let seen = || format!("{gains:?} writes a key set, {finished} checkpoints, {logs:?}");
             if reached { Ok(()) } else { Err(seen()) }
@@ -253,8 +262,8 @@ impl Power<'_> {
         if self.is_over() { bail!("no more power cuts") } else { Ok(()) }
     }
 
-    /// Whether the run is decided: a lost key set never returns.
+    /// Whether the run was stopped or has failed: a lost key set never recovers.
     fn is_over(&self) -> bool {
-        self.stop.load(Ordering::Relaxed) || self.verdict.is_broken()
+        self.stop.load(Ordering::Relaxed) || self.failure_log.has_failures()
     }
 }

@@ -1,0 +1,5 @@
+//! Benchmarks of latency under interference: CPU contention, other clients and other key sets.
+
+pub mod busy;
+pub mod neighbours;
+pub mod streams;

@@ -1,0 +1,116 @@
+//! The cost of access control: read throughput with ACLs for a thousand clients, and without any.
+
+use std::fmt::Write;
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use clap::Args;
+use serde_json::json;
+use tandem_client::{Client, block_on};
+use tandem_local::throughput::WorkloadKind;
+use tandem_local::{CLIENT, Output, Plan};
+use tandem_os::clock;
+use tandem_protocol::time::Span;
+
+use crate::BenchContext;
+use crate::harness::ab::{self, AbRounds};
+use crate::harness::sut::SystemsUnderTest;
+
+/// Keys that the measured client may not read; enough to reach every server.
+const FORBIDDEN_KEYS: usize = 64;
+
+/// The timeout for new rules to reach all servers.
+const RELOAD_TIMEOUT: Span = Span::from_millis(10_000);
+
+/// Measures gets of a client that has rules among those of many others, and without any rules.
+///
+/// The rules of one cluster change in turn. The figure is the median of the rounds' ratios. It also
+/// tells how long it takes until every server refuses a client that was revoked.
+#[derive(Clone, Debug, Args)]
+pub struct Options {
+    /// Clients that have rules.
+    #[arg(long, default_value_t = 1_000)]
+    clients: u16,
+    #[command(flatten)]
+    rounds: AbRounds,
+}
+
+impl Options {
+    /// The time limit of the benchmark.
+    #[must_use]
+    pub fn time_max(&self) -> Duration {
+        Duration::from_secs(240) + 3 * self.rounds.time_max()
+    }
+}
+
+/// A cluster whose rules change.
+struct AclCluster {
+    sut: SystemsUnderTest,
+    client: Client,
+    /// `cluster.toml` without rules.
+    before: String,
+}
+
+impl AclCluster {
+    /// Writes `rules` into `cluster.toml`, and returns the time until every server refuses (or,
+    /// without `refuses`, serves) the client's forbidden keys.
+    fn apply_rules(&self, rules: &str, refuses: bool) -> Result<Span> {
+        let begun = clock::now();
+        std::fs::write(
+            self.sut.testbed.cluster.config().path(),
+            format!("{}{rules}", self.before),
+        )?;
+        let session = self.client.session();
+        let is_known = |number| match block_on(session.get(format!("other-{number}"))) {
+            Ok(_) => Ok(!refuses),
+            Err(error) if error.is_forbidden() => Ok(refuses),
+            Err(error) => Err(error),
+        };
+        for number in 0..FORBIDDEN_KEYS {
+            while !is_known(number)? {
+                if clock::now().since(begun) > RELOAD_TIMEOUT {
+                    bail!("a server does not know the new rules after {RELOAD_TIMEOUT:?}");
+                }
+                sleep(Duration::from_millis(10));
+            }
+        }
+        Ok(clock::now().since(begun))
+    }
+}
+
+/// Prints the throughput ratio and the revocation time.
+///
+/// # Errors
+/// The cluster does not start, an operation failed, or a server does not load the rules.
+pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
+    let plan = Plan { durable: false, ..Plan::default() };
+    let sut = ab::start(bench, &plan)?;
+    let before = std::fs::read_to_string(sut.testbed.cluster.config().path())?;
+    let acl = AclCluster { client: sut.testbed.connect()?, before, sut };
+    let mut others = String::new();
+    for number in 1..options.clients {
+        writeln!(others, "client-{number} = {{ read = [\"all/\"], write = [\"{number}/\"] }}")?;
+    }
+    let rules = format!("\n[access]\n{CLIENT} = {{ write = [\"mine/\", \"key-\"] }}\n{others}");
+    let measure = |rules: &str, seed| {
+        acl.apply_rules(rules, !rules.is_empty())?;
+        options.rounds.measure(&acl.sut, WorkloadKind::Get, seed)
+    };
+    let ratio = options.rounds.ratio(|seed| measure(&rules, seed), |seed| measure("", seed))?;
+    acl.apply_rules("", false)?;
+    let out = acl.apply_rules(&format!("\n[access]\n{others}"), true)?.0 / 1_000_000;
+    let clients = options.clients;
+    match bench.output {
+        Output::Text => {
+            println!("get: {ratio} of the throughput without rules for {clients} clients");
+            println!("a revoked client is refused by every server after {out} ms");
+        }
+        Output::Json => {
+            println!("{}", json!({ "op": "get", "clients": clients, "ratio": ratio }));
+            println!("{}", json!({ "revoked_ms": out }));
+        }
+    }
+    block_on(acl.client.close());
+    acl.sut.stop(bench)
+}

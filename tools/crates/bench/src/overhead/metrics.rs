@@ -1,0 +1,85 @@
+//! The cost of metrics: throughput with a scrape every second, and without.
+
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{park_timeout, scope};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use clap::Args;
+use serde_json::json;
+use tandem_local::throughput::WorkloadKind;
+use tandem_local::{Output, Plan, ports};
+
+use crate::BenchContext;
+use crate::harness::ab::{self, AbRounds};
+
+/// Measures gets and puts while Prometheus's requests come every second, and without them.
+///
+/// The two take turns on one cluster. The figure is the median of the rounds' ratios.
+#[derive(Clone, Debug, Args)]
+pub struct Options {
+    #[command(flatten)]
+    rounds: AbRounds,
+}
+
+impl Options {
+    /// The time limit of the benchmark.
+    #[must_use]
+    pub fn time_max(&self) -> Duration {
+        Duration::from_secs(120) + 2 * self.rounds.time_max()
+    }
+}
+
+/// Reads the metrics once.
+fn scrape(port: u16) -> Result<()> {
+    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
+    stream.write_all(
+        b"GET /metrics HTTP/1.1\r\nHost: bench\r\nAccept: application/openmetrics-text\r\n\
+          Connection: close\r\n\r\n",
+    )?;
+    let mut text = String::new();
+    stream.read_to_string(&mut text)?;
+    ensure!(text.contains("# EOF"), "port {port} does not tell metrics: {text}");
+    Ok(())
+}
+
+/// Prints one line for gets and one for puts.
+///
+/// # Errors
+/// The cluster does not start, a scrape failed, or an operation failed.
+pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
+    let first = ports::row(4)?;
+    let section = format!("\n[metrics]\nlisten = \"127.0.0.1:{first}\"");
+    let plan = Plan { durable: false, settings: vec![section], ..Plan::default() };
+    let sut = ab::start(bench, &plan)?;
+    for (name, work) in [("get", WorkloadKind::Get), ("put", WorkloadKind::Put)] {
+        let once = |seed| options.rounds.measure(&sut, work, seed);
+        let with = |round| {
+            let over = AtomicBool::new(false);
+            scope(|threads| {
+                let scraper = threads.spawn(|| -> Result<()> {
+                    while !over.load(Ordering::Relaxed) {
+                        for port in first..first + 4 {
+                            scrape(port)?;
+                        }
+                        park_timeout(Duration::from_secs(1));
+                    }
+                    Ok(())
+                });
+                let found = once(round);
+                over.store(true, Ordering::Relaxed);
+                scraper.thread().unpark();
+                scraper.join().expect("it does not panic")?;
+                found
+            })
+        };
+        let ratio = options.rounds.ratio(with, once)?;
+        match bench.output {
+            Output::Text => println!("{name}: {ratio} of the throughput while no metrics are read"),
+            Output::Json => println!("{}", json!({ "op": name, "ratio": ratio })),
+        }
+    }
+    sut.stop(bench)
+}

@@ -1,0 +1,124 @@
+//! The cost of watches to writers: put throughput with a thousand watches, and without any.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, bail};
+use clap::Args;
+use serde_json::json;
+use tandem_client::{Client, WatchEvent, WatchFrom};
+use tandem_local::throughput::WorkloadKind;
+use tandem_local::{Output, Plan};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{sleep, timeout};
+
+use crate::BenchContext;
+use crate::harness::ab::{self, AbRounds};
+
+/// The timeout for all watches to start.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Measures puts on a cluster that many clients watch, and on one without watches.
+///
+/// Each watch follows keys of its own, which the measured puts do not touch: the figure is what
+/// those pay who are not watched. The two clusters take turns. The figure is the median of the
+/// rounds' ratios.
+#[derive(Clone, Debug, Args)]
+pub struct Options {
+    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u16).range(1..))]
+    watches: u16,
+    #[command(flatten)]
+    rounds: AbRounds,
+}
+
+impl Options {
+    /// The time limit of the benchmark.
+    #[must_use]
+    pub fn time_max(&self) -> Duration {
+        Duration::from_secs(240) + START_TIMEOUT + self.rounds.time_max()
+    }
+}
+
+/// Prints the throughput ratio.
+///
+/// # Errors
+/// A cluster does not start, or an operation failed.
+pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
+    let watched = ab::start(bench, &Plan::in_memory())?;
+    let other = ab::start(
+        &BenchContext { paths: ab::other(&bench.paths), ..bench.clone() },
+        &Plan::in_memory(),
+    )?;
+    let client = watched.testbed.connect()?;
+    let (over, is_over) = oneshot::channel();
+    let (ready, begun) = oneshot::channel();
+    let count = options.watches;
+    let watching = std::thread::spawn(move || {
+        tandem_local::on_this_thread(keep_watching(client, count, ready, is_over))
+    });
+    let ratio = begun.blocking_recv().map_err(|_| anyhow!("the watches ended")).and_then(|()| {
+        let once = |sut, seed| options.rounds.measure(sut, WorkloadKind::Put, seed);
+        options.rounds.ratio(|seed| once(&watched, seed), |seed| once(&other, seed))
+    });
+    // If the thread has already exited, `join` reports why.
+    let _ = over.send(());
+    watching.join().map_err(|_| anyhow!("the watches' thread panicked"))??;
+    let ratio = ratio?;
+    match bench.output {
+        Output::Text => println!("put: {ratio} of the throughput without {count} watches"),
+        Output::Json => println!("{}", json!({ "op": "put", "watches": count, "ratio": ratio })),
+    }
+    watched.stop(bench)?;
+    other.stop(bench)
+}
+
+/// Keeps `count` watches open until `is_over`. Signals `ready` once each has delivered a change.
+async fn keep_watching(
+    client: Client,
+    count: u16,
+    ready: oneshot::Sender<()>,
+    mut is_over: oneshot::Receiver<()>,
+) -> Result<()> {
+    let (delivered, mut changes) = mpsc::unbounded_channel();
+    let mut tasks = tokio::task::JoinSet::new();
+    for number in 0..count {
+        let mut watch = client.session().watch(format!("watched-{number}/"), WatchFrom::Now);
+        let delivered = delivered.clone();
+        tasks.spawn_local(async move {
+            loop {
+                match watch.next().await {
+                    Ok(WatchEvent::Changed { .. }) => drop(delivered.send(number)),
+                    Ok(event) => return anyhow!("a watch was told {event:?}"),
+                    Err(error) => return anyhow!("a watch ended: {error}"),
+                }
+            }
+        });
+    }
+    let session = client.session();
+    let mut missing: BTreeSet<u16> = (0..count).collect();
+    let begin = async {
+        while !missing.is_empty() {
+            for number in &missing {
+                session.put(format!("watched-{number}/key"), "changed").await?;
+            }
+            sleep(Duration::from_millis(500)).await;
+            while let Ok(number) = changes.try_recv() {
+                missing.remove(&number);
+            }
+        }
+        anyhow::Ok(())
+    };
+    if let Ok(begun) = timeout(START_TIMEOUT, begin).await {
+        begun?;
+    } else {
+        bail!("{} of {count} watches did not begin in {START_TIMEOUT:?}", missing.len());
+    }
+    let _ = ready.send(());
+    tokio::select! {
+        _ = &mut is_over => {}
+        Some(Ok(error)) = tasks.join_next() => return Err(error),
+    }
+    tasks.shutdown().await;
+    client.close().await;
+    Ok(())
+}

@@ -1,0 +1,214 @@
+//! Measures incremental catch-up: how much data a restarted server receives, and how long that
+//! takes.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use clap::Args;
+use serde_json::json;
+use tandem_client::{Operation, block_on};
+use tandem_config::KEY_SETS;
+use tandem_local::testbed::member;
+use tandem_local::throughput::{KEY_BYTES, key};
+use tandem_local::{Plan, Testbed};
+use tandem_os::clock;
+use tandem_protocol::placement;
+use tandem_protocol::status::{ServerStatus, Status};
+use tandem_protocol::time::Span;
+
+use crate::BenchContext;
+use crate::harness::result::BenchResult;
+use crate::harness::sut::{self, Peers, SystemsUnderTest};
+
+/// The timeout of the rejoin. Replaying the log of a large server takes a while.
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The batch size of the writes during the downtime.
+const BATCH_SIZE: u64 = 100;
+
+/// Measures what a server that was away is sent, of what it missed, and its restart.
+///
+/// A durable cluster is filled; a server is killed (kill -9), misses writes for a while, and is
+/// started again. Told are the time from its start to its registration, by which its log was
+/// read, the time until no key set misses a copy, and the keys and bytes that were copied to it,
+/// beside those that were written to its key sets while it was away.
+#[derive(Args, Clone, Debug)]
+pub struct Options {
+    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
+    keys: u64,
+    /// Bytes of a value.
+    #[arg(long, default_value_t = 100)]
+    value: usize,
+    #[arg(long, default_value_t = KEY_SETS, value_parser = clap::value_parser!(u16).range(1..))]
+    key_sets: u16,
+    /// How long the server is away.
+    #[arg(long, default_value = "10s", value_parser = humantime::parse_duration)]
+    away: Duration,
+    /// Writes a second meanwhile.
+    #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..))]
+    writes: u64,
+}
+
+impl Options {
+    /// Time limit of the measurement.
+    pub fn time_max(&self) -> Duration {
+        Duration::from_secs(120) + sut::fill_time_max(self.keys) + self.away + 2 * REJOIN_TIMEOUT
+    }
+}
+
+/// A number of keys, and the bytes of keys and values.
+#[derive(Clone, Copy, Debug, Default)]
+struct DataVolume {
+    keys: u64,
+    bytes: u64,
+}
+
+/// Runs the benchmark and prints the result.
+///
+/// # Errors
+/// The cluster does not start, or a write failed.
+pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
+    let plan = Plan {
+        name: "bench".to_owned(),
+        key_sets: options.key_sets,
+        durable: true,
+        spawn: false,
+        logs_each_key_set: true,
+        ..Plan::default()
+    };
+    let mut sut = SystemsUnderTest::start(bench, &plan, options.keys, options.value, Peers::None)?;
+    sut.fill()?;
+    let status = sut.testbed.until_healthy()?;
+    let away = status.servers[0].clone();
+    sut.testbed.kill(&away)?;
+    let missed = write(&sut, options, &status, &away)?;
+    let begun = clock::now();
+    sut.testbed.cluster.start_server(away.id)?;
+    let Range { start: registered, end: recovery_time } =
+        sut.testbed.until_rejoined(&away, REJOIN_TIMEOUT)?;
+    let copied = copied(&sut.testbed, &away)?;
+    sut.stop(bench)?;
+    to_result(options, missed, copied, registered.since(begun), recovery_time.since(begun))
+        .print(bench.output);
+    Ok(())
+}
+
+/// Writes while the server is down; returns the amount written to its key sets.
+fn write(
+    sut: &SystemsUnderTest,
+    options: &Options,
+    status: &Status,
+    away: &ServerStatus,
+) -> Result<DataVolume> {
+    let client = sut.testbed.connect()?;
+    let session = client.session();
+    let held: Vec<bool> = status
+        .sets
+        .iter()
+        .map(|it| it.configuration.as_ref().is_some_and(|it| it.contains(member(away))))
+        .collect();
+    let value = sut.value();
+    let mut missed = DataVolume::default();
+    let every = Span::from(Duration::from_secs(1)).scaled(BATCH_SIZE, options.writes);
+    let (mut number, mut due) = (0, clock::now());
+    let until = clock::now() + Span::from(options.away);
+    while clock::now() < until {
+        // Distant numbers, so that few keys are written twice.
+        let numbers = (0..BATCH_SIZE).map(|it| (number + it) * 7_919 % options.keys);
+        let keys: Vec<_> = numbers.map(key).collect();
+        for key in &keys {
+            let set = placement::key_set(key, options.key_sets);
+            if held[usize::from(set.0)] {
+                missed.keys += 1;
+                missed.bytes += (KEY_BYTES + options.value) as u64;
+            }
+        }
+        let writes = keys.into_iter().map(|key| Operation::Put { key, value: value.clone() });
+        for answer in block_on(session.batch(writes.collect())) {
+            answer?;
+        }
+        number += BATCH_SIZE;
+        due += every;
+        std::thread::sleep(Duration::from(due.since(clock::now())));
+    }
+    block_on(client.close());
+    Ok(missed)
+}
+
+/// The amount copied to the server after its restart, according to the primaries' logs.
+fn copied(testbed: &Testbed, away: &ServerStatus) -> Result<DataVolume> {
+    let logs = testbed.cluster.directory().join("logs");
+    let mut amount = DataVolume::default();
+    for log in std::fs::read_dir(&logs).context("the servers' logs")?.flatten() {
+        let text = std::fs::read_to_string(log.path()).context("a server's log")?;
+        let to = format!("copying key sets to s{}.", away.id.0);
+        for line in text.lines().filter(|it| it.contains(&to)) {
+            amount.keys += number(line, "keys=").unwrap_or(0);
+            amount.bytes += number(line, "bytes=").unwrap_or(0);
+        }
+    }
+    Ok(amount)
+}
+
+fn number(line: &str, name: &str) -> Option<u64> {
+    line.split_whitespace().find_map(|word| word.strip_prefix(name))?.parse().ok()
+}
+
+fn to_result(
+    options: &Options,
+    missed: DataVolume,
+    copied: DataVolume,
+    restart: Span,
+    recovery_time: Span,
+) -> BenchResult {
+    let [restart, recovery_time] =
+        [restart, recovery_time].map(|it| Duration::from(it).as_secs_f64());
+    let times = copied.bytes as f64 / (missed.bytes as f64).max(1.0);
+    let held = options.keys * (KEY_BYTES + options.value) as u64;
+    BenchResult {
+        op: "rejoin",
+        load: format!(
+            "{} keys, {} MB a copy of all, away for {}",
+            options.keys,
+            held / 1_000_000,
+            humantime::format_duration(options.away)
+        ),
+        unit: "bytes sent over bytes missed",
+        tandem: times,
+        peer: None,
+        limit: Some(1.0),
+        share_of_limit: None,
+        extra: vec![
+            ("missed_keys", json!(missed.keys)),
+            ("missed_bytes", json!(missed.bytes)),
+            ("sent_keys", json!(copied.keys)),
+            ("sent_bytes", json!(copied.bytes)),
+            ("restart_s", json!(restart)),
+            ("whole_s", json!(recovery_time)),
+        ],
+        text: format!(
+            "  missed {} keys, {} KB; sent {} keys, {} KB: {times:.2} times\n  registered \
+             {restart:.2} s after its start, all copies whole after {recovery_time:.2} s",
+            missed.keys,
+            missed.bytes / 1_000,
+            copied.keys,
+            copied.bytes / 1_000
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: counters are parsed from a log line.
+    //! Method: a line as servers write it.
+
+    use super::*;
+
+    #[test]
+    fn counters_are_parsed() {
+        let line = "DEBUG finished copying key sets to s1.4 keys=30 bytes=6353 since=356 set=k0";
+        assert_eq!((number(line, "keys="), number(line, "bytes=")), (Some(30), Some(6_353)));
+        assert_eq!(number(line, "lines="), None);
+    }
+}

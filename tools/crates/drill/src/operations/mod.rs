@@ -1,0 +1,9 @@
+//! Drills of planned operations: restarts, upgrades and scaling.
+
+pub mod autoscale;
+pub mod elastic;
+pub mod grow;
+pub mod halt;
+pub mod stop;
+pub mod transactional_load;
+pub mod upgrade;

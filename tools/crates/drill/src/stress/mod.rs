@@ -1,0 +1,9 @@
+//! Drills of load and scale: many clients, many key sets and sustained writes.
+
+pub mod churn;
+pub mod compaction;
+pub mod flood;
+pub mod key_sets;
+pub mod partition;
+pub mod reconnect_storm;
+pub mod throughput;

@@ -1,0 +1,53 @@
+//! A network partition between all clients and the cluster, in the drill's own network namespace.
+
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+
+/// The environment variable that names the original namespace.
+const ORIGINAL_NAMESPACE: &str = "TANDEM_DRILL_LEFT";
+
+const REMEDY: &str = "a cut needs `ip` (apt install iproute2), `unshare`, and user namespaces";
+
+/// Proof that this process runs in its own network namespace.
+pub struct IsolatedNetwork(());
+
+impl IsolatedNetwork {
+    /// Re-executes this process in a new namespace, and returns there.
+    ///
+    /// # Errors
+    /// This machine does not allow namespaces.
+    pub fn enter() -> Result<IsolatedNetwork> {
+        let here = std::fs::read_link("/proc/self/ns/net")?;
+        if std::env::var_os(ORIGINAL_NAMESPACE).is_none_or(|left| left == here) {
+            let mut command = Command::new("unshare");
+            command.arg("-Urn").arg(std::env::current_exe()?).args(std::env::args_os().skip(1));
+            return Err(command.env(ORIGINAL_NAMESPACE, here).exec()).context(REMEDY);
+        }
+        // Rules apply to loopback traffic only if they precede the rule for local addresses.
+        ["link set lo up", "rule add pref 30 lookup local", "rule del pref 0"]
+            .into_iter()
+            .try_for_each(ip)?;
+        Ok(IsolatedNetwork(()))
+    }
+
+    /// Drops all UDP packets except those between `ports`, while `wait` runs.
+    ///
+    /// # Errors
+    /// The kernel refuses a rule.
+    pub fn cut(&self, ports: &[u16], wait: impl FnOnce()) -> Result<()> {
+        for (from, to) in ports.iter().flat_map(|from| ports.iter().map(move |to| (from, to))) {
+            ip(&format!("rule add pref 10 ipproto udp sport {from} dport {to} lookup local"))?;
+        }
+        ip("rule add pref 20 ipproto udp unreachable")?;
+        wait();
+        ip("rule del pref 20")
+    }
+}
+
+fn ip(arguments: &str) -> Result<()> {
+    let status = Command::new("ip").args(arguments.split(' ')).status().context(REMEDY)?;
+    ensure!(status.success(), "`ip {arguments}` failed: {REMEDY}");
+    Ok(())
+}
