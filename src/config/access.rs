@@ -12,19 +12,19 @@ use super::section::Section;
 
 pub(super) const GRANT: &[&str] = &["read", "write", "requests", "bytes", "stored"];
 
-/// The most requests a second that can be written.
+/// The highest configurable request rate, per second.
 const REQUESTS_MAX: u64 = 1_000_000_000;
 
-/// The fewest bytes a second.
+/// The lowest configurable byte rate, per second.
 const BYTES_MIN: u32 = 1 << 10;
 
-/// All names and prefixes have to fit into one message to servers.
+/// All names and prefixes must fit in one message to the servers.
 const TEXT_BYTES_MAX: usize = 8 << 20;
 
-/// What a client's entry takes beside its texts.
+/// The encoded size of a client's entry, excluding its name and prefixes.
 const ENTRY_BYTES: usize = 32;
 
-/// The section, which names some of `clients`.
+/// Parses the section. Warns about names that are not in `clients`.
 pub(super) fn access(
     root: &Section<'_>,
     clients: &[Spanned<&str>],
@@ -80,8 +80,8 @@ fn grant(section: &Section<'_>) -> Result<Grant, ConfigError> {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: rules are read as people write them, and mistakes are named. Method: a small file with
-    //! one section that differs.
+    //! Goal: both TOML table styles are accepted, and errors are specific.
+    //! Method: a minimal file with different `[access]` sections.
 
     use tandem_protocol::types::Key;
 

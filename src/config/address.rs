@@ -1,9 +1,9 @@
-//! Addresses as people write them: an IP address or a name, with a port.
+//! Parses `host:port` addresses, where the host is an IP address or a DNS name.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-/// The longest name that the domain name system has.
+/// The maximum length of a DNS name.
 const NAME_BYTES_MAX: usize = 253;
 
 /// A host name or IP address with a port. Host names are resolved on each use.
@@ -86,7 +86,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// Whether `host` can be looked up. A name that ends in a number is a mistyped IP address.
+/// Whether `host` is a valid host name. A numeric last label indicates a mistyped IP address.
 fn is_name(host: &str) -> bool {
     let is_label = |label: &str| {
         let default = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
@@ -100,8 +100,8 @@ fn is_name(host: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: every common form of an address is accepted, and nothing else.
-    //! Method: examples of both.
+    //! Goal: every common address format is accepted, and nothing else.
+    //! Method: valid and invalid examples.
 
     use super::*;
 

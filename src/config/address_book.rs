@@ -1,4 +1,4 @@
-//! The current addresses of a cluster's processes, for a process that runs while others move.
+//! Looks up the current addresses of a cluster's processes, which may move while this process runs.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -97,8 +97,9 @@ impl AddressBook {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a process that moved is found at its new address in the file; a file that is broken,
-    //! gone or of another cluster changes nothing. Method: one file, written again and again.
+    //! Goal: a moved process is found at its new address. A file that is invalid, missing or for
+    //! another cluster changes nothing.
+    //! Method: one file that is rewritten repeatedly.
 
     use super::*;
 

@@ -1,8 +1,8 @@
-//! Checks that no two processes use the same address or the same state folder.
+//! Checks that no two processes use the same address or state directory.
 //!
-//! Addresses must differ in the whole cluster. State folders conflict only on one machine, and so
-//! does `0.0.0.0`, which takes the port of every address there. Only the metaserver and the servers
-//! that it spawns are known to share a machine.
+//! Addresses must be unique across the cluster. State directories conflict only on the same
+//! machine. So does `0.0.0.0`, which binds its port on every interface. Only the metaserver and the
+//! servers that it spawns are known to share a machine.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -12,25 +12,25 @@ use toml::Spanned;
 use super::Address;
 use super::error::{ConfigError, Source};
 
-/// The addresses and the folder of one process.
+/// The addresses and the state directory of one process.
 pub(super) struct ProcessResources {
-    /// Its name in messages.
+    /// The process's name in error messages.
     pub name: String,
-    /// Its section in the file.
+    /// The process's section in the file.
     pub section: &'static str,
-    /// Whether it certainly runs on the metaserver's machine.
+    /// Whether the process is known to run on the metaserver's machine.
     pub on_metaserver_host: bool,
-    /// Where it listens, with the key of each address.
+    /// The listen addresses, each with its TOML key.
     pub listen: Vec<(&'static str, Spanned<Address>)>,
-    /// Where it is dialled, with the key of each address.
+    /// The advertised addresses, each with its TOML key.
     pub advertise: Vec<(&'static str, Spanned<Address>)>,
     pub state: Spanned<PathBuf>,
 }
 
-/// Checks that all parties can run at once.
+/// Checks that all processes can run at the same time.
 ///
 /// # Errors
-/// Two parties conflict; the error names the first conflict in the file.
+/// Two processes conflict. The error describes the first conflict in the file.
 pub(super) fn check_conflicts(
     source: Source<'_>,
     processes: &[ProcessResources],
@@ -48,19 +48,19 @@ pub(super) fn check_conflicts(
     Ok(())
 }
 
-/// The addresses and folders of all earlier parties, so that the check takes linear time.
+/// The addresses and directories of all earlier processes, so that the check takes linear time.
 #[derive(Default)]
 struct UsedResources<'a> {
     listen: HashSet<&'a Address>,
     advertise: HashSet<&'a Address>,
-    /// On the metaserver's machine: all ports, those of every address, and folders.
+    /// On the metaserver's machine: all ports, the wildcard ports, and the state directories.
     ports: HashSet<u16>,
     any: HashSet<u16>,
     states: HashSet<&'a Path>,
 }
 
 impl<'a> UsedResources<'a> {
-    /// Whether `party` may collide with an earlier one.
+    /// Whether `process` may conflict with an earlier process.
     fn may_conflict(&self, process: &ProcessResources) -> bool {
         let listens = |it: &Claim| {
             let address = it.1.get_ref();
@@ -136,12 +136,12 @@ fn pairs<'a>(a: &'a [Claim], b: &'a [Claim]) -> impl Iterator<Item = (&'a Claim,
     a.iter().flat_map(move |a| b.iter().map(move |b| (a, b)))
 }
 
-/// Whether two processes, on one machine if `shared`, cannot both listen.
+/// Whether two listen addresses conflict. `shared` means that they are on the same machine.
 fn collide(a: &Address, b: &Address, shared: bool) -> bool {
     if is_wildcard(a) || is_wildcard(b) { shared && a.port() == b.port() } else { a == b }
 }
 
-/// Whether the address is a wildcard, which takes the port of every address.
+/// Whether the address is a wildcard, which binds its port on every interface.
 fn is_wildcard(address: &Address) -> bool {
     address.ip().is_some_and(|it| it.ip().is_unspecified())
 }

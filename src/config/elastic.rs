@@ -1,4 +1,4 @@
-//! `[elastic]`: whether key sets and the number of servers follow the load.
+//! `[elastic]`: load-based rebalancing and automatic scaling.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ pub(super) const ELASTIC: &[&str] = &["balance", "high", "low", "min", "max", "h
 const LOAD_MAX: u64 = 1_000_000_000;
 const HOLD_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 
-/// The section, or its defaults.
+/// Parses the section, or returns the defaults if it is absent.
 pub(super) fn elastic(root: &Section<'_>, is_everywhere: bool) -> Result<Elastic, ConfigError> {
     let default = Elastic::default();
     let Some((table, span)) = root.table("elastic")? else { return Ok(default) };
@@ -57,8 +57,8 @@ fn scaling(section: &Section<'_>) -> Result<Option<Scaling>, ConfigError> {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: the section has its defaults, and mistakes are named.
-    //! Method: the shipped file with one more section.
+    //! Goal: omitted keys get their defaults, and errors are specific.
+    //! Method: the shipped file with an added section.
 
     use super::*;
     use crate::ClusterConfig;

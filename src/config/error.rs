@@ -1,4 +1,4 @@
-//! Errors in a `cluster.toml`: place, key, problem and remedy, in one line for a person.
+//! Errors in a `cluster.toml`, each shown as one line with location, key, problem and remedy.
 
 use std::fmt;
 use std::ops::Range;
@@ -46,7 +46,7 @@ impl fmt::Display for ConfigError {
 // No `source`: the message contains its cause, which would then be printed twice.
 impl std::error::Error for ConfigError {}
 
-/// Characters that word processors and web pages use in place of those of TOML, and the remedy.
+/// Characters that word processors and web pages substitute for ASCII, with the remedy for each.
 const LOOKALIKES: &[(&str, &str)] = &[
     (
         "\u{201c}\u{201d}\u{201e}\u{201f}\u{ab}\u{bb}\u{2033}",
@@ -68,7 +68,7 @@ pub(super) struct Source<'a> {
 }
 
 impl Source<'_> {
-    /// The error about the text at `span`.
+    /// Creates an error for the text at `span`.
     pub fn error(
         &self,
         span: &Range<usize>,
@@ -88,7 +88,7 @@ impl Source<'_> {
         }
     }
 
-    /// What to do about a character that a word processor left in the line at which `span` begins.
+    /// The remedy for a lookalike character in the line where `span` starts, if there is one.
     pub fn lookalike_remedy(&self, span: &Range<usize>) -> Option<&'static str> {
         let start = self.text.get(..span.start)?.rfind('\n').map_or(0, |newline| newline + 1);
         let line = self.text[start..].lines().next()?;
@@ -96,7 +96,7 @@ impl Source<'_> {
         line.chars().find_map(remedy)
     }
 
-    /// The line at which `span` begins, from 1.
+    /// The 1-based line number where `span` starts.
     pub fn line(&self, span: &Range<usize>) -> usize {
         let before = self.text.get(..span.start).unwrap_or(self.text);
         before.matches('\n').count() + 1

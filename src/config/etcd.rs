@@ -1,4 +1,4 @@
-//! `[etcd]` and `[[standby]]`: several metaservers, one of which is active.
+//! `[etcd]` and `[[standby]]`: metaserver failover.
 
 use std::path::PathBuf;
 
@@ -15,10 +15,10 @@ pub(super) const ETCD: &[&str] =
 pub(super) const STANDBY: &[&str] =
     &["id", "listen", "advertise", "client_listen", "client_advertise", "state"];
 
-/// Where in etcd a cluster's rows are, unless the file says otherwise.
+/// The default prefix of Tandem's keys in etcd.
 const PREFIX: &str = "/tandem/";
 
-/// The most metaservers that a file lists.
+/// The maximum number of metaservers.
 const METASERVERS_MAX: u64 = 9;
 
 /// The `[etcd]` section: the etcd cluster that stores the metaserver's state.
@@ -47,10 +47,10 @@ pub struct Standby {
     pub addresses: MetaAddresses,
 }
 
-/// Where the metaserver's state is.
+/// The metaserver's store, and its standbys.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct Metaservers {
-    /// Whether it is in etcd.
+    /// Whether the metaserver's state is in etcd.
     pub in_etcd: bool,
     pub etcd: Option<Etcd>,
     pub standbys: Vec<Standby>,
@@ -147,7 +147,7 @@ fn etcd(root: &Section<'_>) -> Result<Option<Etcd>, ConfigError> {
     Ok(Some(Etcd { endpoints, prefix, user, ca, credentials }))
 }
 
-/// A URL as people write it: without a scheme it is `http`.
+/// Normalizes an etcd URL. The default scheme is `http`, and the default port is 2379.
 fn endpoint(section: &Section<'_>, text: &Spanned<&str>) -> Result<String, ConfigError> {
     let url = text.get_ref().trim().trim_end_matches('/');
     let (scheme, authority) = url.split_once("://").unwrap_or(("http", url));
@@ -167,8 +167,8 @@ fn endpoint(section: &Section<'_>, text: &Spanned<&str>) -> Result<String, Confi
 
 #[cfg(test)]
 mod tests {
-    //! Goal: several metaservers are read as people write them, and mistakes are named.
-    //! Method: one file with parts that differ.
+    //! Goal: etcd and standby settings are parsed and normalized, and errors are specific.
+    //! Method: a minimal file with different sections.
 
     use crate::ClusterConfig;
 
@@ -197,7 +197,7 @@ mod tests {
         let [standby] = config.standbys() else { panic!("{:?}", config.standbys()) };
         assert_eq!((standby.id, standby.config.listen.to_string()), (2, "10.0.0.2:4".to_owned()));
         assert_eq!(standby.config.state, std::path::Path::new("/etc/tandem/state/meta-2"));
-        // It may be written down before it is used.
+        // `[etcd]` is allowed while the state is still in a file.
         assert!(!parse("", ETCD).expect("it is right").is_meta_in_etcd());
     }
 

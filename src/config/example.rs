@@ -1,4 +1,4 @@
-//! The text of a `cluster.toml` whose cluster runs on one machine, over loopback.
+//! Generates a `cluster.toml` for a single-machine cluster on loopback.
 
 use std::fmt::Write;
 

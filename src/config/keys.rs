@@ -1,4 +1,4 @@
-//! `[[keys]]`: which writes are answered once their primary has them.
+//! `[[keys]]`: the key prefixes whose writes are acknowledged by the primary alone.
 
 use tandem_protocol::message::{KeyRules, OnPending};
 use tandem_protocol::settings::KEY_RULES_MAX;
@@ -43,8 +43,8 @@ pub(super) fn key_rules(root: &Section<'_>) -> Result<KeyRules, ConfigError> {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: the longest prefix decides, and mistakes are named.
-    //! Method: a small file with entries that differ.
+    //! Goal: the longest matching prefix applies, and errors are specific.
+    //! Method: a minimal file with different entries.
 
     use tandem_protocol::message::{Operation, Request};
 

@@ -47,7 +47,7 @@ use tandem_protocol::time::Span;
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::ServerId;
 
-/// The longest file that is read. The largest possible cluster needs far less.
+/// The maximum file size. The largest possible cluster needs far less.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// The default number of key sets (shards). It is high enough to spread a failed server's key sets
@@ -90,7 +90,7 @@ pub struct ClusterConfig {
     meta: MetaConfig,
     metaservers: etcd::Metaservers,
     servers: Vec<ServerConfig>,
-    /// The zone's name of each server that has one.
+    /// The zone name of each server that has one.
     zones: BTreeMap<ServerId, String>,
     /// `replicas = "all"`.
     is_everywhere: bool,
@@ -260,14 +260,14 @@ impl ClusterConfig {
         self.metrics_credentials.as_ref()
     }
 
-    /// Where the metaserver serves its metrics. Server N does so N ports further.
+    /// The metaserver's metrics address. Server N uses this port plus N.
     #[must_use]
     #[doc(hidden)]
     pub fn metrics_listen(&self) -> Option<&Address> {
         self.metrics.as_ref()
     }
 
-    /// The same configuration for a process that serves its metrics here.
+    /// Returns this configuration with the process's own metrics address set.
     #[must_use]
     #[doc(hidden)]
     pub fn with_metrics(&self, address: Option<SocketAddr>) -> ClusterConfig {
@@ -336,7 +336,7 @@ impl ClusterConfig {
     /// The time without requests after which a worker enters idle mode.
     #[must_use]
     pub fn idle_after(&self) -> Span {
-        // The metaserver has to hear the last change before that.
+        // The metaserver must learn of the last change before the worker goes idle.
         self.idle_after.max(self.timing().suspect.scaled(2, 1))
     }
 
@@ -544,7 +544,7 @@ impl ClusterConfig {
         }
     }
 
-    /// An identity of this cluster; `id` was checked when the file was read.
+    /// An identity in this cluster. `id` was validated when the file was parsed.
     fn identity_of(&self, role: PartyRole, id: &str) -> Identity {
         Identity { cluster: self.name.clone(), role, id: id.to_owned() }
     }

@@ -27,11 +27,11 @@ use super::{
 };
 use crate::conflicts::{ProcessResources, check_conflicts};
 
-/// Bounds of the limits themselves: a frame must fit a connection's buffers.
+/// Upper bounds for `[limits]`: a frame must fit in a connection's buffers.
 const KEY_BYTES_BOUND: u32 = 64 << 10;
 const VALUE_BYTES_BOUND: u32 = 64 << 20;
 
-/// Bounds of the log between two checkpoints; a restart reads all of it.
+/// Bounds for `checkpoint_log`. A restart replays that much log.
 const CHECKPOINT_LOG_MIN: u32 = 16 << 10;
 const CHECKPOINT_LOG_MAX: u32 = 1 << 30;
 
@@ -39,13 +39,13 @@ const CHECKPOINT_LOG_MAX: u32 = 1 << 30;
 const WATCH_HISTORY_MIN: u32 = 64 << 10;
 const WATCH_HISTORY_MAX: u32 = 3 << 30;
 
-/// The metaserver's port for metrics, unless another is named.
+/// The metaserver's default metrics port.
 const METRICS_PORT: u16 = 9_700;
 
-/// The longest wait that can be written.
+/// The maximum of `replace_after` and `idle_after`, which effectively disables them.
 const NEVER: Duration = Duration::from_secs(10_000 * 3_600);
 
-/// A grace of at most this multiple of the lease is refused as a mistake.
+/// A grace period of at most this multiple of the lease is rejected.
 const GRACE_RATIO_MIN: (u64, u64) = (101, 99);
 
 const ROOT: &[&str] = &[
@@ -82,7 +82,7 @@ const CERTS: &[&str] = &["dir"];
 const METRICS: &[&str] = &["listen", "certificate", "key"];
 const NAMED: &[&str] = &["name"];
 
-/// The whole file.
+/// Parses and validates the entire file.
 pub(super) fn cluster(source: Source<'_>) -> Result<ClusterConfig, ConfigError> {
     let parsed = DeTable::parse(source.text).map_err(|error| {
         let problem = error.message().trim().replace('\n', ", ");
@@ -157,7 +157,7 @@ pub(super) fn cluster(source: Source<'_>) -> Result<ClusterConfig, ConfigError> 
     })
 }
 
-/// The section `[name]`, which must be there.
+/// The required section `[name]`.
 fn section<'a>(
     root: &Section<'a>,
     name: &'static str,
@@ -169,7 +169,7 @@ fn section<'a>(
     }
 }
 
-/// Where metrics are served, and with which certificate; none without a section `[metrics]`.
+/// The metrics address and its TLS certificate, if there is a `[metrics]` section.
 fn metrics(root: &Section<'_>) -> Result<(Option<Address>, Option<CredentialFiles>), ConfigError> {
     let Some((table, span)) = root.table("metrics")? else { return Ok((None, None)) };
     let section = Section::new(root.source, "metrics", METRICS, table, span)?;
@@ -231,7 +231,7 @@ fn engine(cluster: &Section<'_>) -> Result<Engine, ConfigError> {
     }
 }
 
-/// The shares of a capacity, in percent, at which the levels of space begin.
+/// Parses `space_soft`, `space_high` and `space_hard`, in percent of the capacity.
 fn thresholds(cluster: &Section<'_>) -> Result<Thresholds, ConfigError> {
     let default = Thresholds::default();
     let read = |key, default: u8| -> Result<Spanned<u8>, ConfigError> {
@@ -259,7 +259,8 @@ fn thresholds(cluster: &Section<'_>) -> Result<Thresholds, ConfigError> {
     Ok(Thresholds { soft: *soft.get_ref(), high: *high.get_ref(), hard: *hard.get_ref() })
 }
 
-/// The durations. A grace that barely covers the lease is accepted, and shortens the lease.
+/// Parses the durations. A grace period that barely covers the lease is accepted, and shortens the
+/// lease.
 fn timing(cluster: &Section<'_>, warnings: &mut Vec<String>) -> Result<Timing, ConfigError> {
     let default = Timing::default();
     let read = |key, default: Span| -> Result<Spanned<Span>, ConfigError> {
@@ -303,7 +304,7 @@ fn timing(cluster: &Section<'_>, warnings: &mut Vec<String>) -> Result<Timing, C
     Ok(timing)
 }
 
-/// A span as people write it, rounded up to whole milliseconds.
+/// Formats a duration, rounded up to milliseconds.
 fn duration_text(span: Span) -> String {
     let rounded = Span::from_millis(span.0.div_ceil(1_000_000));
     humantime::format_duration(rounded.into()).to_string()
@@ -329,8 +330,8 @@ fn limits(root: &Section<'_>, engine: Engine) -> Result<Limits, ConfigError> {
     })
 }
 
-/// Servers that a metaserver starts run on its own machine. One on another machine could not take
-/// over.
+/// Rejects spawned servers if there are standbys, because a standby on another machine could not
+/// supervise them.
 fn check_spawned(
     root: &Section<'_>,
     has_standbys: bool,
@@ -350,7 +351,7 @@ fn check_spawned(
     }
 }
 
-/// The metaserver number `id`.
+/// Parses the section of metaserver `id`.
 pub(super) fn metaserver(
     section: &Section<'_>,
     id: u16,
@@ -391,7 +392,7 @@ pub(super) fn metaserver(
     Ok((config, addresses))
 }
 
-/// Where a party that listens at `listen` is dialled.
+/// The advertised address, which defaults to `listen` and must not be a wildcard.
 fn advertised_address(
     section: &Section<'_>,
     listen_key: &'static str,
@@ -499,7 +500,7 @@ fn server(
     Ok((config, addresses))
 }
 
-/// Where each of the `workers` is dialled.
+/// The advertised address of each worker.
 fn dialled_workers(
     section: &Section<'_>,
     workers: &Spanned<Vec<Spanned<Address>>>,
@@ -532,7 +533,7 @@ fn certs(root: &Section<'_>) -> Result<PathBuf, ConfigError> {
     Ok(section.directory("dir", "certs")?.into_inner())
 }
 
-/// The names of the sections `[[kind]]`.
+/// The `name` of each `[[kind]]` section.
 fn names<'a>(root: &Section<'a>, kind: &'static str) -> Result<Vec<Spanned<&'a str>>, ConfigError> {
     root.tables(kind)?
         .into_iter()
@@ -570,8 +571,8 @@ fn check_names(
 
 #[cfg(test)]
 mod tests {
-    //! Goal: docs/configuration.md has every key, and no other.
-    //! Method: compare its tables with the keys that are known here.
+    //! Goal: docs/configuration.md documents exactly the accepted keys.
+    //! Method: compare its tables with the parser's key lists.
 
     use super::super::access::GRANT;
     use super::super::etcd::{ETCD, STANDBY};

@@ -1,7 +1,7 @@
-//! Reads typed values from one table of `cluster.toml`. Each error names its place in the file.
+//! Reads typed values from one table of `cluster.toml`. Every error has a line and column.
 //!
-//! A section is made with the full list of its keys, so that an unknown key is refused before any
-//! value is read. Reading a key outside that list is a bug, and panics.
+//! A section is created with the list of its valid keys, so that an unknown key is rejected before
+//! any value is read. Reading a key outside that list is a bug, and panics.
 
 use std::fmt::Display;
 use std::ops::Range;
@@ -24,10 +24,10 @@ const DURATION_MAX: Duration = Duration::from_secs(3_600);
 /// The smallest capacity of a server.
 const CAPACITY_MIN: u64 = 1 << 20;
 
-/// One table, and the text it comes from.
+/// A TOML table and its source text.
 pub(super) struct Section<'a> {
     pub source: Source<'a>,
-    /// Its name in messages: `cluster`, `server`; empty for the whole file.
+    /// The section's name in messages, such as `cluster` or `server`. Empty for the root table.
     name: &'static str,
     known: &'static [&'static str],
     table: &'a DeTable<'a>,
@@ -35,7 +35,7 @@ pub(super) struct Section<'a> {
 }
 
 impl<'a> Section<'a> {
-    /// The section `name` with just the `known` keys.
+    /// Creates the section `name`, and rejects any key that is not in `known`.
     pub fn new(
         source: Source<'a>,
         name: &'static str,
@@ -45,7 +45,7 @@ impl<'a> Section<'a> {
     ) -> Result<Section<'a>, ConfigError> {
         let section = Section { source, name, known, table, span };
         let unknown = table.keys().filter(|key| !known.contains(&key.get_ref().as_ref()));
-        // The first in the file, because tables do not keep the order.
+        // Report the first unknown key in the file. Tables do not preserve the order.
         match unknown.min_by_key(|key| key.span().start) {
             None => Ok(section),
             Some(key) => {
@@ -99,7 +99,7 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// A text.
+    /// A string.
     pub fn text(&self, key: &'static str) -> Result<Option<Spanned<&'a str>>, ConfigError> {
         let Some(value) = self.value(key) else { return Ok(None) };
         match value.get_ref().as_str() {
@@ -108,13 +108,13 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// Whether the value of `key` is this word, in any case.
+    /// Whether the value of `key` is the string `word`, ignoring case.
     pub fn is_keyword(&self, key: &'static str, word: &str) -> bool {
         let text = self.value(key).and_then(|value| value.get_ref().as_str());
         text.is_some_and(|it| it.trim().eq_ignore_ascii_case(word))
     }
 
-    /// The meaning of one of two words.
+    /// Maps one of two keywords to its value, ignoring case.
     pub fn choice<T: Copy>(
         &self,
         key: &'static str,
@@ -128,7 +128,7 @@ impl<'a> Section<'a> {
         })
     }
 
-    /// A name of a cluster, a client or an admin.
+    /// The name of a cluster, client or admin.
     pub fn identity_name(&self, key: &'static str) -> Result<Spanned<&'a str>, ConfigError> {
         let name = self.required(key, self.text(key)?)?;
         match identity::check_name(name.get_ref()) {
@@ -146,7 +146,7 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// A whole number from `min` to `max`.
+    /// An integer from `min` to `max`.
     pub fn number(
         &self,
         key: &'static str,
@@ -170,7 +170,7 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// A size in bytes from `min` to `max`: a number, or a text such as "64KiB".
+    /// A size in bytes from `min` to `max`: an integer, or a string such as "64KiB".
     pub fn size(&self, key: &'static str, min: u32, max: u32) -> Result<Option<u32>, ConfigError> {
         let Some(value) = self.value(key) else { return Ok(None) };
         let bytes = match value.get_ref() {
@@ -198,7 +198,7 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// A capacity in bytes, at least one mebibyte: a number, or a text such as "20GiB".
+    /// A capacity in bytes, at least 1 MiB: an integer, or a string such as "20GiB".
     pub fn capacity(&self, key: &'static str) -> Result<Option<u64>, ConfigError> {
         let Some(value) = self.value(key) else { return Ok(None) };
         let bytes = match value.get_ref() {
@@ -224,7 +224,7 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// A duration written for people.
+    /// A duration such as "50ms", of at most one hour.
     pub fn duration(&self, key: &'static str) -> Result<Option<Spanned<Span>>, ConfigError> {
         self.duration_within(key, DURATION_MAX)
     }
@@ -256,7 +256,7 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// Yes or no.
+    /// A boolean.
     pub fn flag(&self, key: &'static str) -> Result<Option<bool>, ConfigError> {
         let Some(value) = self.value(key) else { return Ok(None) };
         match value.get_ref().as_bool() {
@@ -270,7 +270,7 @@ impl<'a> Section<'a> {
         self.value(key).map(|value| self.address_of(key, value)).transpose()
     }
 
-    /// A list of texts.
+    /// A list of strings.
     pub fn texts(
         &self,
         key: &'static str,
@@ -299,7 +299,7 @@ impl<'a> Section<'a> {
         Ok(Some(Spanned::new(value.span(), addresses?)))
     }
 
-    /// A folder; a relative one is resolved against the folder of the configuration file.
+    /// A directory. A relative path is resolved against the configuration file's directory.
     pub fn directory(
         &self,
         key: &'static str,
@@ -318,7 +318,7 @@ impl<'a> Section<'a> {
         Ok(Spanned::new(text.span(), base.join(text.get_ref())))
     }
 
-    /// A file; a relative path is resolved against the folder of the configuration file.
+    /// A file. A relative path is resolved against the configuration file's directory.
     pub fn file(&self, key: &'static str) -> Result<Option<PathBuf>, ConfigError> {
         match self.text(key)? {
             None => Ok(None),
@@ -340,7 +340,7 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// The value of a key that must be there.
+    /// Unwraps the value of a required key.
     pub fn required<T>(&self, key: &str, value: Option<T>) -> Result<T, ConfigError> {
         value.ok_or_else(|| {
             let section = match self.name {
@@ -351,7 +351,7 @@ impl<'a> Section<'a> {
         })
     }
 
-    /// The error about `key`, whose value is at `span`.
+    /// Creates an error for `key`, whose value is at `span`.
     pub fn error(
         &self,
         key: &str,
@@ -362,12 +362,12 @@ impl<'a> Section<'a> {
         self.source.error(span, &self.path(key), problem, remedy)
     }
 
-    /// The place of the value of `key`, or of the section if it has no such key.
+    /// The span of the value of `key`, or of the section if the key is absent.
     pub fn span_of(&self, key: &str) -> Range<usize> {
         self.value(key).map_or_else(|| self.span(), Spanned::span)
     }
 
-    /// Where the section begins.
+    /// The span of the section's header.
     pub fn span(&self) -> Range<usize> {
         self.span.clone()
     }
@@ -412,7 +412,7 @@ impl<'a> Section<'a> {
     }
 }
 
-/// The bytes that a text such as "1KiB" stands for.
+/// Parses a size such as "1KiB" into bytes.
 pub fn bytes_of(text: &str) -> Option<u64> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let unit = match text[digits..].trim() {
@@ -426,7 +426,7 @@ pub fn bytes_of(text: &str) -> Option<u64> {
     text[..digits].parse::<u64>().ok()?.checked_mul(unit)
 }
 
-/// A size as people write it.
+/// Formats a size with the largest unit that divides it, up to MiB.
 pub(super) fn size_text(bytes: impl Into<u64> + Display) -> String {
     let bytes: u64 = bytes.into();
     match bytes {

@@ -15,7 +15,7 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    /// None if the file does not exist or cannot be reached.
+    /// `None` if the file does not exist or is inaccessible.
     pub fn of(path: &Path) -> Option<Stamp> {
         let file = std::fs::metadata(path).ok()?;
         let modified =

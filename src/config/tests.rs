@@ -1,6 +1,7 @@
-//! Goal: a good file gives the configuration it describes, and each mistake one exact message.
-//! Method: parse the example; replace one piece of a small good file at a time and compare the
-//! whole message, so that place, key, problem and remedy are all checked.
+//! Goal: a valid file yields the configuration that it describes, and each mistake yields one exact
+//! message.
+//! Method: parse the example. Replace one piece of a small valid file at a time and compare the
+//! entire message, which checks location, key, problem and remedy.
 
 use tandem_protocol::space::Thresholds;
 use tandem_protocol::time::Span;
@@ -42,7 +43,7 @@ fn parse(text: &str) -> Result<ClusterConfig, ConfigError> {
     ClusterConfig::parse(text, "/etc/tandem/cluster.toml")
 }
 
-/// The message about `GOOD` with its first `piece` replaced, without the path.
+/// The error for `VALID` with the first occurrence of `piece` replaced, without the path.
 fn message(piece: &str, replacement: &str) -> String {
     assert!(VALID.contains(piece), "{piece:?} is not in the good file");
     let error = parse(&VALID.replacen(piece, replacement, 1)).expect_err("a mistake");

@@ -1,13 +1,12 @@
 //! The journal: the metaserver's durable state, in one `redb` file.
 //!
 //! A record is the complete new value of one row, so the file holds only the latest values and does
-//! not grow with history. A row is `(kind, id) -> format version, postcard of the record`. A batch
-//! of records is one transaction: it is durable when `commit` returns, and after a crash it is
-//! there in full or not at all.
+//! not grow with history. A row maps `(kind, id)` to a format version and the postcard-encoded
+//! record. A batch of records is one transaction: it is atomic, and durable when `commit` returns.
 //!
-//! A full disk loses nothing: the same records may be given to `commit` again, which first reopens
-//! the file as a restart would. Any other failed write is final. The metaserver must stop then,
-//! because it is unknown which part of the batch the disk returns later.
+//! A full disk loses nothing: `commit` can be retried with the same records, and first reopens the
+//! file as a restart would. Any other write error is fatal. The metaserver must then exit, because
+//! it cannot know whether the batch reached the disk.
 
 mod backend;
 
@@ -34,15 +33,15 @@ use crate::rows::{FORMAT, MetaStore, RowError, decode, encode, is_extension, row
 const FILE: &str = "meta.redb";
 /// A journal that is being created; it is renamed to `FILE` when it is complete.
 const FILE_NEW: &str = "meta.redb.new";
-/// A journal whose rows were moved to etcd.
+/// A journal whose rows were migrated to etcd.
 const FILE_MIGRATED: &str = "meta.redb.moved";
 /// Locked while the journal is open, so that no second metaserver opens the directory.
 const LOCK: &str = "meta.lock";
 
 const ROWS: TableDefinition<'static, (u8, u64), &[u8]> = TableDefinition::new("rows");
 
-/// Rows about the disks of servers and about lost writes have a table of their own. Versions that
-/// do not know it can open the journal, and leave these rows alone.
+/// A separate table for disk, loss, drain and membership rows. Versions that predate it can open
+/// the journal, and ignore these rows.
 const DISKS: TableDefinition<'static, (u8, u64), &[u8]> = TableDefinition::new("disks");
 
 /// Extension rows, with one value for each key. The table is a multimap because d42ed80 refuses a
@@ -53,36 +52,36 @@ const EXTENSIONS: MultimapTableDefinition<'static, (u8, u64), &[u8]> =
 /// The metaserver's durable state, open.
 #[derive(Debug)]
 pub struct Journal {
-    /// None after a failed write, until the file is opened again.
+    /// `None` after a failed write, until the file is reopened.
     database: Option<Database>,
-    /// Every row as the last commit left it.
+    /// All rows as of the last commit.
     rows: BTreeMap<(u8, u64), MetaRecord>,
     dir: PathBuf,
     path: PathBuf,
     lock: File,
 }
 
-/// Why the journal cannot be used.
+/// An error from the metaserver's store.
 #[derive(Debug)]
 pub enum JournalError {
-    /// Another process has it open.
+    /// Another process has the journal open.
     InUse { path: PathBuf },
-    /// The content of the file is not what was written.
+    /// The file is corrupt.
     Corrupt { path: PathBuf, detail: String },
-    /// The file was written by another version of the program.
+    /// The file has a different format version.
     UnsupportedFormat { path: PathBuf, found: u8 },
     /// The file is intact, but has content that this version does not know.
     Unknown { path: PathBuf, detail: String },
-    /// The disk is full: nothing is lost, and the same call may be repeated.
+    /// The disk is full. Nothing is lost, and the call can be retried.
     Full { path: PathBuf },
-    /// etcd has reached its quota. The records may have been applied, and must be repeated
+    /// etcd has reached its quota. The records may have been applied, and must be retried
     /// unchanged.
     EtcdFull,
     /// etcd cannot be used with the configured settings.
     Etcd { path: PathBuf, detail: String },
-    /// Another metaserver has taken over, and this one may write no more.
+    /// Another metaserver has taken over, so this one must not write again.
     Deposed { reason: String },
-    /// The disk or the system refused.
+    /// Any other I/O error.
     Io { path: PathBuf, detail: String },
 }
 
@@ -147,16 +146,16 @@ impl Journal {
         dir.join(FILE).exists()
     }
 
-    /// Whether the journal of `dir` was put aside.
+    /// Whether the journal in `dir` was migrated to etcd.
     #[must_use]
     pub fn is_aside(dir: &Path) -> bool {
         dir.join(FILE_MIGRATED).exists()
     }
 
-    /// Removes the journal that was put aside, once its rows are here again.
+    /// Removes the old, migrated journal after its rows have been migrated back.
     ///
     /// # Errors
-    /// The file system refused.
+    /// An I/O error.
     pub fn forget_aside(&self) -> Result<(), JournalError> {
         match fs::remove_file(self.dir.join(FILE_MIGRATED)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -166,10 +165,10 @@ impl Journal {
         }
     }
 
-    /// Puts the journal aside once its rows are in etcd.
+    /// Renames the journal after its rows have been migrated to etcd.
     ///
     /// # Errors
-    /// The file system refused.
+    /// An I/O error.
     pub fn put_aside(self) -> Result<(), JournalError> {
         let moved = self.dir.join(FILE_MIGRATED);
         fs::rename(&self.path, moved)
@@ -177,8 +176,8 @@ impl Journal {
             .map_err(|error| io_error(&self.path, &error))
     }
 
-    /// Opens the journal in directory `dir`, which is created if it is missing. Returns its records
-    /// in the order cluster, servers, key sets, recoveries, disks, losses, each by number.
+    /// Opens the journal in `dir`, creating it if necessary. Returns its records in the order
+    /// cluster, servers, key sets, recoveries, disks, losses, each sorted by ID.
     pub fn open(dir: &Path) -> Result<(Journal, Vec<MetaRecord>), JournalError> {
         let path = dir.join(FILE);
         let lock = lock(dir, &path)?;
@@ -194,7 +193,7 @@ impl Journal {
         Ok((journal, records))
     }
 
-    /// Reserves space for a full disk. If that fails, the next commit tries again.
+    /// Reserves space for use on a full disk. After a failure, the next commit retries.
     fn keep_reserve(&self) {
         if let Err(error) = backend::reserve(&self.dir)
             && !is_full(&error)
@@ -213,7 +212,8 @@ impl Journal {
 
 impl MetaStore for Journal {
     fn commit(&mut self, records: &[MetaRecord]) -> Result<(), JournalError> {
-        // A database whose write fails is closed and not put back. Its file is as after a crash.
+        // After a failed write the database stays closed. Its file is in the same state as after a
+        // crash.
         let database = match self.database.take() {
             Some(database) => database,
             None => open_file(&self.path)?,
@@ -241,8 +241,8 @@ impl MetaStore for Journal {
 }
 
 impl Drop for Journal {
-    /// Unlocks explicitly: a process that is being started holds copies of all descriptors for a
-    /// moment, so closing the file does not release the lock.
+    /// Unlocks explicitly. Between `fork` and `exec` a child shares all descriptors, so closing the
+    /// file may not release the lock.
     fn drop(&mut self) {
         self.lock.unlock().expect("an open file can be unlocked");
     }
@@ -259,8 +259,8 @@ fn lock(dir: &Path, path: &Path) -> Result<File, JournalError> {
     }
 }
 
-/// Creates an empty journal under another name first. An empty file under the journal's own name is
-/// therefore always damage, and never an interrupted first start.
+/// Creates an empty journal under a temporary name and renames it. An empty file under the final
+/// name is therefore always corruption, and never an interrupted first start.
 fn create(dir: &Path, path: &Path) -> Result<(), JournalError> {
     let new = dir.join(FILE_NEW);
     match fs::remove_file(&new) {
@@ -279,7 +279,7 @@ fn create(dir: &Path, path: &Path) -> Result<(), JournalError> {
         .map_err(|error| io_error(path, &error))
 }
 
-/// Opens an existing journal. An empty file is refused, because `redb` would take it for a new one.
+/// Opens an existing journal. Rejects an empty file, which `redb` would treat as a new database.
 fn open_file(path: &Path) -> Result<Database, JournalError> {
     let io_error = |error: io::Error| io_error(path, &error);
     if fs::metadata(path).map_err(io_error)?.len() == 0 {
@@ -370,7 +370,7 @@ fn row_error(path: &Path, error: RowError) -> JournalError {
     let path = path.to_owned();
     match error {
         RowError::Corrupt(detail) => JournalError::Corrupt { path, detail },
-        // The file's checksums are correct, so another version of the program wrote this.
+        // The file's checksums are valid, so another version of Tandem wrote this row.
         RowError::Unknown(detail) => JournalError::Unknown { path, detail },
         RowError::UnsupportedFormat(found) => JournalError::UnsupportedFormat { path, found },
     }
@@ -383,7 +383,7 @@ fn io_error(path: &Path, error: &io::Error) -> JournalError {
     JournalError::Io { path: path.to_owned(), detail: error.to_string() }
 }
 
-/// Sorts a failure of the file by what an operator has to do about it.
+/// Classifies a `redb` error by the action that an operator has to take.
 fn from_redb(path: &Path, error: impl Into<redb::Error>) -> JournalError {
     let path = path.to_owned();
     match error.into() {

@@ -1,11 +1,11 @@
-//! The rows of the metaserver's durable state: how they are encoded, and what every store of them
-//! does.
+//! The encoding of the metaserver's rows, and the `MetaStore` interface that the journal and etcd
+//! implement.
 
 use tandem_protocol::records::MetaRecord;
 
 use crate::journal::JournalError;
 
-/// Version of the rows' encoding; rows of other versions are refused.
+/// The version of the row encoding. Other versions are rejected.
 pub const FORMAT: u8 = 2;
 
 /// Rows of this kind and above are *extension rows*. Each store keeps them where d42ed80 does not
@@ -19,45 +19,44 @@ pub fn is_extension(kind: u8) -> bool {
     kind >= FIRST_EXTENSION_KIND
 }
 
-/// Where the metaserver's durable rows are.
+/// Durable storage for the metaserver's rows.
 pub trait MetaStore: Send {
-    /// Makes `records` durable, all or none. A later record replaces an earlier one of the same
-    /// row.
+    /// Makes `records` durable atomically. A later record replaces an earlier one of the same row.
     ///
     /// # Errors
-    /// `Full`, `EtcdFull`: nothing is lost, and the same records may be given again. After any
+    /// After `Full` or `EtcdFull`, nothing is lost and the same records can be retried. After any
     /// other error the store must not be used again.
     fn commit(&mut self, records: &[MetaRecord]) -> Result<(), JournalError>;
 
-    /// Every row as of the last commit: cluster, servers, key sets, recoveries, disks, losses, each
-    /// by number.
+    /// All rows as of the last commit: cluster, servers, key sets, recoveries, disks, losses, each
+    /// sorted by ID.
     fn records(&self) -> Vec<MetaRecord>;
 
-    /// Frees the space that is reserved for a full disk; true = there was some.
+    /// Frees the space that is reserved for a full disk. Returns whether there was any.
     ///
     /// # Errors
-    /// The file system refused.
+    /// An I/O error.
     fn release_reserve(&self) -> Result<bool, JournalError> {
         Ok(false)
     }
 
-    /// Calls `tell` once this process may not write any more, even if it writes nothing.
+    /// Calls `callback` when this process loses the right to write, even if it is not writing.
     fn on_deposed(&mut self, callback: Box<dyn FnOnce(JournalError) + Send>) {
         drop(callback);
     }
 }
 
-/// Why a stored row is none.
+/// An error from decoding a stored row.
 #[derive(Debug)]
 pub enum RowError {
     Corrupt(String),
-    /// Another version of the program wrote it.
+    /// Another version of Tandem wrote the row.
     Unknown(String),
-    /// It has this format.
+    /// The row has this unsupported format version.
     UnsupportedFormat(u8),
 }
 
-/// The row of a record: its kind, and its number within the kind.
+/// The row key of a record: its kind, and its ID within that kind.
 pub fn row(record: &MetaRecord) -> (u8, u64) {
     match record {
         MetaRecord::Cluster(_) => (1, 0),
@@ -75,17 +74,17 @@ pub fn row(record: &MetaRecord) -> (u8, u64) {
     }
 }
 
-/// The encoding of a row.
+/// Encodes a record as a row value.
 #[must_use]
 pub fn encode(record: &MetaRecord) -> Vec<u8> {
     let encoded = postcard::to_extend(record, vec![FORMAT]);
     encoded.expect("a record always encodes, into memory")
 }
 
-/// The record that `value`, the row `key`, holds.
+/// Decodes the row with this key and value.
 ///
 /// # Errors
-/// It holds none that this version knows.
+/// The row is corrupt, or was written by another version.
 pub fn decode(key: (u8, u64), value: &[u8]) -> Result<MetaRecord, RowError> {
     let row_is = |what: &str| format!("row {} of kind {} {what}", key.1, key.0);
     let corrupt = |what| RowError::Corrupt(row_is(what));

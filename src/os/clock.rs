@@ -1,8 +1,8 @@
-//! The only reader of the operating system's clocks.
+//! The only module that reads the operating system's clocks.
 //!
-//! Leases are measured on CLOCK_BOOTTIME, which never steps. Unlike CLOCK_MONOTONIC it counts the
-//! time during which a machine is suspended. So a primary that wakes up knows that its leases are
-//! over.
+//! Leases are measured on CLOCK_BOOTTIME, which is monotonic. Unlike CLOCK_MONOTONIC, it also
+//! counts the time during which the machine is suspended, so a primary that resumes knows that its
+//! leases have expired.
 
 use std::time::{Duration, SystemTime};
 #[cfg(feature = "hooks")]
@@ -12,7 +12,7 @@ use rustix::time::{ClockId, clock_gettime};
 use tandem_protocol::time::Time;
 use time::OffsetDateTime;
 
-/// The local clock, as the state machines use it.
+/// The monotonic local time that the state machines use.
 #[must_use]
 pub fn now() -> Time {
     #[cfg(feature = "hooks")]
@@ -26,7 +26,7 @@ pub fn now() -> Time {
     Time(seconds * 1_000_000_000 + nanoseconds)
 }
 
-/// The processor time that the calling thread has used.
+/// The CPU time that the calling thread has used.
 #[must_use]
 pub fn thread_time() -> Duration {
     #[expect(clippy::disallowed_methods, reason = "this is the one place that reads it")]
@@ -34,8 +34,8 @@ pub fn thread_time() -> Duration {
     Duration::try_from(reading).expect("processor time is positive")
 }
 
-/// The wall clock in UTC, for messages to people and the validity of certificates. It may step
-/// either way, and nothing in the protocol depends on it.
+/// The wall clock in UTC, for messages and certificate validity. It may step in either direction,
+/// and the protocol never depends on it.
 #[must_use]
 pub fn wall_clock() -> OffsetDateTime {
     #[expect(clippy::disallowed_methods, reason = "this is the one place that reads it")]
@@ -54,19 +54,20 @@ pub fn wall_ahead_ms() -> u64 {
     u64::try_from(wall).unwrap_or(0).saturating_sub(now().0 / 1_000_000)
 }
 
-/// Test builds only: while this exists, this thread's clock is its runtime's, which may be paused.
+/// Test builds only: while this guard exists, the thread's clock is its Tokio runtime's clock,
+/// which can be paused.
 #[cfg(feature = "hooks")]
 pub struct VirtualTime(PhantomData<Rc<()>>);
 
 #[cfg(feature = "hooks")]
 thread_local! {
-    /// The start of virtual time on this thread; none if the thread uses the kernel's clock.
+    /// The start of virtual time on this thread, or `None` if the thread uses the kernel's clock.
     static VIRTUAL_START: Cell<Option<tokio::time::Instant>> = const { Cell::new(None) };
 }
 
 #[cfg(feature = "hooks")]
 impl VirtualTime {
-    /// Starts virtual time at one hour after boot. This needs a running runtime.
+    /// Starts virtual time at one hour after boot. Must be called within a Tokio runtime.
     #[must_use]
     pub fn begin() -> VirtualTime {
         VIRTUAL_START.set(Some(runtime_now()));
@@ -96,8 +97,9 @@ fn runtime_now() -> tokio::time::Instant {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: the local clock is the kernel's CLOCK_BOOTTIME in nanoseconds and never goes back.
-    //! Method: each reading is between two of /proc/uptime, which has seconds with two decimals.
+    //! Goal: the local clock is the kernel's CLOCK_BOOTTIME in nanoseconds, and is monotonic.
+    //! Method: a reading must lie between two readings of /proc/uptime, which has a resolution of
+    //! 10 ms.
 
     use super::*;
 

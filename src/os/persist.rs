@@ -1,14 +1,14 @@
-//! Files that survive a power cut: allocates space ahead, replaces files atomically, and makes
-//! durable what an earlier process left in the page cache.
+//! Crash-safe file operations: preallocation, atomic replacement, and making durable the data that
+//! an earlier process left in the page cache.
 //!
 //! A process can read data that never reached the disk. A process that is killed between a write
 //! and its sync leaves the data in the page cache. After a failed sync, Linux marks the pages as
-//! clean: they can still be read, and no later sync writes them. So before a process continues from
-//! such a file, it writes the same bytes over it and syncs them: it *renews* the file. The same
-//! bytes in the same place need no new space, and a crash during that leaves each sector as it was.
+//! clean: they can still be read, but no later sync writes them. Before a process relies on such a
+//! file, it therefore rewrites the same bytes in place and syncs them (`renew`). This needs no new
+//! space, and a crash during the rewrite leaves every sector unchanged.
 //!
-//! For names, a sync of their folder is enough. If that fails, the file systems of Linux refuse all
-//! further writes, and what a process finds after that is what is on the disk.
+//! For directory entries, syncing the directory is enough. If that sync fails, Linux file systems
+//! reject all further writes, so a later process sees only what is on disk.
 
 use std::ffi::OsString;
 use std::fs::{self, File, Permissions};
@@ -27,36 +27,35 @@ const CHUNK_BYTES: usize = 1 << 20;
 pub enum Access {
     /// The users that the process's umask allows.
     All,
-    /// Only the user of this process, because the file has a secret.
+    /// Only the user of this process, because the file contains a secret.
     Owner,
 }
 
-/// Whether the content has to survive a power cut.
+/// Whether the content must survive a power failure.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Lasting {
     Durable,
-    /// The content means nothing after a crash of the machine.
+    /// The content is meaningless after a reboot, and is not synced.
     Fleeting,
 }
 
-/// Allocates the bytes from `from` to `to` of a file, which were never written. If the file system
-/// cannot allocate ahead, zeros are written. So a full disk is noticed here, and not by later
-/// writes.
+/// Allocates the unwritten range `from..to` of a file, by writing zeros if the file system lacks
+/// `fallocate`. A full disk is thus detected here and not by later writes.
 ///
 /// # Errors
-/// There is no space, or the disk refused. Some of the space may be allocated.
+/// The disk is full, or another I/O error. Part of the range may be allocated.
 pub fn allocate(file: &File, from: u64, to: u64) -> io::Result<()> {
     if to <= from {
         return Ok(());
     }
     match retry_on_intr(|| fallocate(file, FallocateFlags::empty(), from, to - from)) {
-        // The errors of file systems without this call; they differ by file system.
+        // File systems without `fallocate` return different errors.
         Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => fill(file, from, to),
         taken => Ok(taken?),
     }
 }
 
-/// Writes zeros. Some file systems notice only during the sync that there is no space.
+/// Writes zeros. Some file systems report a full disk only on sync.
 fn fill(file: &File, mut from: u64, to: u64) -> io::Result<()> {
     let zeros = vec![0; CHUNK_BYTES];
     while from < to {
@@ -67,12 +66,11 @@ fn fill(file: &File, mut from: u64, to: u64) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Writes files over themselves and syncs them, so that nothing of them is in the page cache only.
-/// Files that do not exist are skipped. Zeros at a file's end are not written, because they may
-/// have no space on the disk.
+/// Rewrites files in place and syncs them, so that none of their content is only in the page cache.
+/// Skips missing files. Trailing zeros are not written, because they may be unallocated.
 ///
 /// # Errors
-/// The disk refused: the content that was read must not be used.
+/// An I/O error. The content of the files must not be used.
 pub fn renew(paths: &[PathBuf]) -> io::Result<()> {
     let mut files = Vec::new();
     for path in paths {
@@ -86,13 +84,12 @@ pub fn renew(paths: &[PathBuf]) -> io::Result<()> {
         file.write_all_at(&bytes[..written(&bytes)], 0)?;
         files.push(file);
     }
-    // All files are written before the first sync, which then usually writes most of the others
-    // too.
+    // All files are written before the first sync, which then usually flushes the others too.
     files.iter().try_for_each(File::sync_all)
 }
 
-/// The end of the last data in a file. A file may have much space after it that was never written,
-/// and that is not read. Also sets the file's position to its beginning.
+/// The end of a file's last data extent, so that a long unwritten tail is not read. Also rewinds
+/// the file.
 fn data_end(file: &File) -> io::Result<u64> {
     let length = file.metadata()?.len();
     let mut end = 0;
@@ -109,7 +106,7 @@ fn data_end(file: &File) -> io::Result<u64> {
     Ok(end)
 }
 
-/// The number of bytes before the zeros at the end.
+/// The length of `bytes` without trailing zeros.
 #[must_use]
 pub fn written(bytes: &[u8]) -> usize {
     let is_empty = |step: &&[u8]| step.iter().all(|&byte| byte == 0);
@@ -118,14 +115,14 @@ pub fn written(bytes: &[u8]) -> usize {
     rest.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1)
 }
 
-/// Replaces a file by `text` atomically: readers, and a process after a crash, find the old or the
-/// new file.
+/// Atomically replaces a file's content with `text`. Readers, and a process after a crash, see
+/// either the old or the new content.
 ///
-/// The old file stays beside the new one (`.NAME.new`), and its space is used for the next
-/// replacement. So a file that was replaced once can be replaced on a disk that is completely full.
+/// The old file is kept as `.NAME.new`, and the next replacement reuses its space. A file that has
+/// been replaced once can therefore be replaced on a full disk.
 ///
 /// # Errors
-/// The disk refused, or `path` is a directory; the old file is unchanged.
+/// An I/O error, or `path` is a directory. The old file is unchanged.
 pub fn replace(path: &Path, text: &str, access: Access, lasting: Lasting) -> io::Result<()> {
     // Unlike a rename, an exchange would move a directory out of the way.
     if path.is_dir() {
@@ -152,7 +149,7 @@ pub fn replace(path: &Path, text: &str, access: Access, lasting: Lasting) -> io:
     Ok(())
 }
 
-/// Whether `replace` has written `path`, even if its content is damaged now.
+/// Whether `replace` has ever written `path`, even if the content is now corrupt.
 #[must_use]
 pub fn was_replaced(path: &Path) -> bool {
     spare(path).is_file()
@@ -166,7 +163,7 @@ fn spare(path: &Path) -> PathBuf {
     path.with_file_name(name)
 }
 
-/// Overwrites the existing file within its space.
+/// Overwrites a file without truncating it first, so that its space is reused.
 fn write(path: &Path, text: &str, access: Access, lasting: Lasting) -> io::Result<()> {
     let mode = match access {
         Access::All => 0o666,
@@ -182,11 +179,11 @@ fn write(path: &Path, text: &str, access: Access, lasting: Lasting) -> io::Resul
     if lasting == Lasting::Durable { file.sync_all() } else { Ok(()) }
 }
 
-/// Creates a folder and its missing parents, and makes them durable, even if an earlier process
+/// Creates a directory and its missing parents, and makes them durable, even if an earlier process
 /// created them.
 ///
 /// # Errors
-/// The disk refused.
+/// An I/O error.
 pub fn make_folder(path: &Path) -> io::Result<()> {
     let above = parent(path);
     if !path.is_dir() {
@@ -199,7 +196,7 @@ pub fn make_folder(path: &Path) -> io::Result<()> {
         }
         return sync_folder(above);
     }
-    // The parent may belong to another user, or to a file system that cannot sync folders.
+    // The parent may belong to another user, or to a file system that cannot sync directories.
     use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
     match sync_folder(above).map_err(|error| (error.kind(), error)) {
         Err((InvalidInput | PermissionDenied | ReadOnlyFilesystem | Unsupported, _)) => Ok(()),
@@ -207,15 +204,15 @@ pub fn make_folder(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Returns once the names in a folder are on the disk.
+/// Makes a directory's entries durable.
 ///
 /// # Errors
-/// The disk refused.
+/// An I/O error.
 pub fn sync_folder(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// The folder that contains `path`.
+/// The directory that contains `path`.
 #[must_use]
 pub fn parent(path: &Path) -> &Path {
     path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."))
@@ -231,8 +228,8 @@ pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a file is renewed up to its last data, however much unwritten space follows.
-    //! Method: a file with a hole in the middle and a long one at its end.
+    //! Goal: a file is rewritten only up to its last data, however long its sparse tail is.
+    //! Method: a file with a hole in the middle and a long hole at the end.
 
     use super::*;
 

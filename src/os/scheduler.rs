@@ -1,8 +1,8 @@
-//! Long work gives way to threads that wait for its processor.
+//! Cooperative yielding for long-running work, rate-limited by a token bucket.
 //!
-//! The system lets a thread run for milliseconds while one that has just woken up waits on the same
-//! core. A small request passes several threads, and may wait like that at each. So work on large
-//! values offers its processor between two steps.
+//! The kernel lets a thread run for milliseconds while a newly woken thread waits on the same core.
+//! A small request passes through several threads, and can incur that delay at each. Work on large
+//! values therefore yields the CPU between steps.
 
 use std::cell::Cell;
 
@@ -10,19 +10,19 @@ use tandem_protocol::time::{Span, Time};
 
 use crate::clock;
 
-/// A thread gives away at most one part in this many of its time. On a busy machine others would
-/// take a whole time slice at each step.
+/// A thread yields at most 1/`YIELD_SHARE_DIVISOR` of its time. Without a limit, other threads on a
+/// busy machine would take a full time slice at every step.
 const YIELD_SHARE_DIVISOR: u64 = 5;
 
-/// A thread saves its share of this much time.
+/// The bucket size: unused yield budget accumulates for at most this long.
 const BURST: Span = Span::from_millis(100);
 
 thread_local! {
-    /// The thread has given away its share of all time before this.
+    /// The thread has used up its yield budget until this time.
     static SPENT_UNTIL: Cell<Time> = const { Cell::new(Time(0)) };
 }
 
-/// Lets threads run that wait for this processor.
+/// Yields the CPU to waiting threads, if this thread has budget left.
 pub fn give_way() {
     yield_with(clock::now, std::thread::yield_now);
 }
@@ -39,12 +39,12 @@ fn yield_with(now: impl Fn() -> Time, others_run: impl FnOnce()) {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a thread always gives way to short work, and loses little time on a busy machine.
-    //! Method: steps of 100 us on a clock that the test moves.
+    //! Goal: a thread always yields to short work, and loses little time on a busy machine.
+    //! Method: steps of 100 us on a simulated clock.
 
     use super::*;
 
-    /// How often the thread gives way in 10,000 steps, where others then run for `others`.
+    /// The number of yields in 10,000 steps, if each yield lasts `others`.
     fn turns(others: Span) -> u32 {
         let (now, mut turns) = (Cell::new(SPENT_UNTIL.get() + BURST), 0);
         for _ in 0..10_000 {

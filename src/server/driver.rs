@@ -1,17 +1,17 @@
-//! The driver's loop: it takes an input, lets the state machine handle it, and performs the
-//! effects.
+//! The event loop of a state machine: it passes each input to the machine, and hands the resulting
+//! effects to the runtime.
 //!
 //! ```text
 //!   readers, timers, completions --input--> Driver --handle--> machine
 //!                                             |  ^
-//!                                      perform |  | completions that are available at once
+//!                                      perform |  | synchronous completions
 //!                                             v  |
-//!                                            Shell
+//!                                           Runtime
 //! ```
 //!
-//! A driver runs on one thread. Readers call it directly, and it reads the clock for every input.
-//! The timer's task sends what a batch of inputs has left to send. It runs after all readers that
-//! have input at the moment, so that one message serves all of them.
+//! A driver runs on one thread. Connection readers call it directly, and it reads the clock for
+//! every input. The timer task flushes the output of a batch of inputs. It runs after all readers
+//! that are ready, so that their output shares messages.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -25,26 +25,26 @@ use tokio::sync::Notify;
 
 /// Performs a state machine's effects.
 pub trait Runtime<M: Machine> {
-    /// Performs one effect. Completions that are available at once are appended to `inputs`. Others
-    /// arrive later through the driver's handle.
+    /// Performs one effect. Synchronous completions are appended to `inputs`. Asynchronous ones
+    /// arrive later through the `DriverHandle`.
     fn perform(&mut self, effect: M::Effect, inputs: &mut VecDeque<M::Input>);
 
-    /// Whether effects of this turn left work for `settle`.
+    /// Whether this turn's effects have buffered work for `settle`.
     fn is_due(&self) -> bool {
         false
     }
 
-    /// Ends a turn: passes on what its effects gathered.
+    /// Ends a turn of the event loop by flushing the buffered work.
     fn settle(&mut self) {}
 }
 
-/// A state machine that its driver has to wake at deadlines.
+/// A state machine that the driver wakes at its deadlines.
 pub trait Tickable: Machine {
     /// The input that reports that the deadline has passed.
     fn tick() -> Self::Input;
 }
 
-/// A state machine with its shell.
+/// A state machine and its runtime.
 pub struct Driver<M: Machine, S> {
     pub machine: M,
     pub runtime: S,
@@ -54,7 +54,7 @@ pub struct Driver<M: Machine, S> {
     now: Time,
 }
 
-/// A shared handle on a driver; it belongs to one thread.
+/// A shared, single-threaded handle to a driver.
 pub struct DriverHandle<M: Machine, S> {
     driver: Rc<RefCell<Driver<M, S>>>,
     timer: Rc<Timer>,
@@ -66,16 +66,16 @@ impl<M: Machine, S> Clone for DriverHandle<M, S> {
     }
 }
 
-/// The time at which the timer task wakes up next.
+/// The state of the timer task, including its next wakeup.
 struct Timer {
     armed: Cell<Option<Time>>,
     changed: Notify,
-    /// The machine has done what was due.
+    /// Notified after the machine has handled its due work.
     settled: Notify,
 }
 
 impl<M: Tickable, S: Runtime<M>> Driver<M, S> {
-    /// Handles `input`, and all inputs that its effects cause at once.
+    /// Handles `input`, and then all synchronous completions of its effects.
     fn process(&mut self, input: M::Input) {
         self.handle(input);
         while let Some(input) = self.inputs.pop_front() {
@@ -91,9 +91,9 @@ impl<M: Tickable, S: Runtime<M>> Driver<M, S> {
         }
     }
 
-    /// Lets the state machine do what is due; returns its next deadline.
+    /// Lets the state machine handle its due work, and returns its next deadline.
     fn settle(&mut self) -> Option<Time> {
-        // This is limited, because a machine that is always due would otherwise occupy the thread.
+        // Bounded, so that a machine that is always due cannot monopolize the thread.
         for _ in 0..4 {
             if self.machine.deadline().is_none_or(|deadline| deadline > clock::now()) {
                 break;
@@ -106,7 +106,7 @@ impl<M: Tickable, S: Runtime<M>> Driver<M, S> {
 }
 
 impl<M: Tickable + 'static, S: Runtime<M> + 'static> DriverHandle<M, S> {
-    /// Creates a driver for `machine`; `run_timer` must run beside it.
+    /// Creates a driver for `machine`. The caller must also spawn `run_timer`.
     pub fn new(machine: M, runtime: S) -> DriverHandle<M, S> {
         let (inputs, effects, now) = (VecDeque::new(), Vec::new(), clock::now());
         let driver = Driver { machine, runtime, inputs, effects, now };
@@ -123,7 +123,7 @@ impl<M: Tickable + 'static, S: Runtime<M> + 'static> DriverHandle<M, S> {
     /// Passes one input of a batch to the machine.
     ///
     /// # Panics
-    /// If it is called while the driver handles an input. Shells have to defer such calls.
+    /// If called while the driver is handling an input. A runtime must defer such calls.
     pub fn input(&self, input: M::Input) {
         self.driver.borrow_mut().process(input);
     }
@@ -134,8 +134,8 @@ impl<M: Tickable + 'static, S: Runtime<M> + 'static> DriverHandle<M, S> {
         self.driver.borrow().now
     }
 
-    /// Ends a batch. The work that it left is done in the same turn of the thread, once for all
-    /// batches of the turn.
+    /// Ends a batch. Its buffered work is flushed in the same turn of the event loop, together with
+    /// that of the turn's other batches.
     pub fn settle(&self) {
         let driver = self.driver.borrow();
         let armed = self.timer.armed.get();
@@ -151,20 +151,21 @@ impl<M: Tickable + 'static, S: Runtime<M> + 'static> DriverHandle<M, S> {
         self.settle();
     }
 
-    /// Gives access to the machine and the shell between inputs.
+    /// Gives access to the machine and its runtime between inputs.
     pub fn with<R>(&self, action: impl FnOnce(&mut M, &mut S) -> R) -> R {
         let driver = &mut *self.driver.borrow_mut();
         action(&mut driver.machine, &mut driver.runtime)
     }
 
-    /// Waits until `holds` is true. It is checked whenever the machine has done what was due.
+    /// Waits until `condition` is true. It is checked each time the machine has handled its due
+    /// work.
     pub async fn until(&self, condition: impl Fn(&M) -> bool) {
         while !self.with(|machine, _| condition(machine)) {
             self.timer.settled.notified().await;
         }
     }
 
-    /// Lets the machine do what is due after each turn's batches, and at its deadlines, for ever.
+    /// Runs the machine's due work after each turn and at its deadlines. Never returns.
     pub async fn run_timer(self) {
         let mut sleep = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         let mut slept_until = None;
@@ -177,7 +178,7 @@ impl<M: Tickable + 'static, S: Runtime<M> + 'static> DriverHandle<M, S> {
                 continue;
             };
             if deadline <= clock::now() {
-                // The machine has more to do, but other tasks have their turn first.
+                // The machine has more to do, but other tasks run first.
                 tokio::task::yield_now().await;
                 continue;
             }

@@ -1,5 +1,5 @@
-//! HTTP over TLS, by the same library as everywhere else: calls of other services, and the
-//! certificate that this process shows to those that call it.
+//! HTTPS with rustls: a client for calling other services, and an acceptor for the metrics endpoint
+//! that reloads its certificate.
 
 use std::cell::RefCell;
 use std::fs;
@@ -19,11 +19,12 @@ use tokio_rustls::server::TlsStream;
 use ureq::Agent;
 use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};
 
-/// Makes a caller that trusts the authorities in the file `ca`, and shows the certificate and key
-/// of `own`. Each call ends after `timeout`. Answers that report errors are answers.
+/// Creates an HTTP client that trusts the CAs in the file `ca`, and presents the certificate and
+/// key in `own`. Each call times out after `timeout`. HTTP error statuses are returned as
+/// responses.
 ///
 /// # Errors
-/// A file cannot be read or has other content. The error says which.
+/// A file is unreadable or invalid. The error names the file.
 pub fn client(ca: &Path, own: Option<(&Path, &Path)>, timeout: Duration) -> Result<Agent, String> {
     let own = match own {
         None => None,
@@ -39,7 +40,7 @@ pub fn client(ca: &Path, own: Option<(&Path, &Path)>, timeout: Duration) -> Resu
         .timeout_global(Some(timeout))
         .http_status_as_error(false)
         .max_redirects(0)
-        // The service is in the same network.
+        // The service is on the same network.
         .proxy(None);
     Ok(config.build().new_agent())
 }
@@ -80,7 +81,7 @@ fn private_key(path: &Path) -> Result<PrivateKey<'static>, String> {
     })
 }
 
-/// The certificate that is shown to callers. It is reloaded when its file or its key changes.
+/// The paths of a TLS server's certificate and private key.
 #[derive(Clone, Debug)]
 pub struct TlsIdentity {
     pub certificate: PathBuf,
@@ -112,7 +113,7 @@ impl TlsIdentity {
 /// The bytes of the certificate file and the key file. Modification times would miss `cp -p`.
 type Contents = [Option<Vec<u8>>; 2];
 
-/// Accepts connections with the last usable certificate and key of `Shown`.
+/// A TLS acceptor that reloads its files when they change, and keeps the last valid pair.
 pub struct ReloadingAcceptor {
     identity: TlsIdentity,
     loaded: RefCell<Loaded>,
@@ -127,17 +128,17 @@ struct Loaded {
 
 impl ReloadingAcceptor {
     /// # Errors
-    /// A file cannot be read, or the key does not fit the certificate.
+    /// A file is unreadable, or the key does not match the certificate.
     pub fn new(identity: TlsIdentity) -> Result<ReloadingAcceptor, String> {
         let loaded =
             Loaded { contents: identity.contents(), acceptor: identity.load()?, warned: None };
         Ok(ReloadingAcceptor { identity, loaded: RefCell::new(loaded) })
     }
 
-    /// Does the handshake with a caller.
+    /// Performs the TLS handshake.
     ///
     /// # Errors
-    /// The caller is none, or does not trust the certificate.
+    /// The client does not speak TLS, or does not trust the certificate.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         self.acceptor().accept(stream).await
     }

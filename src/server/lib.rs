@@ -1,4 +1,15 @@
-//! What the one binary does in each of its roles.
+//! The server and metaserver processes: they connect the state machines to the network, the disk
+//! and the operating system.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `data`, `meta` | the server and the metaserver |
+//! | `driver` | the event loop that both use |
+//! | `startup`, `process_config` | loading `cluster.toml` and applying a process's overrides |
+//! | `process` | state directories, child processes, signals and the service manager |
+//! | `etcd` | the metaserver's state and leader election in etcd |
+//! | `metrics`, `https`, `safety` | the HTTP endpoint for metrics and health probes |
+//! | `logs`, `summary` | logging |
 
 use std::process::ExitCode;
 
@@ -20,29 +31,30 @@ pub use logs::{finish_logs, log_panics, say, start_logs, start_wanted_logs};
 
 pub use crate::process::inherited;
 
-/// How a command ended.
+/// The exit status of a command.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
 pub enum Exit {
     Done,
-    /// The key is absent, or a `cas` found something else.
+    /// The key does not exist, or a `cas` condition failed.
     NotFound,
     Usage,
-    /// The cluster could not be reached in time. The operation was surely not done.
+    /// The cluster could not be reached in time. The operation was not applied.
     Unavailable,
-    /// The operation may or may not have been done.
+    /// The operation may or may not have been applied.
     Unknown,
     /// The cluster refused the operation.
     Refused,
-    /// Every key set is served, and copies are missing.
+    /// Every key set is served, but replicas are missing.
     Incomplete,
-    /// Key sets are not served.
+    /// Some key sets are unavailable.
     Unserved,
-    /// The code of a command that was run under a lock, or 128 plus the signal that was handled.
+    /// The exit code of a command that ran under a lock, or 128 plus the number of a handled
+    /// signal.
     Command(u8),
 }
 
 impl Exit {
-    /// What the shell sees.
+    /// The process exit code.
     #[must_use]
     pub fn code(self) -> u8 {
         match self {

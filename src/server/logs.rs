@@ -1,11 +1,11 @@
-//! Logs on standard error: `TANDEM_LOG` filters them as `tracing` filters do.
+//! Non-blocking logging to standard error. `TANDEM_LOG` is a `tracing` filter.
 //!
 //! ```text
-//!   any thread --line--> queue, bounded --> thread "logs" --> standard error
+//!   any thread --line--> bounded queue --> thread "logs" --> standard error
 //! ```
 //!
-//! No thread waits for the reader of the logs, and a line that cannot be written ends nothing. If
-//! the disk is full, or the pipe is closed or not read, lines are dropped and counted.
+//! No thread ever waits for the log's reader, and a write error is never fatal. If the disk is
+//! full, or the pipe is closed or stalled, lines are dropped and counted.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::Display;
@@ -25,40 +25,40 @@ use tracing_subscriber::filter::LevelFilter;
 
 use super::summary;
 
-/// Lines that wait to be written; more are dropped.
+/// The queue's capacity. Further lines are dropped.
 const LINES_MAX: usize = 4096;
 
-/// How long a process that ends waits for its last lines to be written.
+/// How long an exiting process waits for its last lines to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Pause before a write to a full terminal or pipe is retried.
+/// The retry interval for writes to a full terminal or pipe.
 const WRITE_RETRY: Duration = Duration::from_millis(10);
 
-/// The queue of lines, made for the first one; `None` inside if its thread could not be started.
+/// The queue, created on first use. It contains `None` if the writer thread failed to start.
 static LINES: OnceLock<Option<SyncSender<LogCommand>>> = OnceLock::new();
 
-/// Lines that were dropped since the last line that counted them.
+/// The number of lines dropped since the last report of dropped lines.
 static DROPPED: AtomicU64 = AtomicU64::new(0);
 
 enum LogCommand {
     Line(Vec<u8>),
-    /// Answered when everything before it was written or dropped.
+    /// Acknowledged once all earlier lines have been written or dropped.
     Flush(SyncSender<()>),
 }
 
-/// The default filter. It leaves out what the store's library logs about every file.
+/// The default filter. It suppresses the storage library's messages about each file.
 const DEFAULT_FILTER: &str = "info,fjall=warn,lsm_tree=warn";
 
-/// The variable that changes what is shown.
+/// The environment variable with the log filter.
 const VARIABLE: &str = "TANDEM_LOG";
 
-/// The variable that says how lines are written: `text` or `json`.
+/// The environment variable with the log format: `text` or `json`.
 const FORMAT: &str = "TANDEM_LOG_FORMAT";
 
 /// Whether lines are JSON.
 static IS_JSON: AtomicBool = AtomicBool::new(false);
 
-/// Names that other programs use for levels.
+/// Aliases for log levels that are common in other software.
 const LEVELS: &[(&str, LevelFilter)] = &[
     ("none", LevelFilter::OFF),
     ("fatal", LevelFilter::ERROR),
@@ -71,15 +71,15 @@ const LEVELS: &[(&str, LevelFilter)] = &[
     ("all", LevelFilter::TRACE),
 ];
 
-/// Starts logging if the environment asks for logs: for commands, which tell what they do anyway.
+/// Starts logging only if `TANDEM_LOG` is set. For CLI commands, which have their own output.
 pub fn start_wanted_logs() {
     if std::env::var_os(VARIABLE).is_some_and(|spec| !spec.is_empty()) {
         start_logs();
     }
 }
 
-/// Starts logging; `TANDEM_LOG=debug` and the like change what is shown (default `info`), and
-/// `TANDEM_LOG_FORMAT=json` makes an object of each line.
+/// Starts logging. `TANDEM_LOG` sets the filter (default `info`), and `TANDEM_LOG_FORMAT=json`
+/// writes each line as a JSON object.
 pub fn start_logs() {
     let format = std::env::var(FORMAT).unwrap_or_default();
     match format.trim().to_ascii_lowercase().as_str() {
@@ -110,7 +110,7 @@ pub fn start_logs() {
         .log_internal_errors(false)
         .with_ansi(io::IsTerminal::is_terminal(&io::stderr()))
         .with_target(false);
-    // If logging has been started in this process already, the first start stays in force.
+    // If logging is already initialized, the first configuration stays in effect.
     if IS_JSON.load(Ordering::Relaxed) {
         let _ = logs.json().flatten_event(true).with_current_span(false).try_init();
     } else {
@@ -118,7 +118,7 @@ pub fn start_logs() {
     }
 }
 
-/// Reads a level, or parts such as `net=debug`; none if a part is unknown.
+/// Parses a level, or directives such as `net=debug`. `None` if any directive is invalid.
 fn parse_filter(spec: &str) -> Option<EnvFilter> {
     let level = |name: &str| {
         let name = name.trim();
@@ -132,7 +132,7 @@ fn parse_filter(spec: &str) -> Option<EnvFilter> {
         match part.rsplit_once('=') {
             Some((target, name)) => Some(format!("{}={}", target.trim(), level(name)?)),
             None if part.trim().starts_with("tandem") => Some(part.trim().to_owned()),
-            // Read as the name of a module, it would silence all others.
+            // Treating an unknown word as a module name would silence all other modules.
             None => level(part).map(|level| level.to_string()),
         }
     });
@@ -140,8 +140,8 @@ fn parse_filter(spec: &str) -> Option<EnvFilter> {
     EnvFilter::try_new(parts?.join(",")).ok()
 }
 
-/// Writes a line for people to standard error, after the lines of the log that are queued. A line
-/// that cannot be written is lost.
+/// Prints a message for the user to standard error, after the queued log lines. A message that
+/// cannot be written is dropped.
 pub fn say(message: impl Display) {
     summary::flush();
     let line = if IS_JSON.load(Ordering::Relaxed) {
@@ -157,18 +157,18 @@ pub fn say(message: impl Display) {
     let _ = QueueWriter.write_all(line.as_bytes());
 }
 
-/// Waits until the queued lines are written, but not for long.
+/// Waits up to `FLUSH_TIMEOUT` for the queued lines to be written.
 pub fn finish_logs() {
     summary::flush();
     let Some(Some(lines)) = LINES.get() else { return };
     let (written, mark) = sync_channel(1);
     if lines.try_send(LogCommand::Flush(written)).is_ok() {
-        // Late or not, the process ends.
+        // The process exits even if this times out.
         let _ = mark.recv_timeout(FLUSH_TIMEOUT);
     }
 }
 
-/// Has panics logged through the same queue as everything else.
+/// Routes panic messages through the log queue.
 pub fn log_panics() {
     std::panic::set_hook(Box::new(on_panic));
 }
@@ -186,7 +186,7 @@ fn on_panic(panic: &PanicHookInfo<'_>) {
     finish_logs();
 }
 
-/// Takes whole lines, and never blocks.
+/// Enqueues complete lines without blocking.
 struct QueueWriter;
 
 impl Write for QueueWriter {
@@ -209,7 +209,7 @@ fn start_writer() -> Option<SyncSender<LogCommand>> {
     thread.spawn(|| write_all(entries)).ok().map(|_| lines)
 }
 
-/// Writes lines as long as the process lives.
+/// The writer thread, which runs until the process exits.
 fn write_all(entries: Receiver<LogCommand>) {
     for entry in entries {
         match entry {
@@ -250,8 +250,8 @@ fn write(mut line: &[u8]) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a level has its usual names, and an unknown word does not silence the logs.
-    //! Method: spellings, and the filter that each becomes.
+    //! Goal: common level aliases are accepted, and an unknown word does not silence the logs.
+    //! Method: a table of spellings and the resulting filters.
 
     use super::*;
 

@@ -1,7 +1,8 @@
-//! A process's own place: where it listens, where others dial it, and where it keeps its state.
+//! Derives one process's configuration: its listen and advertised addresses, and its state
+//! directory.
 //!
-//! `cluster.toml` says this for every process. Orchestrators can tell each process its own place by
-//! its environment. Names are looked up before the process listens.
+//! `cluster.toml` has these settings for every process. An orchestrator can override them with
+//! flags or environment variables. Host names are resolved here, before the process listens.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -13,16 +14,16 @@ use tandem_protocol::types::ServerId;
 use super::own_address::{OwnAddresses, look_up};
 use crate::https::TlsIdentity;
 
-/// What a process was told in place of `cluster.toml`.
+/// Settings from flags or the environment that override `cluster.toml`.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Overrides {
-    /// Where others dial its workers: one address each, or a host for all of them.
+    /// The advertised addresses: one per worker, or a single host for all workers.
     pub advertise: Vec<String>,
     pub state: Option<PathBuf>,
 }
 
-/// The configuration for metaserver `id`, with its own place. Without further metaservers the
-/// number says nothing.
+/// The configuration of metaserver `id`, with its addresses resolved and `overrides` applied. `id`
+/// is ignored if there are no standbys.
 ///
 /// # Errors
 /// There is no such metaserver, or a name cannot be resolved.
@@ -52,8 +53,8 @@ pub fn for_metaserver(
     }))
 }
 
-/// The configuration for server `id`, with its own place. An unlisted server gets it unchanged, and
-/// is refused later.
+/// The configuration of server `id`, with its addresses resolved and `overrides` applied. For an
+/// unlisted server, which is rejected later, it is returned unchanged.
 ///
 /// # Errors
 /// A name cannot be resolved, or the number of addresses differs from that of the workers.
@@ -81,14 +82,14 @@ pub fn for_server(
     }))
 }
 
-/// The certificate with which the process serves its metrics.
+/// The certificate and key of the metrics endpoint, if it uses TLS.
 #[must_use]
 pub fn metrics_tls(config: &ClusterConfig) -> Option<TlsIdentity> {
     let CredentialFiles { certificate, key } = config.metrics_credentials()?.clone();
     Some(TlsIdentity { certificate, key })
 }
 
-/// Where the process serves its metrics: so many ports behind the metaserver.
+/// The process's metrics address: the configured port plus `offset`.
 fn metrics(config: &ClusterConfig, offset: u16) -> Result<Option<SocketAddr>> {
     let Some(listen) = config.metrics_listen() else { return Ok(None) };
     let port = listen.port().checked_add(offset);
@@ -97,8 +98,7 @@ fn metrics(config: &ClusterConfig, offset: u16) -> Result<Option<SocketAddr>> {
     look_up(&listen.at(port)).map(Some)
 }
 
-/// The addresses at which others dial the workers: those that the process was told, or else those
-/// of the file.
+/// The workers' advertised addresses: those in `given`, or else those in the file.
 fn advertised(given: &[String], listed: &[Address]) -> Result<Vec<Address>> {
     let wrong = |text: &str| {
         format!("invalid address {text:?}: expected HOST or HOST:PORT, such as node-1:4711")
@@ -126,8 +126,8 @@ fn advertised(given: &[String], listed: &[Address]) -> Result<Vec<Address>> {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: others dial a process where it was told, and otherwise where the file says.
-    //! Method: two workers, and addresses in every form that people write.
+    //! Goal: `--advertise` overrides the addresses in the file.
+    //! Method: two workers, and every accepted address format.
 
     use super::*;
 

@@ -4,7 +4,7 @@ use tandem_protocol::status::{ServerState, SetStatus, Status};
 use tandem_protocol::types::{Configuration, Member};
 use tandem_protocol::view::SetState;
 
-/// What frees space in an etcd that has raised its NOSPACE alarm.
+/// The remedy for etcd's NOSPACE alarm.
 pub const ETCD_REMEDY: &str = "compact and defragment etcd, then run `etcdctl alarm disarm`";
 
 /// Why no server may stop while the metaserver cannot write: its key sets would not move.

@@ -1,5 +1,5 @@
-//! Loads `cluster.toml` and starts a role. An invalid file does not end a server or a metaserver at
-//! an in-place restart.
+//! Loads `cluster.toml` and starts a role. An invalid file never terminates a server or metaserver
+//! during an in-place restart.
 
 use std::path::Path;
 use std::thread;
@@ -16,7 +16,7 @@ use crate::data as server;
 use crate::process::{self, notify};
 use crate::process_config;
 
-/// The pause between two attempts to load an invalid file.
+/// The retry interval for loading an invalid file.
 const RETRY: Duration = Duration::from_millis(500);
 
 /// Runs a metaserver until it is stopped.
@@ -74,7 +74,7 @@ pub fn with_config(path: &Path, then: impl FnOnce(&ClusterConfig) -> Exit) -> Ex
     }
 }
 
-/// Runs what logs and keeps state of its own.
+/// Runs a role that logs and stores data.
 pub fn run_stateful(
     path: &Path,
     role: impl FnOnce(&ClusterConfig) -> anyhow::Result<Exit>,

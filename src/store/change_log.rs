@@ -1,39 +1,39 @@
-//! The trail of a key set: the keys that its latest writes changed. A learner that was away for a
-//! while is sent only what it missed.
+//! The change log of a key set: the keys that its latest writes changed. Like Redis's replication
+//! backlog, it lets a replica that was briefly offline catch up with an incremental copy.
 //!
 //! ```text
-//!   ... forgotten | known_from + 1 .. newest
-//!                     (a key each)
+//!   ... dropped | known_from + 1 .. newest
+//!                  (the keys of each op)
 //! ```
 //!
-//! Keys are stored as bytes in blocks. The newest block grows, and the oldest is dropped as a
-//! whole. So a full trail needs no allocation for a write, which touches only the end of one block.
-//! Values are not stored: a request for changes reads the current records of the keys.
+//! Keys are stored in a ring of byte blocks. The newest block grows, and the oldest block is
+//! recycled, so a write to a full log allocates nothing and touches only the end of one block.
+//! Values are not stored: a request for changes reads the keys' current records.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use tandem_protocol::types::{Changes, Op, Record, Revision, Value};
 
-/// Limit for the keys of one key set and their lengths, in bytes.
+/// The size limit of one key set's change log, in bytes of keys and length prefixes.
 pub const CHANGE_LOG_BYTES_MAX: usize = 128 << 10;
 
-/// The most bytes of a transaction in one answer, in addition to its largest record. Every message
-/// that carries changes has room for this.
+/// The most bytes of one transaction in a response, excluding its largest record. Every message
+/// that carries changes can hold this much.
 pub const TRANSACTION_BYTES_MAX: u64 = 512 << 10;
 
-/// Size of the length before each key.
+/// The size of each key's length prefix.
 const LENGTH_BYTES: usize = size_of::<u32>();
 
 const MORE: u32 = 1 << 31;
 
-/// Number of blocks in a full trail, if keys are smaller than a block.
+/// The number of blocks in a full log, if keys are smaller than a block.
 const BLOCKS: usize = 128;
 
 /// The latest changes of one key set.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct ChangeLog {
-    /// The trail has all changes above this op and up to `newest`.
+    /// The log contains all changes after this op, up to `newest`.
     known_from: Op,
     newest: Op,
     blocks: VecDeque<Block>,
@@ -48,7 +48,7 @@ struct Block {
     /// The op of the last key.
     last: Op,
     count: u64,
-    /// Each key after its length. `MORE` in a length says that the next key is of the same op.
+    /// Length-prefixed keys. The `MORE` bit in a length means that the next key has the same op.
     keys: Vec<u8>,
 }
 
@@ -70,13 +70,13 @@ impl Block {
 }
 
 impl ChangeLog {
-    /// An empty trail of a key set without writes.
+    /// An empty log for a key set without writes.
     #[must_use]
     pub fn new(bytes_max: usize) -> ChangeLog {
         ChangeLog { known_from: Op(0), newest: Op(0), blocks: VecDeque::new(), bytes: 0, bytes_max }
     }
 
-    /// Starts from scratch: changes up to `at` are unknown.
+    /// Empties the log. Changes up to `at` become unknown.
     pub fn restart(&mut self, at: Op) {
         *self = ChangeLog { known_from: at, newest: at, ..ChangeLog::new(self.bytes_max) };
     }
@@ -112,8 +112,8 @@ impl ChangeLog {
         self.bytes += bytes;
     }
 
-    /// Returns an empty block. Drops the oldest blocks until `bytes` more fit, and reuses the
-    /// memory of the last one.
+    /// Returns an empty block. Evicts the oldest blocks until `bytes` more fit, and reuses the last
+    /// evicted block's memory.
     fn next_block(&mut self, bytes: usize) -> Block {
         let mut free = Block::default();
         while self.bytes + bytes.max(self.bytes_max / BLOCKS) > self.bytes_max
@@ -128,8 +128,8 @@ impl ChangeLog {
         free
     }
 
-    /// Drops the changes up to `through`: a copy stored records, and it is unknown which of them
-    /// changed.
+    /// Drops the changes up to `through`, because a copy has stored records without saying which of
+    /// them changed.
     pub fn forget(&mut self, through: Op) {
         while self.blocks.front().is_some_and(|block| block.last <= through)
             && let Some(block) = self.blocks.pop_front()
@@ -140,8 +140,8 @@ impl ChangeLog {
         self.newest = self.newest.max(through);
     }
 
-    /// The keys that writes above `after` and up to `through` changed, with their ops; none if some
-    /// of these changes are unknown.
+    /// The keys that were changed by writes in `(after, through]`, with their ops. `None` if the
+    /// log does not cover that range.
     fn changed(&self, after: Op, through: Op) -> Option<impl Iterator<Item = (Op, &[u8])>> {
         if after < self.known_from || through > self.newest || after > through {
             return None;
@@ -151,13 +151,13 @@ impl ChangeLog {
         Some(keys.take_while(move |&(op, _)| op <= through))
     }
 
-    /// The current state, as `read` finds it, of the keys that writes above `after` and up to
-    /// `through` changed. It ends before `items_max` keys or `bytes_max` bytes of keys and values
-    /// are exceeded, but has all keys of the first write. None if some of these changes are
-    /// unknown, or if the keys of the first write exceed `TRANSACTION_BYTES_MAX`.
+    /// The current state, according to `read`, of the keys that were changed by writes in `(after,
+    /// through]`. The result stays within `items_max` keys and `bytes_max` bytes, but includes all
+    /// keys of the first write. `None` if the log does not cover the range, or if the first write
+    /// exceeds `TRANSACTION_BYTES_MAX`.
     ///
     /// # Errors
-    /// Those of `read`.
+    /// Any error from `read`.
     pub fn changes<E>(
         &self,
         (after, through): (Op, Op),
@@ -176,7 +176,7 @@ impl ChangeLog {
             let size = (key.len() + found.as_ref().map_or(0, |(value, _)| value.len())) as u64;
             bytes += size;
             if op == after.next() {
-                // A reader continues after an op, so the first write cannot be split.
+                // A reader resumes after an op, so the first write cannot be split.
                 largest = largest.max(size);
                 if bytes - largest > TRANSACTION_BYTES_MAX {
                     return Ok(None);
@@ -206,8 +206,8 @@ impl Default for ChangeLog {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a trail names every key that changed since a known op, or says that it cannot.
-    //! Method: random writes and lookups against a list of all writes.
+    //! Goal: the log returns every key that changed since a known op, or reports that it cannot.
+    //! Method: writes and lookups are compared with a list of all writes.
 
     use std::collections::BTreeMap;
     use std::convert::Infallible;
@@ -220,7 +220,7 @@ mod tests {
         change_log.changes((Op(after), Op(through)), (items, u32::MAX), none).unwrap_or_default()
     }
 
-    /// Counts the lookups that the trail can answer, and those that it cannot.
+    /// Counts the lookups that the log can and cannot answer.
     fn look_up_all(bytes_max: usize, ops: u64, keys: u64) -> (u32, u32) {
         let mut change_log = ChangeLog::new(bytes_max);
         let mut written: BTreeMap<u64, Vec<u8>> = BTreeMap::new();

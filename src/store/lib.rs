@@ -1,12 +1,11 @@
-//! Stores of committed records: an engine in memory, a durable engine, and the metaserver's
-//! journal.
+//! The in-memory storage engine, and the types that it shares with the durable engine of
+//! `tandem-disk`.
 //!
 //! ```text
 //!   StoreRead, StoreEffect -> driver -> engine -> driver -> WorkerInput
 //! ```
 //!
-//! The memory engine is pure: the simulator runs on it too. The durable engine performs the same
-//! effects. The journal is no engine: it holds the metaserver's durable state on the disk.
+//! This crate does no I/O, so the simulator runs on it too. Both engines perform the same effects.
 
 use tandem_protocol::limits::LARGE_BYTES;
 use tandem_protocol::types::{Key, Record, Value};
@@ -17,9 +16,9 @@ pub mod stored_replica;
 
 pub use memory::MemoryEngine;
 
-/// An engine's own copy of a value. A value is a slice of the buffer in which it arrived, and would
-/// keep all of that buffer in memory. So a small value is copied. A large value is most of its
-/// buffer, and a copy would hold up the worker, so it is shared.
+/// Detaches a value from the receive buffer that it is a slice of, and would otherwise keep alive.
+/// A small value is copied. A large value is shared, because it fills most of its buffer and
+/// copying it would stall the worker.
 #[must_use]
 pub fn detach_value(value: &Value) -> Value {
     if value.len() > LARGE_BYTES { value.clone() } else { Value::copy_from_slice(value) }
@@ -28,9 +27,9 @@ pub fn detach_value(value: &Value) -> Value {
 /// A page of a range read.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
 pub struct Page {
-    /// In the order of their keys.
+    /// The records, in key order.
     pub records: Vec<Record>,
-    /// The page ends at this key, and the range may continue behind it; none = the range is
+    /// The last key that this page covers, if the range may continue. `None` if the range is
     /// complete.
     pub through: Option<Key>,
 }
@@ -38,9 +37,9 @@ pub struct Page {
 /// The part of a key set that a copy chunk replaces: `after < key <= through`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
 pub struct ChunkRange<'a> {
-    /// None = from the first key on.
+    /// `None` starts at the first key.
     pub after: Option<&'a [u8]>,
-    /// None = to the last key.
+    /// `None` extends to the last key.
     pub through: Option<&'a [u8]>,
 }
 

@@ -1,20 +1,20 @@
-//! The engine in memory: for each key set a table of records and their order.
+//! The in-memory engine: for each key set, a hash table and a sorted index over a slab of records.
 //!
 //! ```text
-//!   table: hash of the key -> slot     order: slots by key     slots: what is stored, or free
+//!   table: key hash -> slot     index: slots in key order     slots: a record, or free
 //! ```
 //!
-//! A point read costs the table, the slot and the record's bytes. Only an insertion or a deletion
-//! touches the order. Key and value of a record are one allocation, which is copied for each
-//! reader: so no record keeps the datagram or batch in memory in which it arrived, and no reference
-//! count is needed. A large value is shared with its readers instead.
+//! A point read touches the table, the slot and the record's bytes. Only insertions and deletions
+//! touch the index. A record's key and value share one allocation, which is copied for each reader.
+//! A record thus needs no reference count, and does not keep its receive buffer alive. Large values
+//! are shared with readers instead.
 //!
-//! Invariants: a key has a record or a tombstone or neither, never both; table and order name the
-//! same slots; `stats` is the sum over the records. Tombstones are in a map of their own, so that
-//! reads never step over them and dropping them does not touch the records.
+//! Invariants: a key never has both a record and a tombstone. The table and the index contain the
+//! same slots. `stats` is the sum over all records. Tombstones have their own map, so that reads
+//! never scan them and dropping them does not touch the records.
 //!
-//! A memory engine ends with its incarnation, so its log could never be read back. It therefore has
-//! none: the only log is the window that the replica holds.
+//! The engine's data is lost when the process exits, so it keeps no log. The only log is the
+//! replica's window.
 
 mod sorted_index;
 
@@ -47,7 +47,7 @@ pub struct MemoryEngine {
     sets: Vec<SetData>,
 }
 
-/// One key set.
+/// The data of one key set.
 #[derive(Clone, Default)]
 struct SetData {
     table: HashTable<u32>,
@@ -58,19 +58,19 @@ struct SetData {
     stats: DataSize,
 }
 
-/// The records by slot.
+/// A slab of records, with a free list.
 #[derive(Clone, Default)]
 struct Slots {
     slots: Vec<StoredRecord>,
     free: Vec<u32>,
 }
 
-/// A record; a free slot holds an empty one.
+/// A record. A free slot holds an empty record.
 #[derive(Clone)]
 struct StoredRecord {
     op: Op,
-    /// `loss_epoch` and `op` are the revision. They are apart so that `key_bytes` fits in without
-    /// padding.
+    /// `loss_epoch` and `op` form the revision. They are separate fields so that `key_bytes` fills
+    /// the padding.
     loss_epoch: LossEpoch,
     key_bytes: u32,
     body: Body,
@@ -78,7 +78,7 @@ struct StoredRecord {
 
 #[derive(Clone)]
 enum Body {
-    /// The key and then the value.
+    /// The key followed by the value.
     Inline(Box<[u8]>),
     Shared(Box<(Box<[u8]>, Value)>),
 }
@@ -95,8 +95,7 @@ impl StoredRecord {
         StoredRecord { op, loss_epoch, key_bytes, body }
     }
 
-    /// Stores another value of the same key. A value of the same length overwrites the old one in
-    /// place.
+    /// Stores a new value for the same key, in place if the length is unchanged.
     fn replace(&mut self, key: &[u8], value: &Value, revision: Revision) {
         match &mut self.body {
             Body::Inline(bytes) if bytes.len() == key.len() + value.len() => {
@@ -133,8 +132,8 @@ impl StoredRecord {
         }
     }
 
-    /// Reads a byte of each cache line that the record is in, or its key if the value is large.
-    /// That brings the record into the cache; the result means nothing.
+    /// Prefetches the record, or only its key if the value is large, by reading one byte per cache
+    /// line. The result is meaningless.
     fn prefetch(&self) -> u8 {
         let bytes = match &self.body {
             Body::Inline(bytes) => bytes,
@@ -183,8 +182,8 @@ impl SlotKeys for Slots {
     }
 }
 
-/// The hash of a key in a table. The lower bits say which key set the key belongs to, so they are
-/// equal within a table: the upper bits come first.
+/// The hash of a key for the table. The low bits select the key set and are equal within a table,
+/// so the halves are swapped.
 fn hash(key: &[u8]) -> u64 {
     xxh3_64(key).rotate_left(32)
 }
@@ -196,21 +195,20 @@ impl MemoryEngine {
         MemoryEngine::with_change_log(count, CHANGE_LOG_BYTES_MAX)
     }
 
-    /// As `new`, with another limit for the trail of a key set.
+    /// As `new`, with a different size limit for each key set's change log.
     #[must_use]
     pub fn with_change_log(count: u16, bytes_max: usize) -> MemoryEngine {
         let empty = SetData { change_log: ChangeLog::new(bytes_max), ..SetData::default() };
         MemoryEngine { sets: vec![empty; usize::from(count)] }
     }
 
-    /// The trails of all key sets. Equality and hash ignore them, because they affect how a copy is
-    /// made and not what the engine holds.
+    /// The change logs of all key sets. `Eq` and `Hash` ignore them, because they affect only how a
+    /// copy is transferred.
     pub fn change_logs(&self) -> impl Iterator<Item = &ChangeLog> {
         self.sets.iter().map(|contents| &contents.change_log)
     }
 
-    /// Prefetches what reads and writes of these keys need, so that the processor loads it in
-    /// parallel.
+    /// Prefetches the records of these keys, so that their cache misses overlap.
     pub fn look_over(&self, keys: &[(KeySet, &[u8])]) {
         // The first entry with the right hash is nearly always the right one.
         let locate = |&(set, key): &(KeySet, &[u8])| {
@@ -234,9 +232,8 @@ impl MemoryEngine {
     }
 }
 
-/// The operations that a worker needs. Each is complete when it returns, so a driver may return the
-/// completion at once. A key set that the engine was not created for is a bug of the caller, and
-/// panics.
+/// The operations that a worker needs. All are synchronous, so a driver can deliver the completion
+/// immediately. They panic for a key set that the engine was not created for.
 impl MemoryEngine {
     /// Answers a read.
     #[must_use]
@@ -264,7 +261,7 @@ impl MemoryEngine {
                 let through = entries.last()?.op;
                 return Some(WorkerInput::Appended { set, through });
             }
-            // This engine keeps no log beside the machine's window.
+            // This engine keeps no log.
             StoreEffect::Cut { .. } => {}
             StoreEffect::Apply { set, revision, entry, keep_tombstone } => {
                 self.apply(set, revision, &entry, keep_tombstone);
@@ -281,9 +278,9 @@ impl MemoryEngine {
             StoreEffect::DropTombstones { set } => self.drop_tombstones(set),
             StoreEffect::Clear { set, at, .. } => self.clear(set, at),
             StoreEffect::Rebase { set, at, .. } => self.rebase(set, at),
-            // Expiries are recorded for a restart only, and no process recovers this memory.
+            // Expiries are stored only for recovery, which this engine does not support.
             StoreEffect::Expire { .. } => {}
-            // For the same reason there is nothing to wait for.
+            // Nothing is persisted, so there is nothing to wait for.
             StoreEffect::Settle => return Some(WorkerInput::Settled),
             StoreEffect::Remember { set, number, .. } => {
                 return Some(WorkerInput::Remembered { set, number });
@@ -299,9 +296,9 @@ impl MemoryEngine {
         Some((stored.value(), stored.revision()))
     }
 
-    /// The records with `after < key` that start with `prefix`, in order, until one more would pass
-    /// `size`. A page that is not the last has at least one record, unless the engine had to pass
-    /// over too many deleted ones.
+    /// The records with `after < key` that start with `prefix`, in key order, up to `size`. Every
+    /// page but the last has at least one record, unless the engine had to skip too many
+    /// tombstones.
     #[must_use]
     pub fn range(&self, set: KeySet, prefix: &[u8], after: Option<&[u8]>, size: PageSize) -> Page {
         let from = match after {
@@ -328,10 +325,10 @@ impl MemoryEngine {
         page
     }
 
-    /// The current state of the keys that writes above `after` and up to `through` changed; `span`
-    /// is `(after, through)`. It ends before `items_max` keys or `bytes_max` bytes are exceeded,
-    /// but has at least one key if any changed. None if the engine does not know all of these
-    /// changes.
+    /// The current state of the keys that were changed by writes in the op range `(after,
+    /// through]`, given as `span`. The result stays within `items_max` keys and `bytes_max` bytes,
+    /// but includes at least one key if any changed. `None` if the change log does not cover the
+    /// range.
     #[must_use]
     pub fn changes(
         &self,
@@ -370,9 +367,9 @@ impl MemoryEngine {
         }
     }
 
-    /// Makes `records` the content of `range`, except for keys whose record or tombstone is newer
-    /// than `read_at`, the revision up to which the sender had applied when it read them. Records
-    /// outside the range are ignored.
+    /// Replaces the content of `range` with `records`, except for keys whose record or tombstone is
+    /// newer than `read_at`, the sender's applied revision when it read them. Records outside the
+    /// range are ignored.
     pub fn store_chunk(
         &mut self,
         set: KeySet,
@@ -386,7 +383,7 @@ impl MemoryEngine {
             contents.delete(&key);
         }
         for record in records.iter().filter(|record| range.contains(&record.key)) {
-            // Records that are left in the range are newer than the chunk.
+            // Any record that remains in the range is newer than the chunk.
             if contents.revision(&record.key).is_none() {
                 contents.put(&record.key, &record.value, record.revision);
             }
@@ -416,7 +413,7 @@ impl MemoryEngine {
         }
     }
 
-    /// Drops all tombstones of `set`: its copy is over.
+    /// Drops all tombstones of `set` after its copy has completed.
     pub fn drop_tombstones(&mut self, set: KeySet) {
         self.contents_mut(set).tombstones.clear();
     }
@@ -453,7 +450,7 @@ impl SetData {
         self.table.find(hash(key), is_it).map(|&slot| self.slots.get(slot))
     }
 
-    /// The records from a bound on, in the order of their keys.
+    /// The records in key order, starting at `bound`.
     fn from(&self, bound: Bound<&[u8]>) -> impl Iterator<Item = &StoredRecord> {
         self.index.from(bound, &self.slots).map(|slot| self.slots.get(slot))
     }
@@ -481,7 +478,7 @@ impl SetData {
         self.index.insert(slot, slots);
     }
 
-    /// Forgets the key's record or tombstone.
+    /// Removes the key's record or tombstone.
     fn delete(&mut self, key: &[u8]) {
         self.tombstones.remove(key);
         let slots = &self.slots;
@@ -518,7 +515,7 @@ impl SetData {
             .collect()
     }
 
-    /// The records in order. Equality and hash cover these, and not the slots.
+    /// The records in key order. `Eq` and `Hash` use these, and not the slot layout.
     fn stored(&self) -> impl Iterator<Item = (&[u8], &[u8], Revision)> {
         let all = self.from(Bound::Unbounded);
         all.map(|stored| (stored.key(), stored.value_bytes(), stored.revision()))

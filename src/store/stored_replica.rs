@@ -1,8 +1,8 @@
-//! What a durable engine stores of a key set beside its records: the replica's `PersistentState`,
-//! the commit point, the duplicate records as of the commit point, and the log above it.
+//! The durable state of a replica apart from its records: the `PersistentState`, the commit point,
+//! the deduplication table, expiries and history as of the commit point, and the log above it.
 //!
-//! The effects on an engine, applied in order, lead to this state. The simulator's disks apply them
-//! as they are synced. The durable engine applies them while it reads its log after a restart.
+//! This state results from applying store effects in order. The reference store applies them
+//! directly, and the durable engine applies them during log replay.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -14,7 +14,7 @@ use tandem_replication::expiries::Expiries;
 use tandem_replication::history::History;
 use tandem_replication::recovered_replica::{PersistentState, RecoveredReplica};
 
-/// One key set.
+/// The stored state of one key set's replica.
 #[derive(Clone, Debug, Default)]
 pub struct StoredReplica {
     persistent_state: PersistentState,
@@ -28,7 +28,7 @@ pub struct StoredReplica {
 }
 
 impl StoredReplica {
-    /// The state that an engine returned earlier.
+    /// Restores the state that `recovered_replica` exported.
     #[must_use]
     pub fn from_recovered(recovered_replica: RecoveredReplica) -> StoredReplica {
         let expiries = Expiries::from_snapshot(&recovered_replica.expiries);
@@ -43,7 +43,7 @@ impl StoredReplica {
         }
     }
 
-    /// Appends entries to the log. They replace what it has from the first one's op on.
+    /// Appends entries to the log, replacing any entries from the first one's op onwards.
     pub fn append(&mut self, entries: Vec<Rc<Entry>>) {
         if let Some(first) = entries.first() {
             self.log.split_off(&first.op);
@@ -51,7 +51,7 @@ impl StoredReplica {
         self.log.extend(entries.into_iter().map(|entry| (entry.op, entry)));
     }
 
-    /// Drops the log's entries above `through`.
+    /// Truncates the log after `through`.
     pub fn cut(&mut self, through: Op) {
         self.log.split_off(&through.next());
     }
@@ -66,8 +66,8 @@ impl StoredReplica {
         self.log = self.log.split_off(&revision.op.next());
     }
 
-    /// Starts from scratch after `at`, with these duplicate records. Only the persistent state
-    /// stays.
+    /// Resets the replica to commit point `at` with this deduplication table. Only the persistent
+    /// state is kept.
     pub fn restart(&mut self, at: Op, dedup: DedupSnapshot) {
         let persistent_state = std::mem::take(&mut self.persistent_state);
         let history = History::starting_at(at, &dedup);
@@ -81,7 +81,7 @@ impl StoredReplica {
         };
     }
 
-    /// Adds expiries that the primary of a copy run sent.
+    /// Adds expiry times that the primary sent during a copy.
     pub fn expire(&mut self, keys: &[(Key, Expiry)]) {
         self.expiries.extend(keys);
     }
@@ -90,7 +90,7 @@ impl StoredReplica {
         self.persistent_state = persistent_state;
     }
 
-    /// The log's entry of this op, if it is above the commit point.
+    /// The log entry for `op`, if it is above the commit point.
     #[must_use]
     pub fn entry(&self, op: Op) -> Option<&Rc<Entry>> {
         self.log.get(&op)

@@ -1,16 +1,16 @@
-//! Reads of the store that do not hold up the worker, where values may be large.
+//! Asynchronous reads, used if large values are allowed, so that the disk never blocks the worker.
 //!
-//! A slow disk may need a second for a block of the store's tables that has a large value, and
-//! small records may be in the same block. So a read is first tried with what is in memory. A
-//! thread looks up what is missing, and the read is tried again. It then sees the worker's state of
-//! that time, which is as correct.
+//! A slow disk may need a second to read an SSTable block that contains a large value, and small
+//! records may share that block. A read therefore first runs against memory only. On a miss,
+//! another thread reads the missing rows and the read is retried. The retry sees the worker's state
+//! at that later time, which is equally correct.
 //!
 //! ```text
-//!   read --try--> answer
-//!         \--lacks--> Lookup ~~thread~~> Rows --try again--> answer, or another Lookup
+//!   read --attempt--> answer
+//!         \--miss--> DiskRead ~~thread~~> DiskReadResult --retry--> answer, or another DiskRead
 //! ```
 //!
-//! Only one read is looked up at a time, so that at most a few large values are in memory.
+//! Only one disk read is in flight at a time, which bounds the number of large values in memory.
 
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -24,11 +24,11 @@ use super::base::{BaseError, BaseStore, CheckpointMeta, ScanLimit};
 use super::layers::Layers;
 use super::overlay::Overlay;
 
-/// While this many reads wait, the next one holds up the worker. That is backpressure for its
+/// With this many reads queued, the next read blocks the worker, which applies backpressure to its
 /// clients.
 const WAITING_MAX: usize = 4_096;
 
-/// A read of the store.
+/// A point or range query on the base store.
 #[derive(Clone, Debug, Eq, PartialEq)]
 enum Query {
     Get(KeySet, Key),
@@ -41,17 +41,17 @@ enum QueryResult {
     Page(Page),
 }
 
-/// A read of the store that runs outside the worker's thread.
+/// A query that runs outside the worker's thread.
 pub struct DiskRead {
     base: Arc<dyn BaseStore>,
     query: Query,
 }
 
-/// The result of a lookup.
+/// A query and its result.
 pub struct DiskReadResult(Query, QueryResult);
 
 impl DiskRead {
-    /// Reads from the disk.
+    /// Runs the query. Blocks on disk I/O.
     ///
     /// # Errors
     /// The store cannot be read.
@@ -67,7 +67,8 @@ impl DiskRead {
     }
 }
 
-/// A store that does not read the disk while a read is tried.
+/// A wrapper around the base store. In non-blocking mode it answers from cached query results, and
+/// records a miss instead of reading the disk.
 struct NonBlockingStore {
     base: Arc<dyn BaseStore>,
     state: Mutex<State>,
@@ -85,7 +86,8 @@ impl NonBlockingStore {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The answer if it is known. Otherwise none, or an error if the disk must not be read.
+    /// The cached result of `query`, or `None` in blocking mode. A miss is recorded and returned as
+    /// an error, which aborts the attempt.
     fn cached(&self, query: Query) -> Result<Option<QueryResult>, BaseError> {
         let mut state = self.state();
         if !state.is_non_blocking {
@@ -99,18 +101,18 @@ impl NonBlockingStore {
     }
 }
 
-/// Reads that wait for a lookup. The lookup under way is for the first one.
+/// The queue of reads that wait for the disk. The disk read in flight belongs to the first one.
 pub struct AsyncReads {
     store: Arc<NonBlockingStore>,
     waiting: VecDeque<StoreRead>,
-    /// The next lookup, until `next_lookup` returns it.
+    /// The next disk read, until `next_lookup` hands it out.
     lookup: Option<DiskRead>,
-    /// The lookup under way began before the last checkpoint ended.
+    /// The disk read in flight started before the last checkpoint completed.
     is_stale: bool,
 }
 
 impl AsyncReads {
-    /// Also returns the store that the engine has to read from.
+    /// Also returns the wrapped store, which the engine must use instead of `base`.
     pub fn new(base: Arc<dyn BaseStore>) -> (AsyncReads, Arc<dyn BaseStore>) {
         let store = Arc::new(NonBlockingStore { base, state: Mutex::default() });
         let (waiting, lookup, is_stale) = (VecDeque::new(), None, false);
@@ -138,7 +140,7 @@ impl AsyncReads {
         Ok(None)
     }
 
-    /// Takes the result of a lookup; returns the answers that it completes.
+    /// Handles the result of a disk read, and returns the reads that are now complete.
     ///
     /// # Errors
     /// The store cannot be read.
@@ -165,13 +167,14 @@ impl AsyncReads {
         Ok(answers)
     }
 
-    /// A checkpoint moved changes from memory to the store. Results of earlier lookups lack them.
+    /// Invalidates earlier query results, which lack the changes that a checkpoint has just moved
+    /// from memory to the base store.
     pub fn invalidate(&mut self) {
         self.is_stale = !self.waiting.is_empty();
         self.store.state().cached.clear();
     }
 
-    /// The next lookup, if there is one.
+    /// Takes the next disk read to run, if any.
     pub fn next_lookup(&mut self) -> Option<DiskRead> {
         self.lookup.take()
     }
@@ -180,7 +183,7 @@ impl AsyncReads {
         self.lookup = Some(DiskRead { base: self.store.base.clone(), query });
     }
 
-    /// Tries a read; returns the answer, or the lookup that it needs.
+    /// Runs a read without blocking. Returns its answer, or the query that missed.
     fn attempt(
         &self,
         layers: &Layers,

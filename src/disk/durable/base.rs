@@ -1,4 +1,4 @@
-//! The store behind the log, as the engine sees it: the records as of the last checkpoint.
+//! The interface of the base store, which holds the records as of the last checkpoint.
 
 use std::fmt;
 use std::ops::Bound;
@@ -8,18 +8,18 @@ use tandem_store::Page;
 
 use super::overlay::Overlay;
 
-/// Why the store cannot be read or written.
+/// An error from reading or writing the base store.
 #[derive(Debug)]
 pub enum BaseError {
-    /// It is not what was written.
+    /// The stored data is corrupt.
     Corrupt(String),
-    /// Another version of the program wrote it.
+    /// Another version of Tandem wrote the store.
     UnsupportedFormat(String),
-    /// Another process has it open.
+    /// Another process has the store open.
     InUse,
-    /// The disk or the system refused.
+    /// Any other I/O error.
     Io(String),
-    /// There is no space. The existing content is unchanged.
+    /// The disk is full. The existing content is unchanged.
     Full(String),
 }
 
@@ -41,21 +41,21 @@ impl fmt::Display for BaseError {
 
 impl std::error::Error for BaseError {}
 
-/// The content of a checkpoint beside the records.
+/// The metadata that a checkpoint stores with the records.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct CheckpointMeta {
-    /// The first log file whose content comes after this checkpoint; 0 = the whole log does.
+    /// The first log file to replay on top of this checkpoint. 0 means the entire log.
     pub log_from: u64,
-    /// The incarnation whose state this is.
+    /// The incarnation that owns this state.
     pub identity: Option<Incarnation>,
-    /// The state of each key set, encoded.
+    /// The encoded replica state of each key set.
     pub sets: Vec<(KeySet, Vec<u8>)>,
 }
 
-/// How much one read of a store covers. It ends with the row that reaches either limit.
+/// The limits of one range read, which stops after the row that reaches either limit.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ScanLimit {
-    /// Rows, including those of deleted records.
+    /// The number of rows, including tombstones.
     pub rows: usize,
     /// Bytes of keys and values.
     pub bytes: usize,
@@ -68,35 +68,35 @@ impl ScanLimit {
 
 /// The records as of the last checkpoint.
 pub trait BaseStore: Send + Sync {
-    /// The record of `key`.
+    /// Reads the record of `key`.
     fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<(Value, Revision)>, BaseError>;
 
-    /// The records of `set` from a bound on, in the order of their keys, within `reach`.
+    /// Reads the records of `set` in key order, starting at `from`, up to `limit`.
     fn range(&self, set: KeySet, from: Bound<&[u8]>, limit: ScanLimit) -> Result<Page, BaseError>;
 
-    /// The records whose keys are too long for a row of the store. They are stored apart, and `get`
-    /// and `range` do not return them.
+    /// The records whose keys exceed the store's maximum key length. They are stored separately,
+    /// and `get` and `range` do not return them.
     fn oversized(&self) -> Result<Vec<(KeySet, Record)>, BaseError> {
         Ok(Vec::new())
     }
 
-    /// The content of the last checkpoint beside the records.
+    /// The metadata of the last checkpoint.
     fn meta(&self) -> Result<CheckpointMeta, BaseError>;
 
-    /// Makes changes and meta durable, all or nothing. A call that found no space may be repeated.
+    /// Makes `changes` and `meta` durable atomically. Can be retried after `BaseError::Full`.
     fn checkpoint(&self, changes: &Overlay, meta: &CheckpointMeta) -> Result<(), BaseError>;
 
     /// The approximate number of records.
     fn count(&self) -> u64;
 
-    /// Merges the runs that checkpoints left, if a merge is due. This takes long. A checkpoint
-    /// waits for it only if there would be too many runs.
+    /// Compacts the sorted runs that checkpoints have added, if a compaction is due. This is slow.
+    /// A checkpoint waits for it only if level 0 would exceed its run limit.
     fn merge(&self) -> Result<(), BaseError>;
 
     /// The number of overlapping sorted runs, which a read has to search.
     fn runs(&self) -> usize;
 
-    /// Frees the space of deleted and replaced records, if there is enough space for the merge that
-    /// does it. This takes long, and nothing waits for it.
+    /// Runs a major compaction to free the space of deleted and overwritten records, if the disk
+    /// has enough space for it. This is slow, and nothing waits for it.
     fn reclaim(&self) -> Result<(), BaseError>;
 }

@@ -1,13 +1,12 @@
-//! Checkpoints: when one is due, what it contains, and how much may wait for it.
+//! Checkpoints: their trigger, their content, and backpressure when they fall behind.
 //!
 //! ```text
 //!   log   |-- frozen: being written --|-- recent ------------->|
-//!                                     0    due   held back   bound
+//!                                     0    due   throttled   limit
 //! ```
 //!
-//! A checkpoint waits while the store has to merge first. Meanwhile its changes stay in the log and
-//! in memory. Beyond a limit writers are slowed down (`strain`), so that neither grows without
-//! bound.
+//! A checkpoint may have to wait for a compaction. Until then, its changes stay in the log and in
+//! memory. Writers are throttled (`strain`) so that neither grows without bound.
 
 use std::sync::Arc;
 
@@ -19,10 +18,10 @@ use super::layers::Tombstones;
 use super::{Batch, DurableEngine, Overlay};
 use crate::durable::async_reads::AsyncReads;
 
-/// On a nearly full disk a checkpoint is made once one record in this many was deleted.
+/// On a nearly full disk, a checkpoint starts once one in this many records has been deleted.
 const RECLAIM_DELETED_DIVISOR: u64 = 64;
 
-/// A checkpoint that has to be written.
+/// A checkpoint that is ready to be written.
 pub struct Checkpoint {
     changes: Arc<Overlay>,
     meta: CheckpointMeta,
@@ -30,12 +29,12 @@ pub struct Checkpoint {
     reclaims: bool,
 }
 
-/// Deletes whose records still take space in the store.
+/// Deletes whose records still occupy space in the base store.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PendingDeletes {
-    /// Keys that were deleted.
+    /// The number of deleted keys.
     pub keys: u64,
-    /// Key sets were cleared.
+    /// Whether a key set was cleared.
     pub cleared: bool,
 }
 
@@ -50,8 +49,8 @@ impl DurableEngine {
         self.lag_bytes = bytes;
     }
 
-    /// How much writers have to be slowed down for the store to keep up with the log: 0 while half
-    /// of the allowed lag is used or less, and 1 when all of it is.
+    /// The degree of write throttling that lets checkpoints keep up with the log. It rises linearly
+    /// from 0 at half of the allowed lag to 1 at the full lag.
     #[must_use]
     pub fn strain(&self) -> f64 {
         let half = (self.lag_bytes / 2).max(1);
@@ -59,34 +58,34 @@ impl DurableEngine {
         late.min(half) as f64 / half as f64
     }
 
-    /// The store behind the log.
+    /// The base store.
     #[must_use]
     pub fn base(&self) -> Arc<dyn BaseStore> {
         self.layers.base.clone()
     }
 
-    /// Whether a checkpoint should begin: the log has grown enough, or the disk is nearly full and
-    /// much was deleted, whose space is free only after a checkpoint.
+    /// Whether a checkpoint is due: the log has grown enough, or the disk is nearly full and many
+    /// records were deleted. Only a checkpoint frees their space.
     #[must_use]
     pub fn wants_checkpoint(&self) -> bool {
         let grown = self.since_checkpoint >= self.checkpoint_bytes;
         self.layers.frozen.is_none() && (grown || self.reclaims())
     }
 
-    /// Whether the next checkpoint is made to free space.
+    /// Whether the next checkpoint should reclaim space.
     fn reclaims(&self) -> bool {
         let PendingDeletes { keys, cleared } = self.pending_deletes;
         let many = || keys > 0 && keys >= self.layers.base.count() / RECLAIM_DELETED_DIVISOR;
         self.is_tight && (cleared || many())
     }
 
-    /// Begins a checkpoint of everything performed so far. `holdings` is the current state of the
-    /// replicas. The caller appends the batch, and then cuts the log: the new file is the
-    /// checkpoint's place in it.
+    /// Starts a checkpoint of all effects performed so far. `holdings` is the current state of the
+    /// replicas. The caller appends the returned batch and then rotates the log with `Log::cut`.
+    /// The new file is where replay starts after this checkpoint.
     ///
     /// # Panics
-    /// If `holdings` lacks a key set for which a restart found state: the log with that state would
-    /// be removed.
+    /// If `holdings` lacks a key set that had recovered state, because the log that contains that
+    /// state would be removed.
     pub fn begin_checkpoint(&mut self, holdings: Holdings) -> (Batch, Checkpoint) {
         let sets = holdings.into_sets();
         for found in std::mem::take(&mut self.found) {
@@ -94,7 +93,7 @@ impl DurableEngine {
             assert!(held, "a checkpoint has every key set of which something was found");
         }
         let batch = self.take_batch();
-        // Later chunks of a copy under way must not undo its deletes.
+        // Tombstones are stored so that later chunks of a running copy cannot undo deletes.
         let encode =
             |it: RecoveredReplica| (it.set, encode_row(&it, self.layers.tombstones(it.set)));
         let sets = sets.into_iter().map(encode).collect();
@@ -108,16 +107,16 @@ impl DurableEngine {
         (batch, Checkpoint { changes, meta, base, reclaims })
     }
 
-    /// The changes that the checkpoint under way writes. The thread that drops them last frees
-    /// them, which takes long.
+    /// The changes of the checkpoint in progress. Freeing them is slow, so the last reference
+    /// should be dropped outside the worker's thread.
     #[must_use]
     pub fn frozen(&self) -> Option<Arc<Overlay>> {
         self.layers.frozen.clone()
     }
 
-    /// The checkpoint is on the disk, and the log continues after it in file `log_from`. Returns
-    /// the file below which the log may be removed. That is the place of the previous checkpoint,
-    /// in case this one turns out to be torn.
+    /// Records that the checkpoint is durable, and that replay now starts at file `log_from`.
+    /// Returns the file number below which the log may be removed. That is the previous
+    /// checkpoint's position, in case this checkpoint turns out to be torn.
     pub fn end_checkpoint(&mut self, log_from: u64) -> u64 {
         self.layers.frozen = None;
         self.layers.sizes.invalidate_pages();
@@ -127,34 +126,35 @@ impl DurableEngine {
 }
 
 impl Checkpoint {
-    /// Writes the checkpoint; the log from file `log_from` on comes after it. This takes long.
+    /// Writes the checkpoint, with `log_from` as the first log file to replay after it. This is
+    /// slow.
     ///
     /// # Errors
-    /// The disk refused; the last checkpoint is intact. If there was no space, the call may be
-    /// repeated.
+    /// An I/O error. The previous checkpoint is intact. The call can be retried if the disk was
+    /// full.
     pub fn write(&mut self, log_from: u64) -> Result<(), BaseError> {
         self.meta.log_from = log_from;
         self.base.checkpoint(&self.changes, &self.meta)
     }
 
-    /// Whether the checkpoint is made to free the space of deleted records, which also takes
-    /// `Base::reclaim`.
+    /// Whether this checkpoint should reclaim the space of deleted records, in which case the
+    /// caller also runs `BaseStore::reclaim`.
     #[must_use]
     pub fn reclaims(&self) -> bool {
         self.reclaims
     }
 }
 
-/// Encodes a checkpoint's row of a key set. New parts are appended, so that older rows stay valid.
+/// Encodes a key set's checkpoint row. New parts are appended, so that older rows stay valid.
 pub fn encode_row(recovered_replica: &RecoveredReplica, tombstones: &Tombstones) -> Vec<u8> {
     let row =
         (recovered_replica, tombstones, &recovered_replica.expiries, &recovered_replica.history);
     postcard::to_stdvec(&row).expect("a row always encodes, into memory")
 }
 
-/// Decodes a row. Rows without a history, or without expiries too, are valid. The store's checksums
-/// prove that a row is what was written. So a row is of a later version if it does not decode, or
-/// continues after its known parts.
+/// Decodes a key set's checkpoint row. Older rows lack the history, or both history and expiries.
+/// The store's checksums rule out corruption, so a decoding error or trailing bytes mean that a
+/// later version wrote the row.
 pub fn decode_row(row: &[u8]) -> Result<(RecoveredReplica, Tombstones), String> {
     let unknown = |error: postcard::Error| format!("cannot be decoded: {error}");
     let ((mut recovered_replica, tombstones), rest): ((RecoveredReplica, Tombstones), &[u8]) =

@@ -1,5 +1,5 @@
-//! The file operations that the log needs, behind a trait, so that tests can lose unsynced data and
-//! tear writes.
+//! The file operations of the write-ahead log, and disk usage. The operations are traits so that
+//! tests can drop unsynced data and tear writes.
 
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
@@ -10,23 +10,22 @@ use std::path::Path;
 use rustix::fs::statvfs;
 use tandem_os::persist;
 
-/// A file that is written at offsets.
+/// A file with positional writes.
 pub trait LogFile: Debug + Send {
     /// Writes all of `bytes` at `offset`.
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Returns once everything that was written is on the disk. After an error it is unknown what
-    /// is on the disk, and the caller must not write to this file again.
+    /// Makes all earlier writes durable. After an error the content on disk is unknown, and the
+    /// caller must not write to this file again.
     fn sync(&mut self) -> io::Result<()>;
 }
 
-/// A folder of files.
+/// The directory that contains the log's files.
 pub trait LogDirectory: Debug + Send {
     /// The names of the files.
     fn names(&self) -> io::Result<Vec<String>>;
 
-    /// Creates a file of `bytes` zeros and allocates its space. If there is not enough, it takes
-    /// none.
+    /// Creates a preallocated file of `bytes` zeros. If the disk is full, no space stays allocated.
     fn create(&self, name: &str, bytes: u64) -> io::Result<Box<dyn LogFile>>;
 
     /// Opens an existing file for writing.
@@ -35,7 +34,7 @@ pub trait LogDirectory: Debug + Send {
     /// The length of a file.
     fn length(&self, name: &str) -> io::Result<u64>;
 
-    /// The whole content of a file.
+    /// Reads an entire file.
     fn read(&self, name: &str) -> io::Result<Vec<u8>>;
 
     /// Renames a file atomically.
@@ -43,22 +42,21 @@ pub trait LogDirectory: Debug + Send {
 
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Returns once the names of the files are on the disk.
+    /// Makes the directory entries durable.
     fn sync(&self) -> io::Result<()>;
 }
 
-/// Used and total space.
+/// Used and total space, in bytes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Usage {
-    /// Bytes.
     pub used: u64,
     pub capacity: u64,
 }
 
-/// The usage of the file system of `path`, as it is for users other than root.
+/// The usage of the file system that contains `path`, excluding blocks reserved for root.
 ///
 /// # Errors
-/// There is no such path, or the file system does not answer.
+/// The path does not exist, or `statvfs` failed.
 pub fn usage(path: &Path) -> io::Result<Usage> {
     let found = statvfs(path)?;
     if found.f_blocks == 0 {
@@ -70,11 +68,11 @@ pub fn usage(path: &Path) -> io::Result<Usage> {
     Ok(Usage { used, capacity: used.saturating_add(bytes(found.f_bavail)) })
 }
 
-/// Bytes that the files below `path` take on the disk. A file that is removed meanwhile counts as
-/// zero.
+/// The disk space allocated to the files below `path`, like `du`. Files that are removed
+/// concurrently count as zero.
 ///
 /// # Errors
-/// The file system does not answer.
+/// A directory cannot be read.
 pub fn held(path: &Path) -> io::Result<u64> {
     let mut held = 0;
     let mut directories = vec![path.to_path_buf()];
@@ -100,12 +98,12 @@ fn optional<T>(found: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// A folder of the file system.
+/// A `LogDirectory` on the real file system.
 #[derive(Debug)]
 pub struct Directory(Box<Path>);
 
 impl Directory {
-    /// Opens the folder at `path`, which is created if it is missing.
+    /// Opens the directory at `path`, creating it if necessary.
     pub fn open(path: &Path) -> io::Result<Directory> {
         persist::make_folder(path)?;
         Ok(Directory(path.into()))
@@ -126,7 +124,7 @@ impl LogDirectory for Directory {
     fn names(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.0)? {
-            // The log has no file whose name is not UTF-8.
+            // The names of log files are always UTF-8.
             names.extend(entry?.file_name().into_string().ok());
         }
         Ok(names)
@@ -136,7 +134,7 @@ impl LogDirectory for Directory {
         let path = self.0.join(name);
         let file = OpenOptions::new().write(true).create(true).truncate(true).open(&path)?;
         if let Err(error) = persist::allocate(&file, 0, bytes) {
-            // Frees what was allocated before the disk was full.
+            // Releases the partial allocation.
             fs::remove_file(&path)?;
             return Err(error);
         }

@@ -1,10 +1,9 @@
-//! The records as readers see them: recent changes, over those of a checkpoint under way, over the
-//! store.
+//! The read path of the durable engine. As in an LSM tree, newer layers shadow older ones:
 //!
 //! ```text
-//!   recent    changes since the last checkpoint began        in memory
-//!   frozen    changes that a checkpoint under way writes     in memory, shared with its thread
-//!   base      records as of the last checkpoint that ended   on the disk
+//!   recent    changes since the last checkpoint started      in memory
+//!   frozen    changes of the checkpoint in progress          in memory, shared with its thread
+//!   base      records as of the last completed checkpoint    on disk
 //! ```
 
 use std::collections::BTreeMap;
@@ -23,15 +22,15 @@ use super::overlay::{ChangeRange, KeyVersion, Overlay};
 use super::sizes::SetSizes;
 use crate::durable::store::rows::KEY_MAX;
 
-/// How much of the base a walk reads at a time.
+/// The amount that a scan reads from the base store at a time.
 const BASE_READ_LIMIT: ScanLimit = ScanLimit { rows: 256, bytes: 16 << 20 };
 
-/// A page ends after this many deleted rows, or this many bytes of records, even if it has no
-/// record. The caller asks for the next page, and other requests are served in between.
+/// A page ends after this many tombstones or scanned bytes, even if it is empty. The caller
+/// requests the next page, so other requests are served in between.
 const DELETED_MAX: usize = 1_024;
 const SCANNED_BYTES_MAX: usize = 1 << 20;
 
-/// Deletes of one key set while a copy runs, by key.
+/// The keys of one key set that were deleted during a copy, with the revision of each delete.
 pub type Tombstones = BTreeMap<Box<[u8]>, Revision>;
 
 /// All layers of one worker.
@@ -39,9 +38,9 @@ pub struct Layers {
     pub recent: Overlay,
     pub frozen: Option<Arc<Overlay>>,
     pub base: Arc<dyn BaseStore>,
-    /// Deletes while a copy runs, by key set. Older chunks must not undo them.
+    /// Deletes during a copy, by key set. They stop older chunks from resurrecting keys.
     tombstones: Vec<Tombstones>,
-    /// Keys that the latest writes changed, by key set.
+    /// The change log of each key set.
     change_logs: Vec<ChangeLog>,
     pub(super) sizes: SetSizes,
 }
@@ -56,13 +55,13 @@ impl Layers {
         Layers { recent: Overlay::new(count), frozen: None, base, tombstones, change_logs, sizes }
     }
 
-    /// Changes a key; none = deletes it.
+    /// Writes a key, or deletes it if `value` is `None`.
     fn write(&mut self, set: KeySet, key: &[u8], value: Option<Value>, revision: Revision) {
         self.sizes.record_write(set, key, value.as_ref().map(Value::len));
         self.recent.insert(set, key, value, revision);
     }
 
-    /// Loads the records whose keys are too long for the store's rows. They stay in memory.
+    /// Loads the records whose keys exceed the base store's limit. They are always kept in memory.
     pub fn restore_oversized(&mut self) -> Result<(), BaseError> {
         for (set, Record { key, value, revision }) in self.base.oversized()? {
             if usize::from(set.0) < self.tombstones.len() {
@@ -83,10 +82,10 @@ impl Layers {
         frozen
     }
 
-    /// The completion of a read.
+    /// Runs a read and returns its completion.
     ///
     /// # Errors
-    /// The base cannot be read.
+    /// The base store cannot be read.
     pub fn answer(&self, read: &StoreRead) -> Result<WorkerInput, BaseError> {
         Ok(match *read {
             StoreRead::Get { set, token, ref key } => {
@@ -105,8 +104,10 @@ impl Layers {
         })
     }
 
+    /// Reads the record of `key`.
+    ///
     /// # Errors
-    /// The base cannot be read.
+    /// The base store cannot be read.
     pub fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<(Value, Revision)>, BaseError> {
         let known = |changed: &KeyVersion| Some((changed.value.clone()?, changed.revision));
         for overlay in [Some(&self.recent), self.frozen.as_deref()].into_iter().flatten() {
@@ -136,7 +137,8 @@ impl Layers {
             Some(after) if after >= prefix => Bound::Excluded(after),
             Some(_) | None => Bound::Included(prefix),
         };
-        // A read of the base costs more than the rows that it returns, unless they are large.
+        // Each read of the base store has a high fixed cost, so read ahead unless the rows are
+        // large.
         let limit = ScanLimit {
             bytes: BASE_READ_LIMIT.bytes.min(size.bytes_max as usize),
             ..BASE_READ_LIMIT
@@ -238,7 +240,7 @@ impl Layers {
             self.write(set, &key, None, revision);
         }
         for record in records.iter().filter(|record| range.contains(&record.key)) {
-            // Records that are left in the range are newer than the chunk.
+            // Any record that remains in the range is newer than the chunk.
             if self.revision(set, &record.key)?.is_none() {
                 let value = Some(detach_value(&record.value));
                 self.write(set, &record.key, value, record.revision);
@@ -275,7 +277,7 @@ impl Layers {
         &self.tombstones[usize::from(set.0)]
     }
 
-    /// Restores the deletes that a checkpoint stored.
+    /// Restores the tombstones that a checkpoint stored.
     pub fn restore_tombstones(&mut self, set: KeySet, tombstones: Tombstones) {
         self.tombstones[usize::from(set.0)] = tombstones;
     }
@@ -292,7 +294,7 @@ impl Layers {
         self.rebase(set, at);
     }
 
-    /// As `MemoryEngine::rebase`. A restart uses it too, because it knows no earlier changes.
+    /// As `MemoryEngine::rebase`. Also used after a restart, when earlier changes are unknown.
     pub fn rebase(&mut self, set: KeySet, at: Op) {
         self.change_logs[usize::from(set.0)].restart(at);
     }
@@ -332,8 +334,8 @@ impl Layers {
         Ok(outdated)
     }
 
-    /// The records from a bound on, in the order of their keys. `reach` limits each read of the
-    /// base.
+    /// Iterates over the records in key order, starting at `from`. `limit` applies to each read of
+    /// the base store.
     fn scan<'a>(&'a self, set: KeySet, from: Bound<&[u8]>, limit: ScanLimit) -> MergeIterator<'a> {
         let recent = self.recent.set(set);
         let frozen = self.frozen.as_deref().map(|overlay| overlay.set(set));
@@ -353,11 +355,11 @@ impl Layers {
     }
 }
 
-/// A step of a walk.
+/// An item of a scan.
 enum ScanItem {
     Record(Record),
-    /// There is no record between the previous step and this key, or at this key. `rows` counts the
-    /// deleted rows that were read to find that out.
+    /// There is no record between the previous item and `key`, inclusive. `rows` is the number of
+    /// tombstones that were skipped.
     Deleted {
         key: Key,
         rows: usize,
@@ -373,18 +375,18 @@ impl ScanItem {
     }
 }
 
-/// A walk over the records of all layers.
+/// A k-way merge over all layers.
 struct MergeIterator<'a> {
     /// Newest first.
     overlays: Vec<Peekable<ChangeRange<'a>>>,
     base: Option<BaseCursor<'a>>,
 }
 
-/// A walk over the base, which is read in parts.
+/// A cursor that reads the base store in batches.
 struct BaseCursor<'a> {
     base: &'a dyn BaseStore,
     set: KeySet,
-    /// Where the next read begins; none after the last.
+    /// The start of the next batch, or `None` after the last batch.
     from: Option<Bound<Key>>,
     limit: ScanLimit,
     found: Peekable<std::vec::IntoIter<ScanItem>>,
@@ -412,7 +414,7 @@ impl BaseCursor<'_> {
 }
 
 impl MergeIterator<'_> {
-    /// The next step. The newest layer that has a key hides it in the older ones.
+    /// The next item. The newest layer that contains a key shadows the older layers.
     fn next(&mut self) -> Result<Option<ScanItem>, BaseError> {
         let mut least: Option<Bytes> = match &mut self.base {
             Some(base) => base.peek()?.map(|item| item.key().clone()),

@@ -1,22 +1,22 @@
-//! The durable engine: a write-ahead log that every acknowledgement depends on, and a store behind
-//! it.
+//! The durable engine: a write-ahead log with group commit, and a base store that checkpoints
+//! update.
 //!
 //! ```text
 //!   effects --> Layers (recent changes)                      reads --> recent, frozen, base
-//!          \--> batch --> [writer's thread: Log, one sync] --> completions
+//!          \--> batch --> [writer thread: Log, one sync] --> completions
 //!                                   |
-//!   checkpoint: freeze, new log file --> [checkpoint's thread: Base] --> remove old log files
+//!   checkpoint: freeze, rotate the log --> [checkpoint thread: BaseStore] --> remove old log files
 //!
-//!   restart:  Base --> records, and the state of each set as of the checkpoint
-//!             Log  --> the effects since then, applied again --> RecoveredReplica of each set
+//!   restart:  BaseStore --> records and replica state as of the checkpoint
+//!             Log       --> replay of later effects --> RecoveredReplica of each key set
 //! ```
 //!
-//! All key sets of a worker share the log, and no other journal is written before an
-//! acknowledgement. Effects that gather during a sync are the next batch. A commit needs no sync: a
-//! recovered replica finds the entry in its log above the commit point, and commits it again.
+//! All key sets of a worker share the log, which is the only write before an acknowledgement.
+//! Effects that accumulate during one sync form the next batch. A commit needs no sync: a recovered
+//! replica finds the entry above its commit point and commits it again.
 //!
-//! This module has no threads and no clock: `roles/server` passes batches to the writer and reports
-//! what is synced.
+//! This module has no threads and no clock. The server passes batches to its writer thread, and
+//! reports completed syncs.
 
 mod async_reads;
 pub mod base;
@@ -60,7 +60,7 @@ use tandem_store::{ChunkRange, Page};
 /// A checkpoint is due once the log has grown by this many files since the last one.
 pub const CHECKPOINT_FILES: u64 = 2;
 
-/// Why a worker's durable state cannot be used.
+/// An error from opening a worker's durable state.
 #[derive(Debug)]
 pub enum DurableError {
     Log(LogError),
@@ -89,7 +89,7 @@ impl fmt::Display for DurableError {
 impl std::error::Error for DurableError {}
 
 impl DurableError {
-    /// The state is not what was written: none of it may be used.
+    /// Whether the state is corrupt, so that none of it may be used.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         matches!(
@@ -99,7 +99,7 @@ impl DurableError {
         )
     }
 
-    /// The disk has no space to open the state; nothing was changed.
+    /// Whether the disk was too full to open the state. Nothing was changed.
     #[must_use]
     pub fn is_full(&self) -> bool {
         matches!(
@@ -121,56 +121,56 @@ impl From<BaseError> for DurableError {
     }
 }
 
-/// What a restart finds.
+/// The result of crash recovery.
 pub struct RecoveredEngine {
     pub engine: DurableEngine,
     pub log: Log,
-    /// The incarnation whose state this is; none if there was none yet.
+    /// The incarnation that owns this state, or `None` for a new worker.
     pub identity: Option<Incarnation>,
-    /// The state of every key set, as a recovered replica needs it.
+    /// The recovered state of every key set.
     pub recovered_replica: Vec<RecoveredReplica>,
 }
 
-/// A batch for the log.
+/// The log records of one group commit.
 pub struct Batch {
     /// Batches are numbered from 1.
     pub number: u64,
     pub payload: Pieces,
 }
 
-/// The engine of one worker.
+/// The durable engine of one worker.
 pub struct DurableEngine {
     layers: Layers,
-    /// Present if values may be large.
+    /// Present if large values are allowed.
     reads: Option<AsyncReads>,
     identity: Option<Incarnation>,
-    /// Records that are in no batch yet.
+    /// The encoded records of the next batch.
     batch: Pieces,
-    /// `batch` has to be written soon, because something waits for it.
+    /// Whether a completion is waiting for `batch`, so that it must be written soon.
     urgent: bool,
     batches: u64,
-    /// Completions, by the number of the batch that they wait for.
+    /// Pending completions, each with the number of the batch that it waits for.
     waiting: VecDeque<(u64, WorkerInput)>,
-    /// Bytes of batches since the last checkpoint began.
+    /// The bytes logged since the last checkpoint started.
     since_checkpoint: u64,
     checkpoint_bytes: u64,
     /// How far the log may grow beyond `checkpoint_bytes` while a checkpoint waits.
     lag_bytes: u64,
-    /// Deletes since the last checkpoint that was made to free space.
+    /// Deletes since the last checkpoint that reclaimed space.
     pending_deletes: PendingDeletes,
-    /// The disk is nearly full: the space of deleted records has to be freed soon.
+    /// The disk is nearly full, so the space of deleted records must be reclaimed soon.
     is_tight: bool,
     /// The first log file after the last completed checkpoint.
     log_from: u64,
-    /// Key sets for which a restart found state, until the first checkpoint has them.
+    /// The key sets with recovered state, until the first checkpoint includes them.
     found: Vec<KeySet>,
 }
 
 impl DurableEngine {
-    /// Opens a worker's state. `folder` holds the log, `base` the last checkpoint.
+    /// Recovers a worker's state from the checkpoint in `base` and the log in `directory`.
     ///
     /// # Errors
-    /// The state is not what was written, or cannot be read.
+    /// The state is corrupt or unreadable.
     pub fn open(
         directory: Box<dyn LogDirectory>,
         base: Arc<dyn BaseStore>,
@@ -199,7 +199,7 @@ impl DurableEngine {
                 ))
             })?;
             let Some(stored) = replay.stored.get_mut(usize::from(set.0)) else {
-                // A start with too many key sets in its configuration may have stored empty rows.
+                // A start with too many configured key sets may have stored empty rows.
                 if recovered_replica == StoredReplica::default().recovered_replica(set)
                     && tombstones.is_empty()
                 {
@@ -260,7 +260,7 @@ impl DurableEngine {
         Ok(RecoveredEngine { engine, log, identity, recovered_replica })
     }
 
-    /// As `MemoryEngine::range`, to read a disk without a server.
+    /// As `MemoryEngine::range`, for reading a state directory offline.
     ///
     /// # Errors
     /// The disk cannot be read.
@@ -274,17 +274,18 @@ impl DurableEngine {
         self.layers.range(set, prefix, after, size)
     }
 
-    /// The state from here on belongs to `incarnation`.
+    /// Records that all later state belongs to `incarnation`.
     pub fn become_incarnation(&mut self, incarnation: Incarnation) {
         self.identity = Some(incarnation);
         self.urgent = true;
         LogRecord::Identity(incarnation).encode(&mut self.batch);
     }
 
-    /// Answers a read if that is possible at once. Other answers come from `found`.
+    /// Answers a read if that needs no asynchronous disk read. Otherwise the answer comes from
+    /// `on_disk_read`.
     ///
     /// # Errors
-    /// The store cannot be read: no request may be answered from it.
+    /// The base store cannot be read, and must not serve further requests.
     pub fn read(&mut self, read: StoreRead) -> Result<Option<WorkerInput>, BaseError> {
         match &mut self.reads {
             Some(reads) => reads.begin(&self.layers, read),
@@ -292,7 +293,7 @@ impl DurableEngine {
         }
     }
 
-    /// The records, for reads that may wait for the disk.
+    /// The records, for reads that may block on the disk.
     #[must_use]
     pub fn layers(&self) -> &Layers {
         &self.layers
@@ -308,10 +309,10 @@ impl DurableEngine {
         self.layers.count_page(page);
     }
 
-    /// Performs an effect. Its completion comes from `synced`.
+    /// Performs an effect. Its completion, if any, comes from `synced`.
     ///
     /// # Errors
-    /// The store cannot be read: no request may be answered from it.
+    /// The base store cannot be read, and must not serve further requests.
     pub fn perform(&mut self, effect: StoreEffect) -> Result<(), BaseError> {
         if let Some(record) = LogRecord::of(&effect) {
             record.encode(&mut self.batch);
@@ -344,7 +345,7 @@ impl DurableEngine {
                 layers.clear(set, at);
             }
             StoreEffect::Rebase { set, at, .. } => layers.rebase(set, at),
-            // The replica keeps expiries itself, and gives them to a checkpoint.
+            // The replica tracks expiries itself, and passes them to each checkpoint.
             StoreEffect::Expire { .. } => {}
             StoreEffect::Remember { set, number, .. } => {
                 self.wait(WorkerInput::Remembered { set, number });
@@ -354,12 +355,13 @@ impl DurableEngine {
         Ok(())
     }
 
-    /// The next lookup that a read waits for. It runs outside the worker's thread.
+    /// Takes the next disk read, which the caller runs outside the worker's thread.
     pub fn next_lookup(&mut self) -> Option<DiskRead> {
         self.reads.as_mut().and_then(AsyncReads::next_lookup)
     }
 
-    /// Takes the result of a lookup; returns the completions of reads that it finishes.
+    /// Handles the result of a disk read, and returns the completions of the reads that it
+    /// finishes.
     ///
     /// # Errors
     /// As for `perform`.
@@ -392,7 +394,7 @@ impl DurableEngine {
         Batch { number: self.batches, payload: std::mem::take(&mut self.batch) }
     }
 
-    /// The batches up to `number` are durable: returns the completions that waited for them.
+    /// Records that all batches up to `number` are durable, and returns their completions.
     pub fn synced(&mut self, number: u64) -> impl Iterator<Item = WorkerInput> + use<> {
         let done = self.waiting.iter().take_while(|&&(batch, _)| batch <= number).count();
         let done: Vec<_> = self.waiting.drain(..done).collect();
@@ -400,7 +402,7 @@ impl DurableEngine {
     }
 }
 
-/// The state while the log is read, which applies its effects again.
+/// The state during log replay.
 struct Replay {
     layers: Layers,
     stored: Vec<StoredReplica>,

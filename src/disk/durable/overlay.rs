@@ -1,4 +1,4 @@
-//! Changes above a checkpoint: new values of records, and deletes.
+//! The memtable: an in-memory layer of writes and deletes that shadows older layers.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map;
@@ -7,18 +7,18 @@ use std::ops::Bound;
 use bytes::Bytes;
 use tandem_protocol::types::{KeySet, Record, Revision, Value};
 
-/// The latest change of a key.
+/// The latest version of a key.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct KeyVersion {
     pub revision: Revision,
-    /// None = deleted.
+    /// `None` is a tombstone.
     pub value: Option<Value>,
 }
 
 /// The changes of one key set.
 #[derive(Clone, Debug, Default)]
 pub struct SetChanges {
-    /// The set was cleared: its records in older layers are void.
+    /// The key set was cleared, which hides all its records in older layers.
     pub cleared: bool,
     keys: BTreeMap<Box<[u8]>, KeyVersion>,
 }
@@ -27,11 +27,11 @@ pub struct SetChanges {
 #[derive(Clone, Debug)]
 pub struct Overlay {
     sets: Vec<SetChanges>,
-    /// Length of the longest key that was ever noted.
+    /// The length of the longest key that was ever inserted.
     key_bytes: usize,
 }
 
-/// A span of changes, in the order of their keys.
+/// A range of changes, in key order.
 pub type ChangeRange<'a> = btree_map::Range<'a, Box<[u8]>, KeyVersion>;
 
 impl SetChanges {
@@ -55,7 +55,7 @@ impl SetChanges {
 }
 
 impl Overlay {
-    /// No changes of the key sets `0..count`.
+    /// An empty overlay for the key sets `0..count`.
     #[must_use]
     pub fn new(count: usize) -> Overlay {
         Overlay { sets: vec![SetChanges::default(); count], key_bytes: 0 }
@@ -70,8 +70,8 @@ impl Overlay {
         (0..).map(KeySet).zip(&self.sets)
     }
 
-    /// The records whose keys are longer than `key_bytes_max`. Usually no key is that long, and
-    /// then no change is looked at.
+    /// The records whose keys are longer than `key_bytes_max`. In the usual case that there are
+    /// none, this scans nothing.
     pub fn oversized(&self, key_bytes_max: usize) -> impl Iterator<Item = (KeySet, Record)> {
         let sets = self.sets().filter(move |_| self.key_bytes > key_bytes_max);
         let records = sets.flat_map(|(set, changes)| changes.iter().map(move |it| (set, it)));
@@ -82,12 +82,12 @@ impl Overlay {
         })
     }
 
-    /// Notes the change of a key; the value is copied.
+    /// Records a write or delete, copying the value.
     pub fn put(&mut self, set: KeySet, key: &[u8], value: Option<&[u8]>, revision: Revision) {
         self.insert(set, key, value.map(Value::copy_from_slice), revision);
     }
 
-    /// As `put`, without a copy of the value.
+    /// As `put`, but takes ownership of the value.
     pub fn insert(&mut self, set: KeySet, key: &[u8], value: Option<Value>, revision: Revision) {
         self.key_bytes = self.key_bytes.max(key.len());
         let changes = &mut self.sets[usize::from(set.0)].keys;
@@ -99,7 +99,7 @@ impl Overlay {
         }
     }
 
-    /// Drops the changes of `set`; its records in older layers are void.
+    /// Drops the changes of `set`, and hides its records in older layers.
     pub fn clear(&mut self, set: KeySet) {
         self.sets[usize::from(set.0)] = SetChanges { cleared: true, ..SetChanges::default() };
     }

@@ -1,8 +1,8 @@
-//! The records of the log: one for each effect, in the order in which the effects were performed.
+//! The records of the write-ahead log: one per effect, in execution order.
 //!
-//! Records are encoded with postcard, one after the other. The enum is append-only, and no record
-//! ever gets another field, because a decoder could not tell that field from the next record. A
-//! record of an unknown kind is from a later version: the reader stops there and changes nothing.
+//! Records are encoded with postcard and concatenated. The enum is append-only, and a variant never
+//! gains a field, because a decoder could not distinguish that field from the next record. An
+//! unknown variant comes from a later version: replay stops there and changes nothing.
 
 use std::rc::Rc;
 
@@ -18,7 +18,7 @@ use tandem_replication::recovered_replica::PersistentState;
 /// One effect on a durable engine.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum LogRecord {
-    /// The state from here on belongs to this incarnation.
+    /// All later state belongs to this incarnation.
     Identity(Incarnation),
     Append {
         set: KeySet,
@@ -28,7 +28,7 @@ pub enum LogRecord {
         set: KeySet,
         through: Op,
     },
-    /// The log's entry of this op is committed. It was last prepared in `epoch`.
+    /// Commits the log entry at `revision`, which was last prepared in `epoch`.
     Commit {
         set: KeySet,
         revision: Revision,
@@ -54,20 +54,20 @@ pub enum LogRecord {
         set: KeySet,
         persistent_state: PersistentState,
     },
-    /// As `Clear`, but the records stay.
+    /// As `Clear`, but keeps the records.
     Rebase {
         set: KeySet,
         at: Op,
         dedup: DedupSnapshot,
     },
-    /// These keys get their state as of `read_at`, except where there is a newer one.
+    /// Sets these keys to their state as of `read_at`, except where the local state is newer.
     Changes {
         set: KeySet,
         read_at: Revision,
         records: Vec<Record>,
         deleted: Vec<Key>,
     },
-    /// Expiries of keys, as a copy run sent them.
+    /// Key expiry times, as received during a copy.
     Expire {
         set: KeySet,
         keys: Vec<(Key, Expiry)>,
@@ -75,7 +75,7 @@ pub enum LogRecord {
 }
 
 impl LogRecord {
-    /// The record of an effect; none if the effect changes nothing durable.
+    /// The log record for `effect`, or `None` if the effect changes no durable state.
     #[must_use]
     pub fn of(effect: &StoreEffect) -> Option<LogRecord> {
         Some(match effect {
@@ -141,7 +141,7 @@ impl LogRecord {
         }
     }
 
-    /// Appends the record's bytes to `batch`; large values are shared and not copied.
+    /// Appends the encoded record to `batch`. Large values are shared, not copied.
     pub fn encode(&self, batch: &mut Pieces) {
         let (entries, records) = match self {
             LogRecord::Append { entries, .. } => (&entries[..], &[][..]),
@@ -160,7 +160,7 @@ impl LogRecord {
     /// Decodes the records of a batch.
     ///
     /// # Errors
-    /// Another version of the program wrote the batch, because its checksum is correct.
+    /// The batch does not decode. Its checksum was valid, so another version of Tandem wrote it.
     pub fn decode(mut batch: &[u8]) -> Result<Vec<LogRecord>, String> {
         let mut records = Vec::new();
         while !batch.is_empty() {

@@ -1,13 +1,13 @@
-//! The journal's file below its database. Its space is allocated ahead.
+//! The journal's `redb` storage backend: a fully preallocated file.
 //!
-//! Space is allocated when the file grows. So a full disk is noticed before any part of a
-//! transaction is written, and a commit that fits into the file needs no new space. A failed sync
-//! never counts as a full disk, because it is unknown what is on the disk after it.
+//! Space is allocated whenever the file grows. A full disk is therefore detected before any part of
+//! a transaction is written, and a commit that fits in the file needs no new space. A failed sync
+//! is never reported as a full disk, because the content on disk is then unknown.
 //!
-//! The content of a file that is opened may be in the page cache only (see `persist`). So all of it
-//! is first written over itself, in the order of a commit: the pages, a sync, and then the header
-//! that names their root. A crash during that leaves what a crash during a commit leaves, and the
-//! database finds the latest complete commit.
+//! An existing file may be only in the page cache (see `persist`). On open it is rewritten in
+//! place, in commit order: the pages, a sync, and then the header that points to their root. A
+//! crash during the rewrite is equivalent to a crash during a commit, so `redb` recovers the latest
+//! complete commit.
 
 use std::fs::{self, File};
 use std::io;
@@ -19,17 +19,16 @@ use tandem_os::persist::allocate;
 
 use crate::durable::log::is_full;
 
-/// Reserves space beside the journal. A metaserver that finds the disk full frees it.
+/// A file that reserves space. The metaserver deletes it when the disk is full.
 const RESERVE: &str = "meta.reserve";
 
-/// As much as the journal of a cluster of 4,096 key sets grows at a time.
+/// One growth step of the journal of a cluster with 4,096 key sets.
 const RESERVE_BYTES: u64 = 4 << 20;
 
-/// The first page is `redb`'s header. It has the roots of two commits, and says which is the
-/// latest.
+/// The first page is `redb`'s header. It holds the roots of two commits, and marks the latest one.
 const PAGE_BYTES: usize = 4_096;
 
-/// A file whose whole length is allocated on the disk.
+/// A file without holes.
 #[derive(Debug)]
 pub(super) struct PreallocatedFile(File);
 
@@ -47,7 +46,7 @@ impl PreallocatedFile {
     }
 }
 
-/// Writes all of a file over itself, its header last.
+/// Rewrites a file in place, with its header last.
 pub(super) fn renew(file: &impl RewritableFile, bytes: &[u8]) -> io::Result<()> {
     let (header, pages) = bytes.split_at(PAGE_BYTES.min(bytes.len()));
     match file.put(header.len() as u64, pages) {
@@ -59,8 +58,8 @@ pub(super) fn renew(file: &impl RewritableFile, bytes: &[u8]) -> io::Result<()> 
     file.sync()
 }
 
-/// As `renew` on a full disk. Only holes need new space. A hole that gets none stays a hole, and a
-/// later write to it reports the full disk.
+/// Rewrites page by page on a full disk. Only holes need new space. A hole that cannot be allocated
+/// stays a hole, and a later write to it reports the full disk.
 fn fill_pages(file: &impl RewritableFile, from: usize, pages: &[u8]) -> io::Result<()> {
     for (index, page) in pages.chunks(PAGE_BYTES).enumerate() {
         match file.put((from + index * PAGE_BYTES) as u64, page) {
@@ -71,7 +70,7 @@ fn fill_pages(file: &impl RewritableFile, from: usize, pages: &[u8]) -> io::Resu
     Ok(())
 }
 
-/// The operations that `renew` needs of a file, so that tests can interrupt it.
+/// The file operations that `renew` needs, so that tests can interrupt it.
 pub(super) trait RewritableFile {
     fn put(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
     fn sync(&self) -> io::Result<()>;
@@ -116,7 +115,7 @@ impl StorageBackend for PreallocatedFile {
     }
 }
 
-/// Reserves space in `dir` for a full disk. If there is none, the next commit tries again.
+/// Creates the reserve file in `dir`, unless it exists.
 pub(super) fn reserve(dir: &Path) -> io::Result<()> {
     let path = dir.join(RESERVE);
     let kept = fs::metadata(&path).is_ok_and(|it| it.len() == RESERVE_BYTES);
@@ -126,16 +125,16 @@ pub(super) fn reserve(dir: &Path) -> io::Result<()> {
     let file = File::options().write(true).create(true).truncate(true).open(&path)?;
     let taken = allocate(&file, 0, RESERVE_BYTES);
     if taken.is_err() {
-        // Frees what was allocated before the disk was full.
+        // Releases the partial allocation.
         fs::remove_file(&path)?;
     }
     taken
 }
 
-/// Frees the space that is reserved in `dir`; true = there was some.
+/// Deletes the reserve file in `dir`. Returns whether it existed.
 ///
 /// # Errors
-/// The file system refused.
+/// An I/O error.
 pub fn release_reserve(dir: &Path) -> io::Result<bool> {
     match fs::remove_file(dir.join(RESERVE)) {
         Ok(()) => Ok(true),

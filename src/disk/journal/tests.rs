@@ -1,10 +1,8 @@
-//! Tests of the journal.
-//!
-//! Goal: after any end of the process, `open` returns exactly the rows of the last `commit` that
-//! returned, or says clearly why it cannot.
-//! Method: real files in a scratch directory. A copy of the file, taken in the middle of a
-//! transaction, stands for a killed process. Damage is written into the file. For a failed sync, a
-//! disk has only a part of the data.
+//! Goal: after any crash, `open` returns exactly the rows of the last successful `commit`, or a
+//! clear error.
+//! Method: real files in a temporary directory. A copy of the file taken during a transaction
+//! simulates a killed process. Corruption is written into the file. A simulated disk persists only
+//! part of the data when a sync fails.
 
 use std::cell::{Cell, RefCell};
 
@@ -19,11 +17,12 @@ use tempfile::tempdir;
 use super::*;
 
 thread_local! {
-    /// Writes and growths of this thread's journals that still find space; none = all do.
+    /// The number of writes and extensions until this thread's disk is full. `None` means
+    /// unlimited.
     static WRITES_LEFT: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
-/// Uses up space for one write.
+/// Consumes the space for one write.
 pub(super) fn consume_space() -> io::Result<()> {
     match WRITES_LEFT.get() {
         None => Ok(()),
@@ -175,7 +174,7 @@ fn corruption_is_reported_with_file_and_remedy() {
     drop(journal);
     let path = scratch.path().join(FILE);
     let intact = fs::read(&path).expect("reads");
-    // One bit in every copy of a row, which is found by the cluster's UUID in it.
+    // Flip one bit in every copy of a row, located by the cluster's UUID.
     let mut flipped = intact.clone();
     let needle = [7_u8; 16];
     for position in 0..flipped.len() - needle.len() {
@@ -279,8 +278,8 @@ fn space_is_reserved_for_a_full_disk() {
     assert!(journal.release_reserve().expect("the commit reserved it again"));
 }
 
-/// A disk below a journal that is being renewed. A sync that fails writes any of the pending
-/// sectors.
+/// A disk for a journal that is being rewritten. A failed sync persists a random subset of the
+/// pending sectors.
 struct FailingDisk {
     disk: RefCell<Vec<u8>>,
     waiting: RefCell<Vec<(usize, Vec<u8>)>>,
@@ -339,7 +338,7 @@ fn an_open_makes_cached_rows_durable_and_may_be_interrupted() {
             syncs_left: Cell::new(0),
             rng: Cell::new(seed),
         };
-        // The commit itself: a part of it reached the disk.
+        // The failed commit, which reached the disk only in part.
         backend::RewritableFile::put(&failing, 0, &cached).expect("takes it");
         backend::RewritableFile::sync(&failing).expect_err("it fails");
         failing.syncs_left.set((seed % 3) as u32);

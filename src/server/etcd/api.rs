@@ -1,7 +1,7 @@
-//! The few calls of etcd that the metaserver needs, over its HTTP interface.
+//! The etcd calls that the metaserver needs, over etcd's gRPC gateway (JSON over HTTP).
 //!
-//! Numbers are texts in that interface, bytes are in base64, and fields with the value zero are
-//! left out.
+//! The gateway encodes 64-bit integers as strings and bytes as base64, and omits fields whose value
+//! is zero.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ pub struct EtcdApi {
     client: EtcdClient,
 }
 
-/// A stored key.
+/// A key with its value, create revision and mod revision.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct KeyValue {
     pub key: Vec<u8>,
@@ -31,18 +31,18 @@ pub struct KeyValue {
     pub modified: i64,
 }
 
-/// What a transaction did.
+/// The outcome of a transaction.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum TxnResult {
-    /// All of it, at this revision.
+    /// The transaction was applied at this revision.
     Committed { revision: i64 },
-    /// Nothing. These keys stand against it.
+    /// A comparison failed, and nothing was written. `found` has the compared keys that exist.
     CompareFailed { found: Vec<KeyValue> },
 }
 
 impl EtcdApi {
     /// # Errors
-    /// A file with credentials cannot be used.
+    /// A certificate or key file cannot be used.
     pub fn new(config: &ClusterConfig, etcd: &Etcd) -> Result<EtcdApi, String> {
         Ok(EtcdApi { client: EtcdClient::new(config, etcd)? })
     }
@@ -51,10 +51,11 @@ impl EtcdApi {
         self.client.call(method, body, TIMEOUT_MAX)
     }
 
-    /// All keys that start with `prefix`, as they are now.
+    /// Reads all keys that start with `prefix`.
     pub fn read(&self, prefix: &str) -> Result<Vec<KeyValue>, CallError> {
         let mut end = prefix.as_bytes().to_vec();
-        // The first name behind all that start with it. It ends in no byte 255, being UTF-8.
+        // The end of the prefix range. The increment cannot overflow, because UTF-8 has no byte
+        // 255.
         *end.last_mut().expect("a prefix has a name") += 1;
         let body = json!({ "key": base64_of(prefix), "range_end": base64_of(end) });
         Ok(stored(&self.call("kv/range", &body)?["kvs"]))
@@ -88,14 +89,14 @@ impl EtcdApi {
         Ok(errors.any(|it| it.as_str().is_some_and(|it| it.contains("NOSPACE"))))
     }
 
-    /// A lease of `seconds`, or the shortest that etcd grants. Returns its number and its length.
+    /// Grants a lease with a TTL of `seconds`, or etcd's minimum. Returns its ID and actual TTL.
     pub fn grant(&self, seconds: u64) -> Result<(String, Duration), CallError> {
         let response = self.call("lease/grant", &json!({ "TTL": seconds }))?;
         let lease = response["ID"].as_str().unwrap_or_default().to_owned();
         Ok((lease, Duration::from_secs(number(&response["TTL"]).max(1).unsigned_abs())))
     }
 
-    /// Renews a lease; false if it has ended.
+    /// Renews a lease. Returns false if it has expired.
     pub fn keep_alive(&self, lease: &str) -> Result<bool, CallError> {
         let response =
             self.client.call("lease/keepalive", &json!({ "ID": lease }), LEASE_TIMEOUT_MAX)?;
@@ -107,18 +108,18 @@ impl EtcdApi {
         Ok(number(&response["result"]["TTL"]) > 0)
     }
 
-    /// Ends a lease, and deletes the keys that need it.
+    /// Revokes a lease, which deletes the keys attached to it.
     pub fn revoke(&self, lease: &str) -> Result<(), CallError> {
         self.client.call("lease/revoke", &json!({ "ID": lease }), LEASE_TIMEOUT_MAX).map(drop)
     }
 }
 
-/// What must hold for a transaction.
+/// A precondition of a transaction.
 #[derive(Clone, Copy, Debug)]
 pub enum Compare<'a> {
-    /// The key was created at this revision; 0 = it is not there.
+    /// The key has this create revision. 0 means that the key does not exist.
     Created { key: &'a str, at: i64 },
-    /// The key was last written at this revision; 0 = it is not there.
+    /// The key has this mod revision. 0 means that the key does not exist.
     Modified { key: &'a str, at: i64 },
     /// The key exists and has this value.
     Value { key: &'a str, value: &'a str },
@@ -150,12 +151,12 @@ impl Compare<'_> {
     }
 }
 
-/// A key to be written.
+/// A write in a transaction.
 #[derive(Clone, Copy, Debug)]
 pub struct TxnPut<'a> {
     pub key: &'a str,
     pub value: &'a [u8],
-    /// The key goes with this lease.
+    /// The lease to attach the key to.
     pub lease: Option<&'a str>,
 }
 

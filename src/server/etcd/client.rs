@@ -75,7 +75,7 @@ impl EtcdClient {
         })
     }
 
-    /// Calls `method` at one member after another until one responds. No attempt starts after
+    /// Calls `method`, failing over between members until one responds. No attempt starts after
     /// `timeout_max`, and no request waits longer than that.
     pub fn call(
         &self,

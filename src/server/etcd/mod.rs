@@ -1,19 +1,16 @@
-//! The metaserver's rows in etcd, so that several metaservers can stand in for one another.
+//! Stores the metaserver's rows in etcd, so that a standby metaserver can take over.
 //!
 //! ```text
-//!   PREFIX/CLUSTER/active         who is active: see `term`
-//!   PREFIX/CLUSTER/batch          the newest batch: "TERM.NUMBER"
-//!   PREFIX/CLUSTER/rows/KIND.PAGE rows of a kind whose number is PAGE modulo `PAGES`
+//!   PREFIX/CLUSTER/active         the active metaserver: see `term`
+//!   PREFIX/CLUSTER/batch          the latest batch: "TERM.NUMBER"
+//!   PREFIX/CLUSTER/rows/KIND.PAGE the rows of a kind whose ID is PAGE modulo `PAGES`
+//!   PREFIX/CLUSTER/rows/KIND.0    all rows of an extension kind (`tandem_disk::rows::is_extension`)
 //!   PREFIX/CLUSTER/rows/KIND.0    all rows of an extension kind (`store::rows::is_extension`)
 //!   PREFIX/CLUSTER/rows/KIND.N    parts of such a page, if it is large: see `parts`
 //!   PREFIX/CLUSTER/rows/255.ID    a running standby: see `registry`
 //! ```
 //!
-//! The last three are in an `envelope`.
-//!
-//! A batch of records is one transaction of etcd, which takes 128 keys unless it is told otherwise.
-//! So rows lie together in pages. A transaction holds only in the term of its metaserver, and only
-//! directly after the batch before it: one that was sent again, or arrives late, changes nothing.
+//! A batch of records is one etcd transaction, which is limited to 128 operations by default. Rows are therefore grouped into pages. Each transaction is fenced by its metaserver's term, and is a compare-and-swap on the previous batch, so a duplicate or delayed transaction changes nothing.
 
 mod api;
 mod backoff;
@@ -44,30 +41,31 @@ pub use registry::{StandbyRegistration, StandbyRegistry};
 use term::OUTAGE_TIMEOUT;
 pub use term::{ElectionStatus, Term};
 
-/// Pages of each kind of row: those of all seven kinds, and the batch, fit into one transaction.
+/// The number of pages per row kind. All pages of the seven kinds, and the `batch` key, fit in one
+/// transaction.
 const PAGES: u64 = 16;
 
 /// Version of the pages' encoding.
 const FORMAT: u8 = 1;
 
-/// The kind of its rows, and its number.
+/// The row kind and the page number.
 type PageId = (u8, u8);
 
-/// Encoded rows by their number.
+/// Encoded rows by their ID.
 type RowPage = BTreeMap<u64, Vec<u8>>;
 
 type References = BTreeMap<PageId, PartsReference>;
 
-/// The rows, in the term of this process.
+/// The `MetaStore` in etcd, writable during this process's term.
 #[derive(Debug)]
 pub struct EtcdRows {
     api: Arc<EtcdApi>,
     term: Arc<Term>,
-    /// What the names of all keys begin with.
+    /// The prefix of all keys.
     base: String,
-    /// The revision at which the newest batch was written; 0 = there is none.
+    /// The revision of the latest batch, or 0 if there is none.
     newest: i64,
-    /// Batches of this term.
+    /// The number of batches written in this term.
     batches: u64,
     pages: BTreeMap<PageId, RowPage>,
     /// The committed pages that are stored in parts.
@@ -75,11 +73,11 @@ pub struct EtcdRows {
 }
 
 impl EtcdRows {
-    /// Waits until no other metaserver is active, begins a term, and reads the rows. `name` and
+    /// Waits until no other metaserver is active, starts a term, and reads the rows. `name` and
     /// `report` are as for `Term::begin`.
     ///
     /// # Errors
-    /// etcd cannot be used, or the rows are damaged.
+    /// etcd cannot be used, or the rows are corrupt.
     pub fn open(
         config: &ClusterConfig,
         name: &str,
@@ -117,7 +115,7 @@ impl EtcdRows {
         self.term.clone()
     }
 
-    /// Forgets all rows, once they are somewhere else.
+    /// Deletes all rows, after they have been migrated elsewhere.
     ///
     /// # Errors
     /// As for `commit`.
@@ -127,7 +125,7 @@ impl EtcdRows {
         self.commit_pages(empty)
     }
 
-    /// Makes pages durable.
+    /// Writes `pages` durably, as one batch.
     fn commit_pages(&mut self, mut pages: BTreeMap<PageId, RowPage>) -> Result<(), JournalError> {
         let (mut values, mut references) = (Vec::new(), self.references.clone());
         for (&id, page) in &pages {
@@ -161,7 +159,7 @@ impl EtcdRows {
         Ok(rows.into_values().collect())
     }
 
-    /// Writes keys as the next batch, or in preparation for it; returns the revision.
+    /// Writes `keys`, either as the next batch or as parts that precede it. Returns the revision.
     fn write(&self, keys: &[(String, Vec<u8>)], is_batch: bool) -> Result<i64, JournalError> {
         let batch_key = format!("{}batch", self.base);
         let mark = format!("{}.{}", self.term.number, self.batches + 1);
@@ -181,7 +179,7 @@ impl EtcdRows {
         let found = match retry(&self.term, || self.api.transact(&conditions, &puts)) {
             Ok(TxnResult::Committed { revision }) => return Ok(revision),
             Ok(TxnResult::CompareFailed { found }) => found,
-            // The term is kept, because no other metaserver could begin one.
+            // The term is kept, because no other metaserver could start one in a full etcd.
             Err(CallError::Full) => return Err(JournalError::EtcdFull),
             Err(error) => return Err(deposed(format!("cannot write its state to etcd: {error}"))),
         };
@@ -198,7 +196,8 @@ impl EtcdRows {
     }
 }
 
-/// Retries `call` with backoff until it succeeds, etcd is full, the term ends or `PATIENCE` passes.
+/// Retries `call` with backoff until it succeeds, etcd is full, the term ends or `OUTAGE_TIMEOUT`
+/// passes.
 fn retry<T>(term: &Term, call: impl Fn() -> Result<T, CallError>) -> Result<T, CallError> {
     let (started, mut backoff, mut is_logged) = (clock::now(), RetryBackoff::new(), false);
     loop {
@@ -243,7 +242,7 @@ impl MetaStore for EtcdRows {
     }
 }
 
-/// Where the rows are, for messages.
+/// The location of the rows, for messages.
 #[must_use]
 pub fn location(config: &ClusterConfig) -> PathBuf {
     let etcd = config.etcd();
@@ -255,7 +254,7 @@ fn page_key(base: &str, (kind, page): PageId) -> String {
     format!("{base}rows/{kind}.{page}")
 }
 
-/// Sorts what etcd has into the revision of the newest batch, and pages.
+/// Parses the stored keys into the latest batch's revision, the pages, and the references to parts.
 fn parse_keys(
     base: &str,
     found: Vec<KeyValue>,

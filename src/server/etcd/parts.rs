@@ -10,7 +10,7 @@ pub const PART_BYTES: usize = 512 << 10;
 /// The first byte of a reference. A page starts with its format, which is lower.
 const REFERENCE: u8 = 0x80;
 
-/// Where the parts of a page are.
+/// The location of a page's parts.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct PartsReference {
     slot: u8,

@@ -10,7 +10,7 @@ use super::api::{EtcdApi, TxnPut};
 use super::envelope;
 use super::error::CallError;
 
-/// The kind of page that holds registrations. No row has it.
+/// The page kind of registrations. No row has this kind.
 pub const KIND: u8 = 255;
 
 /// The TTL of a registration, which survives an etcd leader election.

@@ -1,13 +1,13 @@
-//! A metaserver's term: the time in which it is the active one.
+//! Leader election among metaservers. A term is the period in which one metaserver is active.
 //!
-//! The active metaserver has created the key `active` with a lease of etcd, and renews the lease.
-//! When the lease ends, etcd deletes the key, and another metaserver creates it. The revision at
-//! which the key was created is the number of the term. Every write of rows is conditioned on the
-//! key's value, which names the lease, so a metaserver that was paused can write nothing once
-//! another one is active. The number alone would not do: a restored etcd reuses revisions.
+//! The active metaserver creates the key `active` under an etcd lease, which it keeps renewing.
+//! When the lease expires, etcd deletes the key and another metaserver creates it. The key's create
+//! revision is the term number. The key's value, which includes the lease ID, is a fencing token:
+//! every write of rows compares it, so a paused metaserver cannot write after another one has taken
+//! over. The term number alone would not be enough, because a restored etcd reuses revisions.
 //!
-//! A lease can outlive its key, which an operator or a snapshot restore may remove. So the active
-//! metaserver also reads the key regularly, and ends its term if the key is no longer its own.
+//! A lease can outlive its key, which an operator or a snapshot restore may remove. The active
+//! metaserver therefore also polls the key, and ends its term if the key is no longer its own.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
@@ -20,17 +20,17 @@ use super::api::{Compare, EtcdApi, KeyValue, TxnPut, TxnResult};
 use super::backoff::RetryBackoff;
 use super::error::CallError;
 
-/// The lease in seconds. etcd grants at least 1.5 times its election timeout.
+/// The lease TTL in seconds. etcd grants at least 1.5 times its election timeout.
 const LEASE_SECONDS: u64 = 2;
 
-/// Pause between two looks at the active metaserver.
+/// The interval at which a standby polls the key `active`.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Pause between two checks of the active metaserver's own key.
+/// The interval at which the active metaserver checks its own key.
 const KEY_CHECK: Duration = Duration::from_millis(500);
 
 /// A metaserver that cannot renew its lease, or read or write its rows, for this long gives up its
-/// term, so that servers look for another one. An etcd leader election takes less time.
+/// term, so that servers fail over to another one. An etcd leader election takes less time.
 pub const OUTAGE_TIMEOUT: Span = Span::from_millis(10_000);
 
 /// The term of this process.
@@ -39,9 +39,9 @@ pub struct Term {
     lease: Arc<EtcdLease>,
     /// The name of the key `active`.
     pub key: String,
-    /// Its value, which no other term has.
+    /// The key's value, which is unique to this term.
     pub value: String,
-    /// The revision at which it was created.
+    /// The key's create revision.
     pub number: i64,
 }
 
@@ -53,10 +53,10 @@ struct EtcdLease {
     end: Mutex<LeaseState>,
 }
 
-/// Whether a term has ended, and who wants to know.
+/// Whether a lease has ended, and the callback to run when it does.
 enum LeaseState {
     Active(Option<Box<dyn FnOnce(String) + Send>>),
-    /// It has, for this reason.
+    /// The lease has ended for this reason.
     Ended(String),
 }
 
@@ -69,21 +69,22 @@ impl std::fmt::Debug for LeaseState {
     }
 }
 
-/// What a metaserver that stands by has to report.
+/// The status of a metaserver that is waiting to become active.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum ElectionStatus {
-    /// This one is active.
+    /// The metaserver with this name is active.
     Active(String),
     Error(CallError),
     Waiting,
 }
 
 impl Term {
-    /// Waits until no other metaserver is active, begins a term, and keeps it. `name` identifies
-    /// this process. Calls `report` after each attempt; false ends the wait.
+    /// Waits until no other metaserver is active, then starts a term and keeps it alive. `name`
+    /// identifies this process. Calls `report` after each attempt, and stops waiting if it returns
+    /// false.
     ///
     /// # Errors
-    /// etcd refuses the first request, which indicates wrong settings, or `report` ended the wait.
+    /// etcd rejects the first request, which indicates wrong settings, or `report` returned false.
     pub fn begin(
         api: &Arc<EtcdApi>,
         key: &str,
@@ -140,7 +141,7 @@ impl Term {
         self.lease.has_ended()
     }
 
-    /// Calls `tell` with the reason once the term has ended.
+    /// Calls `callback` with the reason once the term has ended.
     pub fn on_end(&self, callback: Box<dyn FnOnce(String) + Send>) {
         match &mut *self.lease.lock() {
             LeaseState::Active(listener) => *listener = Some(callback),
@@ -209,7 +210,7 @@ impl EtcdLease {
     }
 }
 
-/// Begins a term, or returns the name of the active metaserver. After an unknown outcome the lease
+/// Starts a term, or returns the name of the active metaserver. After an unknown outcome the lease
 /// is dropped, so the key expires if it was created.
 fn try_begin(api: &Arc<EtcdApi>, key: &str, name: &str) -> Result<Result<Term, String>, CallError> {
     let active = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
@@ -217,7 +218,7 @@ fn try_begin(api: &Arc<EtcdApi>, key: &str, name: &str) -> Result<Result<Term, S
         return Ok(Err(active(&found.value)));
     }
     let lease = EtcdLease::grant(api)?;
-    // The lease makes the value unlike that of any other attempt.
+    // The lease ID makes the value unique to this attempt.
     let value = format!("{name}, lease {}", lease.id);
     let put = TxnPut { key, value: value.as_bytes(), lease: Some(&lease.id) };
     let number = match api.transact(&[Compare::Created { key, at: 0 }], &[put])? {

@@ -1,5 +1,5 @@
-//! The clients' thread: answers at once what needs no decision, such as views, and hands all else
-//! to the control thread.
+//! The client thread. It answers requests that need no decision, such as those for the view, and
+//! forwards all others to the control thread.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -32,23 +32,23 @@ use crate::meta::monitoring::standbys::Standbys;
 use crate::meta::servers::exits::ExitReports;
 use crate::process::notify::Watchdog;
 
-/// Requests that may wait for the control thread. Further ones are refused.
+/// The capacity of the queue to the control thread. Further requests are refused as busy.
 pub const REQUESTS_WAITING_MAX: usize = 64;
 
-/// Handshakes of clients that may be under way at a time.
+/// The maximum number of concurrent client handshakes.
 const HANDSHAKES_MAX: usize = 64;
 
-/// Takes the answer to a request.
+/// The channel for a request's response.
 pub type ReplySender = oneshot::Sender<ClusterAnswer>;
 
-/// A request that the machine answers.
+/// A request that is waiting for the state machine.
 pub struct PendingRequest {
     pub request: ClusterRequest,
     pub admin: bool,
     pub reply: ReplySender,
 }
 
-/// What the clients' thread needs.
+/// The configuration and shared state of the client thread.
 pub struct ClientListener {
     pub address: SocketAddr,
     pub credentials: LiveCredentials,
@@ -60,7 +60,7 @@ pub struct ClientListener {
     pub watchdog: Watchdog,
 }
 
-/// What the process knows and the state machine does not. Clones share their content.
+/// Status that the process tracks outside the state machine. Clones share the state.
 #[derive(Clone)]
 pub struct ProcessFacts {
     pub own_space: SpaceMonitor,
@@ -79,15 +79,15 @@ impl ProcessFacts {
     }
 }
 
-/// Measures how full the disk of the metaserver's state is.
+/// Measures the usage of the disk that holds the metaserver's state.
 #[derive(Clone)]
 pub struct SpaceMonitor {
     pub directory: PathBuf,
     pub thresholds: Thresholds,
-    /// Whether decisions wait for space, on the disk or in etcd.
+    /// Whether decisions are blocked because the disk or etcd is full.
     pub waits: Arc<AtomicBool>,
     pub is_in_etcd: bool,
-    /// Knows of a full etcd before a write fails.
+    /// Detects a full etcd before a write fails.
     pub standbys: Standbys,
 }
 
@@ -114,20 +114,20 @@ impl SpaceMonitor {
 }
 
 impl ClientListener {
-    /// Starts the thread; returns once it listens.
+    /// Starts the thread, and returns once it is listening.
     pub fn start(self) -> Result<()> {
         let (listening, started) = std_mpsc::channel();
         std::thread::Builder::new().name("clients".to_owned()).spawn(move || {
             let errors = listening.clone();
             if let Err(error) = net::run_on_thread(self.serve(listening)) {
-                // The starting thread waits for exactly this.
+                // The starting thread is waiting for this result.
                 let _ = errors.send(Err(error.into()));
             }
         })?;
         started.recv()?
     }
 
-    /// Serves within the current `LocalSet`, and reports on `listening` whether it can.
+    /// Serves within the current `LocalSet`. Reports the result of binding on `listening`.
     pub async fn serve(self, listening: std_mpsc::Sender<Result<()>>) {
         let options = EndpointOptions {
             handshakes_max: HANDSHAKES_MAX,
@@ -137,7 +137,7 @@ impl ClientListener {
         let endpoint = Endpoint::bind(self.address, self.credentials.clone(), options);
         match endpoint {
             Ok(endpoint) => {
-                // The starting thread waits for exactly this.
+                // The starting thread is waiting for this result.
                 let _ = listening.send(Ok(()));
                 spawn_local(self.watchdog.clone().follow(1));
                 endpoint.serve(Rc::new(self)).await;
@@ -218,14 +218,15 @@ impl FrameHandler for ClientReader {
         }
         let (reply, answered) = oneshot::channel();
         let pending = PendingRequest { request, admin: self.admin, reply };
-        // A queue that is closed drops the reply, as a metaserver does that stops.
+        // A closed queue drops the reply, as happens when the metaserver stops.
         if let Err(TrySendError::Full(_)) = self.requests.try_send(pending) {
             answer(&self.connection, id, ClusterAnswer::Refused(ClusterRefusal::Busy));
             return Ok(());
         }
         let (connection, facts) = (self.connection.clone(), self.facts.clone());
         spawn_local(async move {
-            // No answer means that the metaserver stops; the client sees its link end.
+            // No answer means that the metaserver is stopping. The client sees its connection
+            // close.
             if let Ok(mut response) = answered.await {
                 if let ClusterAnswer::Overview(overview) = &mut response {
                     facts.add_to(overview);

@@ -1,5 +1,5 @@
-//! The control thread: runs the state machine, and handles the servers' links and what the other
-//! threads report.
+//! The control thread. It runs the state machine, and handles the servers' connections and events
+//! from the other threads.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -52,7 +52,7 @@ impl Tickable for MetaServer {
     }
 }
 
-/// What the control thread needs.
+/// The configuration, initial state and channels of the control thread.
 pub struct ControlThread {
     pub config: ClusterConfig,
     pub credentials: LiveCredentials,
@@ -64,21 +64,21 @@ pub struct ControlThread {
     pub disk: StateWriter,
     pub view: SharedView,
     pub requests: mpsc::Receiver<PendingRequest>,
-    /// Tells the clients' thread whether decisions wait for room on the disk.
+    /// Shared with the client thread: whether decisions are blocked because the store is full.
     pub waits: Arc<AtomicBool>,
     pub watchdog: Watchdog,
-    /// Signals that a child process has ended. None on a network in memory, where this process has
-    /// other children than servers; then servers are not probed either (`knock`).
+    /// The SIGCHLD stream. `None` on a simulated network, where this process has children other
+    /// than servers. Port probes are then disabled too.
     pub child_ended: Option<Signal>,
-    /// Counts how often a server fell silent, for the metrics.
+    /// Counts server heartbeat timeouts, for the metrics.
     pub heartbeat_timeouts: Arc<AtomicU64>,
 }
 
-/// Why a metaserver has ended.
+/// Why the control thread stopped.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum StopReason {
     Stopped,
-    /// An administrator wants a new process in its place.
+    /// An administrator requested an in-place restart.
     Restart,
 }
 
@@ -157,7 +157,8 @@ pub async fn serve(control: ControlThread, stop: impl Future<Output = ()>) -> Re
             outcome = events.recv() => match outcome {
                 Some(Ok(event)) => on_writer_event(&driver, &waits, event),
                 Some(Err(error)) => {
-                    // Servers look for the active metaserver at once.
+                    // Closing the connections makes servers fail over to the active metaserver
+                    // immediately.
                     endpoint.shutdown().await;
                     if super::is_deposed(&error) {
                         return Err(error);
@@ -182,7 +183,7 @@ pub async fn serve(control: ControlThread, stop: impl Future<Output = ()>) -> Re
     Ok(end)
 }
 
-/// Stops the metaserver after the whole cluster was stopped.
+/// Stops the metaserver at the end of a cluster shutdown.
 async fn end_with_all(endpoint: &Endpoint, left: &[ServerId]) -> Result<StopReason> {
     tracing::info!("metaserver is shutting down with the cluster");
     endpoint.shutdown().await;
@@ -230,7 +231,7 @@ fn on_request(driver: &Driver, pending: PendingRequest) {
     driver.submit(MetaInput::Request { ticket, request, admin });
 }
 
-/// Accepts the servers' links.
+/// Accepts the servers' control connections.
 struct ServerAcceptor {
     driver: Driver,
     file: FileWatcher,
@@ -244,7 +245,7 @@ impl Acceptor for ServerAcceptor {
         if hello.from.is_none() {
             return Err(HelloRefusal::WrongPurpose { purpose: hello.purpose });
         }
-        // The machine refuses a server of another cluster, because it knows what to tell it.
+        // The state machine rejects a server of another cluster, because it can give the reason.
         let hello = Hello { cluster: Default::default(), ..hello.clone() };
         Local { cluster, member: None }.admit(&hello)
     }
@@ -296,7 +297,7 @@ struct ServerReader {
 }
 
 impl ServerReader {
-    /// Tells servers which sizes of keys and values all of them take.
+    /// Handles a server's size limits, and announces the limits that all servers support.
     fn on_sizes(&self, own: SizeLimits, accepts: SizeLimits) {
         self.driver.with(|machine, runtime| {
             let sets = machine.view().sets;

@@ -1,9 +1,9 @@
-//! Test builds only: the metaserver dies, as by SIGKILL, when a recovery enters a named step.
+//! Test builds only: kills the metaserver with SIGKILL when a recovery enters a given step.
 //!
-//! `TANDEM_EXIT_AT` names the step: `invalidate`, `copy-primary`, `copy-secondary` or `resume`. By
-//! then the step is durable, and no later message has been sent. `TANDEM_EXIT_IF` names a file.
-//! While that is missing, the metaserver goes on: so a test is not disturbed by an earlier
-//! recovery, such as that of a server that was late on a busy machine.
+//! `TANDEM_EXIT_AT` names the step: `invalidate`, `copy-primary`, `copy-secondary` or `resume`. At
+//! that point the step is durable, and no later message has been sent. If `TANDEM_EXIT_IF` is set,
+//! the hook fires only while that file exists. A test can thus ignore earlier recoveries, such as a
+//! spurious one on a busy machine.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use rustix::process::{Signal, getpid, kill_process};
 use tandem_metaserver::effect::MetaNote;
 use tandem_protocol::records::Step;
 
-/// Ends the process if `note` says that a recovery entered the step that the environment names.
+/// Kills the process if `note` reports that a recovery has entered the configured step.
 pub fn exit_at(note: &MetaNote) {
     let Ok(step) = std::env::var("TANDEM_EXIT_AT") else { return };
     let entered = match note {

@@ -1,15 +1,25 @@
-//! `--role meta`: the metaserver's state machine on one thread, its clients on another.
+//! The metaserver process (`--role meta`).
 //!
 //! ```text
-//!   control thread: endpoint for servers, Handle<MetaServer, MetaShell>, spawner
+//!   control thread: server endpoint, state machine with MetaRuntime, supervisor
 //!        |  ^                                   |  ^
 //!        |  | status, administration           |  | persisted
 //!        v  |                                   v  |
-//!   clients thread: endpoint for clients      journal thread: one transaction a batch
+//!   client thread: client endpoint             journal thread: one transaction per batch
 //! ```
 //!
-//! Clients have a port and a thread of their own, so that a flood of views and handshakes cannot
-//! starve heartbeats. That thread answers with the last durable view.
+//! Clients have their own port and thread, so that a flood of view requests and handshakes cannot
+//! starve heartbeats. The client thread serves the last durable view.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `control`, `clients` | the two network threads |
+//! | `runtime` | performs the state machine's effects |
+//! | `state` | opens the durable state, and runs the journal thread |
+//! | `servers` | supervises and probes server processes |
+//! | `settings` | `cluster.toml` changes, quotas and size limits |
+//! | `monitoring` | data for `status`, metrics and health probes |
+//! | `restart`, `rebuild` | rolling restarts, and rebuilding lost state |
 
 mod clients;
 mod control;
@@ -53,16 +63,16 @@ pub use rebuild::{WAIT as REBUILD_WAIT, run as rebuild};
 pub use state::own_name;
 pub use state::writer::{RecordBatch, StateWriter, WriterEvent};
 
-/// The view that clients get. It is durable, and is replaced as a whole.
+/// The latest durable view, for clients. It is replaced atomically.
 pub(super) type SharedView = Arc<ArcSwap<View>>;
 
-/// Runs the metaserver until a signal stops it. Servers that it started keep running. One of
-/// several metaservers first waits until it is the active one. Once another one is, it starts over.
+/// Runs the metaserver until a signal stops it. Spawned servers keep running. With standbys, the
+/// process first waits to become active, and restarts as a standby if it is deposed.
 ///
 /// # Errors
-/// The metaserver cannot start, or its durable state fails. The message says what to do.
+/// The metaserver cannot start, or cannot persist its state. The message includes a remedy.
 pub fn run(config: &ClusterConfig, id: Option<u16>) -> Result<()> {
-    // A standby needs no reload: it follows its certificate files.
+    // A standby needs no SIGHUP to reload, because it watches its certificate files.
     inherited::survive_hangup().context("cannot install the SIGHUP handler")?;
     open_files::raise();
     let credentials = credentials(config)?;
@@ -114,7 +124,7 @@ pub fn run(config: &ClusterConfig, id: Option<u16>) -> Result<()> {
     }
 }
 
-/// Returns only if that fails.
+/// Returns only on failure.
 fn restart_in_place() -> Result<()> {
     finish_logs();
     Err(process::restart_in_place()).context("cannot restart the metaserver")
@@ -125,7 +135,8 @@ fn is_deposed(error: &anyhow::Error) -> bool {
 }
 
 /// Test builds only: like `run`, but within the current `LocalSet` and until `stop`. The caller
-/// provides the disk, which holds `records`. Dropping the `LocalSet` kills the metaserver.
+/// provides the state writer and the stored `records`. Dropping the `LocalSet` kills the
+/// metaserver.
 ///
 /// # Errors
 /// As for `run`.
@@ -153,7 +164,7 @@ fn credentials(config: &ClusterConfig) -> Result<LiveCredentials> {
     Ok(LiveCredentials::load(&config.ca_file(), &files.certificate, &files.key)?)
 }
 
-/// Makes the parts of both threads, and starts neither.
+/// Builds the state of the client and control threads, without starting them.
 fn parts(
     config: &ClusterConfig,
     credentials: LiveCredentials,
@@ -218,7 +229,7 @@ fn parts(
     (clients, control)
 }
 
-/// A random id for a cluster that is not created yet.
+/// A random ID, used if the cluster does not exist yet.
 fn new_cluster(config: &ClusterConfig) -> Result<ClusterId> {
     let mut random = [0; 16];
     std::io::Read::read_exact(
@@ -249,10 +260,11 @@ fn settings(config: &ClusterConfig, new_cluster: ClusterId) -> MetaSettings {
     }
 }
 
-/// Warns where `cluster.toml` differs from the durable state, which counts.
+/// Checks `cluster.toml` against the durable state, which takes precedence. Warns about a different
+/// replica count.
 ///
 /// # Errors
-/// The file has another number of key sets, with which no server could work.
+/// The file has a different `key_sets` or `hash_tags`, with which no server could work.
 fn report_differences(config: &ClusterConfig, records: &[MetaRecord]) -> Result<()> {
     let path = config.path().display();
     for record in records {

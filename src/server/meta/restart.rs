@@ -1,7 +1,7 @@
-//! Restarts that an administrator asks for: of a server, or of this metaserver.
+//! Handles an administrator's requests to restart a server or this metaserver.
 //!
-//! The command `admin restart` restarts one process after the other. Each request names the process
-//! that it means, so that none restarts twice.
+//! `admin restart` performs a rolling restart. Each request identifies a specific process, so a
+//! retried request is idempotent.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -20,12 +20,12 @@ use super::control::Driver;
 use crate::meta::runtime::MetaRuntime;
 use crate::process;
 
-/// The timeout for checking the next program and the configuration.
+/// The timeout for checking the installed binary and the configuration.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Answers requests for restarts.
+/// Handles restart requests.
 pub struct RestartHandler {
-    /// This process of the metaserver.
+    /// Identifies this metaserver process.
     run: u64,
     due: Rc<Notify>,
 }
@@ -36,12 +36,12 @@ impl RestartHandler {
         RestartHandler { run: u64::try_from(since).unwrap_or(0), due: Rc::default() }
     }
 
-    /// Waits until this metaserver is to start over.
+    /// Waits until this metaserver should restart.
     pub async fn until_due(&self) {
         self.due.notified().await;
     }
 
-    /// Answers a request for a restart, and returns any other.
+    /// Handles a restart request. Any other request is returned to the caller.
     pub fn take(&self, driver: &Driver, pending: PendingRequest) -> Option<PendingRequest> {
         let answer = match pending.request {
             ClusterRequest::Restart { .. } | ClusterRequest::RestartSelf { .. }
@@ -70,7 +70,8 @@ impl RestartHandler {
     }
 }
 
-/// Tries the next program, while the metaserver goes on with its work. The client may be gone.
+/// Checks the installed binary in the background, and then triggers the restart. The client may
+/// have disconnected by then.
 async fn restart_self(run: u64, reply: ReplySender, due: Rc<Notify>) {
     if can_restart().await {
         let _ = reply.send(ClusterAnswer::Runs { run });
@@ -80,7 +81,7 @@ async fn restart_self(run: u64, reply: ReplySender, due: Rc<Notify>) {
     }
 }
 
-/// Whether the program runs and the configuration is valid. Otherwise the metaserver keeps running.
+/// Whether the installed binary runs and the configuration is valid.
 async fn can_restart() -> bool {
     let (sender, result) = oneshot::channel();
     std::thread::spawn(move || sender.send(process::check_restart()));
@@ -99,7 +100,7 @@ async fn can_restart() -> bool {
     }
 }
 
-/// Has `member` start over, if it is still the latest incarnation of its server.
+/// Asks `member` to restart, if it is still the latest incarnation of its server.
 fn restart(driver: &Driver, member: Member) -> ClusterAnswer {
     driver.with(|machine, runtime: &mut MetaRuntime| {
         if machine.registered(member.server).is_none_or(|(latest, _)| latest != member) {

@@ -1,4 +1,5 @@
-//! Performs the metaserver's effects: persists, sends, replies, spawns.
+//! Performs the metaserver's effects: persisting records, sending messages and replies, and
+//! spawning servers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -27,12 +28,12 @@ use crate::meta::settings::size_limits::SizeLimitNegotiator;
 use crate::meta::state::writer::RecordBatch;
 use crate::summary;
 
-/// What the metaserver's effects need.
+/// The connections, channels and settings that the metaserver's effects act on.
 pub struct MetaRuntime {
     pub view: SharedView,
     pub batches: queue::UnboundedSender<RecordBatch>,
     pub spawns: queue::UnboundedSender<ServerId>,
-    /// Receives the servers that may still run, once, when the whole cluster was stopped.
+    /// At the end of a cluster shutdown, receives the servers that may still be running.
     pub ends: queue::UnboundedSender<Vec<ServerId>>,
     /// Servers' control links.
     pub servers: BTreeMap<LinkId, Connection>,
@@ -43,9 +44,9 @@ pub struct MetaRuntime {
     pub quotas: QuotaTracker,
     /// `[[keys]]` of the cluster settings, for older servers.
     key_rules: KeyRules,
-    /// Where the answers to clients go, by ticket.
+    /// The reply channels of pending client requests, by ticket.
     pub waiting: BTreeMap<Ticket, ReplySender>,
-    /// Counts how often a server fell silent.
+    /// Counts server heartbeat timeouts.
     heartbeat_timeouts: Arc<AtomicU64>,
     links_last: u64,
 }
@@ -107,7 +108,7 @@ impl MetaRuntime {
         self.send_quotas(link);
     }
 
-    /// Tells a server which clients may store nothing more.
+    /// Sends a server the list of clients that are over quota.
     fn send_quotas(&self, link: LinkId) {
         let Some(hello) = self.servers.get(&link).map(Connection::hello) else { return };
         let listens = hello.from_worker == WorkerId(0) && hello.features & FEATURE_ACCESS != 0;
@@ -116,7 +117,7 @@ impl MetaRuntime {
         }
     }
 
-    /// Takes in what clients have stored at the worker of `link`.
+    /// Handles a worker's report of the bytes that each client has stored.
     pub fn on_stored(&mut self, link: LinkId, stored: BTreeMap<String, u64>) {
         self.quotas.report(link, stored);
         if self.quotas.evaluate(clock::now(), &self.access) {
@@ -158,7 +159,7 @@ impl MetaRuntime {
 impl Runtime<MetaServer> for MetaRuntime {
     fn perform(&mut self, effect: MetaEffect, _: &mut VecDeque<MetaInput>) {
         match effect {
-            // The journal's thread ends only after it reported why.
+            // The journal thread exits only after reporting its error.
             MetaEffect::Persist { number, records } => drop(self.batches.send((number, records))),
             MetaEffect::Send { link, message } => self.send(link, &message, false),
             MetaEffect::SendDatagram { link, message } => self.send(link, &message, true),
@@ -173,9 +174,9 @@ impl Runtime<MetaServer> for MetaRuntime {
                     let _ = reply.send(answer);
                 }
             }
-            // The spawner's task lives as long as this shell.
+            // The supervisor's task lives as long as this runtime.
             MetaEffect::Spawn { server } => drop(self.spawns.send(server)),
-            // The control thread waits for exactly this.
+            // The control thread is waiting for this message.
             MetaEffect::MayExit { left } => drop(self.ends.send(left)),
             MetaEffect::ViewChanged { view } => self.view.store(Arc::new(view)),
             MetaEffect::SettingsChanged { settings } => self.enforce(&settings),

@@ -1,4 +1,4 @@
-//! Keeps an open page up to date, by server-sent events.
+//! Pushes updates to the status page with server-sent events.
 
 use std::convert::Infallible;
 use std::rc::Rc;
@@ -12,20 +12,20 @@ use tokio::time::{sleep, timeout};
 
 use super::{CONNECTION_AGE_MAX, MetricsSource};
 
-/// The events of one page.
+/// The event stream of one open page.
 pub type Body = Channel<Bytes, Infallible>;
 
-/// Between two looks. A step of a recovery can be over sooner: its time is shown afterwards.
+/// The polling interval. A recovery step may be shorter, and its duration is then shown afterwards.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// After this many looks without a change, a heartbeat event is sent. The page treats a lack of
+/// A heartbeat event is sent after this many polls without a change. The page treats a lack of
 /// events as a dead metaserver, so no heartbeat is sent while the source has no overview.
 const QUIET_MAX: u32 = 5;
 
-/// After so long a stream ends in order, before its connection is cut; the page then asks again.
+/// A stream ends cleanly before its connection's age limit. The page then reconnects.
 const STREAM_AGE_MAX: Duration = CONNECTION_AGE_MAX.saturating_sub(Duration::from_secs(10));
 
-/// Sends what changes as long as the page reads.
+/// Streams changes of the overview until the page disconnects.
 pub fn start(source: Rc<impl MetricsSource>, viewer: OwnedSemaphorePermit) -> Body {
     let (mut events, body) = Channel::new(1);
     spawn_local(async move {
@@ -36,7 +36,7 @@ pub fn start(source: Rc<impl MetricsSource>, viewer: OwnedSemaphorePermit) -> Bo
                 let event = match source.overview().await {
                     Some(overview) if overview != last => {
                         last = overview;
-                        // JSON of one line; the page asks again soon after an end.
+                        // The JSON is a single line. `retry` makes the page reconnect quickly.
                         format!("retry: 500\ndata: {last}\n\n")
                     }
                     Some(_) if quiet >= QUIET_MAX => "event: heartbeat\ndata:\n\n".to_owned(),

@@ -1,12 +1,12 @@
-//! Metrics and health over HTTP, for Prometheus, load balancers and Kubernetes.
+//! The HTTP endpoint for metrics and health probes, for Prometheus, load balancers and Kubernetes.
 //!
-//! | path | answer |
+//! | Path | Response |
 //! |---|---|
-//! | `/metrics` | every figure, as Prometheus reads it |
-//! | `/livez` | 200 while the process answers |
-//! | `/readyz` | 200 if the process does its work, otherwise 503 with the reason |
+//! | `/metrics` | all metrics, in the Prometheus or OpenMetrics text format |
+//! | `/livez` | 200 while the process responds |
+//! | `/readyz` | 200 if the process is ready, otherwise 503 with the reason |
 //! | `/safe-to-stop` | metaserver: 200 if any one server can be stopped, otherwise 503 |
-//! | `/` | the metaserver's page for people; `/events` keeps it up to date |
+//! | `/` | metaserver: the status page, which `/events` updates |
 
 mod connections;
 mod events;
@@ -40,24 +40,24 @@ use crate::https::{ReloadingAcceptor, TlsIdentity};
 
 pub use snapshot::{Labels, Sheet, Waits};
 
-/// Pages that are kept up to date at a time; the other connections are left to scrapers.
+/// The maximum number of live status pages. The remaining connections are left to scrapers.
 const VIEWERS_MAX: usize = 8;
 
 const PAGE: &str = include_str!("page.html");
 
-/// The page loads nothing from elsewhere.
+/// The Content-Security-Policy: the page loads no external resources.
 const CONTENT_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
                       connect-src 'self'; img-src data:; frame-ancestors 'none'";
 
-/// How long a connection may last: a scraper that hangs makes room for others.
+/// The maximum age of a connection, so that a hung scraper frees its slot.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
 
-/// What a process tells of itself.
+/// A process's metrics and health.
 pub trait MetricsSource: 'static {
-    /// All of its figures.
+    /// The current value of all metrics.
     fn sheet(&self) -> impl Future<Output = Sheet>;
 
-    /// Whether it does its work; the error says what is missing.
+    /// Whether the process is ready. The error gives the reason.
     fn readiness(&self) -> impl Future<Output = Result<(), String>>;
 
     /// Whether any one server can be stopped now. `None` if this process cannot know that.
@@ -67,17 +67,17 @@ pub trait MetricsSource: 'static {
 
     const HAS_PAGE: bool = false;
 
-    /// What the page shows, as JSON.
+    /// The data of the status page, as JSON.
     fn overview(&self) -> impl Future<Output = Option<String>> {
         async { None }
     }
 }
 
-/// Serves on a thread of its own, over TLS if there is a certificate to show. A process that cannot
-/// listen goes on without.
+/// Serves on a dedicated thread, over TLS if `tls` is given. If the address cannot be bound, logs
+/// an error and lets the process continue.
 pub fn start(address: SocketAddr, tls: Option<TlsIdentity>, source: impl MetricsSource + Send) {
     match listen(address, tls, source) {
-        // Without the sender nothing closes it, so it serves until the process ends.
+        // Without the sender, the listener serves until the process exits.
         Ok(mut listener) => listener.close = None,
         Err(error) => {
             tracing::error!("metrics are unavailable: cannot listen on {address}: {error}")
@@ -106,7 +106,7 @@ pub fn listen(
     tls: Option<TlsIdentity>,
     source: impl MetricsSource + Send,
 ) -> io::Result<Listener> {
-    // A wrong file is reported here. The other thread has a door of its own.
+    // Reports invalid TLS files to the caller. The serving thread creates its own acceptor.
     tls.clone().map(ReloadingAcceptor::new).transpose().map_err(io::Error::other)?;
     let listener = StdListener::bind(address)?;
     listener.set_nonblocking(true)?;
@@ -131,7 +131,7 @@ pub fn listen(
     Ok(Listener { close: Some(close) })
 }
 
-/// Serves for ever, on a thread of `net::run_on_thread`.
+/// Accepts connections forever. Must run within `net::run_on_thread`.
 async fn serve(
     listener: TcpListener,
     acceptor: Option<ReloadingAcceptor>,
@@ -165,7 +165,7 @@ async fn serve(
             });
             let http = http1::Builder::new();
             let served = async {
-                // A client that leaves early is no concern of this process.
+                // Errors from clients that disconnect early are ignored.
                 match &*acceptor {
                     None => drop(http.serve_connection(TokioIo::new(stream), answer).await),
                     Some(acceptor) => match acceptor.accept(stream).await {

@@ -1,4 +1,4 @@
-//! Figures with their names and units, as Prometheus reads them.
+//! Collects metrics, and encodes them in the Prometheus and OpenMetrics text formats.
 
 use std::fmt;
 use std::sync::atomic::AtomicU64;
@@ -46,18 +46,18 @@ impl Exposition {
     }
 }
 
-/// What tells figures of one name apart.
+/// The labels of one time series.
 pub type Labels = Vec<(&'static str, String)>;
 
-/// The figures of one moment. Every name begins with `tandem_`.
+/// The metrics of one scrape. Every name gets the prefix `tandem_`.
 pub struct Sheet(Registry);
 
-/// How long something took, in seconds. Clones share their figures.
+/// A histogram of durations in seconds. Clones share the buckets.
 #[derive(Clone, Debug)]
 pub struct Waits(Histogram);
 
 impl Default for Waits {
-    /// From 20 us to 10 s.
+    /// Exponential buckets from 20 us to 10 s.
     fn default() -> Waits {
         Waits(Histogram::new(exponential_buckets(20e-6, 2.0, 20)))
     }
@@ -69,7 +69,7 @@ impl Waits {
     }
 }
 
-/// Histograms of one name. A `Family` of the library would only take new ones.
+/// Existing histograms under one metric name. The library's `Family` can only create new ones.
 #[derive(Debug)]
 struct LabeledHistograms(Vec<([(&'static str, String); 1], Histogram)>);
 
@@ -84,7 +84,7 @@ impl EncodeMetric for LabeledHistograms {
 }
 
 impl Default for Sheet {
-    /// A sheet with the program's version.
+    /// Contains only `build_info`.
     fn default() -> Sheet {
         let mut sheet = Sheet(Registry::with_prefix("tandem"));
         let version = vec![("version", env!("CARGO_PKG_VERSION").to_owned())];
@@ -98,7 +98,7 @@ impl Default for Sheet {
 }
 
 impl Sheet {
-    /// A figure that goes up and down.
+    /// Adds a gauge without labels.
     pub fn gauge(&mut self, name: &str, help: &str, value: f64) {
         self.gauges(name, help, [(Vec::new(), value)]);
     }
@@ -116,7 +116,7 @@ impl Sheet {
         self.0.register(name, help, family);
     }
 
-    /// A figure that only grows. `_total` is added to its name.
+    /// Adds a counter without labels. Its name gets the suffix `_total`.
     pub fn counter(&mut self, name: &str, help: &str, value: u64) {
         self.counters(name, help, [(Vec::new(), value)]);
     }
@@ -134,7 +134,7 @@ impl Sheet {
         self.0.register(name, help, family);
     }
 
-    /// Waits, told apart by the value of `label`.
+    /// Adds one histogram for each value of `label`.
     pub fn waits<'a>(
         &mut self,
         name: &str,
@@ -160,8 +160,8 @@ impl Sheet {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: figures have the names, units and labels that Prometheus expects.
-    //! Method: a sheet with one figure of each kind.
+    //! Goal: metrics have the names, units and labels that Prometheus expects.
+    //! Method: one metric of each type.
 
     use super::*;
 

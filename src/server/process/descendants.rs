@@ -1,4 +1,4 @@
-//! The processes below this one, found through /proc.
+//! Finds the descendants of this process through /proc.
 //!
 //! This process is a child subreaper: it adopts every orphan below it. A process therefore remains
 //! a descendant whatever process group or session it moves to, and whichever of its ancestors exit.
@@ -9,7 +9,7 @@ use std::{fs, io};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, getpid, kill_process, set_child_subreaper};
 
-/// The fields of /proc/PID/stat that place a process.
+/// The fields of /proc/PID/stat that locate a process in the process tree.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Process {
     pub id: i32,
@@ -44,7 +44,7 @@ impl Descendants {
     /// Makes this process a child subreaper.
     ///
     /// # Errors
-    /// /proc is missing or belongs to another PID namespace, or the system refused.
+    /// /proc is missing or belongs to another PID namespace, or `prctl` failed.
     pub fn track() -> io::Result<Descendants> {
         let own = getpid();
         if !fs::read_link("/proc/self").is_ok_and(|it| it.as_os_str() == &*own.to_string()) {
@@ -151,7 +151,7 @@ impl Descendants {
     }
 }
 
-/// A session, as /proc numbers it.
+/// A session ID, as shown in /proc.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Session(i32);
 

@@ -1,9 +1,9 @@
-//! Corrects settings that a process inherits from its parent and that would harm it.
+//! Resets harmful process attributes that are inherited from the parent.
 //!
-//! Ignored and blocked signals, the mask of permissions and the limits outlive `exec`. If a parent
-//! ignores SIGCHLD, the kernel reaps this process's children unseen. If it blocks SIGTERM, this
-//! process never receives it. All of this is corrected before the first thread starts, because
-//! threads inherit it too.
+//! Ignored and blocked signals, the umask and resource limits survive `exec`. If the parent ignores
+//! SIGCHLD, the kernel reaps this process's children unnoticed. If it blocks SIGTERM, this process
+//! never receives it. These attributes are reset before the first thread starts, because threads
+//! inherit them too.
 
 use std::env;
 use std::io;
@@ -16,38 +16,37 @@ use rustix::process::{Resource, Rlimit, WaitOptions, getrlimit, setrlimit, umask
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGXFSZ};
 use signal_hook::{SigId, flag, low_level};
 
-/// With a lower limit of file sizes, a server would fail during its work.
+/// The lowest file size limit under which a server can operate.
 const FILE_BYTES_MIN: u64 = 256 << 20;
 
-/// What is added to the niceness of a process that moves much data. Each step is a tenth less
-/// processor time beside others.
+/// The niceness increment for bulk transfers. Each step costs about a tenth of the CPU share under
+/// contention.
 const BULK_NICENESS: i32 = 10;
 
-/// SIGTERM ends the process at once until its role handles the signal.
+/// Whether SIGTERM terminates the process immediately, as it does until the role handles signals.
 static TERMINATES_ON_SIGNAL: AtomicBool = AtomicBool::new(true);
 
-/// Set by signals that only need to have a handler.
+/// Set by signals that only need some handler. Never read.
 static IGNORED_FLAG: AtomicBool = AtomicBool::new(false);
 
-/// The action by which SIGHUP ends the first process of a container.
+/// The handler that makes SIGHUP terminate PID 1 of a container.
 static EXIT_ON_HANGUP: OnceLock<SigId> = OnceLock::new();
 
-/// Lets signals through that the parent ignored or blocked, and lets this process use its own
-/// files.
+/// Unblocks signals, restores those that the parent ignored, and makes sure that the umask lets
+/// this process access its own files.
 ///
-/// SIGINT and SIGHUP stay as they are: shells and `nohup` ignore them on purpose.
+/// SIGINT and SIGHUP are left unchanged, because shells and `nohup` ignore them on purpose.
 ///
 /// # Errors
-/// The system refused.
+/// A system call failed.
 pub fn set_right() -> io::Result<()> {
-    // A handler replaces "ignored": the process learns that a child has ended, and a write beyond
-    // the limit of file sizes returns an error. Processes that this one starts have the system's
-    // default again.
+    // A handler replaces SIG_IGN: the process sees its children exit, and a write beyond the file
+    // size limit returns an error. Child processes get the default disposition again.
     for signal in [SIGCHLD, SIGXFSZ] {
         flag::register(signal, &IGNORED_FLAG)?;
     }
     if std::process::id() == 1 {
-        // For the first process of a container, the kernel drops every signal that has no handler.
+        // For PID 1, the kernel drops every signal that has no handler.
         for signal in [SIGTERM, SIGINT, SIGHUP, SIGQUIT] {
             let action =
                 flag::register_conditional_shutdown(signal, 128 + signal, &TERMINATES_ON_SIGNAL)?;
@@ -63,15 +62,15 @@ pub fn set_right() -> io::Result<()> {
     Ok(())
 }
 
-/// Leaves the signals that end a process to the role's own handlers.
+/// Leaves terminating signals to the role's own handlers.
 pub fn leave_signals_to_role() {
     TERMINATES_ON_SIGNAL.store(false, Ordering::SeqCst);
 }
 
-/// Keeps SIGHUP, which requests a reload, from ending a role that has no handlers of its own yet.
+/// Keeps SIGHUP, which requests a reload, from terminating a role that has no handlers yet.
 ///
 /// # Errors
-/// The system refused.
+/// The handler cannot be installed.
 pub fn survive_hangup() -> io::Result<()> {
     flag::register(SIGHUP, &IGNORED_FLAG)?;
     if let Some(&action) = EXIT_ON_HANGUP.get() {
@@ -80,10 +79,10 @@ pub fn survive_hangup() -> io::Result<()> {
     Ok(())
 }
 
-/// The last signal that `Interrupts` caught; 0 = none.
+/// The last signal that `Interrupts` caught, or 0.
 static CAUGHT: AtomicUsize = AtomicUsize::new(0);
 
-/// While this value lives, SIGINT and SIGTERM are recorded and do not end the process.
+/// While this guard exists, SIGINT and SIGTERM are recorded and do not terminate the process.
 pub struct Interrupts {
     terminated_on_signal: bool,
 }
@@ -91,18 +90,18 @@ pub struct Interrupts {
 /// A signal that was caught.
 pub struct Signal {
     pub name: &'static str,
-    /// What a shell reports for a process that this signal ended.
+    /// The exit code that a shell reports for a process that this signal killed.
     pub exit_code: u8,
 }
 
 impl Interrupts {
     /// # Errors
-    /// The system refused.
+    /// The handlers cannot be installed.
     pub fn catch() -> io::Result<Interrupts> {
         static REGISTERED: AtomicBool = AtomicBool::new(false);
         CAUGHT.store(0, Ordering::SeqCst);
         if !REGISTERED.swap(true, Ordering::SeqCst) {
-            // A handler is permanent, so it has to end the process once this value is dropped.
+            // A handler is permanent, so it must terminate the process after this guard is dropped.
             flag::register_conditional_default(SIGINT, &TERMINATES_ON_SIGNAL)?;
             for signal in [SIGINT, SIGTERM] {
                 flag::register_usize(signal, &CAUGHT, signal as usize)?;
@@ -125,21 +124,21 @@ impl Drop for Interrupts {
     }
 }
 
-/// Reaps the ended children of a process that starts none. The program that it replaced by `exec`
-/// may have started some, and the first process of a container inherits all orphans.
+/// Reaps zombies in a process that spawns no children itself. It may have inherited children
+/// through `exec`, and PID 1 of a container adopts all orphans.
 pub fn reap_children() {
     while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
 }
 
-/// Makes sure that only the role's own user can access the role's files, that they may be large
-/// enough, and that there is a current folder, without which the store cannot name its own.
+/// Prepares a role that stores data: restricts the umask, raises the file size limit, and ensures a
+/// valid working directory, which the storage library needs to resolve paths.
 ///
 /// # Errors
-/// The files may not be large enough, or the system refused. The message says what to do.
+/// The file size limit is too low, or a system call failed. The message includes a remedy.
 pub fn prepare_for_storage() -> Result<(), String> {
     keep_private();
     if env::current_dir().is_err() {
-        // The folder was removed, so no relative path can have led anywhere.
+        // The working directory was removed, so no relative path can have been valid.
         env::set_current_dir("/")
             .map_err(|error| format!("cannot change the working directory to /: {error}"))?;
     }
@@ -158,19 +157,19 @@ pub fn prepare_for_storage() -> Result<(), String> {
     }
 }
 
-/// Lets other processes of this machine go first. Threads that run already keep their priority.
+/// Lowers the CPU priority of this thread and of threads that it starts later.
 pub fn let_others_first() {
-    // A process may always lower its priority. Without that it only works as usual.
+    // Lowering the priority needs no privilege, and a failure is harmless.
     let _ = rustix::process::nice(BULK_NICENESS);
 }
 
-/// Keeps other users from reading and writing the files that this process creates after this call.
+/// Makes files that are created from now on inaccessible to other users.
 pub fn keep_private() {
     mask(|inherited| inherited | Mode::RWXG | Mode::RWXO);
 }
 
 fn mask(change: impl FnOnce(Mode) -> Mode) {
-    // The mask can only be read by setting it.
+    // The umask can only be read by setting it.
     let inherited = umask(Mode::RWXG | Mode::RWXO);
     umask(change(inherited));
 }

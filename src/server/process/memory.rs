@@ -1,7 +1,7 @@
-//! The memory settings of a command.
+//! Memory settings for CLI commands.
 
-/// Lets the system allocate memory in small pages. Clearing large ones takes a fifth of the time of
-/// a short command, and holds a core for milliseconds in one that moves much data.
+/// Disables transparent huge pages. Zeroing them takes a fifth of a short command's time, and
+/// occupies a core for milliseconds during a bulk transfer.
 pub fn stay_small() {
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         tracing::debug!("cannot disable transparent huge pages: {error}");

@@ -1,15 +1,14 @@
-//! Processes: which process owns a state directory, and servers that outlive the process that
-//! started them.
+//! Process management: ownership of state directories, in-place restarts, and spawned servers that
+//! outlive the metaserver.
 //!
-//! Two files name a server's process. The holder of the directory's lock writes `process` itself,
-//! and the metaserver that started the server writes `spawned`. With both, no running server is
-//! ever unknown, whichever process dies at whatever time: a server that is started and not yet
-//! recorded has not locked its directory yet, and only one of two servers gets the lock.
+//! Two PID files identify a server's process. The holder of the directory lock writes `process`,
+//! and the metaserver that spawned the server writes `spawned`. No crash can therefore leave a
+//! running server unknown: a server that is spawned but not yet recorded has not locked its
+//! directory, and only one of two servers gets the lock.
 //!
-//! A process is identified by its number, its start time and the boot that both belong to. So a
-//! number that the kernel uses again is never mistaken for the old process. A process that is seen
-//! with these is alive. One that is not seen may be alive too: only the lock proves its death
-//! (`proof`).
+//! A process is identified by its PID, start time and boot ID, so a reused PID is never mistaken
+//! for the old process. A process that is visible with these values is alive. An invisible process
+//! may be alive too, and only the lock proves its death (`proof`).
 
 use std::fs;
 use std::io::{self, Read as _};
@@ -40,10 +39,10 @@ pub use state_dir::{KnownCluster, OwnIdentity, StateDir, StateError};
 #[cfg(test)]
 mod tests;
 
-/// The environment variable that `start_over` sets.
+/// The environment variable that `restart_in_place` sets.
 const RESTARTED: &str = "TANDEM_RESTARTED";
 
-/// The longest answer to `--version` that is read.
+/// The most output of `--version` that is read.
 const VERSION_BYTES_MAX: u64 = 256;
 
 type ConfigCheck = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
@@ -51,29 +50,29 @@ type ConfigCheck = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
 /// See `set_config_check`.
 static CONFIG_CHECK: OnceLock<ConfigCheck> = OnceLock::new();
 
-/// The file in the state directory that has the output of a started server.
+/// The log file of a spawned server in its state directory.
 #[must_use]
 pub fn log_in(state: &Path) -> PathBuf {
     state.join(state_dir::LOG)
 }
 
-/// Looks up this process's program file, for `start_over`: after an upgrade the system names a
-/// deleted file.
+/// Caches the path of this process's binary for `restart_in_place`. After an upgrade, /proc would
+/// name the deleted file.
 pub fn remember_program() {
     // `start_over` reports the error.
     let _ = spawner::own_program();
 }
 
-/// Sets how `check_restart` checks the configuration that a restart would load. The first call
-/// counts.
+/// Sets how `check_restart` validates the configuration that a restart would load. Later calls are
+/// ignored.
 pub fn set_config_check(check: impl Fn() -> Result<(), String> + Send + Sync + 'static) {
     CONFIG_CHECK.get_or_init(|| Box::new(check));
 }
 
-/// Checks that this process would survive `start_over`, and returns the version that it would run.
+/// Checks that `restart_in_place` would succeed, and returns the version that would run.
 ///
 /// # Errors
-/// The configuration is invalid, or the program does not run. The message says which.
+/// The configuration is invalid, or the installed binary does not run. The message says which.
 pub fn check_restart() -> Result<String, String> {
     if let Some(check) = CONFIG_CHECK.get() {
         check().map_err(|error| format!("its configuration is invalid: {error}"))?;
@@ -95,8 +94,7 @@ fn next_version() -> io::Result<String> {
     version.ok_or_else(|| io::Error::other("the file is not a working tandem binary"))
 }
 
-/// Replaces this process by a new one with the same arguments and the same number. Returns only if
-/// that fails.
+/// Re-executes the installed binary with the same arguments and PID. Returns only on failure.
 #[must_use]
 pub fn restart_in_place() -> io::Error {
     match spawner::own_program() {
@@ -107,7 +105,7 @@ pub fn restart_in_place() -> io::Error {
     }
 }
 
-/// Whether `start_over` started this process, so that it has run before.
+/// Whether this process was started by `restart_in_place`.
 #[must_use]
 pub fn was_restarted() -> bool {
     std::env::var_os(RESTARTED).is_some()
@@ -119,24 +117,24 @@ struct ProcessRecord {
     process: u32,
     /// In clock ticks since the machine's boot.
     started: u64,
-    /// The kernel's random id of that boot.
+    /// The kernel's boot ID.
     boot: String,
 }
 
 impl ProcessRecord {
-    /// Describes this process. If /proc cannot be read, only the number is known, and the record
-    /// matches no process that is ever looked up.
+    /// Describes this process. If /proc is unreadable, only the PID is known, and the record never
+    /// matches any process.
     fn own() -> ProcessRecord {
         let process = std::process::id();
         let nameless = ProcessRecord { process, started: 0, boot: "unknown".to_owned() };
         ProcessRecord::of(process).ok().flatten().unwrap_or(nameless)
     }
 
-    /// Describes the process that has this number at the moment; none if no such process is seen
-    /// alive.
+    /// Describes the process that currently has this PID, or returns `None` if no live process is
+    /// visible.
     ///
     /// # Errors
-    /// Processes cannot be seen: /proc is missing, or shows the numbers of another namespace.
+    /// /proc is missing, or belongs to another PID namespace.
     fn of(process: u32) -> io::Result<Option<ProcessRecord>> {
         let shown = fs::read_link("/proc/self")?;
         if shown.as_os_str() != std::process::id().to_string().as_str() {
@@ -156,13 +154,13 @@ impl ProcessRecord {
         Ok(Some(ProcessRecord { process, started, boot: proof::boot()? }))
     }
 
-    /// A handle of exactly this process; none if it is dead.
+    /// A pidfd for exactly this process, or `None` if it is dead.
     fn handle(&self) -> io::Result<Option<OwnedFd>> {
         let Some(pid) = i32::try_from(self.process).ok().and_then(Pid::from_raw) else {
             return Ok(None);
         };
-        // The handle is opened first: if the number still means this process afterwards, it did
-        // before.
+        // The pidfd is opened first: if the PID still refers to this process afterwards, it also
+        // did when the pidfd was opened.
         let handle = match pidfd_open(pid, PidfdFlags::empty()) {
             Ok(handle) => handle,
             Err(rustix::io::Errno::SRCH) => return Ok(None),
@@ -172,8 +170,8 @@ impl ProcessRecord {
         Ok(alive.then_some(handle))
     }
 
-    /// Reads a record; none if it is missing or malformed. A record is only a hint: the directory's
-    /// lock is what keeps a second process out.
+    /// Reads a PID file, or returns `None` if it is missing or malformed. The file is only a hint:
+    /// the directory lock excludes a second process.
     fn read(path: &Path) -> io::Result<Option<ProcessRecord>> {
         match fs::read_to_string(path) {
             Ok(text) => Ok(ProcessRecord::parse(&text)),
@@ -194,7 +192,7 @@ impl ProcessRecord {
         format!("process {process}\nstarted {started}\nboot {boot}\n")
     }
 
-    /// Writes the record atomically. It need not survive a crash of the machine.
+    /// Writes the record atomically. It need not survive a reboot.
     fn write(&self, path: &Path) -> io::Result<()> {
         persist::replace(path, &self.text(), Access::All, Lasting::Fleeting)
     }
@@ -206,7 +204,7 @@ fn is_gone(error: &io::Error) -> bool {
         || rustix::io::Errno::from_io_error(error) == Some(rustix::io::Errno::SRCH)
 }
 
-/// State and start time. The name in parentheses may itself have spaces and parentheses.
+/// Parses the state and start time. The name in parentheses may contain spaces and parentheses.
 fn parse_stat(stat: &str) -> Option<(&str, u64)> {
     let (_, rest) = stat.rsplit_once(')')?;
     let mut words = rest.split_ascii_whitespace();

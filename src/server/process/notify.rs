@@ -1,8 +1,8 @@
-//! Reports to a service manager, by the protocol of `sd_notify(3)`.
+//! Notifies a service manager with the `sd_notify(3)` protocol.
 //!
-//! Datagrams with `NAME=value` lines are sent to the socket that `NOTIFY_SOCKET` names. Without
-//! that variable nothing is sent. The watchdog is fed only if every loop of the process has turned
-//! since the last time, so that the manager restarts a process with a stuck thread.
+//! Datagrams with `NAME=value` lines are sent to the socket in `NOTIFY_SOCKET`, if that is set. A
+//! watchdog keep-alive is sent only if every event loop has made progress since the last one, so
+//! that the manager restarts a process with a stuck thread.
 
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -15,17 +15,16 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-/// Variables that a manager sets for its services. They mean nothing to the processes that those
-/// start.
+/// The variables that a service manager sets. Child processes must not inherit them.
 pub(super) const ENVIRONMENT: [&str; 3] = [SOCKET, WATCHDOG, WATCHDOG_PID];
 const SOCKET: &str = "NOTIFY_SOCKET";
 const WATCHDOG: &str = "WATCHDOG_USEC";
 const WATCHDOG_PID: &str = "WATCHDOG_PID";
 
-/// How long to wait until a manager has room for a message that is sent only once.
+/// The send timeout for a notification that is sent only once.
 const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often `alive_during` feeds the watchdog.
+/// The interval of watchdog keep-alives in `alive_during`.
 const ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reports that the process is ready.
@@ -33,7 +32,7 @@ pub fn ready() {
     notify("READY=1");
 }
 
-/// Feeds the watchdog of a process that only waits, until `wait` returns.
+/// Sends watchdog keep-alives until `wait` returns.
 ///
 /// # Errors
 /// A thread cannot be started.
@@ -48,7 +47,7 @@ pub fn alive_during<T>(wait: impl FnOnce() -> T) -> std::io::Result<T> {
     Ok(wait())
 }
 
-/// Reports that the process stops on purpose.
+/// Reports that the process is shutting down gracefully.
 pub fn stopping() {
     notify("STOPPING=1");
 }
@@ -58,8 +57,8 @@ pub fn status(message: &str) {
     notify(&format!("STATUS={message}"));
 }
 
-/// Whether the manager of this process may end its child processes together with it. That is so for
-/// a service of systemd, and for the first process of a container.
+/// Whether this process's children may be killed when it exits, as for a systemd service or PID 1
+/// of a container.
 #[must_use]
 pub fn children_are_killed_on_exit() -> bool {
     let own = std::process::id();
@@ -80,7 +79,7 @@ fn notify(message: &str) {
     }
 }
 
-/// Sends `words`. If `patience` is zero, this does not block.
+/// Sends `message`. A zero `timeout` makes the call non-blocking.
 pub(super) fn send(socket: &OsStr, message: &str, timeout: Duration) -> io::Result<()> {
     let address = match socket.as_bytes() {
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
@@ -95,23 +94,22 @@ pub(super) fn send(socket: &OsStr, message: &str, timeout: Duration) -> io::Resu
     from.send_to_addr(message.as_bytes(), &address).map(drop)
 }
 
-/// The state of a loop: whether it has turned since the watchdog was fed.
+/// The state of an event loop: whether it has made progress since the last keep-alive.
 const STALLED: u8 = 0;
 const PROGRESSED: u8 = 1;
-/// The loop has not begun or has ended, so it is not expected to turn.
+/// The loop has not started or has exited, so no progress is expected.
 const INACTIVE: u8 = 2;
 
-/// The loops of a process, by number. The watchdog is fed while they turn.
+/// Monitors a process's event loops, and sends keep-alives while all of them make progress.
 #[derive(Clone, Debug)]
 pub struct Watchdog {
     loops: Arc<[AtomicU8]>,
-    /// The interval in which the manager expects a message; none if it expects no messages.
+    /// The manager's watchdog timeout, or `None` if the watchdog is disabled.
     interval: Option<Duration>,
 }
 
 impl Watchdog {
-    /// Creates a watchdog over `count` loops that have not begun, with the interval from the
-    /// environment.
+    /// Creates a watchdog for `count` inactive loops, with the timeout from the environment.
     #[must_use]
     pub fn new(count: usize) -> Watchdog {
         let for_other = |it: String| it.parse() != Ok(std::process::id());
@@ -124,8 +122,8 @@ impl Watchdog {
         Watchdog { loops: (0..count).map(|_| AtomicU8::new(INACTIVE)).collect(), interval }
     }
 
-    /// Runs within loop `number` and reports for ever that it turns. The loop is at rest once this
-    /// is dropped.
+    /// Periodically records progress for loop `number`, on which it must run. The loop becomes
+    /// inactive when the future is dropped.
     pub async fn follow(self, number: usize) {
         let Some(interval) = self.interval else { return };
         let guard = self.enter_loop(number);
@@ -135,12 +133,12 @@ impl Watchdog {
         }
     }
 
-    /// Reports that loop `number` turns, and is expected to from here on.
+    /// A guard through which loop `number` records its progress.
     pub(super) fn enter_loop(&self, number: usize) -> LoopGuard<'_> {
         LoopGuard(&self.loops[number])
     }
 
-    /// Feeds the watchdog for ever, while all loops turn.
+    /// Sends keep-alives whenever all loops have made progress. Never returns.
     pub async fn feed(self) {
         let Some(interval) = self.interval else { return std::future::pending().await };
         loop {
@@ -153,20 +151,20 @@ impl Watchdog {
         }
     }
 
-    /// Whether every loop has turned since this last returned true.
+    /// Whether every active loop has made progress since this last returned true.
     pub(super) fn all_progressed(&self) -> bool {
         if self.loops.iter().any(|it| it.load(Ordering::Relaxed) == STALLED) {
             return false;
         }
         for it in self.loops.iter() {
-            // A loop that comes to rest meanwhile stays at rest.
+            // A loop that has just become inactive stays inactive.
             let _ = it.compare_exchange(PROGRESSED, STALLED, Ordering::Relaxed, Ordering::Relaxed);
         }
         true
     }
 }
 
-/// A loop that turns until this is dropped.
+/// Marks its loop as inactive when dropped.
 pub(super) struct LoopGuard<'a>(&'a AtomicU8);
 
 impl LoopGuard<'_> {

@@ -1,11 +1,11 @@
-//! The limit of open files of this process.
+//! The process's limit on open file descriptors (`RLIMIT_NOFILE`).
 //!
-//! The soft limit is usually 1,024, for programs that pass descriptors to `select`. The hard limit
-//! is what the administrator allows.
+//! The soft limit is usually 1,024, for the sake of `select`. The hard limit is the administrator's
+//! actual limit.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Raises the soft limit to the hard one. If the system refuses, the soft limit stays unchanged.
+/// Raises the soft limit to the hard limit. On failure, the soft limit stays unchanged.
 pub fn raise() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
@@ -13,7 +13,7 @@ pub fn raise() {
     }
 }
 
-/// The number of files that may be open at a time.
+/// The current soft limit.
 #[must_use]
 pub fn allowed() -> usize {
     let limit = getrlimit(Resource::Nofile).current;

@@ -21,7 +21,7 @@ const MARKERS: [(&str, &str); 5] = [
     (RESET_SEED, "seed "),
 ];
 
-/// Files that are overwritten even if their content is not recognised.
+/// Files that are overwritten even if their content is not recognized.
 const OVERWRITTEN: [&str; 6] = [LOCK, PROCESS, SPAWNED, RESET_SEED, SETTINGS, LOG_BEFORE];
 
 /// What a worker's directory contains. `lost+found` is in the root of a mounted disk.
@@ -77,7 +77,7 @@ fn is_at_risk(path: &Path) -> io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a user's files are never overwritten, and a damaged state directory is still accepted.
+    //! Goal: a user's files are never overwritten, and a corrupt state directory is still accepted.
     //! Method: directories with one file each, locked as a server locks them.
 
     use super::*;

@@ -1,13 +1,12 @@
-//! Proves that a server is dead: no process holds the lock of its state directory.
+//! Proves that a server is dead by acquiring the lock of its state directory.
 //!
-//! A process number proves nothing. It means another process in another container. A process that
-//! is not in /proc may be hidden, or belong to another namespace. A lock is kept by the kernel, and
-//! is the same for all processes. Even so it proves a server's death only under three conditions:
-//! - It is the lock of that server: the directory is the one with which the server registered.
-//! - This kernel knows every holder of the lock, as it does on a disk of this machine. Network file
-//!   systems may keep locks for each machine or mount, or release them while a machine is
-//!   disconnected.
-//! - The proof itself holds the lock, so that no new process gets it meanwhile.
+//! A PID proves nothing: it refers to a different process in another container, and a process that
+//! is missing from /proc may be hidden or in another namespace. A file lock is maintained by the
+//! kernel and is the same for all processes. It proves a server's death under three conditions:
+//! - The directory is the one with which the server registered.
+//! - This kernel knows every holder of the lock, as on a local disk. Network file systems may keep
+//!   locks per machine or mount, or release them while a machine is disconnected.
+//! - The prover keeps holding the lock, so that no new process can start.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -23,10 +22,10 @@ use tokio::sync::oneshot;
 use super::ProcessRecord;
 use super::state_dir::{LOCK, PROCESS, StateDir, StateError, unlock};
 
-/// How long to wait before another attempt, if waiting for a lock fails.
+/// The retry interval if waiting for a lock fails.
 const LOCK_RETRY: Duration = Duration::from_secs(1);
 
-/// File systems on which one kernel keeps all locks, by the `f_type` of `statfs(2)`.
+/// The `statfs(2)` types of local file systems, whose locks are all known to this kernel.
 const LOCAL: [u64; 13] = [
     0xef53,      // ext2, ext3, ext4
     0x5846_5342, // xfs
@@ -46,7 +45,7 @@ const LOCAL: [u64; 13] = [
 /// Why the death of a server cannot be proven.
 #[derive(Debug)]
 pub enum DeathUnproven {
-    /// Another process has the lock.
+    /// Another process holds the lock.
     Held {
         state: PathBuf,
     },
@@ -55,7 +54,7 @@ pub enum DeathUnproven {
         state: PathBuf,
         member: Member,
     },
-    /// Other machines may hold locks there that this one does not see.
+    /// The directory is on a network file system, where another machine may hold the lock unseen.
     Remote {
         state: PathBuf,
     },
@@ -89,8 +88,8 @@ impl fmt::Display for DeathUnproven {
 
 impl std::error::Error for DeathUnproven {}
 
-/// Proves that `member`, which `process` registered, is dead. While the result is held, no other
-/// process can use the directory.
+/// Proves that `member`, which `process` registered, is dead. No other process can use the
+/// directory until the result is dropped.
 pub(super) fn prove_dead(
     state: &Path,
     member: Member,
@@ -121,34 +120,34 @@ fn is_local(state: &Path) -> bool {
     kind.is_some_and(|kind| LOCAL.contains(&kind))
 }
 
-/// Whether the last holder locked the same file on the same kernel and mount as this process sees.
+/// Whether the last holder locked the same file, on the same kernel and mount, as this process.
 pub(super) fn is_same_lock_file(state: &Path, holder: Option<&ProcessRecord>) -> bool {
     let path = state.join(LOCK);
     let current = File::open(&path).ok().and_then(|it| lock_identity(&it));
     match fs::read_to_string(&path) {
         Ok(recorded) if !recorded.is_empty() => Some(recorded) == current,
-        // The lock was held by a version that writes nothing into it.
+        // The last holder was a version that leaves the lock file empty.
         Ok(_) => holder.is_some_and(|it| Some(&it.boot) == boot().ok().as_ref()),
         Err(_) => false,
     }
 }
 
-/// Identifies the lock among all of this machine; none if that is not possible.
+/// The boot ID, device and inode of the lock file, or `None` if they are unavailable.
 pub(super) fn lock_identity(lock: &File) -> Option<String> {
     let (boot, file) = (boot().ok()?, lock.metadata().ok()?);
     Some(format!("boot {boot}\ndevice {}\ninode {}\n", file.dev(), file.ino()))
 }
 
-/// The kernel's random id of the current boot.
+/// The kernel's boot ID.
 pub(super) fn boot() -> io::Result<String> {
     Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim_end().to_owned())
 }
 
-/// Reports once the lock of `state` was free for a moment.
+/// Returns a channel that fires once the lock of `state` has been free.
 pub(super) fn until_free(state: &Path) -> io::Result<oneshot::Receiver<()>> {
     let lock = File::options().append(true).open(state.join(LOCK))?;
     let (free, receiver) = oneshot::channel();
-    // The wait has a thread of its own, because a wait for a lock cannot be cancelled.
+    // A dedicated thread, because a blocking lock call cannot be cancelled.
     std::thread::Builder::new().name("lock".to_owned()).stack_size(128 << 10).spawn(move || {
         while lock.lock().is_err() {
             std::thread::sleep(LOCK_RETRY);

@@ -13,10 +13,10 @@ use super::descendants::{Descendants, Process};
 
 const SHELLS: [&str; 8] = ["sh", "ash", "bash", "busybox", "dash", "ksh", "mksh", "zsh"];
 
-/// One signal on its way through the descendants.
+/// A signal that is being delivered to the descendants.
 pub struct Relay {
     signal: Signal,
-    /// The id and start time of each process that was signalled.
+    /// The PID and start time of each process that was signalled.
     reached: BTreeSet<(i32, u64)>,
 }
 

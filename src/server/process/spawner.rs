@@ -1,10 +1,9 @@
-//! The spawner: starts servers for the metaserver, adopts running ones, and notices when they end.
+//! Spawns servers for the metaserver, adopts running ones, and detects their exit.
 //!
-//! A started server has its own process group, no input and its own log. It outlives the
-//! metaserver, whose next process adopts it. The kernel reports the end of a server: a handle of
-//! the process (pidfd) becomes readable, for children and adopted processes alike. If the process
-//! cannot be seen, for example from within another container, the lock of its state directory
-//! becomes free.
+//! A spawned server has its own process group, no standard input and its own log file. It outlives
+//! the metaserver, whose next process adopts it. An exit makes the process's pidfd readable, for
+//! children and adopted processes alike. For an invisible process, such as one in another
+//! container, the exit is detected when its state directory lock is released.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -29,25 +28,23 @@ use tokio::sync::oneshot;
 use super::state_dir::{LOG, LOG_BEFORE, PROCESS, SPAWNED, StateDir, StateError};
 use super::{DeathUnproven, ProcessRecord, notify, proof};
 
-/// If a server's log is larger than this, it is renamed when the server starts again. It replaces
-/// the log that was renamed before, so a directory has at most two.
+/// A log that exceeds this size is rotated when its server next starts. One old log is kept.
 pub(super) const LOG_BYTES_MAX: u64 = 16 << 20;
 
-/// Variables that identify this process and its place. A server that it starts must not inherit
-/// them.
+/// Variables that configure this particular process. A spawned server must not inherit them.
 const PROCESS_OVERRIDES: [&str; 3] = ["TANDEM_ID", "TANDEM_ADVERTISE", "TANDEM_STATE"];
 
 /// How to start one server.
 #[derive(Clone, Debug)]
 pub struct Launch {
-    /// Its state directory.
+    /// The server's state directory.
     pub state: PathBuf,
     pub program: PathBuf,
     pub arguments: Vec<OsString>,
 }
 
 impl Launch {
-    /// Starts `server` with the program of this process.
+    /// The command that runs `server` with this process's binary.
     pub fn server(config: &Path, server: ServerId, state: PathBuf) -> io::Result<Launch> {
         let program = own_program()?;
         let id = server.0.to_string();
@@ -58,12 +55,12 @@ impl Launch {
     }
 }
 
-/// A server's process ended.
+/// The exit of a server's process.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Exited {
     pub server: ServerId,
     pub process: u32,
-    /// The exit status; unknown for adopted processes.
+    /// The exit status, which is unknown for adopted processes.
     pub status: Option<ExitStatus>,
 }
 
@@ -72,11 +69,11 @@ pub struct Exited {
 pub enum SpawnError {
     /// The server is not listed in the configuration.
     Unlisted { server: ServerId },
-    /// A process that is not recorded holds the server's state directory.
+    /// An unknown process holds the server's state directory lock.
     Held { server: ServerId, state: PathBuf },
     /// The server's state directory cannot be used.
     State { server: ServerId, error: StateError },
-    /// The system refused.
+    /// The process could not be spawned.
     Start { server: ServerId, program: PathBuf, error: io::Error },
 }
 
@@ -112,8 +109,8 @@ impl fmt::Display for SpawnError {
 
 impl std::error::Error for SpawnError {}
 
-/// The program file of this process; without /proc, the file by which it was called. It is looked
-/// up once: after an upgrade the system names the deleted file of the old version.
+/// The path of this process's binary, or `argv[0]` without /proc. It is cached, because after an
+/// upgrade /proc names the deleted file of the old version.
 pub(super) fn own_program() -> io::Result<PathBuf> {
     static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
     if let Some(known) = PROGRAM.get() {
@@ -121,25 +118,25 @@ pub(super) fn own_program() -> io::Result<PathBuf> {
     }
     let found = std::env::current_exe().or_else(|error| {
         let called = std::env::args_os().next().map(PathBuf::from).ok_or(error)?;
-        // A name without a folder is searched for in PATH again.
+        // A bare name is looked up in PATH again.
         if called.components().count() > 1 { std::path::absolute(called) } else { Ok(called) }
     })?;
     Ok(PROGRAM.get_or_init(|| found).clone())
 }
 
-/// A process that is watched until its end is reported.
+/// A process that is watched until its exit is reported.
 struct WatchedProcess {
     process: u32,
     end: ExitSource,
 }
 
-/// How the end of a process is noticed.
+/// How a process's exit is detected.
 enum ExitSource {
-    /// Readable once this child has ended; with its exit status, if that is known already.
+    /// A child: its pidfd, its handle, and its exit status if it has already been reaped.
     Child(AsyncFd<OwnedFd>, Child, Option<ExitStatus>),
-    /// Readable once the process has ended. Another process reaps it.
+    /// The pidfd of an adopted process, which another process reaps.
     Other(AsyncFd<OwnedFd>),
-    /// For a process that cannot be seen: reports once its state directory is free.
+    /// For an invisible process: fires once its state directory lock is free.
     Lock(oneshot::Receiver<()>),
 }
 
@@ -162,15 +159,15 @@ impl Spawner {
         self.launches.insert(server, launch);
     }
 
-    /// Returns the process of a running `server`, and watches it from here on. None if no process
-    /// is seen and the state directory is free. Further calls change nothing.
+    /// Starts watching `server` if it is running, and returns its PID. `None` if no process is
+    /// visible and the state directory is unlocked. This is idempotent.
     pub fn adopt(&mut self, server: ServerId) -> Result<Option<u32>, SpawnError> {
         if let Some(watch) = self.watches.get(&server) {
             return Ok(Some(watch.process));
         }
         let launch = self.launches.get(&server).ok_or(SpawnError::Unlisted { server })?;
         let state = &launch.state;
-        // A process that cannot be seen is no error, because the lock decides.
+        // An invisible process is not an error, because the lock decides.
         let seen =
             [PROCESS, SPAWNED].iter().find_map(|name| find(&state.join(name)).ok().flatten());
         let (process, end) = match seen {
@@ -190,8 +187,8 @@ impl Spawner {
         Ok(Some(process))
     }
 
-    /// Proves that `member`, which `process` registered, is dead. While the result is held, no
-    /// other process can use its state directory.
+    /// Proves that `member`, which `process` registered, is dead. No other process can use its
+    /// state directory until the result is dropped.
     ///
     /// # Errors
     /// The server may be alive.
@@ -201,20 +198,19 @@ impl Spawner {
         proof::prove_dead(&launch.state, member, process)
     }
 
-    /// Locks the state directory of `server`; none if another process holds it.
+    /// Locks the state directory of `server`, or returns `None` if another process holds it.
     pub fn hold(&self, server: ServerId) -> Result<Option<StateDir>, SpawnError> {
         let launch = self.launches.get(&server).ok_or(SpawnError::Unlisted { server })?;
         StateDir::take(&launch.state).map_err(|error| SpawnError::State { server, error })
     }
 
-    /// Makes sure that `server` has a process: adopts a running one or else starts one. Returns the
-    /// process.
+    /// Adopts the running process of `server`, or else spawns one. Returns its PID.
     pub fn start(&mut self, server: ServerId) -> Result<u32, SpawnError> {
         if let Some(process) = self.adopt(server)? {
             return Ok(process);
         }
         let launch = self.launches.get(&server).ok_or(SpawnError::Unlisted { server })?;
-        // The lock is released at once, because the started process takes it.
+        // The lock is released immediately, because the new process takes it.
         if self.hold(server)?.is_none() {
             return Err(SpawnError::Held { server, state: launch.state.clone() });
         }
@@ -227,9 +223,8 @@ impl Spawner {
         Ok(process)
     }
 
-    /// Reaps all ended children, including those that this process did not start. It may have
-    /// replaced a program that started some (`exec`), or be the first process of a container, which
-    /// inherits all orphans.
+    /// Reaps all exited children, including those that this process did not spawn. It may have
+    /// inherited children through `exec`, or be PID 1 of a container, which adopts all orphans.
     pub fn reap(&mut self) {
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
             let status = ExitStatus::from_raw(status.as_raw());
@@ -243,8 +238,8 @@ impl Spawner {
         }
     }
 
-    /// Waits for the end of any watched process; for ever, if there is none. Each end is reported
-    /// once, and a future that is dropped early loses none.
+    /// Waits until any watched process exits, or forever if there is none. Each exit is reported
+    /// once. The future is cancel safe.
     pub async fn exited(&mut self) -> Exited {
         poll_fn(|context| self.poll_exited(context)).await
     }
@@ -264,7 +259,7 @@ impl WatchedProcess {
     fn poll_ended(&mut self, context: &mut Context<'_>) -> Poll<Option<ExitStatus>> {
         loop {
             let (handle, child) = match &mut self.end {
-                // The waiting thread always reports before it ends.
+                // The waiting thread always sends before it exits.
                 ExitSource::Lock(free) => return Pin::new(free).poll(context).map(|_| None),
                 ExitSource::Other(handle) => (handle, None),
                 ExitSource::Child(handle, child, ended) => (handle, Some((child, ended))),
@@ -279,14 +274,14 @@ impl WatchedProcess {
             match child.try_wait() {
                 Ok(Some(status)) => return Poll::Ready(Some(status)),
                 Ok(None) => guard.clear_ready(),
-                // The child was reaped elsewhere, so it has ended.
+                // The child was reaped elsewhere, so it has exited.
                 Err(_) => return Poll::Ready(None),
             }
         }
     }
 }
 
-/// The process that a record names, if it is alive.
+/// The PID and pidfd of the process in a PID file, if that process is alive.
 fn find(path: &Path) -> io::Result<Option<(u32, AsyncFd<OwnedFd>)>> {
     let Some(record) = ProcessRecord::read(path)? else { return Ok(None) };
     let Some(handle) = record.handle()? else { return Ok(None) };
@@ -324,7 +319,7 @@ fn spawn(launch: &Launch) -> io::Result<WatchedProcess> {
             Ok(WatchedProcess { process: child.id(), end: ExitSource::Child(handle, child, None) })
         }
         Err(error) => {
-            // The end of this child would never be noticed, so it must not run.
+            // This child's exit would never be detected, so it must not run.
             child.kill()?;
             child.wait()?;
             Err(error)
@@ -332,7 +327,7 @@ fn spawn(launch: &Launch) -> io::Result<WatchedProcess> {
     }
 }
 
-/// Opens the log in the directory `state`, for a process that is about to start.
+/// Opens the log in the directory `state` for a new process, rotating it if necessary.
 fn open_log(state: &Path) -> io::Result<File> {
     let path = state.join(LOG);
     match fs::metadata(&path) {
@@ -344,11 +339,11 @@ fn open_log(state: &Path) -> io::Result<File> {
     File::options().create(true).append(true).open(path)
 }
 
-/// Records a new child and watches it. A child keeps its number until it is reaped, so the handle
-/// is certainly the child's, even if it has ended already.
+/// Writes the PID file of a new child, and opens its pidfd. A child keeps its PID until it is
+/// reaped, so the pidfd refers to the child even if it has already exited.
 fn record(child: &Child, state: &Path) -> io::Result<AsyncFd<OwnedFd>> {
-    // The record is a hint until the child has its lock. Without /proc or disk space the child runs
-    // anyway.
+    // The PID file is only a hint until the child holds its lock, so the child runs even without
+    // /proc or disk space.
     let written = match ProcessRecord::of(child.id()) {
         Ok(Some(record)) => record.write(&state.join(SPAWNED)),
         Ok(None) => Ok(()),

@@ -1,26 +1,25 @@
-//! The state directory of a server or metaserver: locked for the life of its process.
+//! The state directory of a server or metaserver, which its process locks until it exits.
 //!
 //! ```text
-//!   lock       the lock itself, with the boot, device and inode that its last holder saw
-//!   process    the process that holds the lock: number, start time, boot
-//!   cluster    the cluster's UUID and the highest epoch that was seen in it
-//!   identity   the server's number, its latest incarnation, and the oldest incarnation whose
-//!              memory any of its workers had then
-//!   age        grows while the directory is written to, so that an older copy shows a lower one;
-//!              with the time at which it was set
-//!   workers    the number of workers among which the data here is divided
+//!   lock       the lock file, with the boot ID, device and inode that its last holder saw
+//!   process    the lock holder: PID, start time, boot ID
+//!   cluster    the cluster's UUID, and the highest epoch seen in it
+//!   identity   the server ID, its latest incarnation, and the oldest incarnation whose data any
+//!              of its workers had at that time
+//!   age        a counter that grows while the directory is written to, so that a stale copy has
+//!              a lower value; and the time of its last update
+//!   workers    the number of workers among which the data is divided
 //!   settings   a server's copy of the cluster settings
-//!   spawned    the process that the metaserver started here last
-//!   reset-seed the secret by which others notice a restart at once; only its owner can read it
-//!   server.log what a started server prints; server.log.1 is an older part
-//!   .*.new     room for the next version of a file; its content is ignored
+//!   spawned    the last process that the metaserver spawned here
+//!   reset-seed the secret for QUIC stateless resets, which reveal a restart to peers; mode 0600
+//!   server.log the output of a spawned server; server.log.1 is the rotated log
+//!   .*.new     space for the next version of a file; its content is ignored
 //! ```
 //!
-//! What a process finds here is made durable again before it is used: see `persist`.
+//! Existing files are made durable before they are used: see `persist`.
 //!
-//! The lock is the proof behind a registration: an incarnation that registers while it holds the
-//! lock proves that every older one is dead. The kernel releases the lock with the last descriptor
-//! of the process.
+//! The lock backs a registration: an incarnation that registers while holding the lock proves that
+//! all older ones are dead. The kernel releases the lock when the process's last descriptor closes.
 
 use std::fmt;
 use std::fmt::Write as _;
@@ -39,10 +38,10 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::{ProcessRecord, fields, ownership, proof};
 
-/// The kernel's random id of the machine's current boot.
+/// The kernel's boot ID.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The mode of a folder with keys and values: only its owner has access.
+/// The mode of a directory that contains user data.
 const PRIVATE_MODE: u32 = 0o700;
 
 pub(super) const LOCK: &str = "lock";
@@ -57,12 +56,12 @@ pub(super) const SPAWNED: &str = "spawned";
 pub(super) const LOG: &str = "server.log";
 pub(super) const LOG_BEFORE: &str = "server.log.1";
 
-/// How often a process that starts tries to take the lock, and the pause between two tries. A
-/// metaserver takes the lock for a moment when it checks that no process has it.
+/// The number and interval of attempts to take the lock at startup. A metaserver holds the lock
+/// briefly when it checks whether the server is dead.
 const LOCK_TRIES: usize = 20;
 const LOCK_RETRY: Duration = Duration::from_millis(10);
 
-/// A state directory that this process holds.
+/// A state directory that this process has locked.
 #[derive(Debug)]
 pub struct StateDir {
     path: PathBuf,
@@ -73,7 +72,7 @@ pub struct StateDir {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct KnownCluster {
     pub cluster: ClusterId,
-    /// Over all key sets; 0 = none was seen.
+    /// The maximum over all key sets, or 0 if none was seen.
     pub highest_epoch: Epoch,
 }
 
@@ -81,8 +80,8 @@ pub struct KnownCluster {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct OwnIdentity {
     pub member: Member,
-    /// The oldest incarnation whose memory a worker had when the process started; the process's own
-    /// incarnation if it had no memory.
+    /// The oldest incarnation whose data any worker had when the process started, or the process's
+    /// own incarnation if there was no data.
     pub memory: Incarnation,
 }
 
@@ -91,13 +90,13 @@ pub struct OwnIdentity {
 pub enum StateError {
     /// Another process holds the lock.
     InUse { path: PathBuf, holder: Option<u32> },
-    /// A file in it is not what this program wrote.
+    /// A file in the directory is corrupt.
     Corrupt { path: PathBuf },
-    /// A file in it has what this program knows, and further fields.
+    /// A file has additional fields, so a later version wrote it.
     UnsupportedFormat { path: PathBuf },
     /// Tandem has never used the directory, and would overwrite or remove this entry of it.
     NotOwned { path: PathBuf },
-    /// The disk or the system refused.
+    /// An I/O error.
     Io { path: PathBuf, error: io::Error },
 }
 
@@ -159,17 +158,18 @@ impl StateDir {
             let holder = holder.map(|record| record.process);
             return Err(StateError::InUse { path: path.to_owned(), holder });
         };
-        // A folder that another user owns keeps its mode.
+        // A directory that another user owns keeps its mode.
         let _ = fs::set_permissions(path, Permissions::from_mode(PRIVATE_MODE));
         state.renew()?;
         let record = path.join(PROCESS);
-        // The record is durable: after a power cut it identifies the directory's holder, if that
-        // had registered but not yet stored its identity.
+        // The record is durable: after a power failure it identifies a holder that had registered
+        // but not yet stored its identity.
         let own = ProcessRecord::own().text();
         persist::replace(&record, &own, Access::All, Lasting::Durable)
             .map_err(|error| failed(&record, error))?;
         if let Some(place) = proof::lock_identity(&state.lock) {
-            // Only network file systems need this text, and no text is better than a wrong one.
+            // Only network file systems need this text, and an empty file is safer than a partial
+            // one.
             let written =
                 state.lock.set_len(0).and_then(|()| (&state.lock).write_all(place.as_bytes()));
             written.or_else(|_| state.lock.set_len(0)).map_err(|error| failed(path, error))?;
@@ -177,7 +177,7 @@ impl StateDir {
         Ok(state)
     }
 
-    /// Makes the files durable: what an earlier process wrote may be in memory only.
+    /// Makes the files durable. An earlier process's writes may be only in the page cache.
     fn renew(&self) -> Result<(), StateError> {
         let files = [AGE, CLUSTER, IDENTITY, WORKERS, RESET_SEED, SETTINGS]
             .map(|name| self.path.join(name));
@@ -185,7 +185,8 @@ impl StateDir {
         persist::sync_folder(&self.path).map_err(|error| failed(&self.path, error))
     }
 
-    /// Locks the directory without recording this process; none if another process has it.
+    /// Locks the directory without recording this process, or returns `None` if it is already
+    /// locked.
     pub fn take(path: &Path) -> Result<Option<StateDir>, StateError> {
         let lock = try_lock(path)?;
         Ok(lock.map(|lock| StateDir { path: path.to_owned(), lock }))
@@ -221,7 +222,7 @@ impl StateDir {
         })
     }
 
-    /// Stores durably what this process is registered as.
+    /// Durably stores the identity under which this process has registered.
     pub fn store_identity(&self, identity: OwnIdentity) -> Result<(), StateError> {
         let OwnIdentity { member: Member { server, incarnation }, memory } = identity;
         let lines = [("server", u64::from(server.0)), ("incarnation", incarnation.0)];
@@ -235,7 +236,7 @@ impl StateDir {
         Ok(self.aged()?.map(|it| it.0).unwrap_or_default())
     }
 
-    /// When this directory got its age, in seconds since 1970, if that is known.
+    /// The Unix time in seconds at which the age was last stored, if known.
     pub fn written(&self) -> Result<Option<i64>, StateError> {
         Ok(self.aged()?.and_then(|it| it.1))
     }
@@ -249,25 +250,25 @@ impl StateDir {
         })
     }
 
-    /// Gives this directory a new age, durably; `written` is now, in seconds since 1970.
+    /// Durably stores a new age. `written` is the current Unix time in seconds.
     pub fn store_age(&self, age: Age, written: i64) -> Result<(), StateError> {
         self.write(AGE, &format!("age {}\nwritten {written}\n", age.0))
     }
 
-    /// Identifies this directory on this running machine.
+    /// Identifies this directory on this machine, until the next reboot.
     pub fn place(&self) -> Result<Place, StateError> {
         let found = fs::metadata(&self.path).map_err(|error| failed(&self.path, error))?;
         let mut named = self.reset_seed()?.to_vec();
         match fs::read(BOOT_ID) {
             Ok(boot) => named.extend(boot),
-            // Without a boot id, a random value keeps this place distinct from all others.
+            // Without a boot ID, a random value keeps the result unique.
             Err(_) => named.extend(random()?),
         }
         named.extend([found.dev(), found.ino()].iter().flat_map(|it| it.to_le_bytes()));
         Ok(Place(xxh3_128(&named).to_le_bytes()))
     }
 
-    /// The number of workers that keep data here, if any ever did.
+    /// The number of workers that store data here, if any ever did.
     pub fn workers(&self) -> Result<Option<usize>, StateError> {
         self.read(WORKERS, |text| fields(text, ["workers"])?[0].parse().ok())
     }
@@ -292,8 +293,8 @@ impl StateDir {
         self.write(SETTINGS, &format!("settings-1 {text}\nchecksum {checksum}\n"))
     }
 
-    /// The secret of this directory's processes, drawn once: see `net::EndpointOptions`. A damaged
-    /// file is replaced. Others then notice one restart later than they could.
+    /// The stateless reset secret, generated once: see `net::EndpointOptions`. A corrupt file is
+    /// replaced, so peers detect that one restart more slowly.
     pub fn reset_seed(&self) -> Result<[u8; 32], StateError> {
         let path = self.path.join(RESET_SEED);
         let known = self.read(RESET_SEED, |text| parse_hex(fields(text, ["seed"])?[0]));
@@ -349,8 +350,8 @@ impl Drop for StateDir {
     }
 }
 
-/// Whether `text` is a file of ours that is followed by further `name value` lines, as a later
-/// version writes it.
+/// Whether `text` is a valid file followed by further `name value` lines, as a later version would
+/// write it.
 fn has_unknown_fields<T>(text: &str, parse: impl Fn(&str) -> Option<T>) -> bool {
     let is_field = |line: &str| line.split_once(' ').is_some_and(|(name, _)| !name.is_empty());
     let ends = text.match_indices('\n').map(|(end, _)| end + 1);
@@ -358,7 +359,7 @@ fn has_unknown_fields<T>(text: &str, parse: impl Fn(&str) -> Option<T>) -> bool 
     known.is_some_and(|end| text.ends_with('\n') && text[end..].lines().all(is_field))
 }
 
-/// The directory's lock, or none if another process has it.
+/// Takes the directory's lock, or returns `None` if another process holds it.
 fn try_lock(path: &Path) -> Result<Option<File>, StateError> {
     persist::make_folder(path).map_err(|error| failed(path, error))?;
     if let Some(path) = ownership::foreign_entry(path).map_err(|error| failed(path, error))? {
@@ -374,8 +375,8 @@ fn try_lock(path: &Path) -> Result<Option<File>, StateError> {
     }
 }
 
-/// Releases a lock. Closing the file is not enough: a process that is being started holds copies of
-/// all descriptors for a moment.
+/// Releases a lock. Closing the file is not enough: between `fork` and `exec`, a child shares all
+/// descriptors.
 pub(super) fn unlock(lock: &File) {
     lock.unlock().expect("an open file can be unlocked");
 }

@@ -1,10 +1,10 @@
-//! Tests of state directories and of the spawner.
+//! Tests of state directories, the spawner and service manager notifications.
 //!
-//! Goal: a directory has one holder, and its files survive. A server's end is reported exactly
-//! once, for children and adopted processes. No process is mistaken for another one, and none
-//! counts as dead without proof. A service manager gets all its messages.
-//! Method: real processes (`sleep`, `sh`) in scratch directories, killed by number, and real
-//! sockets; every wait is for the condition.
+//! Goal: a directory has one lock holder, and its files survive restarts. A server's exit is
+//! reported exactly once, for children and adopted processes. No process is mistaken for another,
+//! or declared dead without proof. A service manager receives all notifications.
+//! Method: real processes (`sleep`, `sh`) in temporary directories, killed by PID, and real
+//! sockets.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -183,7 +183,7 @@ async fn a_large_log_is_renamed_at_the_next_start() {
         (LOG_BYTES_MAX + 1, (Some(5), Some(LOG_BYTES_MAX + 1))),
         (LOG_BYTES_MAX + 2, (Some(5), Some(LOG_BYTES_MAX + 2))),
     ] {
-        // The file is a hole, which takes no space on the disk.
+        // The file is sparse, so it takes no disk space.
         fs::File::create(&log).and_then(|file| file.set_len(bytes)).expect("writes");
         let process = spawner.start(SERVER).expect("starts");
         assert_eq!(spawner.exited().await.process, process);
@@ -250,7 +250,7 @@ async fn start_errors_name_the_server_and_the_program() {
     assert!(matches!(error, SpawnError::Unlisted { server: ServerId(9) }), "{error}");
 }
 
-/// A process of another container, whose number means nothing here.
+/// A process in another container, whose PID is meaningless here.
 fn unseen() -> ProcessRecord {
     ProcessRecord { process: 7, started: 1, boot: "another".to_owned() }
 }

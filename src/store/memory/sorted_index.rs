@@ -1,20 +1,20 @@
-//! Slots in the order of their keys, in blocks of a few hundred.
+//! A sorted index of slot numbers: a two-level B-tree whose leaves hold a few hundred slots.
 //!
-//! The owner stores the keys, so the order costs about five bytes a key. A look-up searches the
-//! first keys of the blocks and then one block. An insertion moves at most the slots of one block,
-//! and sometimes the list of blocks.
+//! The owner stores the keys, so the index costs about five bytes per key. A lookup is a binary
+//! search over the blocks' first keys, and then within one block. An insertion shifts at most the
+//! slots of one block, and occasionally the list of blocks.
 
 use std::ops::Bound;
 
 /// A block that is full is split in two.
 const BLOCK_SLOTS_MAX: usize = 256;
 
-/// Gives the keys of slots.
+/// Maps a slot to its key.
 pub trait SlotKeys {
     fn key(&self, slot: u32) -> &[u8];
 }
 
-/// The order. Invariants: no block is empty; keys ascend within blocks and over them.
+/// Invariants: no block is empty, and keys ascend within and across blocks.
 #[derive(Clone, Default)]
 pub struct SortedIndex {
     blocks: Vec<Vec<u32>>,
@@ -31,7 +31,7 @@ impl SortedIndex {
         };
         slots.insert(position, slot);
         if slots.len() > BLOCK_SLOTS_MAX {
-            // Ascending keys are added at the end of a block. Splitting there keeps the left block
+            // Ascending keys are appended to a block. Splitting at the end keeps the left block
             // full.
             let middle = if position + 1 == slots.len() { position } else { slots.len() / 2 };
             let right = slots.split_off(middle);
@@ -39,7 +39,7 @@ impl SortedIndex {
         }
     }
 
-    /// Removes a slot whose key is still known.
+    /// Removes a slot. `keys` must still have its key.
     pub fn remove(&mut self, slot: u32, keys: &impl SlotKeys) {
         let (block, position) = self.lower_bound(keys.key(slot), keys);
         let Some(slots) = self.blocks.get_mut(block) else { return };
@@ -51,7 +51,7 @@ impl SortedIndex {
         }
     }
 
-    /// All slots from a bound on.
+    /// The slots in key order, starting at `bound`.
     pub fn from(&self, bound: Bound<&[u8]>, keys: &impl SlotKeys) -> impl Iterator<Item = u32> {
         let (block, position) = match bound {
             Bound::Unbounded => (0, 0),
@@ -67,8 +67,8 @@ impl SortedIndex {
         self.blocks.iter().skip(block).flatten().copied().skip(position)
     }
 
-    /// Block and place of the first key that is not below `key`. The place is behind the block's
-    /// last slot if that key begins the next block or does not exist.
+    /// The block and position of the first key that is at least `key`. The position is one past the
+    /// block's last slot if that key starts the next block or does not exist.
     fn lower_bound(&self, key: &[u8], keys: &impl SlotKeys) -> (usize, usize) {
         let after = self.blocks.partition_point(|block| keys.key(block[0]) <= key);
         let block = after.saturating_sub(1);

@@ -1,9 +1,6 @@
-//! Tests of the memory engine.
-//!
-//! Goal: the engine does what its methods say, above all while a copy races live writes.
-//! Method: random operations from printed seeds, compared with a model that is a plain list; and a
-//! random race of chunks and live writes to a learner, which must end up equal to its primary in
-//! every interleaving.
+//! Goal: the engine behaves as documented, especially while a copy races with live writes.
+//! Method: seeded random operations are compared with a plain list. Chunks and live writes reach a
+//! learner in random interleavings, and the learner must always converge to its primary.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +11,7 @@ use super::*;
 
 const SET: KeySet = KeySet(1);
 
-/// A generator of test cases (xorshift64*). A seed always names the same case.
+/// A deterministic random number generator (xorshift64*).
 struct TestRng(u64);
 
 impl TestRng {
@@ -68,7 +65,7 @@ fn everything(engine: &MemoryEngine) -> Vec<Record> {
     page.records
 }
 
-/// The same store as a list of `(key, value or tombstone, revision)` in no order.
+/// A model store: an unordered list of `(key, value or tombstone, revision)`.
 #[derive(Default)]
 struct Model(Vec<(Key, Option<Value>, Revision)>);
 
@@ -197,7 +194,7 @@ fn random_operations_equal_the_model() {
     }
 }
 
-/// A chunk as the primary read it, on its way to the learner.
+/// A chunk in flight from the primary to the learner.
 struct Chunk {
     after: Option<Key>,
     through: Option<Key>,
@@ -205,8 +202,8 @@ struct Chunk {
     records: Vec<Record>,
 }
 
-/// Copies a primary's set, chunk by chunk, to a learner that begins with `stale` content,
-/// while the primary goes on writing; returns both in the end.
+/// Copies a key set chunk by chunk to a learner with stale content, while the primary keeps
+/// writing. Returns the primary and the learner.
 fn race(seed: u64) -> (MemoryEngine, MemoryEngine) {
     let mut rng = TestRng::new(seed);
     let mut primary = MemoryEngine::new(2);
@@ -219,7 +216,7 @@ fn race(seed: u64) -> (MemoryEngine, MemoryEngine) {
     while cursor.is_some() || stored < chunks.len() || fed < log.len() {
         let op = log.len() as u64 + 1;
         if fed == usize::MAX && op > before_run {
-            // The learner once had the set, up to some op; the run starts with the window.
+            // The learner has a stale replica up to some op. The live feed starts with the window.
             for old in log.iter().take(rng.below(op) as usize) {
                 learner.apply(SET, revision(old.op.0), old, false);
             }
@@ -316,8 +313,8 @@ fn small_values_are_copied_for_readers_and_large_ones_shared() {
 
 #[test]
 fn a_key_of_any_length_is_stored() {
-    // A peer's frame may hold a longer key than the cluster's limit allows clients to write. The
-    // engine must not panic at it.
+    // A peer's frame may contain a key that exceeds the cluster's limit for clients. The engine
+    // must not panic.
     let mut engine = MemoryEngine::new(2);
     let key = Key::from(vec![7_u8; 1 << 17]);
     let put = Change::Put(Value::from_static(b"v"));
@@ -346,6 +343,6 @@ fn prefetching_any_keys_changes_nothing() {
 
 #[test]
 fn a_slot_of_a_record_takes_32_bytes() {
-    // With ten million keys, each further byte costs ten million bytes a copy.
+    // With ten million keys, each additional byte costs 10 MB per replica.
     assert_eq!(size_of::<StoredRecord>(), 32);
 }

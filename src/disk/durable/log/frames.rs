@@ -1,47 +1,47 @@
-//! The format of a log file: a header, and a frame for each batch.
+//! The format of a log file: a header, followed by one frame per batch.
 //!
 //! ```text
-//!   header   magic, format, marks, number, where the file before it ended, checksum
-//!   frame    mark, length and its own check, checksum, payload, end mark
+//!   header   magic, format, flags, file number, end offset of the previous file, checksum
+//!   frame    start marker, length, length checksum, payload checksum, payload, end marker
 //! ```
 //!
-//! A torn write looks different from later damage. A torn frame lacks whole sectors or its end,
-//! which are still zeros. A frame that lacks nothing and has a wrong checksum was once on the disk
-//! in full, and is damaged.
+//! The format distinguishes a torn write from corruption. A torn frame lacks entire sectors or its
+//! tail, which still read as zeros. A frame with no such gap and a wrong checksum once reached the
+//! disk completely, so it is corrupt.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::durable::log::LogError;
 
 const MAGIC: [u8; 8] = *b"TANDEMLG";
-/// Version of files and frames; other versions are refused.
+/// The format version of files and frames. Other versions are rejected.
 pub const FORMAT: u32 = 1;
-/// A mark in a header: the process that wrote it had synced the content of all files before it.
-/// Without the mark, that content may be in the page cache only.
+/// Header flag: the writing process had synced all earlier files. Without this flag, their content
+/// may exist only in the page cache.
 const PREDECESSORS_SYNCED: u32 = 1;
 
-/// Magic, format, marks, number, end of the file before, checksum.
+/// Magic, format, flags, file number, end offset of the previous file, checksum.
 pub const HEADER_BYTES: usize = 40;
-/// Mark, length (4), check of the length (3), checksum (8).
+/// Start marker (1), length (4), length checksum (3), payload checksum (8).
 const FRAME_HEAD_BYTES: usize = 16;
-/// First and last byte of a frame, so that neither end of it is zero.
+/// The first and last byte of a frame, so that a frame never starts or ends with zero.
 const HEAD_MARK: u8 = 0xA6;
 const END_MARK: u8 = 0xA7;
-/// XORed with every byte of a payload, so that its zeros do not look like sectors never written.
+/// XORed with every payload byte, so that zeros in a payload do not look like unwritten sectors.
 const MASK: u8 = 0x5C;
-/// The unit that a disk writes in full or not at all.
+/// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
 
-/// What a file's header says about the files before it.
+/// The information in a header about the preceding files.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Predecessor {
-    /// The end of the last one's frames.
+    /// The end offset of the previous file's last frame.
     pub end: u64,
-    /// They are synced.
+    /// Whether all preceding files are synced.
     pub synced: bool,
 }
 
-/// The header of file `number`.
+/// Encodes the header of file `number`.
 pub fn header(number: u64, predecessor: Predecessor) -> [u8; HEADER_BYTES] {
     header_with_flags(
         number,
@@ -62,7 +62,7 @@ pub(crate) fn header_with_flags(number: u64, end_before: u64, flags: u32) -> [u8
     header
 }
 
-/// Checks a file's header.
+/// Validates and decodes a file's header.
 pub fn read_header(name: &str, number: u64, bytes: &[u8]) -> Result<Predecessor, LogError> {
     let Some(header) = bytes.get(..HEADER_BYTES) else {
         return Err(LogError::corrupt(name, "the header is truncated"));
@@ -84,12 +84,12 @@ pub fn read_header(name: &str, number: u64, bytes: &[u8]) -> Result<Predecessor,
     Ok(Predecessor { end: read_u64(header, 24), synced: flags & PREDECESSORS_SYNCED != 0 })
 }
 
-/// Size of a frame whose payload has this length.
+/// The size of a frame with a payload of this length.
 pub fn frame_bytes(payload: usize) -> u64 {
     (FRAME_HEAD_BYTES + payload + 1) as u64
 }
 
-/// The frame of `payload` at `offset` of file `number`.
+/// Encodes `payload` as the frame at `offset` of file `number`.
 pub fn encode(number: u64, offset: u64, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).expect("a batch is bounded by the windows");
     let mut frame = Vec::with_capacity(FRAME_HEAD_BYTES + payload.len() + 1);
@@ -101,24 +101,24 @@ pub fn encode(number: u64, offset: u64, payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// Decodes the payload of a complete frame.
+/// Removes the mask from the payload of an intact frame.
 pub fn unmask(payload: &[u8]) -> Vec<u8> {
     payload.iter().map(|byte| byte ^ MASK).collect()
 }
 
-/// The checksum covers the place, so that a frame from another place is not accepted here.
+/// The file number and offset seed the checksum, so that a misplaced frame is rejected.
 fn checksum(number: u64, offset: u64, payload: &[u8]) -> u64 {
     xxh3_64_with_seed(payload, number.rotate_left(32) ^ offset)
 }
 
-/// The eight bytes at `at` as a number.
+/// Reads a little-endian `u64` at `at`.
 fn read_u64(bytes: &[u8], at: usize) -> u64 {
     let mut read_u64 = [0; 8];
     read_u64.copy_from_slice(&bytes[at..at + 8]);
     u64::from_le_bytes(read_u64)
 }
 
-/// The head of the frame at `offset`.
+/// Encodes the fixed-size head of the frame at `offset`.
 fn head(number: u64, offset: u64, length: u32, payload: &[u8]) -> [u8; FRAME_HEAD_BYTES] {
     let mut head = [0; FRAME_HEAD_BYTES];
     head[0] = HEAD_MARK;
@@ -129,15 +129,15 @@ fn head(number: u64, offset: u64, length: u32, payload: &[u8]) -> [u8; FRAME_HEA
     head
 }
 
-/// What is found where a frame may begin.
+/// The result of parsing the bytes at a frame boundary.
 pub enum Frame<'a> {
-    /// Its payload, as it is stored.
+    /// A valid frame, with its payload still masked.
     Intact(&'a [u8]),
-    /// Nothing was ever written here.
+    /// Nothing was written from here on.
     End,
-    /// A part of the frame never reached the disk.
+    /// Part of the frame never reached the disk.
     Torn,
-    /// The whole frame reached the disk, but it is not what was written.
+    /// The entire frame reached the disk, but fails validation.
     Corrupt,
 }
 
@@ -166,8 +166,8 @@ pub fn frame(number: u64, bytes: &[u8], at: usize) -> Frame<'_> {
     }
 }
 
-/// Whether a sector has only zeros. `bytes` are at offset `at`, so the first and the last sector
-/// may be cut.
+/// Whether any sector contains only zeros. `bytes` starts at file offset `at`, so the first and
+/// last sector may be partial.
 fn has_hole(bytes: &[u8], at: usize) -> bool {
     let first = (SECTOR_BYTES - at % SECTOR_BYTES).min(bytes.len());
     let (head, rest) = bytes.split_at(first);

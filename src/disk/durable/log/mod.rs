@@ -1,22 +1,21 @@
-//! The write-ahead log: one sequence of batches, in files of a fixed size. Every acknowledgement of
-//! a worker depends on it.
+//! The write-ahead log: a sequence of batches in preallocated files of a fixed size. Every
+//! acknowledgement of a worker depends on it.
 //!
 //! ```text
 //!   00000000000000a1.log   header | frame | frame | ... | zeros
-//!   00000000000000a2.log   header | frame | ...         <- written to
-//!   next.log.new           the space of the next file
-//!   reserve                space for a start on a full disk
+//!   00000000000000a2.log   header | frame | ...         <- active file
+//!   next.log.new           the preallocated next file
+//!   reserve                space for starting on a full disk
 //! ```
 //!
-//! A file has its space and its header on the disk before it gets its name. The space of the next
-//! file is allocated ahead: if other programs fill the disk, the log can still take the writes that
-//! free space. A frame is a batch, and is read back in full or not at all. Only the newest file may
-//! end in a torn write, because each file names the end of the one before it.
+//! A file is allocated and its header is synced before the file gets its final name. The next file
+//! is preallocated, so that the log can still accept deletes if other processes fill the disk. Each
+//! frame holds one batch and is replayed atomically. Only the newest file may end in a torn write,
+//! because each header records the end of the previous file.
 //!
-//! A log that is opened is made durable before anything depends on it (`opening`). It then begins a
-//! new file, so that a hole in synced data is never taken for the end of the log. It continues in
-//! the newest file only if there is no space for a new one. The reserve is for a start that finds
-//! no space in the newest file either.
+//! On open, the log is made durable before anything depends on it (`recovery`). It then starts a
+//! new file, so that a hole in synced data is never mistaken for the end of the log. If the disk is
+//! full, it appends to the newest file instead, and if that file is full too, it uses the reserve.
 
 pub(super) mod frames;
 mod recovery;
@@ -33,29 +32,29 @@ use crate::durable::log::recovery::{LogSegment, RecoveredLog};
 
 const NEW_NAME: &str = "next.log.new";
 
-/// A file that only reserves space. A start on a full disk removes it, or uses it as a log file.
-/// It is slightly larger than a log file, which leaves space for the other writes of that start.
+/// A file that only reserves space. A start on a full disk removes it, or turns it into a log file.
+/// It is slightly larger than a log file, which leaves space for the other writes during startup.
 pub const RESERVE_NAME: &str = "reserve";
 const RESERVE_SLACK: u64 = 256 << 10;
 
-/// A start writes about this many bytes before anything can free space. A newest file with less
-/// space counts as full. A quarter of a file is enough in any case.
+/// The approximate number of bytes that a start logs before it can free any space. The newest file
+/// counts as full if it has less space than this and less than a quarter of its size.
 const START_BYTES: u64 = 1 << 20;
 
-/// Why a log cannot be read.
+/// An error from reading or writing the log.
 #[derive(Debug)]
 pub enum LogError {
-    /// A file is missing, or is not what was written.
+    /// A file is missing or corrupt.
     Corrupt {
         file: String,
         detail: String,
     },
-    /// The file has the format of another version of the program.
+    /// The file has a different format version.
     UnsupportedFormat {
         file: String,
         found: u32,
     },
-    /// The file is intact, but has content of another version of the program.
+    /// The file is intact, but contains records or flags of another version of Tandem.
     Unknown {
         file: String,
         detail: String,
@@ -64,11 +63,10 @@ pub enum LogError {
         file: String,
         error: io::Error,
     },
-    /// There is no space for the next file. Nothing was written, and the same call may be repeated
-    /// once there is space.
+    /// The disk has no space for the next file. Nothing was written, and the call can be retried.
     Full {
         file: String,
-        /// The size of that file.
+        /// The size of the file that could not be allocated.
         bytes: u64,
     },
 }
@@ -108,12 +106,12 @@ impl LogError {
     }
 }
 
-/// Why an intact payload is refused.
+/// The reason why an intact payload cannot be replayed.
 #[derive(Debug)]
 pub enum ReplayError {
-    /// Another version of the program wrote it.
+    /// Another version of Tandem wrote the payload.
     Unknown(String),
-    /// It contradicts the payloads before it.
+    /// The payload contradicts earlier payloads.
     Inconsistent(String),
 }
 
@@ -136,28 +134,28 @@ impl ReplayError {
 pub struct Log {
     directory: Box<dyn LogDirectory>,
     file: Box<dyn LogFile>,
-    /// The number of the file that is written to.
+    /// The number of the active file.
     number: u64,
     /// Offset of the next frame.
     end: u64,
     bytes: u64,
     /// Older files that still exist, oldest first.
     files: VecDeque<u64>,
-    /// The next file, if its space could be allocated ahead.
+    /// The next file, if it could be preallocated.
     spare: Option<Box<dyn LogFile>>,
-    /// The reserve exists.
+    /// Whether the reserve file exists.
     reserved: bool,
     file_bytes: u64,
 }
 
 impl Log {
-    /// Opens the log in `folder` and passes every payload from file number `from` on to `found`,
-    /// oldest first. Older files stay until `forget_below`. All these payloads are durable when
-    /// this returns.
+    /// Opens the log in `directory`, and passes every payload from file number `from` onwards to
+    /// `found`, oldest first. All these payloads are durable on return. Older files are kept until
+    /// `forget_below`.
     ///
     /// # Errors
-    /// The files are not what was written, or cannot be made durable. Only torn writes may have
-    /// been changed by then.
+    /// The files are corrupt, or cannot be made durable. At most torn writes have been removed by
+    /// then.
     pub fn open(
         directory: Box<dyn LogDirectory>,
         from: u64,
@@ -165,7 +163,7 @@ impl Log {
         found: impl FnMut(&[u8]) -> Result<(), ReplayError>,
     ) -> Result<Log, LogError> {
         let names = directory.names().map_err(|error| io_error("(log directory)", error))?;
-        // A reserve that was cut short, or made for smaller files, has no space for a file.
+        // A reserve that is truncated, or was sized for smaller files, cannot serve as a log file.
         let reserved = directory.length(RESERVE_NAME).is_ok_and(|it| it >= file_bytes);
         let numbers = numbers(&names);
         let retained: Vec<u64> = numbers.iter().copied().filter(|&it| it >= from).collect();
@@ -185,7 +183,7 @@ impl Log {
         Ok(log)
     }
 
-    /// The number of the file that is written to.
+    /// The number of the active file.
     #[must_use]
     pub fn number(&self) -> u64 {
         self.number
@@ -194,8 +192,8 @@ impl Log {
     /// Appends a frame, which is durable after `sync`.
     ///
     /// # Errors
-    /// There is no space, and nothing was appended; or the disk refused, and the log must not be
-    /// used again.
+    /// `Full`: nothing was appended, and the call can be retried. After any other error the log
+    /// must not be used again.
     pub fn append(&mut self, payload: &[u8]) -> Result<(), LogError> {
         let needed = frames::frame_bytes(payload.len());
         if self.end + needed > self.bytes {
@@ -208,10 +206,10 @@ impl Log {
         Ok(())
     }
 
-    /// Returns once everything appended is on the disk.
+    /// Makes all appended frames durable.
     ///
     /// # Errors
-    /// As for `append`. A failed sync is never repeated: the second one may succeed although the
+    /// As for `append`. A failed sync is never retried: a second sync may succeed even though the
     /// first one lost pages.
     pub fn sync(&mut self) -> Result<(), LogError> {
         let mut synced = self.file.sync();
@@ -221,7 +219,7 @@ impl Log {
         synced.map_err(|error| io_error(&name_of(self.number), error))
     }
 
-    /// Begins a new file and returns its number. Everything appended before is then durable, and is
+    /// Rotates to a new file and returns its number. All earlier frames are then durable, and are
     /// in older files.
     ///
     /// # Errors
@@ -231,10 +229,10 @@ impl Log {
         Ok(self.number)
     }
 
-    /// Removes the files below `number`, because a checkpoint has their content.
+    /// Removes the files below `number`, whose content is covered by a checkpoint.
     ///
     /// # Errors
-    /// The disk refused; a later call removes the files.
+    /// An I/O error. A later call removes the remaining files.
     pub fn forget_below(&mut self, number: u64) -> Result<(), LogError> {
         while let Some(&oldest) = self.files.front().filter(|&&oldest| oldest < number) {
             let name = name_of(oldest);
@@ -262,7 +260,7 @@ impl Log {
         self.preallocate()
     }
 
-    /// Allocates the next file and the reserve ahead, as far as there is space.
+    /// Preallocates the next file and the reserve, as far as the disk has space.
     fn preallocate(&mut self) -> Result<(), LogError> {
         let create = |name, bytes| match self.directory.create(name, bytes) {
             Ok(file) => Ok(Some(file)),
@@ -279,7 +277,7 @@ impl Log {
     }
 }
 
-/// The file in which an opened log continues.
+/// The file to which a newly opened log appends.
 struct ActiveFile {
     file: Box<dyn LogFile>,
     number: u64,
@@ -289,8 +287,8 @@ struct ActiveFile {
 }
 
 impl ActiveFile {
-    /// A new file if there is space; otherwise the newest file if it has space; otherwise a new
-    /// file in the space of the reserve.
+    /// Chooses, in order of preference: a new file, the free space of the newest file, or a new
+    /// file made from the reserve.
     fn begin(
         directory: &dyn LogDirectory,
         from: u64,
@@ -306,7 +304,7 @@ impl ActiveFile {
             bytes,
             took_reserve,
         };
-        // An earlier process allocated this file ahead, and wrote at most a header to it.
+        // An earlier process preallocated this file, and wrote at most a header to it.
         let is_preallocated = directory.length(NEW_NAME).is_ok_and(|it| it == file_bytes);
         let preallocated = is_preallocated.then(|| directory.open(NEW_NAME)).transpose();
         let preallocated = preallocated.map_err(|error| io_error(NEW_NAME, error))?;
@@ -359,7 +357,7 @@ fn numbers(names: &[String]) -> Vec<u64> {
     numbers
 }
 
-/// No file from `from` on may be missing. A log that was never written to has no files.
+/// Checks that no file from `from` onwards is missing. A new log has no files.
 fn check_complete(retained: &[u64], from: u64) -> Result<(), LogError> {
     let missing = match retained {
         [] if from <= 1 => None,
@@ -370,9 +368,9 @@ fn check_complete(retained: &[u64], from: u64) -> Result<(), LogError> {
     missing.map_or(Ok(()), |number| Err(LogError::corrupt(&name_of(number), "the file is missing")))
 }
 
-/// Writes the file's header and gives the file its name, both durably. It uses `spare`, or
-/// allocates a file. The file has no other content yet, so a call that found no space may be
-/// repeated.
+/// Writes a new file's header and renames the file into place, both durably. Uses `spare` if given,
+/// and otherwise allocates a file. The file has no frames yet, so the call can be retried after a
+/// full disk.
 fn begin(
     directory: &dyn LogDirectory,
     number: u64,
@@ -397,12 +395,12 @@ fn begin(
     })
 }
 
-/// Bugs that tests plant to show that they find them.
+/// Bugs that tests plant to prove that they detect them.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Bug {
-    /// An open trusts content that may be in the page cache only.
+    /// Opening the log trusts content that may exist only in the page cache.
     NotSyncedAtOpen,
-    /// A failed sync is repeated, and succeeds.
+    /// A failed sync is retried, and succeeds.
     SyncTriedAgain,
 }
 

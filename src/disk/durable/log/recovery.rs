@@ -1,10 +1,9 @@
-//! Opening a log: reads its files, and makes them durable again.
+//! Crash recovery of the log: replays its files, and makes them durable.
 //!
-//! A file is *settled* if the header of the next file has the mark for it: the process that wrote
-//! that header had synced the file. The newest file is never settled. Neither is a file that is
-//! followed by one of a version that did not write the mark. Such files may be in the page cache
-//! only (see `persist`), so their bytes are written over themselves and synced before anything
-//! depends on them. Nothing is written before the whole log was read.
+//! A file is known to be synced only if the next file's header has the `PREDECESSORS_SYNCED` flag.
+//! That excludes the newest file, and files followed by one from a version without the flag. Such
+//! files may exist only in the page cache (see `persist`), so they are rewritten in place and
+//! synced before anything depends on them. Nothing is written until the entire log has been read.
 
 use std::collections::VecDeque;
 
@@ -15,24 +14,24 @@ use super::frames::{Frame, HEADER_BYTES, Predecessor, frame, header, read_header
 use crate::durable::files::LogDirectory;
 use crate::durable::log::{LogError, ReplayError, io_error, name_of};
 
-/// A file that was read.
+/// A log file that has been replayed.
 #[derive(Debug)]
 pub struct LogSegment {
     pub number: u64,
-    /// The end of its frames.
+    /// The end offset of the last frame.
     pub end: u64,
-    /// Its length.
+    /// The file's length.
     pub bytes: u64,
     predecessor: Predecessor,
     /// Checksum of the bytes before `end`.
     checksum: u64,
 }
 
-/// The log from one file on.
+/// The replayed log files, oldest first.
 #[derive(Debug, Default)]
 pub struct RecoveredLog {
     pub segments: Vec<LogSegment>,
-    /// Empty files that follow a file that lost its end.
+    /// Empty files after a file that lost its tail. They are removed.
     discarded: Vec<u64>,
 }
 
@@ -51,7 +50,7 @@ fn read(directory: &dyn LogDirectory, number: u64) -> Result<LoadedFile, LogErro
 }
 
 impl RecoveredLog {
-    /// Reads the files `numbers`, and passes their payloads to `found`, oldest first.
+    /// Reads the files `numbers`, and passes their payloads to `replay_payload`, oldest first.
     pub fn read(
         directory: &dyn LogDirectory,
         numbers: &[u64],
@@ -85,7 +84,7 @@ impl RecoveredLog {
 
     /// Makes all files durable and removes torn frames.
     pub fn make_durable(&mut self, directory: &dyn LogDirectory) -> Result<(), LogError> {
-        // Newest first, so that there is never a gap between two files.
+        // Newest first, so that a crash never leaves a gap in the file numbers.
         for name in std::mem::take(&mut self.discarded).into_iter().rev().map(name_of) {
             let removed = directory.remove(&name).and_then(|()| directory.sync());
             removed.map_err(|error| io_error(&name, error))?;
@@ -110,7 +109,7 @@ impl RecoveredLog {
 }
 
 impl LogSegment {
-    /// Writes the file over itself. `before` is what its header says about the files before it.
+    /// Rewrites the file in place, with `predecessor` in its header, and syncs it.
     fn rewrite(
         &self,
         directory: &dyn LogDirectory,
@@ -120,7 +119,7 @@ impl LogSegment {
         let name = name_of(self.number);
         let mut bytes = directory.read(&name)?;
         let end = usize::try_from(self.end).unwrap_or(usize::MAX);
-        // Pages that are not in the cache are read from the disk, and may differ.
+        // Pages that have left the cache are now read from the disk, and may differ.
         if bytes.get(..end).is_none_or(|it| xxh3_64(it) != self.checksum) {
             return Err(std::io::Error::other("the file changed while it was being read"));
         }
@@ -133,8 +132,8 @@ impl LogSegment {
     }
 }
 
-/// Whether nothing depends on the data before `next`: neither `next` nor a later file has a frame,
-/// and the processes that created them had not synced that data.
+/// Whether the tail of the file before `next` may be discarded: neither `next` nor any later file
+/// has a frame, and none of their headers claims that earlier files were synced.
 fn is_discardable(
     directory: &dyn LogDirectory,
     next: &LoadedFile,
@@ -155,9 +154,10 @@ fn is_discardable(
     Ok(true)
 }
 
-/// Passes a file's payloads to `found`, and returns where they end. `until` is what the next file
-/// says about that end. It is none for the newest file, which may end in a torn write. `lost`
-/// returns the end of a file that was cut short, if that is allowed.
+/// Passes a file's payloads to `replay_payload`, and returns their end offset. `until` is the end
+/// according to the next file's header. It is `None` for the newest file, which may end in a torn
+/// write. For a truncated file, `lost` returns the new end, or `None` if the truncation is
+/// corruption.
 fn replay(
     file: &LoadedFile,
     until: Option<Predecessor>,

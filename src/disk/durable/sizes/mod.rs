@@ -1,7 +1,7 @@
-//! The sizes of a worker's key sets in the durable engine.
+//! Size estimates for the key sets of a durable engine.
 //!
-//! Every write updates a sample in memory (`sample`). Samples are not stored, so a **recount**
-//! builds one after a restart, and again when deletes have depleted it:
+//! Every write updates an in-memory sample (`sample`). Samples are not persisted, so a **recount**
+//! builds a new one after a restart, and whenever deletes have depleted a sample:
 //!
 //! ```text
 //!   begin: the changes in memory --+
@@ -22,25 +22,25 @@ use super::layers::Layers;
 use super::overlay::SetChanges;
 use crate::durable::sizes::sample::SizeSample;
 
-/// Sampled keys of all key sets together, and the range for a single key set. Each takes up to 140
-/// bytes.
+/// The total number of sampled keys over all key sets, and the range for one key set. A sampled key
+/// takes up to 140 bytes.
 const SAMPLED_KEYS: usize = 1 << 18;
 const CAPACITY_MIN: usize = 256;
 const CAPACITY_MAX: usize = 4_096;
 
-/// Small, because the end of a checkpoint waits for a running read, and requests wait behind it.
+/// Small, because completing a checkpoint waits for a running read, and requests queue behind that.
 const PAGE: ScanLimit = ScanLimit { rows: 1_024, bytes: 128 << 10 };
 
 pub struct SetSizes {
     sets: Vec<SetSize>,
     capacity: usize,
-    /// Changes when pages that are being read become stale.
+    /// Incremented whenever the pages in flight become stale.
     generation: u64,
 }
 
 #[derive(Clone)]
 struct SetSize {
-    /// None until the first recount ends.
+    /// `None` until the first recount completes.
     sample: Option<SizeSample>,
     recount: Option<Recount>,
 }
@@ -60,7 +60,7 @@ pub struct PageToCount {
     generation: u64,
 }
 
-/// The keys of such a page, with the lengths of their values.
+/// The keys of a recount page, with the lengths of their values.
 pub struct CountedPage {
     set: KeySet,
     generation: u64,
@@ -93,7 +93,7 @@ impl SetSizes {
         SetSizes { sets: vec![set; key_sets], capacity, generation: 0 }
     }
 
-    /// Records a write; none = a delete.
+    /// Records a write, or a delete for `None`.
     pub fn record_write(&mut self, set: KeySet, key: &[u8], value_bytes: Option<usize>) {
         let SetSize { sample, recount } = &mut self.sets[usize::from(set.0)];
         for sample in sample.iter_mut().chain(recount.as_mut().map(|it| &mut it.sample)) {
@@ -107,20 +107,21 @@ impl SetSizes {
         self.invalidate_pages();
     }
 
-    /// A checkpoint has moved changes from memory to the store. Earlier pages may lack them.
+    /// Invalidates the pages in flight, which may lack changes that a checkpoint has moved from
+    /// memory to the base store.
     pub fn invalidate_pages(&mut self) {
         self.generation += 1;
     }
 }
 
 impl Layers {
-    /// The size of `set`; none until it has been counted after a restart.
+    /// The estimated size of `set`, or `None` until it has been recounted after a restart.
     #[must_use]
     pub fn size(&self, set: KeySet) -> Option<DataSize> {
         self.sizes.sets[usize::from(set.0)].sample.as_ref().map(SizeSample::estimate)
     }
 
-    /// The next page that a recount of `set` needs; none if its size is up to date.
+    /// The next page that a recount of `set` needs, or `None` if the estimate is current.
     pub fn page_to_count(&mut self, set: KeySet) -> Option<PageToCount> {
         let size = &self.sizes.sets[usize::from(set.0)];
         if size.recount.is_none() && size.sample.as_ref().is_some_and(SizeSample::is_depleted) {

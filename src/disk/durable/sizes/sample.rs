@@ -13,8 +13,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// Makes the hash independent of the one that assigns keys to key sets.
 const SEED: u64 = 0x7369_7a65_7321;
 
-/// The samples of one key set. Keys and bytes have one each: a few large values dominate the bytes
-/// and say nothing about the number of keys.
+/// The samples of one key set. Keys and bytes are sampled separately, because a few large values
+/// dominate the bytes but say nothing about the number of keys.
 #[derive(Clone, Debug)]
 pub struct SizeSample {
     keys: Sample,
@@ -26,7 +26,7 @@ impl SizeSample {
         SizeSample { keys: Sample::new(capacity), bytes: Sample::new(capacity) }
     }
 
-    /// Records the current length of the value of `key`; none = deleted. This is idempotent.
+    /// Records the current value length of `key`, or its deletion for `None`. This is idempotent.
     pub fn set(&mut self, key: &[u8], value_bytes: Option<usize>) {
         let hash = xxh3_64_with_seed(key, SEED);
         self.keys.set(hash, value_bytes.map_or(0, |_| 1));
@@ -56,8 +56,8 @@ struct Sample {
     thinned_to: usize,
 }
 
-/// Whether `hash / 2^64 < weight / threshold`. A table uses the hash's low and highest bits, so the
-/// bits between them come first here.
+/// Whether `hash / 2^64 < weight / threshold`. The hash table uses the lowest and highest bits, so
+/// the hash is rotated to compare other bits first.
 fn is_sampled(hash: u64, weight: u64, threshold: u64) -> bool {
     u128::from(hash.rotate_left(8)) * u128::from(threshold) < u128::from(weight) << 64
 }

@@ -1,17 +1,16 @@
-//! Merges of the store's tables: when they are due, and how many runs may wait for them.
+//! Schedules leveled compaction, and limits the number of runs in level 0.
 //!
 //! ```text
-//!   checkpoint --> first level: one run each, the newest first       at most RUNS_MAX
-//!                    | all of them at once, with what they overlap
+//!   checkpoint --> level 0: one run per checkpoint, newest first      at most RUNS_MAX
+//!                    | all runs at once, with the tables that they overlap
 //!                    v
-//!                  levels below, each one sorted run, ten times as large as the one above
+//!                  lower levels: one sorted run each, ten times as large as the level above
 //! ```
 //!
-//! `fjall` limits the first level only in its own write path, which ingestions bypass. It merges
-//! once for every ingestion, whatever needs it most. `lsm-tree` writes the number of runs of a
-//! level as one byte, so a store with 256 runs could not be opened again. So this module asks for
-//! merges, one thread at a time, until none is left to do. A checkpoint waits for them at
-//! `RUNS_MAX`. The library chooses what to merge.
+//! `fjall` limits level 0 only in its own write path, which ingestions bypass, and it runs just one
+//! compaction per ingestion. `lsm-tree` stores a level's run count in one byte, so a store with 256
+//! runs could not be reopened. This module therefore runs compactions, on one thread at a time,
+//! until none is left, and a checkpoint stalls at `RUNS_MAX`. `lsm-tree` chooses the tables.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
@@ -24,36 +23,36 @@ use super::tables::Tables;
 use crate::durable::base::BaseError;
 use crate::durable::store::error::storage;
 
-/// A checkpoint waits while the first level has this many runs.
+/// A checkpoint stalls while level 0 has this many runs.
 pub const RUNS_MAX: usize = 32;
 
-/// A checkpoint adds one run, and the number has to fit into the list's byte.
+/// A checkpoint adds one run, and the count must fit in the manifest's one-byte field.
 const _: () = assert!(RUNS_MAX < u8::MAX as usize);
 
-/// The first level is merged at `RUNS_DUE` runs of any size, or at `RUNS_DUE_LARGE` runs that have
-/// `LARGE_BYTES` together. Small runs are read quickly, and each merge rewrites much of the level
-/// below.
+/// Level 0 is compacted at `RUNS_DUE` runs of any size, or at `RUNS_DUE_LARGE` runs that total
+/// `LARGE_BYTES`. Small runs are cheap to read, and each compaction rewrites much of the next
+/// level.
 const RUNS_DUE: usize = RUNS_MAX / 2;
 const RUNS_DUE_LARGE: usize = 4;
 const LARGE_BYTES: u64 = 64 << 20;
 
-/// The first level is merged down once it has more than 1/`SMALL_SHARE` of the next one's size.
+/// Level 0 is compacted into the next level once it exceeds 1/`SMALL_SHARE` of that level's size.
 const SMALL_SHARE: u64 = 4;
 
-/// How long a waiting checkpoint pauses before it looks again.
+/// The polling interval of a stalled checkpoint.
 const WAIT: Duration = Duration::from_millis(10);
 
-/// Lets one thread merge at a time, and one more wait for it.
+/// Admits one compacting thread and at most one waiting thread.
 #[derive(Default)]
 pub struct CompactionLock {
-    /// Held while tables are merged.
+    /// Held during a compaction.
     running: Mutex<()>,
-    /// A thread waits to merge. Others that come meanwhile need not.
+    /// A thread is already waiting to compact, so further threads need not.
     awaited: AtomicBool,
 }
 
 impl CompactionLock {
-    /// Waits for the merge under way; none if another thread waits already.
+    /// Waits for the running compaction. Returns `None` if another thread is already waiting.
     pub fn begin(&self) -> Option<MutexGuard<'_, ()>> {
         if self.awaited.swap(true, Ordering::AcqRel) {
             return None;
@@ -63,7 +62,7 @@ impl CompactionLock {
         Some(running)
     }
 
-    /// None, after a pause, if another thread merges.
+    /// Returns `None`, after a short sleep, if another thread is compacting.
     pub fn try_begin(&self) -> Option<MutexGuard<'_, ()>> {
         match self.running.try_lock() {
             Ok(running) => Some(running),
@@ -77,12 +76,12 @@ impl CompactionLock {
 }
 
 impl Tables {
-    /// The number of runs in the first level.
+    /// The number of runs in level 0.
     pub fn runs(&self) -> usize {
         self.rows.tree.l0_run_count()
     }
 
-    /// Whether a merge of the first level is due.
+    /// Whether level 0 is due for compaction.
     pub fn wants_compaction(&self) -> bool {
         let version = self.rows.tree.current_version();
         version.level(0).is_some_and(|first| {
@@ -91,8 +90,8 @@ impl Tables {
         })
     }
 
-    /// Merges the first level into one run within it, if that writes far less than a rewrite of the
-    /// level below; false = it does not.
+    /// Compacts level 0 into a single run within level 0, if that writes far less than rewriting
+    /// the next level. Returns whether it did.
     pub fn compact_within_level0(&self) -> Result<bool, BaseError> {
         let version = self.rows.tree.current_version();
         let mut levels = version.iter_levels().map(|level| level.size());
@@ -105,12 +104,12 @@ impl Tables {
         self.compact(Arc::new(PullDown(0, 0)))
     }
 
-    /// Merges what needs it most; false = nothing does.
+    /// Runs the most urgent compaction. Returns false if none is needed.
     pub fn compact_once(&self) -> Result<bool, BaseError> {
         self.compact(Arc::new(Leveled::default()))
     }
 
-    /// Merges until the first level has room for another run.
+    /// Compacts until level 0 can take another run.
     pub fn compact_until_level0_has_space(&self) -> Result<(), BaseError> {
         while self.runs() >= RUNS_MAX {
             if !self.compact_once()? {
@@ -121,8 +120,8 @@ impl Tables {
         Ok(())
     }
 
-    /// Merges levels below the first into one run each, which the library takes for granted.
-    /// `lists` may have put more there.
+    /// Compacts each level below level 0 into a single run, as `lsm-tree` assumes. A manifest
+    /// repair may have put several runs there.
     pub fn compact_repaired_levels(&self) -> Result<(), BaseError> {
         for level in 1..u8::try_from(self.rows.tree.current_version().level_count()).unwrap_or(0) {
             let version = self.rows.tree.current_version();
@@ -133,8 +132,8 @@ impl Tables {
         Ok(())
     }
 
-    /// Merges by `strategy`; returns whether there was anything to do. Older versions of rows need
-    /// not stay, because there are no snapshots.
+    /// Compacts with `strategy`, and returns whether anything changed. Old row versions are
+    /// dropped, because Tandem takes no snapshots.
     fn compact(&self, strategy: Arc<dyn CompactionStrategy>) -> Result<bool, BaseError> {
         let before = self.rows.tree.current_version().id();
         self.rows.tree.compact(strategy, SeqNo::MAX).map_err(storage)?;

@@ -1,4 +1,4 @@
-//! Failures of the store's library, sorted by what has to be done about them.
+//! Classifies errors of `fjall` and `lsm-tree` by the action that they require.
 
 use crate::durable::base::BaseError;
 

@@ -1,27 +1,26 @@
-//! Syncs tables in steps while they are written, and not at once at their end.
+//! Syncs SSTables incrementally while they are written, like RocksDB's `bytes_per_sync`.
 //!
-//! The library writes a table of up to 64 MiB to the page cache and syncs it when it is complete.
-//! On a slow disk, the log's next sync would wait for all of that, and acknowledgements with it.
-//! With small steps, tables are written only as fast as the disk takes them.
+//! `lsm-tree` writes a table of up to 64 MiB to the page cache and syncs it only at the end. On a
+//! slow disk, the log's next sync would queue behind all of that data and delay acknowledgements.
+//! Incremental syncs limit table writes to the speed of the disk.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use lsm_tree::compaction::filter::{CompactionFilter, Context, Factory, ItemAccessor, Verdict};
 
-/// At most this many bytes of tables are on their way to the disk before a sync of the log.
+/// The most table bytes that a sync of the log can queue behind.
 const STEP: usize = 1 << 20;
 
-/// Tables are numbered in the order in which they are begun. This many in a row may be removed
-/// already.
+/// Tables are numbered in creation order. Up to this many consecutive numbers may be missing.
 const NUMBER_GAP_MAX: u64 = 64;
 
-/// The folder with a store's tables.
+/// The directory that contains a store's SSTables.
 pub fn tables_directory(store: &Path) -> PathBuf {
     store.join("keyspaces").join("1").join("tables")
 }
 
-/// Syncs the tables that were begun since this was created.
+/// Syncs the tables that were created after this value.
 pub struct IncrementalSync {
     directory: PathBuf,
     first: u64,
@@ -37,7 +36,7 @@ impl IncrementalSync {
         IncrementalSync { directory: directory.to_path_buf(), first: newest + 1, newest, bytes: 0 }
     }
 
-    /// Counts bytes that were written, and syncs after each `STEP`.
+    /// Counts written bytes, and syncs after every `STEP` bytes.
     pub fn record_write(&mut self, bytes: usize) {
         self.bytes += bytes;
         if self.bytes >= STEP {
@@ -46,7 +45,7 @@ impl IncrementalSync {
         }
     }
 
-    /// Errors are ignored: the library's own sync of the table fails too, and reports them.
+    /// Errors are ignored, because `lsm-tree`'s own sync of the table also fails and reports them.
     fn sync(&mut self) {
         let mut number = self.first;
         while number <= self.newest + NUMBER_GAP_MAX {
@@ -59,8 +58,7 @@ impl IncrementalSync {
     }
 }
 
-/// Lets merges call `Steady`: a filter sees every row that a merge writes, and this one keeps them
-/// all.
+/// Hooks `IncrementalSync` into compactions, as a compaction filter that keeps every row.
 pub struct IncrementalSyncFactory(pub PathBuf);
 
 impl Factory for IncrementalSyncFactory {

@@ -1,15 +1,15 @@
-//! `lsm-tree`'s list of the store's tables, and the repair of lists with a wrong number of runs.
+//! Reads `lsm-tree`'s manifest (its list of tables), and repairs an overflowed run count.
 //!
-//! The list has one byte for the number of runs of a level. A store with 256 runs or more in a
-//! level has all its data, but a list that `lsm-tree` cannot read. The list's length shows how many
-//! runs there really are. The repair moves the surplus to the next level, where it is still above
-//! older data. `lsm-tree` does not expect several runs there, so they are merged at once
-//! (`Tables::even_out`).
+//! The manifest stores a level's number of runs in one byte. A store with 256 or more runs in a
+//! level still has all its data, but `lsm-tree` cannot parse the manifest. The true count follows
+//! from the section's length. The repair moves the excess runs to the next level, where they still
+//! shadow older data. `lsm-tree` expects a single run there, so they are compacted immediately
+//! (`Tables::compact_repaired_levels`).
 //!
 //! ```text
-//!   current   number of the list (u64), its checksum (u128), kind of that (u8)
-//!   vN        sections, their table of contents, its place and length at the end
-//!   "tables"  levels (u8); each: runs (u8); each: tables (u32); each: 33 bytes, kind at the 9th
+//!   current   manifest number (u64), manifest checksum (u128), checksum type (u8)
+//!   vN        sections, table of contents, and finally its offset and length
+//!   "tables"  levels (u8); each: runs (u8); each: tables (u32); each: 33 bytes, checksum type at 8
 //! ```
 
 use std::fs::{self, File};
@@ -22,13 +22,13 @@ use crate::durable::base::BaseError;
 use crate::durable::store::error::io;
 
 const TABLE_BYTES: usize = 33;
-/// Offset of the checksum's kind in a table's entry. The kind is always 0.
+/// The offset of the checksum type in a table's entry. The type is always 0.
 const KIND_AT: usize = 8;
-/// The highest number of runs that a list can record for a level.
+/// The highest run count that a manifest can record for a level.
 const RUNS_WRITTEN_MAX: usize = u8::MAX as usize;
 
-/// The number of runs in the first level of a worker's store, read from its folder. None if the
-/// list cannot be read, for example because it is being written.
+/// The number of runs in level 0 of a worker's store, read from the worker's directory. `None` if
+/// the manifest is unreadable, for example while it is being written.
 #[must_use]
 pub fn runs_on_disk(worker: &Path) -> Option<usize> {
     let tree = worker.join("store").join("keyspaces").join("1");
@@ -37,10 +37,10 @@ pub fn runs_on_disk(worker: &Path) -> Option<usize> {
     levels(&manifest[start..end]).map(|levels| levels[0].len())
 }
 
-/// Repairs the lists of all trees below `keyspaces`, if there are any.
+/// Repairs the manifests of all trees below `keyspaces`.
 ///
 /// # Errors
-/// The disk cannot be read or written.
+/// An I/O error.
 pub fn repair(keyspaces: &Path) -> Result<(), BaseError> {
     let directories = match fs::read_dir(keyspaces) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -52,7 +52,7 @@ pub fn repair(keyspaces: &Path) -> Result<(), BaseError> {
     Ok(())
 }
 
-/// Leaves a file alone that is not a list: the library reports it.
+/// Leaves an unrecognized file unchanged, for `lsm-tree` to report.
 fn repair_tree(directory: &Path) -> io::Result<()> {
     let Some((number, mut manifest)) = current(directory)? else { return Ok(()) };
     let Some((start, end)) = tables_section(&manifest) else { return Ok(()) };
@@ -72,7 +72,7 @@ fn repair_tree(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// The current list with its number, if there is one.
+/// The number and content of the current manifest, if one exists.
 fn current(directory: &Path) -> io::Result<Option<(u64, Vec<u8>)>> {
     let read = |name: &str| match fs::read(directory.join(name)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -92,10 +92,10 @@ fn read_u64(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(bytes.get(at..at.checked_add(8)?)?.try_into().ok()?))
 }
 
-/// Start and end of the section with the tables, from the list's table of contents.
+/// The start and end of the "tables" section, from the manifest's table of contents.
 fn tables_section(manifest: &[u8]) -> Option<(usize, usize)> {
     let contents = usize::try_from(read_u64(manifest, manifest.len().checked_sub(16)?)?).ok()?;
-    // After a mark and the number of sections: place, length, length of the name, name of each.
+    // After a marker and the section count, each entry has offset, length, name length and name.
     let mut at = contents.checked_add(8)?;
     loop {
         let (start, bytes) = (read_u64(manifest, at)?, read_u64(manifest, at + 8)?);
@@ -109,8 +109,8 @@ fn tables_section(manifest: &[u8]) -> Option<(usize, usize)> {
     }
 }
 
-/// The same runs in the same order, with at most `RUNS_WRITTEN_MAX` in a level. None if the first
-/// level has no more than that, or if the section has another structure.
+/// Re-encodes the same runs in the same order, with at most `RUNS_WRITTEN_MAX` per level. `None` if
+/// level 0 is within that limit, or if the section cannot be parsed.
 fn redistribute_runs(section: &[u8]) -> Option<Vec<u8>> {
     let mut levels = levels(section)?;
     if levels[0].len() <= RUNS_WRITTEN_MAX {
@@ -129,15 +129,15 @@ fn redistribute_runs(section: &[u8]) -> Option<Vec<u8>> {
     Some(repaired)
 }
 
-/// The runs of each level. The recorded number of the first level may lack a multiple of 256.
+/// The runs of each level. The recorded count of level 0 is correct only modulo 256.
 fn levels(section: &[u8]) -> Option<Vec<Vec<&[u8]>>> {
     let recorded = usize::from(*section.get(1)?);
     let mut counts = (recorded..section.len()).step_by(RUNS_WRITTEN_MAX + 1);
     counts.find_map(|runs| read(section, runs)).filter(|levels| !levels.is_empty())
 }
 
-/// The runs of each level if the first one has `first` runs. None if that does not explain every
-/// byte.
+/// The runs of each level, assuming that level 0 has `first` runs. `None` unless this consumes
+/// exactly the entire section.
 fn read(section: &[u8], first: usize) -> Option<Vec<Vec<&[u8]>>> {
     let mut levels = Vec::new();
     let mut at = 1;

@@ -1,23 +1,23 @@
-//! The store behind the log: `fjall`, one keyspace a worker.
+//! The base store: an LSM tree (`fjall`) with one keyspace per worker.
 //!
 //! ```text
 //!   key set (u16, big-endian), key                loss epoch, op, value
-//!   ffff 00                                       format, log's file, identity
-//!   ffff 01, key set                              state of a key set beside its records
-//!   ffff 02                                       records whose keys are longer than a row's
+//!   ffff 00                                       format, first log file to replay, incarnation
+//!   ffff 01, key set                              replica state of a key set
+//!   ffff 02                                       records with oversized keys
 //! ```
 //!
-//! A checkpoint is one ingestion: sorted tables are written beside the existing ones and become
-//! visible together, without `fjall`'s own journal. Rows of all kinds share one keyspace, because
-//! an ingestion is atomic only within a keyspace. Every block has a checksum, which is verified
-//! whenever the block is read.
+//! A checkpoint is one bulk ingestion: new SSTables are written and become visible atomically,
+//! bypassing `fjall`'s journal. All kinds of rows share one keyspace, because an ingestion is
+//! atomic only within a keyspace. Every block has a checksum, which is verified on each read.
 //!
-//! Deletes are rows too, until tables are merged down to the lowest level. That happens as levels
-//! grow (`merges`), and so not if keys are only deleted. `reclaim` merges all tables. It writes the
-//! new ones beside the old, so until it is done it needs as much free space as the store takes.
+//! Tombstones occupy space until they are compacted into the lowest level. That happens only as
+//! levels grow (`compaction`), so not under a delete-only workload. `reclaim` runs a major
+//! compaction, which temporarily needs as much free space as the store's size.
 //!
-//! When the disk is full, the output of the failed ingestion or merge stays until the store is
-//! opened again. So the store is reopened then, and continues from what a restart would find.
+//! On a full disk, the partial output of a failed ingestion or compaction stays until the next
+//! open. The store is therefore reopened, and continues from the state that a restart would
+//! recover.
 
 pub(super) mod compaction;
 mod error;
@@ -44,25 +44,25 @@ use crate::durable::store::rows::{KEY_MAX, decode, page, row_key};
 use crate::durable::store::tables::{StoreResources, Tables};
 use crate::durable::store::view::StoreView;
 
-/// A store on the disk.
+/// The `BaseStore` on disk.
 pub struct Store {
     path: PathBuf,
     resources: StoreResources,
-    /// What reads use. It is locked for long only while the store is reopened. None = there was no
-    /// space to reopen it. It is dropped before the tables, because it keeps their files.
+    /// The snapshot that reads use. The lock is held for long only during a reopen. `None` if the
+    /// disk was too full to reopen the store. Dropped before `tables`, because it pins their files.
     view: RwLock<Option<StoreView>>,
     /// Held while the view is replaced, so that an older view never replaces a newer one.
     viewing: Mutex<()>,
-    /// What checkpoints and merges write to; none as for `view`.
+    /// The write path of checkpoints and compactions. `None` as for `view`.
     tables: RwLock<Option<Tables>>,
     compactions: CompactionLock,
 }
 
 impl Store {
-    /// Opens the store in the folder `path`, which is created if it is missing.
+    /// Opens the store in the directory `path`, creating it if necessary.
     ///
     /// # Errors
-    /// The store is not what was written, or cannot be read.
+    /// The store is corrupt or unreadable.
     pub fn open(path: &Path, resources: StoreResources) -> Result<Store, BaseError> {
         let (tables, view) = Tables::open(path, resources)?;
         let (tables, view) = (RwLock::new(Some(tables)), RwLock::new(Some(view)));
@@ -76,7 +76,7 @@ impl Store {
         })
     }
 
-    /// Bytes on the disk.
+    /// The store's size on disk, in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.with(|tables| Ok(tables.rows.disk_space())).unwrap_or_default()
@@ -90,7 +90,7 @@ impl Store {
         }
     }
 
-    /// Reads through the view, which waits for no sync of the library.
+    /// Reads through the view, which never waits for a sync in `lsm-tree`.
     fn read<R>(
         &self,
         act: impl FnOnce(&StoreView) -> Result<R, BaseError>,
@@ -99,7 +99,7 @@ impl Store {
         view.as_ref().map_or_else(|| Err(closed()), act)
     }
 
-    /// Makes the current tables visible to reads, and removes tables that are not used.
+    /// Publishes the current tables to reads, and deletes obsolete tables.
     fn refresh(&self) -> Result<(), BaseError> {
         let _viewing = self.viewing.lock().unwrap_or_else(PoisonError::into_inner);
         let fresh = self.with(Tables::view)?;
@@ -110,8 +110,8 @@ impl Store {
         self.with(Tables::drop_old_manifests)
     }
 
-    /// Merges what needs it most; false = nothing does, or there is no space for it. The caller
-    /// must hold `merges`.
+    /// Runs the most urgent compaction. Returns false if none is needed or the disk is full. The
+    /// caller must hold `compactions`.
     fn compact_once(&self) -> Result<bool, BaseError> {
         match self.with(Tables::compact_once) {
             Ok(true) => self.refresh().map(|()| true),
@@ -120,7 +120,7 @@ impl Store {
         }
     }
 
-    /// Returns once the first level has room for another run. Merges if no other thread does.
+    /// Returns once level 0 can take another run. Compacts unless another thread is doing so.
     fn wait_for_level0_space(&self) -> Result<(), BaseError> {
         while self.with(|tables| Ok(tables.runs()))? >= RUNS_MAX {
             let Some(_running) = self.compactions.try_begin() else { continue };
@@ -130,12 +130,12 @@ impl Store {
         Ok(())
     }
 
-    /// Closes the store and opens it again; reads wait. The old view is dropped first: later it
-    /// would remove files by names that the new tables may have again.
+    /// Closes and reopens the store, blocking reads. The old view is dropped first, because a later
+    /// drop would delete files by names that new tables may have reused.
     fn reopen(&self) -> Result<(), BaseError> {
         let _viewing = self.viewing.lock().unwrap_or_else(PoisonError::into_inner);
-        // This may wait long for a merge. The view is locked after it, so that reads do not wait
-        // too.
+        // This may wait for a long compaction. The view is locked afterwards, so that reads do not
+        // wait as well.
         let mut tables = self.tables.write().unwrap_or_else(PoisonError::into_inner);
         let mut view = self.view.write().unwrap_or_else(PoisonError::into_inner);
         drop(view.take());
@@ -177,7 +177,7 @@ impl BaseStore for Store {
             Ok(true) => {}
             Err(error @ BaseError::Corrupt(_)) => return Err(error),
             Ok(false) | Err(_) => {
-                // An earlier write failed. Reopening does what a restart would do.
+                // An earlier write failed. Reopening recovers in the same way as a restart.
                 self.reopen()?;
                 self.with(Tables::persist)?;
             }
@@ -204,7 +204,7 @@ impl BaseStore for Store {
     }
 
     fn merge(&self) -> Result<(), BaseError> {
-        // A store that is closed for lack of space has nothing to merge.
+        // A store that is closed because of a full disk has nothing to compact.
         if !self.with(|tables| Ok(tables.wants_compaction())).unwrap_or(false) {
             return Ok(());
         }
@@ -224,12 +224,12 @@ impl BaseStore for Store {
         let free = files::usage(&self.path).map(|it| it.capacity.saturating_sub(it.used));
         let free = free.map_err(io)?;
         if free < self.bytes() {
-            // There is no space to merge all tables at once, so they are merged in steps.
+            // There is no space for a major compaction, so compact incrementally.
             while self.compact_once()? {}
             return Ok(());
         }
         match self.with(|tables| tables.rows.major_compact().map_err(from_fjall)) {
-            // Something else took the space; the existing content is unchanged.
+            // Another writer took the space. The existing content is unchanged.
             Err(BaseError::Full(_)) => self.reopen(),
             merged => merged.and_then(|()| self.refresh()),
         }
@@ -246,10 +246,10 @@ fn closed() -> BaseError {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a sync of the library holds up no read, because a worker that waits sends no
-    //! heartbeats; a checkpoint is visible once it is written.
-    //! Method: a thread reads while the test holds the lock that the library holds during a sync;
-    //! checkpoints are written and read while other threads merge.
+    //! Goal: a sync in `lsm-tree` blocks no read, because a blocked worker sends no heartbeats. A
+    //! checkpoint is visible as soon as it is written.
+    //! Method: one thread reads while the test holds the lock that `lsm-tree` holds during a sync.
+    //! Checkpoints are written and read while other threads compact.
 
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::sync::mpsc;

@@ -1,20 +1,20 @@
-//! The files that `fjall` keeps beside its tables: they are made durable again before they are
-//! used.
+//! Prepares a store directory before `fjall` opens it: makes the metadata files durable, and
+//! removes a store whose creation was interrupted.
 //!
 //! ```text
-//!   version, *.jnl             the library's version, and a journal that nothing is written to
-//!   keyspaces/N/current        names the newest list of tables
-//!   keyspaces/N/v1             that list
-//!   keyspaces/N/tables         each was synced before any list had it
+//!   version, *.jnl             fjall's version, and its journal, which Tandem never writes to
+//!   keyspaces/N/current        the number of the newest manifest
+//!   keyspaces/N/v1             a manifest: the list of tables
+//!   keyspaces/N/tables         SSTables, each synced before any manifest lists it
 //! ```
 //!
-//! The library continues from the list that it reads, and removes what that list does not name: the
-//! previous list and its tables. If the newest list were in the page cache only (see `persist`), a
-//! power cut would bring back a list whose tables are gone. So `current` and the list that it names
-//! are renewed first.
+//! On open, `fjall` deletes everything that the current manifest does not list, including the
+//! previous manifest and its tables. If the current manifest existed only in the page cache (see
+//! `persist`), a power failure would restore a manifest whose tables are gone. Therefore `current`
+//! and its manifest are rewritten and synced first.
 //!
-//! An interrupted first start may leave a store that the library cannot open. Such a store can be
-//! removed if it has no table yet, because the log has all its data.
+//! An interrupted first start may leave a store that `fjall` cannot open. If that store has no
+//! table yet, it can be removed, because the log still contains all data.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -30,33 +30,32 @@ const VERSION: &str = "version";
 const KEYSPACES: &str = "keyspaces";
 const CURRENT: &str = "current";
 const TABLES: &str = "tables";
-/// The library's own keyspace, which lists the others.
+/// The internal keyspace in which `fjall` lists the other keyspaces.
 const META_KEYSPACE: &str = "0";
 const LOCK: &str = "lock";
 
-/// How often, and at which interval, a lock that is held is tried: threads of a store that was just
-/// closed may still hold it. The interval is short because reads wait while a store is reopened.
+/// The number and interval of attempts to take the lock, which threads of a just-closed store may
+/// still hold. The interval is short because reads block while a store is reopened.
 const LOCK_TRIES: u32 = 500;
 const LOCK_RETRY: Duration = Duration::from_millis(1);
 
-/// Creates the folder of a store if it is missing, and makes its content durable.
+/// Creates the store's directory if necessary, and makes its content durable.
 ///
 /// # Errors
-/// The disk refused, or another process has it.
+/// An I/O error, or another process has the store open.
 pub fn prepare(path: &Path) -> Result<(), BaseError> {
     persist::make_folder(path).map_err(failed)?;
     let lock = lock(path)?;
     let renewed = renew(path).map_err(failed);
-    // Closing the file is not enough: a process that is being started has copies of all
-    // descriptors.
+    // Closing the file is not enough: between `fork` and `exec`, a child shares all descriptors.
     lock.map_or(Ok(()), |file| file.unlock()).map_err(failed)?;
     renewed
 }
 
-/// Removes a store that could not be opened, if it never had a table of rows; false = it had one.
+/// Removes a store that failed to open, unless it has a data table. Returns whether it was removed.
 ///
 /// # Errors
-/// The disk refused.
+/// An I/O error.
 pub fn remove_incomplete(path: &Path) -> Result<bool, BaseError> {
     let remove = || {
         for entry in optional(fs::read_dir(path.join(KEYSPACES)))?.into_iter().flatten() {
@@ -74,7 +73,7 @@ pub fn remove_incomplete(path: &Path) -> Result<bool, BaseError> {
     remove().map_err(failed)
 }
 
-/// Locks the store while it is renewed. The library takes the lock itself after that.
+/// Locks the store while its files are rewritten. Afterwards `fjall` takes the lock itself.
 fn lock(path: &Path) -> Result<Option<File>, BaseError> {
     let file = match File::options().read(true).write(true).open(path.join(LOCK)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -122,7 +121,7 @@ fn renew(path: &Path) -> io::Result<()> {
     persist::sync_folder(persist::parent(path))
 }
 
-/// None if the file does not exist. The library reports missing files when it opens the store.
+/// Maps a missing file to `None`. `fjall` reports missing files when it opens the store.
 fn optional<T>(found: io::Result<T>) -> io::Result<Option<T>> {
     match found {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -1,4 +1,4 @@
-//! The rows of a store: how they encode records, and how a checkpoint's changes become rows.
+//! Encodes records as rows of the LSM tree, and turns a checkpoint's changes into rows.
 
 use std::ops::Bound;
 
@@ -13,22 +13,23 @@ use crate::durable::base::{BaseError, ScanLimit};
 use crate::durable::overlay::{KeyVersion, SetChanges};
 use crate::durable::store::error::storage;
 
-/// Size of the key set, which comes before a record's key.
+/// The size of the key set number that prefixes each row key.
 const KEY_SET_BYTES: usize = size_of::<u16>();
 
-/// `lsm-tree` ends the process at a key whose length does not fit into 16 bits.
+/// `lsm-tree` aborts the process if a key's length does not fit in 16 bits.
 const _: () = assert!(KEY_SET_BYTES + KEY_BYTES_MAX as usize <= u16::MAX as usize);
 
-/// The longest key that a row can have, without its key set.
+/// The maximum length of a row key, excluding the key set prefix.
 pub const KEY_MAX: usize = KEY_BYTES_MAX as usize;
 
-/// Size of the loss epoch and the op, which come before a record's value.
+/// The size of the loss epoch and op that prefix each row value.
 const REVISION_BYTES: usize = 16;
 
-/// How much is read at a time while a void key set is emptied.
+/// The batch size for listing the old keys of a cleared key set.
 const STEP: ScanLimit = ScanLimit { rows: 1_024, bytes: 16 << 20 };
 
-/// Writes the changes of one key set over its existing rows, in the order of their keys.
+/// Writes the changes of one key set in key order. If the key set was cleared, also writes
+/// tombstones for its existing rows.
 pub fn ingest(
     before: &StoreView,
     write: &mut impl FnMut(Vec<u8>, Option<&[u8]>) -> Result<(), BaseError>,
@@ -56,7 +57,7 @@ pub fn ingest(
     Ok(())
 }
 
-/// The keys of a key set that was cleared, ascending.
+/// A cursor over the old keys of a cleared key set, in ascending order.
 struct ClearedKeys<'a> {
     view: &'a StoreView,
     set: KeySet,
@@ -87,7 +88,7 @@ impl ClearedKeys<'_> {
         Ok(self.found.next().map(|record| record.key))
     }
 
-    /// The next key below `key`; `key` itself is skipped.
+    /// The next key below `key`. Skips `key` itself.
     fn next_below(&mut self, key: &[u8]) -> Result<Option<Bytes>, BaseError> {
         let Some(next) = self.peek()? else { return Ok(None) };
         match next.key[..].cmp(key) {
@@ -101,7 +102,7 @@ impl ClearedKeys<'_> {
     }
 }
 
-/// The records of a key set from a bound on, within `reach`.
+/// Reads the records of a key set, starting at `from`, up to `limit`.
 pub fn page(
     view: &StoreView,
     set: KeySet,
@@ -110,8 +111,8 @@ pub fn page(
 ) -> Result<Page, BaseError> {
     let from = match from {
         Bound::Unbounded => Bound::Included(row_key(set, b"")),
-        // The key is longer than any row's. The rows after it are those after its first `KEY_MAX`
-        // bytes.
+        // No row has a key this long, so the next row is the first one after its `KEY_MAX`-byte
+        // prefix.
         Bound::Included(key) | Bound::Excluded(key) if key.len() > KEY_MAX => {
             Bound::Excluded(row_key(set, &key[..KEY_MAX]))
         }
@@ -167,9 +168,9 @@ pub fn decode(set: KeySet, stored: &Slice) -> Result<(Value, Revision), BaseErro
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a key that the library does not take never ends the process, and existing records with
-    //! such keys stay; large records are read a few at a time.
-    //! Method: a real store, with keys around the longest that it takes, over two checkpoints and a
+    //! Goal: an oversized key never aborts the process, and existing records with such keys
+    //! survive. Large records are read a few at a time.
+    //! Method: a real store with keys around its length limit, across two checkpoints and a
     //! restart.
 
     use std::sync::Arc;
@@ -270,7 +271,7 @@ mod tests {
             layers.recent.put(SET, &number.to_be_bytes(), Some(b"v"), revision(1));
         }
         checkpoint(&store, &mut layers);
-        // Half of the deletes are rows of the store, the others changes above it.
+        // Half of the deletes are tombstones in the store, and the other half are in the overlay.
         for halves in [0..DELETED / 2, DELETED / 2..DELETED] {
             checkpoint(&store, &mut layers);
             for number in halves {

@@ -1,4 +1,4 @@
-//! The store's tables, as the library opens, writes and reads them.
+//! The open `fjall` database: opening it, ingesting checkpoints, and reading checkpoint metadata.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,15 +17,15 @@ use crate::durable::store::error::{from_fjall, storage};
 use crate::durable::store::incremental_sync::{self, IncrementalSync, IncrementalSyncFactory};
 use crate::durable::store::{manifest, recovery};
 
-/// Version of the rows' encoding; other versions are refused.
+/// The version of the row encoding. Other versions are rejected.
 const FORMAT: u8 = 1;
 
 const HEAD_KEY: [u8; 3] = [0xff, 0xff, 0];
 const SET_STATE_PREFIX: [u8; 3] = [0xff, 0xff, 1];
 const OVERSIZED_KEY: [u8; 3] = [0xff, 0xff, 2];
 
-/// An ingestion ends the process at a key that is not above the previous one. So records come
-/// first, then the head, then the state of key sets, then records with long keys.
+/// An ingestion aborts the process unless keys ascend. The order is: records, the head row, key set
+/// states, and oversized records.
 const _: () = assert!(KEY_SETS_MAX < 0xffff && HEAD_KEY[2] < SET_STATE_PREFIX[2]);
 const _: () = assert!(SET_STATE_PREFIX[2] < OVERSIZED_KEY[2]);
 
@@ -35,23 +35,23 @@ struct HeadRow {
     identity: Option<Incarnation>,
 }
 
-/// Resources that a store may use beside its disk.
+/// The memory and file descriptors that a store may use.
 #[derive(Clone, Copy, Debug)]
 pub struct StoreResources {
     /// Size of the block cache.
     pub cache_bytes: u64,
-    /// Number of files that stay open.
+    /// The maximum number of open table files.
     pub files: usize,
 }
 
-/// The library's store.
+/// An open `fjall` database and its only keyspace.
 pub struct Tables {
     database: Database,
     pub rows: Keyspace,
-    /// The folder with the table files.
+    /// The directory that contains the SSTables.
     directory: PathBuf,
-    /// Held while a checkpoint is written, and while the first level is merged into itself.
-    /// Otherwise the merged run would be placed above newer changes.
+    /// Held during a checkpoint, and during a compaction within level 0. Otherwise the compacted
+    /// run could shadow newer changes.
     pub writing: Mutex<()>,
 }
 
@@ -79,7 +79,7 @@ impl Tables {
 
     fn open_in(path: &Path, resources: StoreResources) -> Result<Tables, BaseError> {
         manifest::repair(&path.join("keyspaces"))?;
-        // No threads of the library: they would merge at times of their own (`merges`).
+        // No background threads, because `compaction` schedules all compactions.
         let builder = Database::builder(path).worker_threads_unchecked(0);
         let directory = incremental_sync::tables_directory(path);
         let syncer: Arc<dyn Factory> = Arc::new(IncrementalSyncFactory(directory.clone()));
@@ -102,14 +102,13 @@ impl Tables {
         StoreView::of(&self.rows).ok_or_else(other)
     }
 
-    /// Reports a failure of an earlier write or merge, which an ingestion does not check.
+    /// Reports a failure of an earlier write or compaction, which an ingestion does not check for.
     pub fn persist(&self) -> Result<(), BaseError> {
         self.database.persist(PersistMode::SyncData).map_err(|error| self.cause(error))
     }
 
-    /// Drops all lists of tables but the latest, and the files that only they name. The library
-    /// keeps them for snapshots, which are not used here, and drops unneeded ones only when it
-    /// writes.
+    /// Drops all manifests except the latest, and the files that only they reference. `lsm-tree`
+    /// retains them for snapshots, which Tandem does not use, and collects them only on writes.
     pub fn drop_old_manifests(&self) -> Result<(), BaseError> {
         let mut lists = self.rows.tree.get_version_history_lock();
         lists.maintenance(self.rows.path(), SeqNo::MAX).map_err(storage)
@@ -123,7 +122,7 @@ impl Tables {
         if *format != FORMAT {
             return Err(BaseError::UnsupportedFormat(format.to_string()));
         }
-        // The tables' checksums prove that this is what was written.
+        // The tables' checksums rule out corruption.
         let unknown = |what| BaseError::UnsupportedFormat(format!("unknown ({what})"));
         let Ok((HeadRow { log_from, identity }, [])) = postcard::take_from_bytes(encoded) else {
             return Err(unknown("cannot decode the header"));
@@ -175,16 +174,16 @@ impl Tables {
         rows.finish().map_err(from_fjall)
     }
 
-    /// Drops the tables that have only rows of this void key set. That may uncover older rows of
-    /// the set in other tables. No reader sees them: the set is void until the next ingestion has
-    /// deleted them.
+    /// Drops the tables that contain only rows of the cleared key set `set`. This may expose older
+    /// rows of `set` in other tables. Readers never see them, because the key set stays marked as
+    /// cleared until the next ingestion has deleted them.
     pub fn drop_tables(&self, set: KeySet) -> Result<(), BaseError> {
         let (first, end) = (row_key(set, b""), row_key(KeySet(set.0 + 1), b""));
         self.rows.tree.drop_range(first..end).map_err(|error| from_fjall(error.into()))
     }
 
-    /// The cause of a failure, which a failed merge does not report. If it was damage, a read of
-    /// all rows finds it again. Without this, a server with a damaged store would restart for ever.
+    /// Finds the cause of a failed compaction, which `fjall` does not report. A full scan detects
+    /// corruption again. Without this, a server with a corrupt store would restart forever.
     fn cause(&self, error: fjall::Error) -> BaseError {
         let met = match error {
             fjall::Error::Poisoned => self.rows.iter().find_map(|row| row.into_inner().err()),
@@ -194,14 +193,14 @@ impl Tables {
     }
 }
 
-/// The records whose keys are too long for a row.
+/// Reads the records whose keys are too long for a row.
 pub fn oversized(view: &StoreView) -> Result<Vec<(KeySet, Record)>, BaseError> {
     let Some(stored) = view.get(&OVERSIZED_KEY).map_err(storage)? else { return Ok(Vec::new()) };
     postcard::from_bytes(&stored)
         .map_err(|error| BaseError::Corrupt(format!("cannot decode the long keys: {error}")))
 }
 
-/// Whether the store's version file has the mark of all versions, and names one.
+/// Whether the store's version file has `fjall`'s magic bytes, followed by a version.
 fn has_version_magic(path: &Path) -> bool {
     std::fs::read(path.join("version")).is_ok_and(|it| it.len() > 3 && it.starts_with(b"FJL"))
 }

@@ -1,12 +1,12 @@
-//! The content of the store's tables, read without the library's lock.
+//! An immutable snapshot of the store's tables, which is read without `lsm-tree`'s lock.
 //!
-//! `lsm-tree` protects its list of tables by a lock, and holds it while it syncs a new list. That
-//! takes about six syncs for every checkpoint and every merge, and its own `get` waits for them. A
-//! worker that waits sends no heartbeats, so on a slow disk each checkpoint would look like a
-//! failure. A view is the list of tables as of the view's creation. Tables do not change, and their
-//! files stay as long as a view has them.
+//! `lsm-tree` holds the lock on its table list while it syncs a new manifest. That takes about six
+//! syncs per checkpoint or compaction, and its own `get` waits for them. A blocked worker sends no
+//! heartbeats, so on a slow disk every checkpoint would look like a failure. A view captures the
+//! table list at its creation. Tables are immutable, and their files are kept while a view
+//! references them.
 //!
-//! The library's functions used here are public but not documented, so its version is pinned.
+//! The `lsm-tree` functions used here are public but undocumented, so its version is pinned.
 
 use std::ops::Bound;
 
@@ -21,17 +21,17 @@ type Bounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 type RowIterator<'a> = Box<dyn Iterator<Item = Result<(Slice, Option<Slice>)>> + 'a>;
 type RangeFn = dyn Fn(Bounds) -> RowIterator<'static> + Send + Sync;
 
-/// The rows of a keyspace that only ingestions add to.
+/// A snapshot of a keyspace that is written only by ingestions.
 pub struct StoreView {
-    /// Closures, because the library does not name the type that both of them read.
+    /// Closures, because `lsm-tree` does not export the type that they capture.
     point: Box<GetFn>,
     span: Box<RangeFn>,
     count: u64,
 }
 
 impl StoreView {
-    /// The current content. This waits for the library's lock. None = the keyspace is of another
-    /// kind.
+    /// Takes a snapshot, which waits for `lsm-tree`'s lock. `None` if the keyspace is not a
+    /// standard tree.
     pub fn of(rows: &Keyspace) -> Option<StoreView> {
         let AnyTree::Standard(tree) = &rows.tree else { return None };
         let version = tree.current_version();
@@ -67,15 +67,16 @@ impl StoreView {
         Some(StoreView { point: Box::new(point), span: Box::new(span), count })
     }
 
+    /// Reads the value of a row.
+    ///
     /// # Errors
-    /// The table cannot be read, or is not what was written.
+    /// A table is unreadable or corrupt.
     pub fn get(&self, key: &[u8]) -> Result<Option<Slice>> {
         (self.point)(key)
     }
 
-    /// The rows between two bounds, in the order of their keys. Rows of deleted records have no
-    /// value. The library's own iterator skips these rows, however many there are, while the worker
-    /// waits.
+    /// The rows within `bounds` in key order, including tombstones, which have no value.
+    /// `lsm-tree`'s own iterator would skip any number of tombstones while the worker is blocked.
     pub fn range(&self, bounds: Bounds) -> RowIterator<'_> {
         (self.span)(bounds)
     }

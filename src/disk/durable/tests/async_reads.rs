@@ -1,6 +1,6 @@
-//! Goal: a read returns what the store has, whatever happens to the store meanwhile, and the worker
-//! never reads the store itself.
-//! Method: the test does the lookups, between writes and checkpoints.
+//! Goal: a read returns the current data despite concurrent writes and checkpoints, and the worker
+//! never reads the base store itself.
+//! Method: the test runs the disk reads, interleaved with writes and checkpoints.
 
 use std::sync::Arc;
 
@@ -54,7 +54,7 @@ impl Engine {
         self.reads.begin(&self.layers, read).expect("it is readable")
     }
 
-    /// Does the requested lookups until there are none.
+    /// Runs disk reads until none is pending.
     fn settle(&mut self) -> Vec<WorkerInput> {
         let mut answers = Vec::new();
         while let Some(lookup) = self.reads.next_lookup() {

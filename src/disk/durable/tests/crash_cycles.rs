@@ -1,5 +1,5 @@
-//! Lives of one worker on a disk with a cache. Each life ends by a kill, a failed sync or a power
-//! cut.
+//! Runs one worker through repeated crashes on the simulated disk. Each run ends with a kill, a
+//! failed sync or a power failure.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,11 +22,11 @@ pub fn open(disk: &SimDisk) -> Result<RecoveredEngine, DurableError> {
     DurableEngine::open(directory, Arc::new(base), KEY_SETS, &Limits::default(), FILE_BYTES)
 }
 
-/// The disk failed: the process ends.
+/// The disk failed, so the process exits.
 pub struct DiskFailure;
 
-/// One life of a worker: the effects that it performed, and how many of them are known to be
-/// durable.
+/// One run of a worker, from recovery to crash: the effects that it performed, and how many of them
+/// are known to be durable.
 pub struct WorkerRun {
     pub engine: DurableEngine,
     pub log: Log,
@@ -36,13 +36,13 @@ pub struct WorkerRun {
     /// The number of effects that are known to be durable.
     synced: usize,
     checkpoint: Option<(Checkpoint, u64)>,
-    /// Work that waits for space.
+    /// Work that waits for disk space.
     pending: VecDeque<PendingWork>,
 }
 
-/// Work for the log, in order.
+/// A queued operation on the log.
 enum PendingWork {
-    /// With the number of effects up to its end.
+    /// A batch, and the number of effects up to its end.
     Batch(Batch, usize),
     Cut(Checkpoint),
 }
@@ -58,7 +58,7 @@ impl WorkerRun {
         self.write_pending()
     }
 
-    /// Does the waiting work, as far as there is space.
+    /// Performs the queued operations, as far as the disk has space.
     fn write_pending(&mut self) -> Result<(), DiskFailure> {
         while let Some(pending) = self.pending.pop_front() {
             let done = match &pending {
@@ -87,7 +87,7 @@ impl WorkerRun {
         self.pending.iter().any(|it| matches!(it, PendingWork::Cut(_)))
     }
 
-    /// Does one thing that a worker's threads may do at this point.
+    /// Performs one random action that one of the worker's threads could take now.
     pub fn step(
         &mut self,
         rng: &mut TestRng,
@@ -138,20 +138,20 @@ impl WorkerRun {
     }
 }
 
-/// The failures of the disk.
+/// The faults to inject.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub enum FaultMode {
-    /// Power cuts.
+    /// Power failures.
     PowerFailures,
-    /// Syncs do nothing.
+    /// Power failures, on a disk that ignores syncs.
     IgnoredSyncs,
-    /// The disk is full at times.
+    /// Power failures, on a disk that is intermittently full.
     FullDisk,
-    /// All of these: kills, failed syncs, a full disk, power cuts.
+    /// Kills, failed syncs, a full disk and power failures.
     AllFaults,
 }
 
-/// Opens the worker's state. Repeats that while a sync fails during it.
+/// Recovers the worker's state, and retries if a sync fails during recovery.
 fn restart(
     disk: &SimDisk,
     kind: FaultMode,
@@ -170,7 +170,7 @@ fn restart(
             ) if kind == FaultMode::AllFaults => {
                 end(disk, kind, fault_rng);
             }
-            // There is no space yet.
+            // The disk is still full.
             Err(error) if kind == FaultMode::AllFaults && error.is_full() => {}
             found => return found.map_err(|error| error.to_string()),
         }
@@ -181,12 +181,11 @@ fn end(disk: &SimDisk, kind: FaultMode, rng: &mut TestRng) {
     if kind == FaultMode::AllFaults && rng.below(3) > 0 { disk.kill(rng) } else { disk.crash(rng) }
 }
 
-/// Runs several lives of one worker. It is an error if the state after a restart matches no prefix
-/// of the worker's effects, or lacks effects that were durable or that an earlier life continued
-/// from.
+/// Runs four crash cycles. Fails if the recovered state matches no prefix of the effects, or lacks
+/// effects that were durable or that an earlier run had recovered.
 pub fn run_crash_cycles(seed: u64, kind: FaultMode, kinds: u64) -> Result<(), String> {
     let mut rng = TestRng(seed);
-    // A generator of its own, so that lives of all kinds otherwise take the same course.
+    // A separate generator for faults, so that a seed yields the same effects in every mode.
     let mut fault_rng = TestRng(!seed);
     let disk = SimDisk::default();
     let mut known = Model::new(KEY_SETS);

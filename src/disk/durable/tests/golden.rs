@@ -180,7 +180,7 @@ fn rows_of_earlier_versions_are_read() {
     let read =
         decode_row(&encode_row(&recovered_replica, &tombstones)).expect("it was just encoded");
     assert_eq!(read, (recovered_replica.clone(), tombstones.clone()));
-    // An older row has its last write only in its duplicate records, if at all.
+    // An older row records its last write only in its deduplication records, if at all.
     let history = History::starting_at(recovered_replica.committed, &recovered_replica.dedup);
     let older = RecoveredReplica { history, ..recovered_replica.clone() };
     let row = (&recovered_replica, &tombstones, &recovered_replica.expiries);

@@ -1,6 +1,6 @@
-//! Goal: a store whose creation was interrupted is created again, wherever that happened. A
-//! complete store is never taken for such a one.
-//! Method: a store as the library creates it, cut off after each of its files.
+//! Goal: a store whose creation was interrupted at any point is recreated. A complete store is
+//! never mistaken for an incomplete one.
+//! Method: every prefix of the files that `fjall` creates for a new store.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,8 +14,8 @@ use super::super::overlay::Overlay;
 use super::super::store::Store;
 use super::RESOURCES;
 
-/// Everything below `folder`, in the order in which the library creates it: two trees, and then the
-/// entry of the second in the first.
+/// All paths below `directory`, in the order in which `fjall` creates them: two trees, and then the
+/// second tree's entry in the first.
 fn list(directory: &Path) -> Vec<PathBuf> {
     let mut found = vec![directory.to_path_buf()];
     let mut index = 0;
@@ -41,8 +41,7 @@ fn list(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Lets `current` of each tree name the list of tables that it has at that time: the latest
-/// complete one.
+/// Points each tree's `current` file to its latest complete manifest.
 fn name_latest(part: &Path) {
     for tree in ["keyspaces/0", "keyspaces/1"].map(|it| part.join(it)) {
         let is_whole =
@@ -91,7 +90,7 @@ fn an_incompletely_created_store_is_created_again() {
                     let begun = if file.ends_with("version") { "FJL" } else { "" };
                     fs::write(&to, begun).expect("it writes");
                 } else if file.extension().is_some_and(|it| it == "jnl") {
-                    // The file is large, and all of it is a hole.
+                    // The file is large and entirely sparse.
                     let bytes = fs::metadata(file).expect("it is there").len();
                     fs::File::create(&to).and_then(|it| it.set_len(bytes)).expect("it writes");
                 } else {

@@ -1,7 +1,7 @@
-//! Goal: the store takes what the limits allow, to the last byte. Its first level never has more
-//! runs than the library can record, and a store that has too many is repaired.
-//! Method: the largest allowed records are written, merged, and read after a restart; many small
-//! checkpoints, with and without merges.
+//! Goal: the store accepts everything that the limits allow. Level 0 never has more runs than the
+//! manifest can record, and a store that already has too many is repaired.
+//! Method: the largest allowed records are written, compacted, and read after a restart. Many small
+//! checkpoints are written, with and without compaction.
 
 use std::ops::Bound;
 
@@ -40,7 +40,7 @@ fn the_longest_keys_are_kept() {
     assert!(page.records.iter().map(|record| &record.key[..]).eq(keys.iter().map(|key| &key[..])));
 }
 
-/// Changes two keys: one that every checkpoint changes, and one that only this one does.
+/// Changes one key that every checkpoint overwrites, and one key that is unique to `number`.
 fn changes(number: u64) -> Overlay {
     let revision = Revision { loss_epoch: LossEpoch(0), op: Op(number) };
     let mut changes = Overlay::new(1);
@@ -49,7 +49,7 @@ fn changes(number: u64) -> Overlay {
     changes
 }
 
-/// Checks that all of `count` changes are there, and that reads see the latest.
+/// Checks that all `count` changes are present, and that reads return the latest value.
 fn check_complete(store: &Store, count: u64) {
     let found = store.get(KeySet(0), b"every").expect("it can be read").map(|it| it.1.op);
     assert_eq!(found, Some(Op(count)));
@@ -61,7 +61,7 @@ fn check_complete(store: &Store, count: u64) {
     }
 }
 
-/// A store without merges, as earlier versions could leave it.
+/// A store that was never compacted, as earlier versions could leave it.
 fn unmerged(count: u64) -> TempDir {
     let directory = tempdir().expect("a folder");
     let (tables, _) = Tables::open(directory.path(), RESOURCES).expect("a folder of its own");
@@ -116,7 +116,7 @@ fn writers_are_throttled_while_a_checkpoint_waits() {
     engine.become_incarnation(Incarnation(1));
     let (_, waits) = engine.begin_checkpoint(Model::new(KEY_SETS).holdings());
     engine.allow_lag(8 * FILE_BYTES);
-    // The bytes that make the next checkpoint due, half of the allowed lag, and the other half.
+    // Log enough to make a checkpoint due, then half of the allowed lag, then the other half.
     for (bytes, strained) in [(0, 0..=0), (5, 0..=0), (4, 50..=100), (3, 100..=100)] {
         let mut written = 0;
         while written < bytes * FILE_BYTES {

@@ -1,7 +1,6 @@
-//! Goal: files that another version of the program wrote are refused and left alone. If an earlier
-//! version left files that may not be durable, they are durable after an open, and a torn write at
-//! their end is no damage.
-//! Method: files written by hand, on a disk with a cache.
+//! Goal: files of another version are rejected and left unchanged. Files that an earlier version
+//! may not have synced are durable after an open, and a torn write at their end is not corruption.
+//! Method: explicitly constructed files on the simulated disk.
 
 use super::super::files::LogDirectory;
 use super::super::log::{Log, LogError, ReplayError};
@@ -10,7 +9,7 @@ use crate::durable::log::frames::{HEADER_BYTES, encode, header_with_flags};
 use crate::durable::tests::crash_cycles;
 use crate::durable::tests::sim_disk::SimDisk;
 
-/// A file of the version that did not mark what it had synced.
+/// Writes a file like the version that had no `PREDECESSORS_SYNCED` flag.
 fn put_old_file(disk: &SimDisk, number: u64, end_before: u64, payloads: &[&[u8]]) -> u64 {
     let mut file = disk.create("new", FILE_BYTES).expect("there is room");
     file.write_at(0, &header_with_flags(number, end_before, 0)).expect("it writes");
@@ -54,8 +53,8 @@ fn unsynced_files_of_an_earlier_version_are_durable_after_an_open() {
     }
 }
 
-/// A power cut after an earlier version had begun a file while the one before was in the cache
-/// only.
+/// The power fails after an earlier version has started a new file without syncing the previous
+/// one.
 #[test]
 fn a_truncated_file_is_not_corrupt_if_nothing_depends_on_it() {
     let mut cut = 0;
@@ -133,9 +132,8 @@ fn a_record_of_a_later_version_is_not_corruption() {
     assert!(error.to_string().contains("another version of Tandem"), "{error}");
 }
 
-/// Start after start on the same full disk. The log uses the file that was allocated ahead, then
-/// the space in the newest file, then the reserve. Nothing that was written is lost, and a log
-/// without any space opens too.
+/// Repeated starts on a full disk use the preallocated file, then the free space of the newest
+/// file, then the reserve. No write is lost, and the log still opens when no space is left.
 #[test]
 fn a_log_reopens_repeatedly_on_a_full_disk() {
     let disk = SimDisk::default();

@@ -1,12 +1,11 @@
-//! Goal: after any power cut, kill or failed sync, a worker's state is what was synced, or that and
-//! some further batches, complete and in order. What a process continued from stays. Damaged data
-//! is never served.
-//! Method: random effects, as replicas emit them, on the real engine and log. The disk has a cache,
-//! and loses or tears whatever was not synced. After every end, a model in memory checks whether
-//! some prefix of the effects explains the state that is found. A disk whose syncs do nothing, and
-//! planted bugs, show that the check can fail. The library behind the log writes to real files
-//! only, so a store of complete files replaces it here; `store_and_model_agree` compares the
-//! library with the model.
+//! Goal: after any power failure, kill or failed sync, the recovered state contains everything that
+//! was synced, and possibly further complete batches in order. Recovered state is never lost later.
+//! Corrupt data is never served.
+//! Method: random effects, like those of replicas, run on the real engine and log. The simulated
+//! disk loses or tears unsynced data. After each crash, the recovered state must equal the
+//! reference store after some prefix of the effects. Planted bugs and a disk that ignores syncs
+//! prove that the check can fail. `fjall` only works on real files, so a simple base store replaces
+//! it here, and `store_and_model_agree` compares the real one with the model.
 
 mod async_reads;
 mod crash_cycles;
@@ -41,7 +40,7 @@ const RESOURCES: StoreResources = StoreResources { cache_bytes: 1 << 20, files: 
 /// Small, so that there are many files.
 const FILE_BYTES: u64 = 4 << 10;
 
-/// Random numbers that are the same for the same seed (splitmix64).
+/// A deterministic random number generator (SplitMix64).
 pub struct TestRng(u64);
 
 impl TestRng {
@@ -62,8 +61,8 @@ pub(super) fn is_planted(bug: Bug) -> bool {
     PLANTED.get() == Some(bug)
 }
 
-/// How many lives of a worker to run, each of some dozen writes, syncs and checkpoints.
-/// `TANDEM_POWER_CUTS` sets another number.
+/// The number of crash cycles to run, each with a few dozen writes, syncs and checkpoints.
+/// `TANDEM_POWER_CUTS` overrides it.
 fn cycle_count(default: u64) -> u64 {
     let cycle_count = std::env::var("TANDEM_POWER_CUTS").ok();
     cycle_count.and_then(|it| it.parse().ok()).unwrap_or(default)
@@ -85,8 +84,8 @@ fn an_intermittently_full_disk_loses_nothing() {
     }
 }
 
-/// All kinds of ends: kills that leave the cache alone, failed syncs that leave it clean, full
-/// disks, power cuts.
+/// Mixes kills that preserve the page cache, failed syncs that mark it clean, full disks and power
+/// failures.
 #[test]
 fn recovered_state_survives_every_kind_of_failure() {
     let threads = std::thread::available_parallelism().map_or(1, |it| it.get() as u64);
@@ -113,9 +112,9 @@ fn planted_bugs_are_found() {
     }
 }
 
-/// Regression seeds. 574: a checkpoint during a copy must keep the deletes that later chunks must
-/// not undo. 1380, 2204: the model must not keep deletes for a copy run of an earlier life, because
-/// chunks of that run cannot arrive.
+/// Seed 574: a checkpoint during a copy must keep the tombstones that protect against later chunks.
+/// Seeds 1380 and 2204: the model must drop the tombstones of a copy from before a restart, because
+/// chunks of that copy cannot arrive.
 #[test]
 fn regression_seeds() {
     run_crash_cycles(574, FaultMode::PowerFailures, KINDS_WITHOUT_CHANGES)
@@ -164,7 +163,7 @@ fn corrupt_data_is_never_served() {
     assert!(found > 20, "hardly a flipped bit was ever found: {found}");
 }
 
-/// The real store in a folder of its own, reopened again and again.
+/// Reopens the real store repeatedly.
 #[test]
 fn store_and_model_agree() {
     let directory = tempdir().expect("a folder");
@@ -191,8 +190,8 @@ fn store_and_model_agree() {
     }
 }
 
-/// A full disk refuses a batch as a whole, once the space that was allocated ahead is used up. The
-/// batch can be appended when there is space again.
+/// Once the preallocated space is used up, a full disk rejects a batch atomically. The batch can be
+/// appended when space is available again.
 #[test]
 fn a_full_disk_refuses_whole_batches_and_loses_none() {
     let disk = SimDisk::default();
@@ -224,7 +223,7 @@ fn a_full_disk_refuses_whole_batches_and_loses_none() {
     assert_eq!(open().1, taken, "all of it, once, in its order");
 }
 
-/// A store of 200 records of 4 KiB in each of two key sets, in a folder of its own.
+/// A store with 200 records of 4 KiB in each of two key sets, in a temporary directory.
 fn filled_store() -> (TempDir, Store) {
     let directory = tempdir().expect("a folder");
     let store = Store::open(directory.path(), RESOURCES).expect("a folder of its own");

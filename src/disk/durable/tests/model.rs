@@ -1,5 +1,5 @@
-//! A model in memory of what effects on an engine lead to; and random effects, as replicas emit
-//! them.
+//! Compares recovered state with the reference store, and generates random effects like those of
+//! replicas.
 
 use std::rc::Rc;
 
@@ -18,7 +18,7 @@ use tandem_store::{ChunkRange, MemoryEngine};
 use super::super::RecoveredEngine;
 use super::{KEY_SETS, TestRng};
 
-/// The state that effects lead to.
+/// The expected state after a sequence of effects.
 #[derive(Clone)]
 pub struct Model {
     kept: Vec<StoredReplica>,
@@ -78,7 +78,7 @@ impl Model {
         Holdings::of_model(self.recovered_replicas())
     }
 
-    /// Whether a restart found the state of this model.
+    /// Whether the recovered state equals this model.
     pub fn matches_recovered(&self, found: &RecoveredEngine) -> bool {
         let kept = self.recovered_replicas().eq(found.recovered_replica.iter().cloned());
         kept && (0..KEY_SETS).map(KeySet).all(|set| {
@@ -95,12 +95,12 @@ impl Model {
 }
 
 impl Model {
-    /// Starts a new life: no chunk of an earlier one can arrive, so tombstones are not needed.
+    /// Simulates a restart. Chunks of earlier copies cannot arrive, so tombstones are dropped.
     pub fn restart(&mut self) {
         (0..KEY_SETS).for_each(|set| self.store.drop_tombstones(KeySet(set)));
     }
 
-    /// Describes how the state that a restart found differs from this model.
+    /// Describes how the recovered state differs from this model.
     pub fn differences(&self, found: &RecoveredEngine) -> String {
         let mut text = String::new();
         for (expected, recovered) in self.recovered_replicas().zip(&found.recovered_replica) {
@@ -127,11 +127,11 @@ impl Model {
 pub struct EffectGenerator {
     sets: Vec<Progress>,
     numbers: u64,
-    /// Number of kinds of effects; the last kinds belong to copies by difference.
+    /// The number of effect kinds. The last kinds belong to incremental copies.
     kinds: u64,
 }
 
-/// The number of all kinds, and the number without copies by difference.
+/// The number of all effect kinds, and the number without incremental copies.
 pub const KINDS: u64 = 19;
 pub const KINDS_WITHOUT_CHANGES: u64 = 16;
 
@@ -144,7 +144,7 @@ struct Progress {
 }
 
 impl EffectGenerator {
-    /// Continues from the state that a restart found.
+    /// Continues from the state of `model`.
     pub fn of(model: &Model, kinds: u64) -> EffectGenerator {
         let progress = |it: RecoveredReplica| Progress {
             epoch: it.window.last().map_or(it.committed_epoch, |entry| entry.epoch).0 + 1,

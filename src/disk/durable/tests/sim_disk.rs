@@ -1,16 +1,15 @@
-//! A disk with a cache. For each file it has the content that processes read, and the content that
-//! is there after a power cut.
+//! A simulated disk with a page cache. Each file has the content that processes read, and the
+//! content that survives a power failure.
 //!
 //! ```text
-//!   write -> read by every process, dirty -> sync -> on the disk
-//!                                       \-> a sync that fails: clean, and some of it lost
-//!   kill    processes end, the cache stays; some of it is written back
-//!   cut     the content on the disk remains, with some of what was dirty
+//!   write -> visible to all processes, dirty -> sync -> durable
+//!                                           \-> failed sync: clean, but partly lost
+//!   kill            processes exit, the cache stays, and part of it is written back
+//!   power failure   the durable content remains, with part of the dirty content
 //! ```
 //!
-//! This is how Linux behaves. After a failed sync, lost data can still be read, no later sync
-//! writes it, and the system may drop it from the page cache at any time. Only writing it again
-//! helps.
+//! This models Linux. After a failed sync, lost data can still be read, no later sync writes it,
+//! and the kernel may evict it at any time. Only rewriting it helps.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -47,23 +46,23 @@ struct State {
     durable_names: BTreeMap<String, u64>,
     names: BTreeMap<String, u64>,
     changes: Vec<NameChange>,
-    /// Counts power cuts and kills. A file that was opened before one belongs to a process that has
-    /// ended.
+    /// Counts power failures and kills. A file that was opened before one belongs to a dead
+    /// process.
     cuts: u64,
     /// Syncs do nothing, to show that the checks can fail.
     ignores_syncs: bool,
-    /// The number of syncs that succeed before one fails; none = all do.
+    /// The number of syncs that succeed before one fails. `None` means that all succeed.
     syncs_left: Option<u64>,
     /// There is no space for a new file.
     full: bool,
 }
 
-/// A disk; clones share it.
+/// A simulated disk. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct SimDisk(Arc<Mutex<State>>);
 
 impl State {
-    /// Drops files without a name: no process has them open.
+    /// Frees files that have no name. No process has them open.
     fn forget_removed(&mut self) {
         let State { files, names, durable_names, changes, .. } = self;
         let made = |id| {
@@ -74,7 +73,7 @@ impl State {
         files.retain(|&id, _| named(id) || made(id));
     }
 
-    /// Whether this sync fails, with the random numbers that decide how much of the data is lost.
+    /// If this sync fails, returns the generator that decides which data is lost.
     fn fails_now(&mut self) -> Option<TestRng> {
         match &mut self.syncs_left {
             Some(0) => {
@@ -94,7 +93,7 @@ impl State {
 struct SimFile {
     disk: SimDisk,
     id: u64,
-    /// The number of power cuts and kills before the file was opened.
+    /// The number of power failures and kills before the file was opened.
     cuts: u64,
 }
 
@@ -122,7 +121,7 @@ impl Content {
         self.dirty.extend(sectors);
     }
 
-    /// The sectors that no sync has written yet, each once.
+    /// Takes the dirty sectors, without duplicates.
     fn take_dirty(&mut self) -> Vec<usize> {
         let mut dirty = std::mem::take(&mut self.dirty);
         dirty.sort_unstable();
@@ -160,8 +159,8 @@ impl Content {
         }
     }
 
-    /// Time passes without writes: some dirty sectors are written to the disk, and some lost ones
-    /// are dropped from the cache.
+    /// Background writeback and eviction: some dirty sectors become durable, and some lost sectors
+    /// leave the cache.
     fn rest(&mut self, rng: &mut TestRng) {
         for sector in self.take_dirty() {
             if rng.below(2) == 0 {
@@ -193,7 +192,7 @@ impl Content {
         if !dirty.is_empty() && rng.below(2) == 0 {
             self.durable.resize(self.current.len(), 0);
         }
-        // Either any of the sectors survive, or all up to some byte in one of them.
+        // Either a random subset of the sectors survives, or everything up to a random byte.
         let until = (rng.below(2) == 0).then(|| {
             let sector = dirty.get(rng.below(dirty.len().max(1) as u64) as usize);
             sector.map_or(0, |sector| sector * SECTOR + rng.below(SECTOR as u64) as usize)
@@ -216,7 +215,7 @@ impl SimDisk {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A power cut: any part of the unsynced data may survive.
+    /// A power failure: any part of the unsynced data may survive.
     pub fn crash(&self, rng: &mut TestRng) {
         let state = &mut *self.state();
         state.cuts += 1;
@@ -233,7 +232,7 @@ impl SimDisk {
         state.forget_removed();
     }
 
-    /// The process is killed: the next one reads what it wrote.
+    /// Kills the process. The next process can still read its unsynced writes.
     pub fn kill(&self, rng: &mut TestRng) {
         let state = &mut *self.state();
         state.cuts += 1;
@@ -257,7 +256,7 @@ impl SimDisk {
         self.state().full = full;
     }
 
-    /// Flips one bit of the synced data, in a file that `dice` chooses.
+    /// Flips one random bit of the synced data, and describes its position.
     pub fn flip(&self, rng: &mut TestRng) -> String {
         let state = &mut *self.state();
         let names: Vec<(String, u64)> =
@@ -289,7 +288,7 @@ impl SimDisk {
 }
 
 impl SimFile {
-    /// Changes the content, unless the process that opened the file has ended.
+    /// Changes the content, unless the process that opened the file is dead.
     fn change(&self, act: impl FnOnce(&mut Content)) {
         if self.disk.state().cuts == self.cuts {
             self.disk.with(self.id, act);

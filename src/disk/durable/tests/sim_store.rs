@@ -1,4 +1,4 @@
-//! A store that writes all its content at every checkpoint, on a disk that loses unsynced data.
+//! A base store on the simulated disk. Each checkpoint rewrites its entire content.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -38,7 +38,7 @@ impl SimStore {
             let decoded: Encoded = postcard::from_bytes(encoded).map_err(|_| wrong())?;
             let (records, log_from, identity, sets) = decoded;
             state = (records, CheckpointMeta { log_from, identity, sets });
-            // As the real store does: the file may have been in the page cache only.
+            // Like the real store, rewrite the file, which may exist only in the page cache.
             let renew = || {
                 let mut file = disk.open(NAME)?;
                 file.write_at(0, &bytes)?;

@@ -110,7 +110,7 @@ fn a_large_key_set_is_estimated_and_becomes_exact_again_after_deletes() {
 
     apply(&mut engine, 12_000..12_007, &put);
     apply(&mut engine, 1_500..12_000, &Change::Delete);
-    // This page has keys that are deleted and checkpointed before it is counted.
+    // The keys of this page are deleted and checkpointed before the page is counted.
     let stale = engine.page_to_count(SET).expect("the sample is depleted").read();
     apply(&mut engine, 0..100, &Change::Delete);
     checkpoint(&mut engine);

@@ -1,8 +1,8 @@
-//! When the cluster was last backed up, for the metrics.
+//! The time of the cluster's last backup, for the metrics.
 //!
 //! Backup commands report the time, and the state machine stores it in a row, so that it survives a
-//! takeover. A copy in the state directory is what earlier versions read and write. It also
-//! outlasts a restore of etcd, and a report that the state machine had to refuse.
+//! takeover. A copy in the state directory serves earlier versions. That copy also survives an etcd
+//! restore, and a report that the state machine had to refuse.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -23,12 +23,12 @@ const NAME: &str = "backup";
 #[derive(Clone)]
 pub struct LastBackup {
     path: PathBuf,
-    /// In seconds since 1970; 0 = none is known.
+    /// Unix time in seconds, or 0 if no backup is known.
     newest: Arc<AtomicU64>,
 }
 
 impl LastBackup {
-    /// Reads what an earlier process wrote.
+    /// Loads the time that an earlier process stored.
     pub fn load(state: &Path) -> LastBackup {
         let path = state.join(NAME);
         let newest = read(&path).unwrap_or(0);
@@ -45,12 +45,12 @@ impl LastBackup {
         let at = self.newest.fetch_max(stored, Relaxed);
         if at > stored {
             let (request, reply) = (ClusterRequest::BackedUp { at }, oneshot::channel().0);
-            // The queue is new, so it has room.
+            // The queue is new, so it cannot be full.
             let _ = requests.try_send(PendingRequest { request, admin: true, reply });
         }
     }
 
-    /// There is a backup of this time.
+    /// Records a backup taken at Unix time `at`.
     pub fn record(&self, at: u64) {
         if self.newest.fetch_max(at, Relaxed) < at
             && let Err(error) = self.store(at)
@@ -83,7 +83,7 @@ fn read(path: &Path) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: the newest time counts, also after a restart. Method: times in the wrong order.
+    //! Goal: the latest time wins, also after a restart. Method: times reported out of order.
 
     use super::*;
 

@@ -1,7 +1,7 @@
-//! How long the certificates of the cluster's processes are valid, as `status` shows it.
+//! The certificate expiry times of the cluster's processes, for `status` and the metrics.
 //!
-//! The control thread learns this from servers, and the clients' thread reports it. It is not part
-//! of the state machine, because no decision depends on it.
+//! The control thread receives them from servers, and the client thread reports them. They are not
+//! part of the state machine, because no decision depends on them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,11 +10,11 @@ use tandem_net::{Connection, LiveCredentials};
 use tandem_protocol::message::{CredentialFacts, CredentialsReport};
 use tandem_protocol::types::{LinkId, ServerId};
 
-/// What is known of each process. Clones share their content.
+/// The certificate details of the metaserver and all connected servers. Clones share the state.
 #[derive(Clone)]
 pub struct CertificateExpiries {
     own: LiveCredentials,
-    /// The servers that have a link, each with the link that its facts came from.
+    /// The connected servers, each with the link on which it reported.
     servers: Arc<Mutex<BTreeMap<ServerId, (LinkId, CredentialFacts)>>>,
 }
 
@@ -27,8 +27,8 @@ impl CertificateExpiries {
         self.servers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Handles a new link of a server. Until the server reports more, the certificate of its
-    /// handshake counts. Servers of the first version never report more.
+    /// Handles a new connection from a server. Its handshake certificate is used until the server
+    /// sends a report, which the first release never does.
     pub fn on_connect(&self, server: ServerId, link: LinkId, connection: &Connection) {
         if let Some(shown) = connection.certificate() {
             let facts =

@@ -140,7 +140,7 @@ fn follow(registry: &StandbyRegistry, config: &ClusterConfig, known: &Mutex<Stan
     let mut alarm_due = clock::now();
     loop {
         let current = Stamp::of(config.path());
-        // An invalid file changes nothing, and `listing` reports it.
+        // An invalid file changes nothing. `file_watcher` reports it.
         if std::mem::replace(&mut loaded, current) != current
             && let Ok(file) = ClusterConfig::load(config.path())
             && file.name() == config.name()

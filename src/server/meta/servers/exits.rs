@@ -1,5 +1,4 @@
-//! Records how the servers that the metaserver started have ended, so that `status` can say why one
-//! is missing.
+//! Records how spawned servers exited, so that `status` can explain why a server is down.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -10,11 +9,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tandem_protocol::message::Ending;
 use tandem_protocol::types::ServerId;
 
-/// Bytes that are read from a log's end, and characters of its last line that are reported.
+/// The bytes read from the end of a log, and the characters reported from its last line.
 const TAIL_BYTES: u64 = 4 << 10;
 const LINE_CHARS_MAX: usize = 400;
 
-/// How the last process of each server without a link has ended. Clones share their content.
+/// The last exit of each disconnected server. Clones share the state.
 #[derive(Clone, Default)]
 pub struct ExitReports(Arc<Mutex<BTreeMap<ServerId, Ending>>>);
 
@@ -27,7 +26,7 @@ impl ExitReports {
         self.all().insert(ending.server, ending);
     }
 
-    /// The server has a link, so the end of an earlier process explains nothing.
+    /// The server has reconnected, so its last exit is no longer relevant.
     pub fn on_connect(&self, server: ServerId) {
         self.all().remove(&server);
     }
@@ -37,7 +36,7 @@ impl ExitReports {
     }
 }
 
-/// The last line of a process's log, as far as it can be read.
+/// The last non-empty line of a log, or an empty string if the log is unreadable.
 pub fn last_log_line(log: &Path) -> String {
     let read = || -> io::Result<Vec<u8>> {
         let mut file = File::open(log)?;
@@ -57,7 +56,7 @@ pub fn last_log_line(log: &Path) -> String {
 #[cfg(test)]
 mod tests {
     //! Goal: the last line of any log is reported as plain text.
-    //! Method: small files, a long one, and none.
+    //! Method: small files, a large file, and a missing file.
 
     use super::*;
 

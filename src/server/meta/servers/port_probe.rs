@@ -1,11 +1,11 @@
-//! Detects soon that a server is gone, if its host refuses packets for it.
+//! Fast failure detection through ICMP "port unreachable" replies to UDP probes.
 //!
-//! If no process listens at an address, the host refuses packets that are sent there. A process
-//! that gets no processor time is silent too, but its host accepts packets for it. So a server that
-//! is silent and refused is suspected at once, and a server that is merely late is given more time.
+//! A host rejects packets for a port on which no process listens. A stalled process also misses
+//! heartbeats, but its host still accepts packets. A server that is both silent and rejected is
+//! therefore suspected immediately, while a merely slow server gets the full timeout.
 //!
-//! A firewall may refuse everything. So a server is also probed while it is heard: if it is refused
-//! then, a refusal is never a reason to suspect it.
+//! A firewall may reject all probes. Each server is therefore also probed while its heartbeats
+//! arrive. If a probe is rejected then, rejections are ignored for that server.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -19,23 +19,23 @@ use tandem_protocol::types::Member;
 
 use crate::meta::control::Driver;
 
-/// Refusals mean something once this many probes were accepted while the server was heard.
+/// Rejections are trusted after this many probes were accepted while heartbeats were arriving.
 const ACCEPTED_MIN: u8 = 3;
 
-/// After this many refusals in a row, no process listens there.
+/// The port counts as closed after this many consecutive rejections.
 const REFUSED_MIN: u8 = 2;
 
-/// No QUIC packet is this short, so a server that listens drops it.
+/// No QUIC packet is this short, so a running server drops it.
 const PROBE: [u8; 1] = [0];
 
-/// The address of one process.
+/// The probe state for one server process.
 struct PortProbe {
     socket: UdpSocket,
-    /// Probes that were accepted while the process was heard.
+    /// The number of probes that were accepted while heartbeats were arriving.
     accepted: u8,
-    /// A probe was refused while the process was heard: refusals mean nothing here.
+    /// A probe was rejected while heartbeats were arriving, so rejections are meaningless.
     is_firewalled: bool,
-    /// Probes that were refused in a row.
+    /// The number of consecutive rejections.
     refused: u8,
 }
 
@@ -51,7 +51,7 @@ impl PortProbe {
         Ok(PortProbe { socket, accepted: 0, is_firewalled: false, refused: 0 })
     }
 
-    /// Sends a probe. True if it is refused at once, or if the refusal of the last one has arrived.
+    /// Sends a probe. Returns true if this probe or the previous one was rejected.
     fn send(&self) -> bool {
         let refused = |error: io::Error| error.kind() == ErrorKind::ConnectionRefused;
         let mut answer = [0];
@@ -59,7 +59,7 @@ impl PortProbe {
             || self.socket.recv(&mut answer).is_err_and(refused)
     }
 
-    /// Probes the address if the answer matters; true = no process listens there.
+    /// Sends a probe if its result would matter. Returns true if the port is closed.
     fn is_closed(&mut self, is_silent: bool) -> bool {
         if self.is_firewalled || !is_silent && self.accepted >= ACCEPTED_MIN {
             return false;
@@ -101,8 +101,8 @@ pub async fn watch(driver: Driver, interval: Duration) {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a server that listens, or is behind a firewall, is not taken for gone.
-    //! Method: sockets on the loopback.
+    //! Goal: a server that is stalled or behind a firewall is not reported as down.
+    //! Method: UDP sockets on loopback.
 
     use super::*;
 

@@ -1,9 +1,8 @@
-//! The spawner's task: starts servers, adopts those that run, and proves the death of those that
-//! have ended.
+//! The supervisor task: spawns servers, adopts running ones, and proves that exited ones are dead.
 //!
-//! The task reports a death to the machine only while it holds the dead server's state directory,
-//! so that no new process can run in it. If it can prove neither life nor death, only the server's
-//! heartbeats count, and the task checks the server again every second.
+//! The task reports a death to the state machine only while it holds the server's state directory
+//! lock, so that no new process can run there. If it can prove neither life nor death, failure
+//! detection relies on heartbeats alone, and the task checks again every second.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -22,17 +21,17 @@ use crate::meta::control::Driver;
 use crate::meta::servers::exits::{ExitReports, last_log_line};
 use crate::process::{Exited, Launch, Spawner, log_in, notify};
 
-/// How often the task checks servers that may or may not run.
+/// The interval between checks of servers whose status is unknown.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The servers with `spawn = true`.
+/// Supervises the servers with `spawn = true`.
 pub struct Supervisor {
     driver: Driver,
     spawner: Spawner,
-    /// The servers that are started here, and the log of each.
+    /// The log file of each supervised server.
     logs: BTreeMap<ServerId, PathBuf>,
     endings: ExitReports,
-    /// Servers that may or may not run, and why that is unclear.
+    /// The servers whose status is unknown, with the reason.
     unclear: BTreeMap<ServerId, String>,
 }
 
@@ -44,7 +43,7 @@ impl Supervisor {
         Ok(servers)
     }
 
-    /// Takes in the servers of a file. Those that are not in it any more are still watched.
+    /// Adds the spawned servers of `config`. Servers that were removed from it stay supervised.
     fn list(&mut self, config: &ClusterConfig) -> Result<()> {
         for server in config.servers().iter().filter(|it| it.spawn) {
             let launch = Launch::server(config.path(), server.id, server.state.clone())
@@ -55,7 +54,7 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Tells the machine which servers run already and which are dead, before its first tick.
+    /// Reports the running and the dead servers to the state machine, before its first tick.
     pub fn find(&mut self) {
         if !self.logs.is_empty() && notify::children_are_killed_on_exit() {
             tracing::warn!(
@@ -69,8 +68,8 @@ impl Supervisor {
         }
     }
 
-    /// Starts servers on request and reports their ends, for ever. `child_ended` is given in a
-    /// process whose children are all reaped by this task.
+    /// Spawns servers on request and reports their exits. Never returns. If `child_ended` is given,
+    /// this task reaps all children of the process.
     pub async fn run(
         mut self,
         mut requests: mpsc::UnboundedReceiver<ServerId>,
@@ -79,7 +78,7 @@ impl Supervisor {
     ) {
         let mut again = tokio::time::interval(RECHECK_INTERVAL);
         if child_ended.is_some() {
-            // Some children may have ended before this task listened for the signal.
+            // Some children may have exited before the signal handler was installed.
             self.spawner.reap();
         }
         loop {
@@ -108,7 +107,7 @@ impl Supervisor {
         }
     }
 
-    /// Finds out whether `server` runs, or is proven dead.
+    /// Determines whether `server` is running or provably dead.
     fn check(&mut self, server: ServerId) {
         let registered = self.driver.with(|machine, _| machine.registered(server));
         let unclear = match (self.spawner.adopt(server), registered) {
@@ -158,18 +157,18 @@ impl Supervisor {
         } else {
             self.record_exit(server, process, status);
         }
-        // If another process holds the directory, the registered process may be that one, and is
-        // not proven dead. In its own container it may even have the same process number.
+        // If another process holds the directory, it may be the registered process, which is then
+        // not proven dead. In its own container it may even have the same PID.
         let held = self.spawner.hold(server);
         if !matches!(held, Ok(None)) {
             self.driver.submit(MetaInput::ProcessExited { server, process });
         }
         drop(held);
-        // Another process may have run here since this one was found, and may have ended as well.
+        // Another process may have started and exited here since this one was found.
         self.check(server);
     }
 
-    /// Logs how a process ended, and shows it in the status until the server connects.
+    /// Logs an exit, and shows it in the status until the server reconnects.
     fn record_exit(&self, server: ServerId, process: u32, status: String) {
         let log = self.logs.get(&server).cloned().unwrap_or_default();
         // A process that never ran wrote nothing.

@@ -51,7 +51,7 @@ impl FileWatcher {
         reset_seed: &[u8],
         spawner: mpsc::UnboundedSender<ClusterConfig>,
     ) -> FileWatcher {
-        // A state directory that moves to another machine meets another file there.
+        // A state directory that is moved to another machine finds a different file there.
         let machine = std::fs::read("/etc/machine-id").unwrap_or_default();
         let metaserver = xxh3_64(&[reset_seed, &machine].concat());
         let last = LastRead { stamp: Stamp::of(config.path()), config: config.clone() };
@@ -93,7 +93,8 @@ impl FileWatcher {
         }
     }
 
-    /// A server has connected. If it was listed just now, the machine has to know that first.
+    /// Handles a server's connection. If the server was just added to the file, the state machine
+    /// must learn that first.
     pub fn on_connect(&self, server: ServerId) {
         let is_listed = || self.last.borrow().config.server(server).is_some();
         if !is_listed() && self.stamp() != self.last.borrow().stamp {
@@ -127,7 +128,7 @@ impl FileWatcher {
             let (path, name) = (config.path().display(), config.name());
             return Err(format!("the cluster name in {path} has changed to '{name}'"));
         }
-        // The spawner's task ends only with this process.
+        // The supervisor's task runs until the process exits.
         let _ = self.spawner.send(config.clone());
         last.config = config;
         Ok(())

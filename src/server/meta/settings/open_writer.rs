@@ -1,4 +1,4 @@
-//! Detects that a program has started to rewrite a file and has not closed it yet (inotify).
+//! Uses inotify to detect that a process is rewriting a file and has not closed it yet.
 
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
@@ -7,7 +7,7 @@ use std::path::Path;
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, Reader, WatchFlags};
 
 pub struct OpenWriter {
-    /// None if the system has no inotify instance left. No writer is detected then.
+    /// `None` if inotify is unavailable, in which case no writer is detected.
     events: Option<OwnedFd>,
     is_open: bool,
 }
@@ -54,7 +54,7 @@ mod tests {
         file.write_all(b"half").expect("it is written");
         assert!(writer.poll(&path) && writer.poll(&path));
         drop(file);
-        // A process that another test is starting holds a copy of the descriptor for a moment.
+        // A process that another test is spawning briefly shares the descriptor.
         assert!((0..10_000_000).any(|_| !writer.poll(&path)));
     }
 }

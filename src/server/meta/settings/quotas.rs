@@ -1,4 +1,4 @@
-//! Adds up what workers report of each client's stored bytes, and compares it with the quotas of
+//! Sums the stored bytes that workers report for each client, and compares them with the quotas in
 //! `[access]` (rule 25).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,18 +7,18 @@ use tandem_protocol::message::Access;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::LinkId;
 
-/// After a start or the end of a link, sums are too low until the primaries have reported again.
+/// After a start or a disconnect, the sums are too low until the primaries have reported again.
 const REPORT_GRACE: Span = Span::from_millis(3_000);
 
 #[derive(Debug, Default)]
 pub struct QuotaTracker {
     /// The last report on each link.
     reports: BTreeMap<LinkId, BTreeMap<String, u64>>,
-    /// Their sums, by entry.
+    /// The total for each `[access]` entry.
     stored: BTreeMap<String, u128>,
-    /// The entries that have stored all that they may; none until that is known.
+    /// The entries that are over quota, or `None` until that is known.
     over: Option<BTreeSet<String>>,
-    /// Until then no entry leaves `over`.
+    /// No entry leaves `over` before this time.
     settled_at: Time,
 }
 
@@ -52,11 +52,11 @@ impl QuotaTracker {
         }
     }
 
-    /// Brings `over` up to date; true if it has changed.
+    /// Updates `over`, and returns whether it changed.
     pub fn evaluate(&mut self, now: Time, access: &Access) -> bool {
         let is_incomplete = now < self.settled_at && access.quotas().next().is_some();
         if is_incomplete && self.over.is_none() {
-            // Servers keep what the last metaserver told them.
+            // Servers keep the previous metaserver's decision.
             return false;
         }
         let before = self.over.clone().unwrap_or_default();
@@ -78,8 +78,8 @@ impl QuotaTracker {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: neither a start nor a failover lets a client store more for a while.
-    //! Method: two links report half of a quota each.
+    //! Goal: neither a restart nor a failover temporarily lifts a quota.
+    //! Method: two links each report half of a quota.
 
     use tandem_protocol::message::Grant;
 

@@ -1,7 +1,7 @@
-//! The longest keys and values that the cluster accepts: those that every server takes.
+//! Negotiates the cluster's maximum key and value sizes: the minimum over all servers.
 //!
-//! Limits are raised server by server. A value that only some servers take would have no second
-//! copy. So all servers accept what the smallest limits allow, until the last server was restarted.
+//! Limits are raised by a rolling restart. A value that only some servers support could not be
+//! replicated, so all servers enforce the smallest limits until the last one has been restarted.
 //! This is not part of the state machine, because limits do not affect placement.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,23 +9,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use tandem_protocol::message::SizeLimits;
 use tandem_protocol::types::{LinkId, ServerId};
 
-/// What servers have reported since the metaserver started.
+/// The limits that servers have reported since the metaserver started.
 #[derive(Debug, Default)]
 pub struct SizeLimitNegotiator {
-    /// What each server takes. A disconnected server counts too: it may come back with the same
-    /// limits.
+    /// Each server's configured limits. A disconnected server still counts, because it may return
+    /// with the same limits.
     configured: BTreeMap<ServerId, SizeLimits>,
-    /// The largest limits that any server has reported as accepted.
+    /// The largest limits that any server has reported as being in effect.
     before: Option<SizeLimits>,
     accepted: Option<SizeLimits>,
-    /// Links of the servers that are told what to accept.
+    /// The links on which changes are announced.
     links: BTreeSet<LinkId>,
 }
 
 impl SizeLimitNegotiator {
-    /// Handles a server's report of what it takes and what it accepts so far; `members` are the
-    /// servers that hold key sets. Returns what all servers have to accept, and the links on which
-    /// to say it.
+    /// Handles a server's report of its configured limits and the limits that it currently
+    /// enforces. `members` are the servers that hold replicas. Returns the limits that all servers
+    /// must enforce, and the links on which to announce them.
     pub fn on_report(
         &mut self,
         (server, link): (ServerId, LinkId),
@@ -37,7 +37,7 @@ impl SizeLimitNegotiator {
         let before = self.before.map_or(accepts, |before| before.larger(accepts));
         self.before = Some(before);
         let all = self.configured.values().fold(configured, |all, &it| all.smaller(it));
-        // If a server has not reported, it is only known to take what was accepted.
+        // A server that has not reported is only known to support the limits that were in effect.
         let is_complete = members.iter().all(|it| self.configured.contains_key(it));
         let accepted = if is_complete { all } else { all.smaller(before) };
         let has_changed = self.accepted.replace(accepted) != Some(accepted);
@@ -52,9 +52,9 @@ impl SizeLimitNegotiator {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: nothing is accepted that a server would refuse, and a raised limit counts once the
-    //! last server has it, even if the metaserver was restarted meanwhile.
-    //! Method: three servers are restarted with a higher limit, one after the other.
+    //! Goal: no size is accepted that any server would reject, and a raised limit takes effect once
+    //! the last server has it, even across a metaserver restart.
+    //! Method: a rolling restart of three servers with a higher limit.
 
     use super::*;
 
@@ -62,8 +62,8 @@ mod tests {
         SizeLimits { key_bytes_max: 1_024, value_bytes_max }
     }
 
-    /// Reports on link `link` what server `id` takes and accepts. Returns the value size that all
-    /// servers accept then, and how many of them are told.
+    /// Reports the limits of server `id` on `link`. Returns the negotiated value size, and the
+    /// number of servers that are notified.
     fn report(
         size_limits: &mut SizeLimitNegotiator,
         id: u16,
@@ -85,7 +85,7 @@ mod tests {
         assert_eq!(report(&mut size_limits, 2, 2, 10, 10), (10, 1));
         assert_eq!(report(&mut size_limits, 3, 3, 10, 10), (10, 1));
         assert_eq!(report(&mut size_limits, 1, 4, 80, 10), (10, 1));
-        // The metaserver is restarted: it does not know yet what servers 2 and 3 take.
+        // The metaserver restarts, and does not yet know the limits of servers 2 and 3.
         let mut size_limits = SizeLimitNegotiator::default();
         assert_eq!(report(&mut size_limits, 1, 1, 80, 10), (10, 1));
         assert_eq!(report(&mut size_limits, 2, 2, 80, 10), (10, 1));

@@ -1,5 +1,5 @@
-//! Opens the metaserver's durable rows: in its state directory, or in etcd, where it may have to
-//! wait until it is the active metaserver.
+//! Opens the metaserver's durable state: in its state directory, or in etcd, where it may have to
+//! wait until it is elected.
 
 pub(super) mod writer;
 
@@ -18,23 +18,23 @@ use tandem_protocol::records::MetaRecord;
 use crate::etcd::{self, ElectionStatus, EtcdRows, Term};
 use crate::process::{self, StateDir, StateError, notify};
 
-/// The pause after etcd has refused a metaserver that must keep running.
+/// The retry interval after etcd has rejected a metaserver that must keep running.
 const REFUSED_RETRY: Duration = Duration::from_secs(1);
 
-/// The rows of a cluster, open.
+/// The metaserver's open state, with the records that it contained.
 pub struct MetaState {
     pub state: StateDir,
     pub store: Box<dyn MetaStore>,
     pub records: Vec<MetaRecord>,
-    /// In etcd: the term in which they may be written.
+    /// With etcd: the term during which the state may be written.
     pub term: Option<Arc<Term>>,
 }
 
 impl MetaState {
-    /// Opens the rows for writing. In etcd this waits while another metaserver is active.
+    /// Opens the state for writing. With etcd, this waits while another metaserver is active.
     ///
     /// # Errors
-    /// They are in use, damaged, or somewhere else. The message says what to do.
+    /// The state is in use, corrupt, or in the other store. The message includes a remedy.
     pub fn open(config: &ClusterConfig) -> Result<MetaState> {
         let path = &config.meta().state;
         if !config.is_meta_in_etcd() {
@@ -62,7 +62,7 @@ impl MetaState {
         Ok(MetaState { state, store: Box::new(rows), records, term: Some(term) })
     }
 
-    /// Where the rows are, for messages.
+    /// The location of the state, for messages.
     pub fn location(config: &ClusterConfig) -> String {
         if config.is_meta_in_etcd() {
             return etcd::location(config).display().to_string();
@@ -71,13 +71,13 @@ impl MetaState {
     }
 }
 
-/// What others read while this metaserver is active.
+/// The name under which standbys see this metaserver while it is active.
 pub fn own_name(config: &ClusterConfig) -> String {
     format!("the metaserver at {}, process {}", config.meta().listen, std::process::id())
 }
 
-/// Waits for a term. A refusal ends only a new process, where it indicates wrong settings. Later
-/// it is likely temporary, as during the rotation of a password or a certificate.
+/// Waits for a term. A rejection by etcd is fatal only for a new process, where it indicates wrong
+/// settings. Later it is probably temporary, as during a password or certificate rotation.
 fn open_in_etcd(config: &ClusterConfig) -> Result<EtcdRows, JournalError> {
     let (mut has_run, mut logged) = (process::was_restarted(), String::new());
     loop {
@@ -99,7 +99,7 @@ fn open_in_etcd(config: &ClusterConfig) -> Result<EtcdRows, JournalError> {
     }
 }
 
-/// Reports to people and to the service manager while another metaserver is active.
+/// Logs changes of the election status, and reports them to the service manager.
 fn stand_by() -> impl FnMut(ElectionStatus) -> bool {
     let mut reported = ElectionStatus::Waiting;
     move |status| {

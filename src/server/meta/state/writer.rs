@@ -1,7 +1,7 @@
-//! The journal's thread: makes all waiting batches durable together, and confirms them.
+//! The journal thread: persists all queued batches in one group commit, and acknowledges them.
 //!
-//! On a full disk, the journal first gets the space that is reserved for that. If there is none
-//! left, the batch waits and is retried, and no message that depends on it is sent until then.
+//! On a full disk, the thread first releases the reserved space. If none is left, it retries the
+//! batch until it succeeds. No message that depends on the batch is sent before then.
 
 use std::time::Duration;
 
@@ -11,37 +11,37 @@ use tandem_disk::rows::MetaStore;
 use tandem_protocol::records::MetaRecord;
 use tokio::sync::mpsc;
 
-/// Pause before a batch that a full disk refused is retried.
+/// The retry interval for a batch while the store is full.
 const FULL_RETRY: Duration = Duration::from_millis(250);
 
-/// A batch of records and the number of its effect.
+/// The number of a `Persist` effect, and its records.
 pub type RecordBatch = (u64, Vec<MetaRecord>);
 
-/// What the journal's thread reports.
+/// An event from the journal thread.
 #[derive(Debug)]
 pub enum WriterEvent {
     /// All batches up to this number are durable.
     Persisted(u64),
-    /// The disk is full, and the next batch waits. These records are durable.
+    /// The store is full, and the next batch is blocked. Contains the records that are durable.
     Full(Vec<MetaRecord>),
-    /// The disk has room again.
+    /// The store has space again.
     SpaceAvailable,
 }
 
-/// Where batches become durable.
+/// The channels to and from the journal thread.
 pub struct StateWriter {
     pub batches: mpsc::UnboundedSender<RecordBatch>,
     /// An error is the last message.
     pub events: mpsc::UnboundedReceiver<Result<WriterEvent>>,
 }
 
-/// Starts the thread. It ends with the first failure, because a change that could not be made
-/// durable must never be announced.
+/// Starts the thread. It exits on the first error, because a change that is not durable must never
+/// be announced.
 pub fn start(mut journal: Box<dyn MetaStore>) -> Result<StateWriter> {
     let (sender, events) = mpsc::unbounded_channel();
     let deposed = sender.clone();
     journal.on_deposed(Box::new(move |error| {
-        // The control thread is gone only when the process ends.
+        // The receiver is dropped only when the process exits.
         let _ = deposed.send(Err(error.into()));
     }));
     let (batches, mut inbox) = mpsc::unbounded_channel::<RecordBatch>();
@@ -63,7 +63,7 @@ pub fn start(mut journal: Box<dyn MetaStore>) -> Result<StateWriter> {
     Ok(StateWriter { batches, events })
 }
 
-/// Makes `records` durable, however long the disk is full.
+/// Makes `records` durable, retrying for as long as the store is full.
 fn commit(
     journal: &mut dyn MetaStore,
     records: &[MetaRecord],
@@ -83,7 +83,7 @@ fn commit(
                         "{error}; failovers and configuration changes are blocked until space is \
                          available"
                     );
-                    // The control thread is gone only when the process ends.
+                    // The receiver is dropped only when the process exits.
                     let _ = sender.send(Ok(WriterEvent::Full(journal.records())));
                 }
                 std::thread::sleep(FULL_RETRY);
