@@ -12,6 +12,7 @@ use tandem_protocol::types::{Key, Record, Value};
 
 pub mod change_log;
 pub mod memory;
+pub mod reference;
 pub mod stored_replica;
 
 pub use memory::MemoryEngine;

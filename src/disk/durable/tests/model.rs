@@ -12,8 +12,8 @@ use tandem_protocol::types::{
 };
 use tandem_replication::effect::{PageSize, StoreEffect};
 use tandem_replication::recovered_replica::{Holdings, PersistentState, RecoveredReplica};
-use tandem_store::stored_replica::StoredReplica;
-use tandem_store::{ChunkRange, MemoryEngine};
+use tandem_store::change_log::CHANGE_LOG_BYTES_MAX;
+use tandem_store::reference::ReferenceStore;
 
 use super::super::RecoveredEngine;
 use super::{KEY_SETS, TestRng};
@@ -21,102 +21,60 @@ use super::{KEY_SETS, TestRng};
 /// The expected state after a sequence of effects.
 #[derive(Clone)]
 pub struct Model {
-    kept: Vec<StoredReplica>,
-    pub store: MemoryEngine,
+    pub store: ReferenceStore,
 }
 
 impl Model {
     pub fn new(key_sets: u16) -> Model {
-        Model {
-            kept: vec![StoredReplica::default(); usize::from(key_sets)],
-            store: MemoryEngine::new(key_sets),
-        }
-    }
-
-    fn kept(&mut self, set: KeySet) -> &mut StoredReplica {
-        &mut self.kept[usize::from(set.0)]
+        Model { store: ReferenceStore::new(key_sets, &Limits::default(), CHANGE_LOG_BYTES_MAX) }
     }
 
     pub fn apply(&mut self, effect: &StoreEffect) {
-        match effect.clone() {
-            StoreEffect::Append { set, entries } => self.kept(set).append(entries),
-            StoreEffect::Cut { set, through } => self.kept(set).cut(through),
-            StoreEffect::Apply { set, revision, entry, keep_tombstone } => {
-                self.store.apply(set, revision, &entry, keep_tombstone);
-                self.kept(set).commit(&entry, revision, Limits::default().dedup_records_max);
-            }
-            StoreEffect::StoreChunk { set, after, through, read_at, records, .. } => {
-                let range = ChunkRange { after: after.as_deref(), through: through.as_deref() };
-                self.store.store_chunk(set, range, read_at, &records);
-            }
-            StoreEffect::DropTombstones { set } => self.store.drop_tombstones(set),
-            StoreEffect::Clear { set, at, dedup } => {
-                self.store.clear(set, at);
-                self.kept(set).restart(at, dedup);
-            }
-            StoreEffect::Expire { set, keys } => self.kept(set).expire(&keys),
-            StoreEffect::Rebase { set, at, dedup } => {
-                self.store.rebase(set, at);
-                self.kept(set).restart(at, dedup);
-            }
-            StoreEffect::StoreChanges { set, read_at, records, deleted, .. } => {
-                self.store.store_changes(set, read_at, &records, &deleted);
-            }
-            StoreEffect::Remember { set, persistent_state, .. } => {
-                self.kept(set).remember(persistent_state)
-            }
-            other => panic!("{other:?} is never drawn"),
-        }
+        self.store.apply(effect.clone());
     }
 
-    pub fn recovered_replicas(&self) -> impl Iterator<Item = RecoveredReplica> {
-        (0..).map(KeySet).zip(&self.kept).map(|(set, kept)| kept.recovered_replica(set))
-    }
-
-    /// What the replicas of a worker would pass to a checkpoint.
+    /// The state that a worker's replicas would pass to a checkpoint.
     pub fn holdings(&self) -> Holdings {
-        Holdings::of_model(self.recovered_replicas())
+        Holdings::of_model(self.store.recovered_replicas())
     }
 
     /// Whether the recovered state equals this model.
     pub fn matches_recovered(&self, found: &RecoveredEngine) -> bool {
-        let kept = self.recovered_replicas().eq(found.recovered_replica.iter().cloned());
+        let kept = self.store.recovered_replicas().eq(found.recovered_replica.iter().cloned());
         kept && (0..KEY_SETS).map(KeySet).all(|set| {
-            let expected = self.store.range(set, b"", None, PageSize::ALL);
+            let expected = self.store.records().range(set, b"", None, PageSize::ALL);
             let layers = &found.engine.layers;
             let recovered = layers.range(set, b"", None, PageSize::ALL).expect("it is readable");
             let point = |record: &Record| {
-                layers.get(set, &record.key).expect("it is readable")
+                layers.get(set, &record.key).expect("the read succeeds")
                     == Some((record.value.clone(), record.revision))
             };
             expected == recovered && expected.records.iter().all(point)
         })
     }
-}
 
-impl Model {
     /// Simulates a restart. Chunks of earlier copies cannot arrive, so tombstones are dropped.
     pub fn restart(&mut self) {
-        (0..KEY_SETS).for_each(|set| self.store.drop_tombstones(KeySet(set)));
+        self.store.drop_tombstones();
     }
 
     /// Describes how the recovered state differs from this model.
     pub fn differences(&self, found: &RecoveredEngine) -> String {
         let mut text = String::new();
-        for (expected, recovered) in self.recovered_replicas().zip(&found.recovered_replica) {
+        for (expected, recovered) in self.store.recovered_replicas().zip(&found.recovered_replica) {
             if expected != *recovered {
-                text += &format!("\n own   {expected:?}\n found {recovered:?}");
+                text += &format!("\n model {expected:?}\n found {recovered:?}");
             }
         }
         for set in (0..KEY_SETS).map(KeySet) {
-            let expected = self.store.range(set, b"", None, PageSize::ALL).records;
+            let expected = self.store.records().range(set, b"", None, PageSize::ALL).records;
             let recovered = found.engine.layers.range(set, b"", None, PageSize::ALL);
-            let recovered = recovered.expect("it is readable").records;
+            let recovered = recovered.expect("the read succeeds").records;
             let short = |it: &Record| (it.key.clone(), it.revision, it.value.len());
             let (expected, recovered): (Vec<_>, Vec<_>) =
                 (expected.iter().map(short).collect(), recovered.iter().map(short).collect());
             if expected != recovered {
-                text += &format!("\n own   {expected:?}\n found {recovered:?}");
+                text += &format!("\n model {expected:?}\n found {recovered:?}");
             }
         }
         text
@@ -153,7 +111,7 @@ impl EffectGenerator {
             copying: false,
         };
         EffectGenerator {
-            sets: model.recovered_replicas().map(progress).collect(),
+            sets: model.store.recovered_replicas().map(progress).collect(),
             numbers: 0,
             kinds,
         }

@@ -34,7 +34,7 @@ fn sizes_agree_with_the_model_across_restarts_and_concurrent_writes() {
     for seed in 0..30 {
         let (disk, mut rng, mut model) = (SimDisk::default(), TestRng(seed), Model::new(KEY_SETS));
         for _ in 0..4 {
-            let RecoveredEngine { engine, log, .. } = open(&disk).expect("the disk is sound");
+            let RecoveredEngine { engine, log, .. } = open(&disk).expect("the disk is healthy");
             model.restart();
             let (mut life, mut generator) =
                 (WorkerRun::of(engine, log), EffectGenerator::of(&model, KINDS));
@@ -52,17 +52,22 @@ fn sizes_agree_with_the_model_across_restarts_and_concurrent_writes() {
                     }
                 }
                 match life.engine.layers.size(set) {
-                    Some(size) => assert_eq!(size, model.store.set_stats(set), "seed {seed}"),
+                    Some(size) => {
+                        assert_eq!(size, model.store.records().set_stats(set), "seed {seed}")
+                    }
                     None => unknown += 1,
                 }
             }
             for set in (0..KEY_SETS).map(KeySet) {
                 recount(&mut life.engine, set);
-                assert_eq!(life.engine.layers.size(set), Some(model.store.set_stats(set)));
+                assert_eq!(
+                    life.engine.layers.size(set),
+                    Some(model.store.records().set_stats(set))
+                );
             }
             let batch = life.engine.take_batch();
             assert!(life.write_batch(batch).is_ok());
-            life.log.sync().expect("the disk is sound");
+            life.log.sync().expect("the disk is healthy");
         }
     }
     assert!(unknown > 1_000, "only {unknown} steps happened during a recount");
@@ -70,7 +75,7 @@ fn sizes_agree_with_the_model_across_restarts_and_concurrent_writes() {
 
 fn open_real(path: &Path) -> DurableEngine {
     let store = Arc::new(Store::open(&path.join("store"), RESOURCES).expect("a store"));
-    let directory = Box::new(Directory::open(&path.join("log")).expect("a folder"));
+    let directory = Box::new(Directory::open(&path.join("log")).expect("a temporary directory"));
     let found = DurableEngine::open(directory, store, KEY_SETS, &Limits::default(), FILE_BYTES);
     found.expect("the state is intact").engine
 }
@@ -88,13 +93,13 @@ fn apply(engine: &mut DurableEngine, keys: std::ops::Range<u64>, change: &Change
 
 fn checkpoint(engine: &mut DurableEngine) {
     let (_, mut checkpoint) = engine.begin_checkpoint(Model::new(KEY_SETS).holdings());
-    checkpoint.write(1).expect("there is room");
+    checkpoint.write(1).expect("the disk has space");
     engine.end_checkpoint(1);
 }
 
 #[test]
 fn a_large_key_set_is_estimated_and_becomes_exact_again_after_deletes() {
-    let directory = tempdir().expect("a folder");
+    let directory = tempdir().expect("a temporary directory");
     let mut engine = open_real(directory.path());
     let put = Change::Put(Value::from_static(b"12"));
     apply(&mut engine, 0..12_000, &put);

@@ -17,8 +17,8 @@ use tandem_protocol::limits::Limits;
 use tandem_protocol::types::{Age, Incarnation, KeySet, Op};
 use tandem_replication::effect::StoreEffect;
 use tandem_replication::recovered_replica::RecoveredReplica;
-use tandem_store::stored_replica::StoredReplica;
-use tandem_store::{ChunkRange, MemoryEngine};
+use tandem_store::MemoryEngine;
+use tandem_store::reference::ReferenceStore;
 
 use super::TRAIL_BYTES_MAX;
 use super::rng::Rng;
@@ -31,9 +31,7 @@ pub struct ServerDisk {
     pub incarnation: Option<Incarnation>,
     /// The age of the disk (rule 10).
     pub age: Age,
-    sets: Vec<StoredReplica>,
-    store: MemoryEngine,
-    dedup_records_max: usize,
+    durable: ReferenceStore,
     on_their_way: VecDeque<StoreEffect>,
     /// Effects written so far, and how many of them are synced.
     written: u64,
@@ -46,9 +44,7 @@ impl ServerDisk {
         ServerDisk {
             incarnation: None,
             age: Age(0),
-            sets: vec![StoredReplica::default(); usize::from(key_sets)],
-            store: MemoryEngine::with_change_log(key_sets, TRAIL_BYTES_MAX),
-            dedup_records_max: limits.dedup_records_max,
+            durable: ReferenceStore::new(key_sets, limits, TRAIL_BYTES_MAX),
             on_their_way: VecDeque::new(),
             written: 0,
             synced: 0,
@@ -67,7 +63,7 @@ impl ServerDisk {
         while self.synced < through {
             let Some(effect) = self.on_their_way.pop_front() else { break };
             self.synced += 1;
-            self.keep(effect);
+            self.durable.apply(effect);
         }
     }
 
@@ -88,65 +84,25 @@ impl ServerDisk {
         self.written = self.synced;
     }
 
-    fn kept(&mut self, set: KeySet) -> &mut StoredReplica {
-        &mut self.sets[usize::from(set.0)]
-    }
-
-    fn keep(&mut self, effect: StoreEffect) {
-        match effect {
-            StoreEffect::Append { set, entries } => self.kept(set).append(entries),
-            StoreEffect::Cut { set, through } => self.kept(set).cut(through),
-            StoreEffect::Apply { set, revision, entry, keep_tombstone } => {
-                self.store.apply(set, revision, &entry, keep_tombstone);
-                let records_max = self.dedup_records_max;
-                self.kept(set).commit(&entry, revision, records_max);
-            }
-            StoreEffect::StoreChunk { set, after, through, read_at, records, .. } => {
-                let range = ChunkRange { after: after.as_deref(), through: through.as_deref() };
-                self.store.store_chunk(set, range, read_at, &records);
-            }
-            StoreEffect::DropTombstones { set } => self.store.drop_tombstones(set),
-            StoreEffect::Clear { set, at, dedup } => {
-                self.store.clear(set, at);
-                self.kept(set).restart(at, dedup);
-            }
-            StoreEffect::Expire { set, keys } => self.kept(set).expire(&keys),
-            StoreEffect::Rebase { set, at, dedup } => {
-                self.store.rebase(set, at);
-                self.kept(set).restart(at, dedup);
-            }
-            StoreEffect::StoreChanges { set, read_at, records, deleted, .. } => {
-                self.store.store_changes(set, read_at, &records, &deleted);
-            }
-            StoreEffect::Remember { set, persistent_state, .. } => {
-                self.kept(set).remember(persistent_state)
-            }
-            StoreEffect::Settle => {}
-        }
-    }
-
     /// What the server's next process starts with.
     #[must_use]
     pub fn recovered_replica(&self) -> Vec<RecoveredReplica> {
-        (0..).map(KeySet).zip(&self.sets).map(|(set, kept)| kept.recovered_replica(set)).collect()
+        self.durable.recovered_replicas().collect()
     }
 
     /// The store that the server's next process starts with. It needs no tombstones: no chunk of an
     /// earlier copy run can arrive, and the log leads to the same state without them.
     #[must_use]
     pub fn store(&self) -> MemoryEngine {
-        let mut store = self.store.clone();
-        for set in 0..self.sets.len() as u16 {
-            store.drop_tombstones(KeySet(set));
-        }
-        store
+        let mut restarted = self.durable.clone();
+        restarted.drop_tombstones();
+        restarted.records().clone()
     }
 
     /// The key sets of which the disk holds a copy. For each: the committed point, the op from
     /// which on the copy is complete, and the log above the committed point.
     pub fn copies(&self) -> impl Iterator<Item = (KeySet, Op, Op, Vec<(Op, u64)>)> + '_ {
-        let sets = (0..).map(KeySet).zip(&self.sets);
-        sets.filter_map(|(set, kept)| {
+        self.durable.replicas().filter_map(|(set, kept)| {
             let committed = kept.committed();
             let prepared = kept.log().next_back().map_or(committed, |entry| entry.op);
             let whole_from = kept.persistent_state().whole_from.filter(|&from| from <= prepared)?;
