@@ -20,7 +20,15 @@ pub fn load(plan: &Plan, state: &StateDir) {
         tracing::warn!("cannot read the cached cluster settings; using the metaserver's settings");
         None
     });
-    let stored: Option<VersionedSettings> = stored.and_then(|it| postcard::from_bytes(&it).ok());
+    let stored = stored.and_then(|encoded| {
+        let decoded = postcard::from_bytes::<VersionedSettings>(&encoded).inspect_err(|error| {
+            tracing::warn!(
+                "cannot decode the cached cluster settings: {error}; using the metaserver's \
+                 settings"
+            );
+        });
+        decoded.ok()
+    });
     let stored = stored.filter(|it| Some(it.cluster) == plan.registration.cluster);
     stored.iter().for_each(|it| enforce(plan, it));
     *cache(plan) = SettingsCache::new(stored);

@@ -14,8 +14,16 @@ pub struct OpenWriter {
 
 impl OpenWriter {
     pub fn watch(path: &Path) -> OpenWriter {
-        let events = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok();
-        let mut writer = OpenWriter { events, is_open: false };
+        let events = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK);
+        if let Err(error) = &events {
+            tracing::warn!(
+                "cannot watch {} with inotify: {error}; a partly written file may be read. Replace \
+                 the file by renaming, or raise fs.inotify.max_user_instances and restart the \
+                 metaserver",
+                path.display()
+            );
+        }
+        let mut writer = OpenWriter { events: events.ok(), is_open: false };
         writer.poll(path);
         writer
     }
