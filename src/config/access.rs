@@ -103,7 +103,7 @@ mod tests {
             "[access.app]\nread = [\"\"]\nwrite = [\"app/\"]\nrequests = 5\n[access.\"*\"]\n\
              bytes = \"1MiB\"\n",
         );
-        let (one, other) = (one.expect("it is right"), other.expect("it is right"));
+        let (one, other) = (one.expect("the file is valid"), other.expect("the file is valid"));
         let grant = one.access().of("app").expect("there are rules");
         assert_eq!(
             (&grant.read[..], &grant.write[..]),
@@ -111,7 +111,7 @@ mod tests {
         );
         assert_eq!((grant.requests, other.access().of("app")), (Some(5), Some(grant)));
         assert_eq!(other.access().of("x").and_then(|it| it.bytes), Some(1 << 20));
-        assert_eq!(parse("").expect("it is right").access().of("app"), None);
+        assert_eq!(parse("").expect("the file is valid").access().of("app"), None);
         assert!(one.warnings().is_empty());
         let typo = parse("[access]\nap = {}\n").expect("it is allowed");
         assert!(typo.warnings()[0].contains("no [[client]] has this name"));
@@ -127,7 +127,7 @@ mod tests {
             ("[access]\napp = { requests = 0 }", "from 1 to"),
             ("access = 1", "unknown key"),
         ] {
-            let error = parse(access).expect_err("it is wrong");
+            let error = parse(access).expect_err("the file is invalid");
             assert!(error.contains(expected), "{access}: {error}");
         }
     }

@@ -112,11 +112,11 @@ mod tests {
 
     #[test]
     fn a_changed_file_is_read_again() {
-        let directory = tempfile::tempdir().expect("a folder");
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let path = directory.path().join("cluster.toml");
         let write = |text: &str| std::fs::write(&path, text).expect("it can be written");
         write(&text("one", "127.0.0.1:4"));
-        let book = AddressBook::new(&ClusterConfig::load(&path).expect("it is right"));
+        let book = AddressBook::new(&ClusterConfig::load(&path).expect("the file is valid"));
         let meta = || book.find(Party::Meta).expect("it is listed").to_string();
         assert_eq!(meta(), "127.0.0.1:4");
         write(&text("one", "moved.example.org:40"));
@@ -125,7 +125,7 @@ mod tests {
             write(useless);
             assert_eq!(meta(), "moved.example.org:40");
         }
-        std::fs::remove_file(&path).expect("it is there");
+        std::fs::remove_file(&path).expect("the file exists");
         assert_eq!(meta(), "moved.example.org:40");
         let server = |id| book.find(Party::Server(ServerId(id))).map(|it| it.to_string());
         assert_eq!((server(1), server(2)), (Some("127.0.0.1:6".to_owned()), None));

@@ -84,7 +84,7 @@ mod tests {
             ("high = 900\nlow = 500", "at most 450"),
             ("high = 900\nmin = 4\nmax = 3", "from 4"),
         ] {
-            let error = parse(lines).expect_err("it is wrong");
+            let error = parse(lines).expect_err("the file is invalid");
             assert!(error.contains(expected), "{lines}: {error}");
         }
     }

@@ -188,7 +188,8 @@ mod tests {
 
     #[test]
     fn several_metaservers_are_read() {
-        let config = parse("store = \"etcd\"", &format!("{ETCD}{STANDBY}")).expect("it is right");
+        let config =
+            parse("store = \"etcd\"", &format!("{ETCD}{STANDBY}")).expect("the file is valid");
         let etcd = config.etcd().expect("there is one");
         assert_eq!(etcd.endpoints, ["http://10.0.0.5:2379", "https://b.example:79"]);
         assert_eq!(etcd.prefix, "/tandem/");
@@ -198,12 +199,12 @@ mod tests {
         assert_eq!((standby.id, standby.config.listen.to_string()), (2, "10.0.0.2:4".to_owned()));
         assert_eq!(standby.config.state, std::path::Path::new("/etc/tandem/state/meta-2"));
         // `[etcd]` is allowed while the state is still in a file.
-        assert!(!parse("", ETCD).expect("it is right").is_meta_in_etcd());
+        assert!(!parse("", ETCD).expect("the file is valid").is_meta_in_etcd());
     }
 
     #[test]
     fn invalid_settings_are_reported() {
-        let wrong = |meta, rest: String| parse(meta, &rest).expect_err("it is wrong");
+        let wrong = |meta, rest: String| parse(meta, &rest).expect_err("the file is invalid");
         let cases = [
             (wrong("store = \"etcd\"", String::new()), "[etcd]"),
             (wrong("store = \"redis\"", String::new()), "unknown store \"redis\""),

@@ -69,7 +69,7 @@ mod tests {
             "prefix = 'a'\nack = 'Primary'",
             "prefix = 'abc'\nack = 'primary'\non_pending = 'refuse'",
         ]);
-        let rules = rules.expect("it is right");
+        let rules = rules.expect("the file is valid");
         let of =
             |key: &'static str| rules.early(&Request::read(Operation::Delete { key: key.into() }));
         let expected = [None, Some(OnPending::Wait), None, Some(OnPending::Refuse)];
@@ -85,7 +85,7 @@ mod tests {
             (&["prefix = 'a'\nack = 'every'\non_pending = 'wait'"], "requires ack"),
             (&["prefix = 'a'\nack = 'every'"; 2], "duplicate prefix"),
         ] {
-            let error = parse(entries).expect_err("it is wrong");
+            let error = parse(entries).expect_err("the file is invalid");
             assert!(error.contains(expected), "{entries:?}: {error}");
         }
     }

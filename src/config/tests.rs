@@ -45,7 +45,7 @@ fn parse(text: &str) -> Result<ClusterConfig, ConfigError> {
 
 /// The error for `VALID` with the first occurrence of `piece` replaced, without the path.
 fn message(piece: &str, replacement: &str) -> String {
-    assert!(VALID.contains(piece), "{piece:?} is not in the good file");
+    assert!(VALID.contains(piece), "{piece:?} is not in the valid file");
     let error = parse(&VALID.replacen(piece, replacement, 1)).expect_err("a mistake");
     let text = error.to_string();
     text.strip_prefix("/etc/tandem/cluster.toml:").expect("the path comes first").to_owned()
@@ -55,7 +55,7 @@ fn message(piece: &str, replacement: &str) -> String {
 fn replicas_all_and_zones_are_parsed() {
     for all in ["\"all\"", "\" All \""] {
         let text = VALID.replacen("lease =", &format!("replicas = {all}\nlease ="), 1);
-        let config = parse(&text).expect("a good file");
+        let config = parse(&text).expect("a valid file");
         assert_eq!((config.is_everywhere(), config.replicas()), (true, 2), "{all}");
         assert_eq!(config.zones(), BTreeMap::new());
     }
@@ -66,7 +66,7 @@ fn replicas_all_and_zones_are_parsed() {
             None => format!("{line}\n"),
         };
         let text: String = VALID.lines().map(line).collect();
-        parse(&text).expect("a good file").zones().into_values().collect::<Vec<u16>>()
+        parse(&text).expect("a valid file").zones().into_values().collect::<Vec<u16>>()
     };
     assert_eq!(zoned(["rack b", "rack a"]), [1, 0]);
     assert_eq!(zoned(["rack a", " rack a "]), [0, 0]);
@@ -75,7 +75,7 @@ fn replicas_all_and_zones_are_parsed() {
 
 #[test]
 fn a_valid_file_is_read_in_full() {
-    let config = parse(VALID).expect("a good file");
+    let config = parse(VALID).expect("a valid file");
     assert_eq!(config.name(), "demo");
     assert_eq!((config.key_sets(), config.replicas(), config.min_write_copies()), (64, 2, 1));
     assert_eq!(config.timing(), Timing::default());
@@ -110,7 +110,7 @@ fn a_valid_file_is_read_in_full() {
 fn the_shipped_example_is_generated_and_valid() {
     let text = include_str!("../../cluster.toml");
     assert_eq!(text, loopback_example("demo", 3, 4700));
-    let config = ClusterConfig::parse(text, "cluster.toml").expect("a good example");
+    let config = ClusterConfig::parse(text, "cluster.toml").expect("a valid example");
     assert_eq!(config.servers().len(), 3);
     assert!(config.servers().iter().all(|server| server.spawn));
     assert_eq!(config.timing(), Timing::default());
@@ -121,7 +121,7 @@ fn the_shipped_example_is_generated_and_valid() {
 fn generated_examples_of_other_sizes_are_valid() {
     for servers in [1, 2, 5] {
         let text = loopback_example("x", servers, 30_000);
-        let config = ClusterConfig::parse(&text, "cluster.toml").expect("a good example");
+        let config = ClusterConfig::parse(&text, "cluster.toml").expect("a valid example");
         assert_eq!(config.servers().len(), usize::from(servers));
     }
 }
@@ -129,7 +129,7 @@ fn generated_examples_of_other_sizes_are_valid() {
 #[test]
 fn servers_are_sorted_by_id() {
     let text = VALID.replacen("id = 1", "id = 9", 1);
-    let config = parse(&text).expect("a good file");
+    let config = parse(&text).expect("a valid file");
     let ids: Vec<u16> = config.servers().iter().map(|server| server.id.0).collect();
     assert_eq!(ids, [2, 9]);
     assert!(config.server(ServerId(9)).is_some());
@@ -140,7 +140,7 @@ fn sizes_and_durations_may_have_units() {
     let extra = "queue = \"2s\"\nstop_after = \"1m\"\nsuspect = \"1s\"\n\
                  replace_after = \"30days\"\n\n[limits]\n\
                  key_bytes_max = 512\nvalue_bytes_max = \"2MiB\"\n\n[meta]";
-    let config = parse(&VALID.replacen("\n[meta]", extra, 1)).expect("a good file");
+    let config = parse(&VALID.replacen("\n[meta]", extra, 1)).expect("a valid file");
     assert_eq!(config.limits(), Limits { key_bytes_max: 512, value_bytes_max: 2 << 20 });
     assert_eq!(config.timing().queue, Span::from_millis(2_000));
     assert_eq!(config.timing().stop, Span::from_millis(60_000));
@@ -152,8 +152,8 @@ fn sizes_and_durations_may_have_units() {
 fn the_log_between_checkpoints_has_bounds() {
     let with =
         |size: &str| VALID.replacen("lease =", &format!("checkpoint_log = {size}\nlease ="), 1);
-    assert_eq!(parse(VALID).expect("a good file").checkpoint_log(), 64 << 20);
-    assert_eq!(parse(&with("\"64 KiB\"")).expect("a good file").checkpoint_log(), 64 << 10);
+    assert_eq!(parse(VALID).expect("a valid file").checkpoint_log(), 64 << 20);
+    assert_eq!(parse(&with("\"64 KiB\"")).expect("a valid file").checkpoint_log(), 64 << 10);
     let error = parse(&with("\"1KiB\"")).expect_err("far too often").to_string();
     assert!(
         error.ends_with(
@@ -426,11 +426,11 @@ fn space_thresholds_ascend_and_tiny_capacities_are_refused() {
         let text = VALID.replacen("\n[meta]", &format!("{cluster}\n[meta]"), 1);
         text.replacen("id = 1\n", &format!("id = 1\n{server}\n"), 1)
     };
-    let config = parse(VALID).expect("a good file");
+    let config = parse(VALID).expect("a valid file");
     assert_eq!(config.thresholds(), Thresholds { soft: 85, high: 90, hard: 95 });
     assert_eq!(config.servers()[0].disk_capacity, None);
     let given = "disk_capacity = \"20GiB\"\nmemory_capacity = 2097152";
-    let config = parse(&with("space_soft = 50\nspace_hard = 92\n", given)).expect("a good file");
+    let config = parse(&with("space_soft = 50\nspace_hard = 92\n", given)).expect("a valid file");
     assert_eq!(config.thresholds(), Thresholds { soft: 50, high: 90, hard: 92 });
     assert_eq!(config.servers()[0].disk_capacity, Some(20 << 30));
     assert_eq!(config.servers()[0].memory_capacity, Some(2 << 20));

@@ -78,7 +78,7 @@ pub fn row(record: &MetaRecord) -> (u8, u64) {
 #[must_use]
 pub fn encode(record: &MetaRecord) -> Vec<u8> {
     let encoded = postcard::to_extend(record, vec![FORMAT]);
-    encoded.expect("a record always encodes, into memory")
+    encoded.expect("encoding a record into memory cannot fail")
 }
 
 /// Decodes the row with this key and value.

@@ -120,7 +120,7 @@ mod tests {
     fn the_clock_never_goes_back() {
         let readings: Vec<Time> = (0..1000).map(|_| now()).collect();
         assert!(readings.is_sorted());
-        assert!(readings.first() < readings.last(), "it stands still");
+        assert!(readings.first() < readings.last(), "the clock does not advance");
     }
 
     #[test]

@@ -239,13 +239,13 @@ mod tests {
     fn space_that_was_never_written_is_not_read() {
         let name = format!("tandem-renewed-{}", std::process::id());
         let path = std::env::temp_dir().join(name);
-        let file = File::create_new(&path).expect("a file of its own");
+        let file = File::create_new(&path).expect("a new file");
         let last = 3 * CHUNK_BYTES as u64;
         for (text, offset) in [(b"first", 0), (b"later", last)] {
-            file.write_all_at(text, offset).expect("there is room");
+            file.write_all_at(text, offset).expect("the disk has space");
         }
-        file.set_len(LONG).expect("holes need no room");
-        let reader = File::open(&path).expect("it is there");
+        file.set_len(LONG).expect("holes need no space");
+        let reader = File::open(&path).expect("the file exists");
         // If the file system does not report holes, the whole file would be read into memory.
         let end = data_end(&reader).expect("a file has an end");
         assert!((last..2 * last).contains(&end), "{end}: the file system knows of no holes");

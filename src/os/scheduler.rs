@@ -61,6 +61,6 @@ mod tests {
     #[test]
     fn a_busy_machine_costs_a_fifth() {
         assert_eq!(turns(Span::from_micros(20)), 10_000);
-        assert_eq!(turns(Span::from_millis(20)), 14, "280 ms beside a second of work");
+        assert_eq!(turns(Span::from_millis(20)), 14, "280 ms yielded per second of work");
     }
 }

@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn a_renewal_is_loaded_once_its_key_matches() {
-        let directory = tempfile::tempdir().expect("a folder");
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let [certificate, key] = ["certificate", "key"].map(|it| directory.path().join(it));
         let issue = |name: &str| rcgen::generate_simple_self_signed([name.to_owned()]);
         let [old, new] = ["old", "a-renewed-name"].map(|it| issue(it).expect("a certificate"));

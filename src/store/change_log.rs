@@ -98,7 +98,7 @@ impl ChangeLog {
             let block = self.next_block(bytes);
             self.blocks.push_back(block);
         }
-        let block = self.blocks.back_mut().expect("there is one now");
+        let block = self.blocks.back_mut().expect("a block was just added");
         block.last = op;
         block.count += 1;
         let mut keys = keys.peekable();
@@ -160,8 +160,10 @@ impl ChangeLog {
     /// Any error from `read`.
     pub fn changes<E>(
         &self,
-        (after, through): (Op, Op),
-        (items_max, bytes_max): (u32, u32),
+        after: Op,
+        through: Op,
+        items_max: u32,
+        bytes_max: u32,
         mut read: impl FnMut(&[u8]) -> Result<Option<(Value, Revision)>, E>,
     ) -> Result<Option<Changes>, E> {
         let Some(changed) = self.changed(after, through) else { return Ok(None) };
@@ -217,7 +219,7 @@ mod tests {
 
     fn ask(change_log: &ChangeLog, after: u64, through: u64, items: u32) -> Option<Changes> {
         let none = |_: &[u8]| Ok::<_, Infallible>(None);
-        change_log.changes((Op(after), Op(through)), (items, u32::MAX), none).unwrap_or_default()
+        change_log.changes(Op(after), Op(through), items, u32::MAX, none).unwrap_or_default()
     }
 
     /// Counts the lookups that the log can and cannot answer.
@@ -273,7 +275,7 @@ mod tests {
         let read = |after, value_bytes| {
             let found = (Value::from(vec![0; value_bytes]), Revision::default());
             let read = |_: &[u8]| Ok::<_, Infallible>(Some(found.clone()));
-            let Ok(changes) = change_log.changes((Op(after), Op(3)), (64, 256 << 10), read);
+            let Ok(changes) = change_log.changes(Op(after), Op(3), 64, 256 << 10, read);
             changes.map(|it| (it.through, it.records.len()))
         };
         assert_eq!(read(0, 1), Some((Op(1), 64)), "a partial transaction is read again");

@@ -338,7 +338,8 @@ impl MemoryEngine {
         bytes_max: u32,
     ) -> Option<Changes> {
         let read = |key: &[u8]| Ok::<_, Infallible>(self.get(set, key));
-        let Ok(changes) = self.contents(set).change_log.changes(span, (items_max, bytes_max), read);
+        let Ok(changes) =
+            self.contents(set).change_log.changes(span.0, span.1, items_max, bytes_max, read);
         changes
     }
 

@@ -90,7 +90,7 @@ impl DurableEngine {
         let sets = holdings.into_sets();
         for found in std::mem::take(&mut self.found) {
             let held = sets.binary_search_by_key(&found, |it| it.set).is_ok();
-            assert!(held, "a checkpoint has every key set of which something was found");
+            assert!(held, "a checkpoint must include every recovered key set");
         }
         let batch = self.take_batch();
         // Tombstones are stored so that later chunks of a running copy cannot undo deletes.
@@ -149,7 +149,7 @@ impl Checkpoint {
 pub fn encode_row(recovered_replica: &RecoveredReplica, tombstones: &Tombstones) -> Vec<u8> {
     let row =
         (recovered_replica, tombstones, &recovered_replica.expiries, &recovered_replica.history);
-    postcard::to_stdvec(&row).expect("a row always encodes, into memory")
+    postcard::to_stdvec(&row).expect("encoding a row into memory cannot fail")
 }
 
 /// Decodes a key set's checkpoint row. Older rows lack the history, or both history and expiries.

@@ -191,7 +191,7 @@ impl Layers {
         bytes_max: u32,
     ) -> Result<Option<Changes>, BaseError> {
         let change_log = &self.change_logs[usize::from(set.0)];
-        change_log.changes(span, (items_max, bytes_max), |key| self.get(set, key))
+        change_log.changes(span.0, span.1, items_max, bytes_max, |key| self.get(set, key))
     }
 
     /// As `MemoryEngine::apply`.

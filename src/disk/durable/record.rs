@@ -154,7 +154,7 @@ impl LogRecord {
             let written = entries.iter().flat_map(|it| it.changes()).filter_map(|it| it.value);
             find(written.chain(records.iter().map(|it| &it.value)), part)
         };
-        batch.append(self, value).expect("a record always encodes, into memory");
+        batch.append(self, value).expect("encoding a record into memory cannot fail");
     }
 
     /// Decodes the records of a batch.

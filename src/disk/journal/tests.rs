@@ -92,7 +92,7 @@ fn records(dir: &Path) -> Vec<MetaRecord> {
 
 #[test]
 fn a_new_journal_is_empty_and_opens_again() {
-    let scratch = tempdir().expect("a folder");
+    let scratch = tempdir().expect("a temporary directory");
     let dir = scratch.path().join("made/on/the/way");
     assert_eq!(records(&dir), []);
     assert_eq!(records(&dir), []);
@@ -100,7 +100,7 @@ fn a_new_journal_is_empty_and_opens_again() {
 
 #[test]
 fn reopening_returns_the_latest_value_of_each_row() {
-    let scratch = tempdir().expect("a folder");
+    let scratch = tempdir().expect("a temporary directory");
     let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
     let first = [set(258, 1), set(2, 1), server(2, 10), server(1, 11), cluster(4)];
     journal.commit(&first).expect("commits");
@@ -123,7 +123,8 @@ fn reopening_returns_the_latest_value_of_each_row() {
 
 #[test]
 fn an_uncommitted_batch_changes_nothing() {
-    let (scratch, image) = (tempdir().expect("a folder"), tempdir().expect("a folder"));
+    let (scratch, image) =
+        (tempdir().expect("a temporary directory"), tempdir().expect("a temporary directory"));
     let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
     journal.commit(&[cluster(1), set(1, 1)]).expect("commits");
     let database = journal.database.as_ref().expect("it was opened");
@@ -139,7 +140,8 @@ fn an_uncommitted_batch_changes_nothing() {
 
 #[test]
 fn a_kill_after_the_commit_loses_nothing() {
-    let (scratch, image) = (tempdir().expect("a folder"), tempdir().expect("a folder"));
+    let (scratch, image) =
+        (tempdir().expect("a temporary directory"), tempdir().expect("a temporary directory"));
     let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
     let mut batch = vec![cluster(1)];
     batch.extend((1..=256).map(|number| set(number, 2)));
@@ -150,16 +152,16 @@ fn a_kill_after_the_commit_loses_nothing() {
 
 #[test]
 fn an_interrupted_first_start_is_repeated() {
-    let scratch = tempdir().expect("a folder");
+    let scratch = tempdir().expect("a temporary directory");
     fs::write(scratch.path().join(FILE_NEW), b"half a file").expect("writes");
     assert_eq!(records(scratch.path()), []);
 }
 
 #[test]
 fn a_second_metaserver_is_refused() {
-    let scratch = tempdir().expect("a folder");
+    let scratch = tempdir().expect("a temporary directory");
     let first = Journal::open(scratch.path()).expect("opens");
-    let error = Journal::open(scratch.path()).expect_err("the first one is still there");
+    let error = Journal::open(scratch.path()).expect_err("the journal is locked");
     assert!(matches!(error, JournalError::InUse { .. }), "{error}");
     assert!(error.to_string().contains("stop that metaserver first"), "{error}");
     drop(first);
@@ -168,7 +170,7 @@ fn a_second_metaserver_is_refused() {
 
 #[test]
 fn corruption_is_reported_with_file_and_remedy() {
-    let scratch = tempdir().expect("a folder");
+    let scratch = tempdir().expect("a temporary directory");
     let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
     journal.commit(&[cluster(1), set(1, 1)]).expect("commits");
     drop(journal);
@@ -187,7 +189,7 @@ fn corruption_is_reported_with_file_and_remedy() {
     let half = intact[..intact.len() / 2].to_vec();
     for corrupt in [Vec::new(), garbage, half, flipped] {
         fs::write(&path, &corrupt).expect("writes");
-        let error = Journal::open(scratch.path()).expect_err("damage must not pass for a state");
+        let error = Journal::open(scratch.path()).expect_err("corruption must be detected");
         assert!(matches!(error, JournalError::Corrupt { .. }), "{error:?}");
         let text = error.to_string();
         assert!(text.contains(FILE) && text.contains("restore an intact copy"), "{text}");
@@ -199,7 +201,7 @@ fn corruption_is_reported_with_file_and_remedy() {
 
 #[test]
 fn rows_with_a_wrong_format_or_key_are_rejected() {
-    let scratch = tempdir().expect("a folder");
+    let scratch = tempdir().expect("a temporary directory");
     let encoded = |format: u8, record: &MetaRecord| {
         postcard::to_extend(record, vec![format]).expect("encodes")
     };
@@ -230,7 +232,7 @@ fn rows_with_a_wrong_format_or_key_are_rejected() {
         drop(journal);
         let error = Journal::open(scratch.path()).expect_err(message).to_string();
         assert!(error.contains(message), "{error}");
-        fs::remove_file(scratch.path().join(FILE)).expect("the journal is there");
+        fs::remove_file(scratch.path().join(FILE)).expect("the journal exists");
     }
 }
 
@@ -240,7 +242,7 @@ fn a_commit_succeeds_after_a_full_disk_has_space_again() {
     let second: Vec<MetaRecord> = (0..2_000).map(|number| set(number, 2)).collect();
     let mut reached_end = false;
     for writes in 0.. {
-        let scratch = tempdir().expect("a folder");
+        let scratch = tempdir().expect("a temporary directory");
         let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
         journal.commit(&first).expect("commits");
         WRITES_LEFT.set(Some(writes));
@@ -249,14 +251,14 @@ fn a_commit_succeeds_after_a_full_disk_has_space_again() {
             WRITES_LEFT.set(None);
             reached_end = true;
         } else {
-            let error = refused.expect_err("just so");
+            let error = refused.expect_err("the commit failed");
             assert!(matches!(error, JournalError::Full { .. }), "{error:?}");
             assert_eq!(journal.records(), first);
             // Another attempt on a full disk changes nothing.
             WRITES_LEFT.set(Some(0));
             assert!(journal.commit(&second).is_err());
             WRITES_LEFT.set(None);
-            journal.commit(&second).expect("there is room");
+            journal.commit(&second).expect("the disk has space");
         }
         assert_eq!(journal.records(), second);
         drop(journal);
@@ -270,7 +272,7 @@ fn a_commit_succeeds_after_a_full_disk_has_space_again() {
 
 #[test]
 fn space_is_reserved_for_a_full_disk() {
-    let scratch = tempdir().expect("a folder");
+    let scratch = tempdir().expect("a temporary directory");
     let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
     assert!(journal.release_reserve().expect("it can be removed"));
     assert!(!journal.release_reserve().expect("it is gone"));
@@ -312,13 +314,13 @@ impl backend::RewritableFile for FailingDisk {
                 self.disk.borrow_mut()[position..position + sector.len()].copy_from_slice(&sector);
             }
         }
-        left.map(|_| ()).ok_or_else(|| io::Error::other("the power went"))
+        left.map(|_| ()).ok_or_else(|| io::Error::other("power failure"))
     }
 }
 
 #[test]
 fn an_open_makes_cached_rows_durable_and_may_be_interrupted() {
-    let scratch = tempdir().expect("a folder");
+    let scratch = tempdir().expect("a temporary directory");
     let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
     let first: Vec<MetaRecord> = (0..200).map(|number| set(number, 1)).collect();
     journal.commit(&first).expect("commits");
@@ -347,16 +349,16 @@ fn an_open_makes_cached_rows_durable_and_may_be_interrupted() {
         fs::write(scratch.path().join(FILE), failing.disk.take()).expect("writes");
         let found = records(scratch.path());
         let is_old = found == first;
-        assert!(is_old || found == second, "seed {seed}: neither of both");
+        assert!(is_old || found == second, "seed {seed}: neither commit was recovered");
         assert!(!is_old || renewed.is_err(), "seed {seed}: it was renewed");
         before += u32::from(is_old);
     }
-    assert!(before > 5, "hardly a cut was ever seen: {before}");
+    assert!(before > 5, "too few runs recovered the old commit: {before}");
 }
 
 #[test]
 fn a_journal_with_a_table_of_a_later_version_is_refused() {
-    let scratch = tempdir().expect("a folder");
+    let scratch = tempdir().expect("a temporary directory");
     let (journal, _) = Journal::open(scratch.path()).expect("opens");
     let database = journal.database.as_ref().expect("it was opened");
     let transaction = database.begin_write().expect("begins");
@@ -364,7 +366,7 @@ fn a_journal_with_a_table_of_a_later_version_is_refused() {
     drop(transaction.open_table(later).expect("makes it"));
     transaction.commit().expect("commits");
     drop(journal);
-    let error = Journal::open(scratch.path()).expect_err("it is not known");
+    let error = Journal::open(scratch.path()).expect_err("unknown content is rejected");
     assert!(matches!(error, JournalError::Unknown { .. }), "{error}");
     assert!(error.to_string().contains("run that version"), "{error}");
 }

@@ -3,7 +3,7 @@
 //! A call may reach etcd more than once, so every request must be idempotent or harmless to repeat.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -114,7 +114,7 @@ impl EtcdClient {
         method: &'static str,
         body: &str,
     ) -> Result<Value, CallError> {
-        let Some(user) = &self.user else {
+        let Some((name, password_file)) = &self.user else {
             return self.send(attempt, None, method, body).map_err(|error| match error {
                 CallError::Unauthenticated(why) => {
                     CallError::Refused(format!("{why}: set `user` and `password_file` in [etcd]"))
@@ -134,7 +134,7 @@ impl EtcdClient {
                 outcome => return outcome,
             }
         }
-        let token = self.authenticate(attempt, user)?;
+        let token = self.authenticate(attempt, name, password_file)?;
         *lock(&self.token) = token.clone();
         self.send(attempt, token.header(), method, body)
     }
@@ -142,7 +142,8 @@ impl EtcdClient {
     fn authenticate(
         &self,
         attempt: Attempt<'_>,
-        (name, file): &(String, PathBuf),
+        name: &str,
+        file: &Path,
     ) -> Result<Token, CallError> {
         let password = std::fs::read_to_string(file).map_err(|error| {
             CallError::Refused(format!(

@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn a_renewed_certificate_is_used_once_its_key_matches() {
-        let directory = tempfile::tempdir().expect("a folder");
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let [ca, certificate, key] =
             ["ca", "certificate", "key"].map(|it| directory.path().join(it));
         let issue = |name: &str| rcgen::generate_simple_self_signed([name.to_owned()]);

@@ -5,12 +5,15 @@
 //!   PREFIX/CLUSTER/batch          the latest batch: "TERM.NUMBER"
 //!   PREFIX/CLUSTER/rows/KIND.PAGE the rows of a kind whose ID is PAGE modulo `PAGES`
 //!   PREFIX/CLUSTER/rows/KIND.0    all rows of an extension kind (`tandem_disk::rows::is_extension`)
-//!   PREFIX/CLUSTER/rows/KIND.0    all rows of an extension kind (`store::rows::is_extension`)
 //!   PREFIX/CLUSTER/rows/KIND.N    parts of such a page, if it is large: see `parts`
 //!   PREFIX/CLUSTER/rows/255.ID    a running standby: see `registry`
 //! ```
 //!
-//! A batch of records is one etcd transaction, which is limited to 128 operations by default. Rows are therefore grouped into pages. Each transaction is fenced by its metaserver's term, and is a compare-and-swap on the previous batch, so a duplicate or delayed transaction changes nothing.
+//! The last three are wrapped in an `envelope`.
+//!
+//! A batch of records is one etcd transaction, which is limited to 128 operations by default. Rows
+//! are therefore grouped into pages. Each transaction is fenced by its metaserver's term, and is a
+//! compare-and-swap on the previous batch, so a duplicate or delayed transaction changes nothing.
 
 mod api;
 mod backoff;
@@ -234,7 +237,7 @@ impl MetaStore for EtcdRows {
     }
 
     fn records(&self) -> Vec<MetaRecord> {
-        self.decoded().expect("what was read or written here decodes")
+        self.decoded().expect("the rows were validated when read or written")
     }
 
     fn on_deposed(&mut self, callback: Box<dyn FnOnce(JournalError) + Send>) {
@@ -250,7 +253,8 @@ pub fn location(config: &ClusterConfig) -> PathBuf {
     PathBuf::from(format!("etcd ({endpoints})"))
 }
 
-fn page_key(base: &str, (kind, page): PageId) -> String {
+fn page_key(base: &str, id: PageId) -> String {
+    let (kind, page) = id;
     format!("{base}rows/{kind}.{page}")
 }
 
@@ -298,7 +302,7 @@ fn parse_keys(
 }
 
 fn encoded(page: &RowPage) -> Vec<u8> {
-    postcard::to_extend(page, vec![FORMAT]).expect("a page always encodes, into memory")
+    postcard::to_extend(page, vec![FORMAT]).expect("encoding a page into memory cannot fail")
 }
 
 fn page(name: &str, value: &[u8]) -> Result<RowPage, RowError> {

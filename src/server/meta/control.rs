@@ -303,8 +303,8 @@ impl ServerReader {
             let sets = machine.view().sets;
             let named = sets.iter().filter_map(|it| it.configuration.as_ref());
             let members = named.flat_map(|it| it.members()).map(|it| it.server).collect();
-            let of = (self.server, self.link);
-            let (accepted, links) = runtime.size_limits.on_report(of, (own, accepts), &members);
+            let (accepted, links) =
+                runtime.size_limits.on_report(self.server, self.link, own, accepts, &members);
             links.into_iter().for_each(|it| runtime.send(it, &ToServer::Accept(accepted), false));
         });
     }

@@ -59,7 +59,7 @@ pub fn log_in(state: &Path) -> PathBuf {
 /// Caches the path of this process's binary for `restart_in_place`. After an upgrade, /proc would
 /// name the deleted file.
 pub fn remember_program() {
-    // `start_over` reports the error.
+    // `restart_in_place` reports the error.
     let _ = spawner::own_program();
 }
 

@@ -94,7 +94,7 @@ mod tests {
             let locked = StateDir::lock(directory.path());
             assert!(matches!(locked, Err(StateError::NotOwned { .. })), "{name}: {locked:?}");
             assert_eq!(fs::read_to_string(&file).expect("the file is kept"), "my notes");
-            assert_eq!(fs::read_dir(directory.path()).expect("it is readable").count(), 1);
+            assert_eq!(fs::read_dir(directory.path()).expect("the read succeeds").count(), 1);
         }
     }
 

@@ -194,7 +194,7 @@ impl Spawner {
     /// The server may be alive.
     pub fn prove_dead(&self, member: Member, process: u32) -> Result<StateDir, DeathUnproven> {
         let launch = self.launches.get(&member.server);
-        let launch = launch.expect("only servers of the configuration are asked for");
+        let launch = launch.expect("the server is listed in the configuration");
         proof::prove_dead(&launch.state, member, process)
     }
 

@@ -386,7 +386,7 @@ fn random() -> Result<[u8; 32], StateError> {
     let drawn = getrandom(&mut bytes, GetRandomFlags::empty());
     let drawn = drawn
         .map_err(|error| failed(Path::new("the system random number generator"), error.into()))?;
-    assert!(drawn == bytes.len(), "the kernel never cuts short what fits 256 bytes");
+    assert!(drawn == bytes.len(), "getrandom never truncates up to 256 bytes");
     Ok(bytes)
 }
 

@@ -40,16 +40,16 @@ fn sleeper(state: &Path) -> Spawner {
 }
 
 fn pid(process: u32) -> Pid {
-    Pid::from_raw(process.cast_signed()).expect("a process number")
+    Pid::from_raw(process.cast_signed()).expect("a valid PID")
 }
 
 fn kill(process: u32) {
-    kill_process(pid(process), Signal::KILL).expect("the process is there");
+    kill_process(pid(process), Signal::KILL).expect("the process exists");
 }
 
 #[test]
 fn a_directory_has_one_holder() {
-    let scratch = tempdir().expect("a folder");
+    let scratch = tempdir().expect("a temporary directory");
     let dir = scratch.path().join("made/on/the/way");
     let held = StateDir::lock(&dir).expect("no process has it");
     let error = StateDir::lock(&dir).expect_err("it is taken");
@@ -62,7 +62,7 @@ fn a_directory_has_one_holder() {
 
 #[test]
 fn files_of_a_state_directory_survive_a_restart() {
-    let scratch = tempdir().expect("a folder");
+    let scratch = tempdir().expect("a temporary directory");
     let member = Member { server: ServerId(3), incarnation: Incarnation(12) };
     let cluster = ClusterId(std::array::from_fn(|index| 0xf0 | index as u8));
     let known = KnownCluster { cluster, highest_epoch: Epoch(41) };
@@ -81,25 +81,27 @@ fn files_of_a_state_directory_survive_a_restart() {
 
 #[test]
 fn the_reset_seed_is_generated_once_and_private() {
-    let (scratch, other) = (tempdir().expect("a folder"), tempdir().expect("a folder"));
+    let (scratch, other) =
+        (tempdir().expect("a temporary directory"), tempdir().expect("a temporary directory"));
     let state = StateDir::lock(scratch.path()).expect("free");
-    let seed = state.reset_seed().expect("drawn");
+    let seed = state.reset_seed().expect("the seed is generated");
     drop(state);
     let state = StateDir::lock(scratch.path()).expect("free");
     assert_eq!(state.reset_seed().expect("reads"), seed, "it outlives the process");
-    let stranger = StateDir::lock(other.path()).expect("free").reset_seed().expect("drawn");
+    let stranger =
+        StateDir::lock(other.path()).expect("free").reset_seed().expect("the seed is generated");
     assert_ne!(stranger, seed, "no two directories share one");
     let file = scratch.path().join("reset-seed");
-    let mode = || fs::metadata(&file).expect("it is there").permissions().mode() & 0o777;
+    let mode = || fs::metadata(&file).expect("the file exists").permissions().mode() & 0o777;
     assert_eq!(mode(), 0o600);
     fs::write(&file, "seed 12\n").expect("writes");
-    let again = state.reset_seed().expect("a damaged one is replaced");
+    let again = state.reset_seed().expect("a corrupt seed is replaced");
     assert_eq!((state.reset_seed().expect("reads"), mode()), (again, 0o600));
 }
 
 #[test]
 fn a_corrupt_file_is_reported_with_its_path() {
-    let scratch = tempdir().expect("a folder");
+    let scratch = tempdir().expect("a temporary directory");
     let state = StateDir::lock(scratch.path()).expect("free");
     let uuid = "00112233-4455-6677-8899-aabbccddeeff";
     let good = format!("cluster {uuid}\nhighest_epoch 2\n");
@@ -134,7 +136,7 @@ fn a_process_name_may_contain_spaces_and_parentheses() {
 
 #[tokio::test]
 async fn a_child_is_started_once_and_its_exit_is_reported() {
-    let scratch = tempdir().expect("a folder");
+    let scratch = tempdir().expect("a temporary directory");
     let mut spawner = sleeper(scratch.path());
     let process = spawner.start(SERVER).expect("starts");
     assert_eq!(spawner.start(SERVER).expect("runs already"), process);
@@ -153,7 +155,7 @@ async fn a_child_is_started_once_and_its_exit_is_reported() {
 
 #[tokio::test]
 async fn a_cancelled_wait_loses_no_exit() {
-    let scratch = tempdir().expect("a folder");
+    let scratch = tempdir().expect("a temporary directory");
     let script = "echo out; echo err >&2; cat; exit 3";
     let mut spawner = spawner(scratch.path(), "/bin/sh", &["-c", script]);
     let process = spawner.start(SERVER).expect("starts");
@@ -168,13 +170,13 @@ async fn a_cancelled_wait_loses_no_exit() {
     };
     assert_eq!(exited.process, process);
     assert_eq!(exited.status.and_then(|status| status.code()), Some(3));
-    let log = fs::read_to_string(scratch.path().join("server.log")).expect("the log is there");
+    let log = fs::read_to_string(scratch.path().join("server.log")).expect("the log exists");
     assert_eq!(log, "out\nerr\n");
 }
 
 #[tokio::test]
 async fn a_large_log_is_renamed_at_the_next_start() {
-    let scratch = tempdir().expect("a folder");
+    let scratch = tempdir().expect("a temporary directory");
     let (log, before) = (scratch.path().join("server.log"), scratch.path().join("server.log.1"));
     let size = |path: &Path| fs::metadata(path).map(|it| it.len()).ok();
     let mut spawner = spawner(scratch.path(), "/bin/echo", &["word"]);
@@ -193,7 +195,7 @@ async fn a_large_log_is_renamed_at_the_next_start() {
 
 #[tokio::test]
 async fn a_second_spawner_adopts_a_process_and_reports_its_exit() {
-    let scratch = tempdir().expect("a folder");
+    let scratch = tempdir().expect("a temporary directory");
     let mut first = sleeper(scratch.path());
     let process = first.start(SERVER).expect("starts");
     let mut second = sleeper(scratch.path());
@@ -209,7 +211,7 @@ async fn a_second_spawner_adopts_a_process_and_reports_its_exit() {
 
 #[tokio::test]
 async fn a_reused_pid_is_not_adopted() {
-    let scratch = tempdir().expect("a folder");
+    let scratch = tempdir().expect("a temporary directory");
     let own = ProcessRecord::of(std::process::id()).expect("reads").expect("alive");
     let mut spawner = sleeper(scratch.path());
     let strangers = [
@@ -223,14 +225,14 @@ async fn a_reused_pid_is_not_adopted() {
         assert_eq!(spawner.adopt(SERVER).expect("reads"), None, "{stranger:?}");
     }
     fs::write(scratch.path().join(PROCESS), [0xff]).expect("writes");
-    assert_eq!(spawner.adopt(SERVER).expect("a record that makes no sense is none"), None);
+    assert_eq!(spawner.adopt(SERVER).expect("a malformed record is ignored"), None);
     own.write(&scratch.path().join(SPAWNED)).expect("writes");
     assert_eq!(spawner.adopt(SERVER).expect("reads"), Some(own.process));
 }
 
 #[tokio::test]
 async fn no_second_process_starts_while_the_lock_is_held() {
-    let scratch = tempdir().expect("a folder");
+    let scratch = tempdir().expect("a temporary directory");
     let held = StateDir::lock(scratch.path()).expect("free");
     let mut by_record = sleeper(scratch.path());
     assert_eq!(by_record.start(SERVER).expect("adopts"), std::process::id());
@@ -242,7 +244,7 @@ async fn no_second_process_starts_while_the_lock_is_held() {
 
 #[tokio::test]
 async fn start_errors_name_the_server_and_the_program() {
-    let scratch = tempdir().expect("a folder");
+    let scratch = tempdir().expect("a temporary directory");
     let mut spawner = spawner(scratch.path(), "/does/not/exist", &[]);
     let error = spawner.start(SERVER).expect_err("no such program").to_string();
     assert!(error.contains("server 1") && error.contains("/does/not/exist"), "{error}");
@@ -257,7 +259,7 @@ fn unseen() -> ProcessRecord {
 
 #[tokio::test]
 async fn a_process_missing_in_proc_is_adopted_by_its_lock() {
-    let scratch = tempdir().expect("a folder");
+    let scratch = tempdir().expect("a temporary directory");
     let held = StateDir::lock(scratch.path()).expect("free");
     unseen().write(&scratch.path().join(PROCESS)).expect("writes");
     let mut spawner = sleeper(scratch.path());
@@ -270,7 +272,7 @@ async fn a_process_missing_in_proc_is_adopted_by_its_lock() {
 
 #[tokio::test]
 async fn a_free_lock_proves_the_death_of_its_last_holder() {
-    let scratch = tempdir().expect("a folder");
+    let scratch = tempdir().expect("a temporary directory");
     let dir = scratch.path().join("state");
     let spawner = sleeper(&dir);
     let member = |incarnation| Member { server: SERVER, incarnation: Incarnation(incarnation) };
@@ -279,7 +281,7 @@ async fn a_free_lock_proves_the_death_of_its_last_holder() {
         matches!(result, Err(DeathUnproven::WrongDirectory { .. }))
     };
     assert!(foreign(spawner.prove_dead(member(3), own)), "no server was ever there");
-    assert!(!dir.exists(), "a look makes no directory");
+    assert!(!dir.exists(), "a check creates no directory");
 
     let held = StateDir::lock(&dir).expect("free");
     held.store_identity(OwnIdentity { member: member(3), memory: Incarnation(3) }).expect("writes");
@@ -299,7 +301,7 @@ async fn a_free_lock_proves_the_death_of_its_last_holder() {
 
 #[test]
 fn a_lock_of_another_machine_is_recognised() {
-    let scratch = tempdir().expect("a folder");
+    let scratch = tempdir().expect("a temporary directory");
     drop(StateDir::lock(scratch.path()).expect("free"));
     let lock = scratch.path().join(LOCK);
     let text = fs::read_to_string(&lock).expect("it was written");
@@ -318,7 +320,7 @@ fn a_lock_of_another_machine_is_recognised() {
 
 #[test]
 fn a_service_manager_is_notified_by_path_and_by_abstract_name() {
-    let scratch = tempdir().expect("a folder");
+    let scratch = tempdir().expect("a temporary directory");
     let path = scratch.path().join("socket");
     let name = format!("tandem-test-{}", std::process::id());
     let address = SocketAddr::from_abstract_name(&name).expect("short");
@@ -341,9 +343,9 @@ fn one_stuck_loop_starves_the_watchdog() {
     first.record_progress();
     second.record_progress();
     assert!(watchdog.all_progressed());
-    assert!(!watchdog.all_progressed(), "neither has turned since");
+    assert!(!watchdog.all_progressed(), "neither loop has made progress");
     first.record_progress();
     assert!(!watchdog.all_progressed(), "the second is stuck");
     drop(second);
-    assert!(watchdog.all_progressed(), "what has ended is not stuck");
+    assert!(watchdog.all_progressed(), "an inactive loop is not stuck");
 }

@@ -266,8 +266,8 @@ mod tests {
 
     #[test]
     fn reads_do_not_wait_for_a_sync() {
-        let directory = tempdir().expect("a folder");
-        let store = Store::open(directory.path(), RESOURCES).expect("a folder of its own");
+        let directory = tempdir().expect("a temporary directory");
+        let store = Store::open(directory.path(), RESOURCES).expect("a new directory is usable");
         let revision = Revision { loss_epoch: LossEpoch(0), op: Op(1) };
         let mut changes = Overlay::new(1);
         changes.put(KeySet(0), b"deleted", Some(b"1"), revision);
@@ -302,15 +302,15 @@ mod tests {
 
     #[test]
     fn a_checkpoint_is_visible_once_written_even_during_compactions() {
-        let directory = tempdir().expect("a folder");
-        let store = Store::open(directory.path(), RESOURCES).expect("a folder of its own");
+        let directory = tempdir().expect("a temporary directory");
+        let store = Store::open(directory.path(), RESOURCES).expect("a new directory is usable");
         let over = AtomicBool::new(false);
         std::thread::scope(|scope| {
             for _ in 0..2 {
                 scope.spawn(|| {
                     while !over.load(Ordering::Relaxed) {
-                        store.reclaim().expect("there is room");
-                        store.merge().expect("there is room");
+                        store.reclaim().expect("the disk has space");
+                        store.merge().expect("the disk has space");
                         store.refresh().expect("it is open");
                     }
                 });

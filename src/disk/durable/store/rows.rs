@@ -188,7 +188,7 @@ mod tests {
 
     fn open(directory: &TempDir) -> Arc<Store> {
         let resources = StoreResources { cache_bytes: 1 << 20, files: 64 };
-        Arc::new(Store::open(directory.path(), resources).expect("a folder of its own"))
+        Arc::new(Store::open(directory.path(), resources).expect("a new directory is usable"))
     }
 
     fn revision(op: u64) -> Revision {
@@ -203,7 +203,7 @@ mod tests {
 
     #[test]
     fn oversized_keys_survive_checkpoints_and_restarts() {
-        let directory = tempdir().expect("a folder");
+        let directory = tempdir().expect("a temporary directory");
         let keys = [KEY_MAX - 1, KEY_MAX, KEY_MAX + 1, KEY_MAX + 3];
         let keys = keys.map(|bytes| vec![b'k'; bytes]);
         let whole = |layers: &Layers| {
@@ -212,7 +212,7 @@ mod tests {
             let found: Vec<_> = page.records.iter().map(|it| &it.key[..]).collect();
             assert_eq!(found, keys.each_ref().map(|key| &key[..]));
             for (op, key) in (1..).zip(&keys) {
-                let found = layers.get(SET, key).expect("it is readable");
+                let found = layers.get(SET, key).expect("the read succeeds");
                 assert_eq!(found, Some((Value::from("v"), revision(op))), "{}", key.len());
             }
         };
@@ -228,13 +228,13 @@ mod tests {
         drop((layers, store));
         let store = open(&directory);
         let mut layers = Layers::new(1, store.clone());
-        layers.restore_oversized().expect("it is readable");
+        layers.restore_oversized().expect("the read succeeds");
         whole(&layers);
         for (op, key) in (9..).zip(&keys) {
             layers.recent.put(SET, key, None, revision(op));
         }
         checkpoint(&store, &mut layers);
-        assert_eq!(store.oversized().expect("it is readable"), []);
+        assert_eq!(store.oversized().expect("the read succeeds"), []);
         assert_eq!(
             layers.range(SET, b"", None, PageSize::new(9, 99)).expect("it is readable").records,
             []
@@ -243,7 +243,7 @@ mod tests {
 
     #[test]
     fn a_range_after_an_overlong_key_finds_the_next_records() {
-        let directory = tempdir().expect("a folder");
+        let directory = tempdir().expect("a temporary directory");
         let store = open(&directory);
         let mut layers = Layers::new(1, store.clone());
         layers.recent.put(SET, &vec![b'k'; KEY_MAX], Some(b"1"), revision(1));
@@ -251,9 +251,9 @@ mod tests {
         checkpoint(&store, &mut layers);
         for bytes in [KEY_MAX + 1, 70_000, 1 << 20] {
             let long = vec![b'k'; bytes];
-            assert_eq!(layers.get(SET, &long).expect("it is readable"), None);
+            assert_eq!(layers.get(SET, &long).expect("the read succeeds"), None);
             let page =
-                layers.range(SET, &long, None, PageSize::new(9, 99)).expect("it is readable");
+                layers.range(SET, &long, None, PageSize::new(9, 99)).expect("the read succeeds");
             assert_eq!(page.records, []);
             let page =
                 layers.range(SET, b"", Some(&long), PageSize::new(9, 99)).expect("it is readable");
@@ -264,7 +264,7 @@ mod tests {
     #[test]
     fn a_page_ends_after_many_deleted_rows() {
         const DELETED: u32 = 10_000;
-        let directory = tempdir().expect("a folder");
+        let directory = tempdir().expect("a temporary directory");
         let store = open(&directory);
         let mut layers = Layers::new(1, store.clone());
         for number in 0..=DELETED {
@@ -286,7 +286,7 @@ mod tests {
             if !page.records.is_empty() {
                 break page;
             }
-            assert!(page.through > after, "it stands still at {after:?}");
+            assert!(page.through > after, "no progress at {after:?}");
             after = page.through;
         };
         assert!((8..=12).contains(&pages), "{pages} pages");
@@ -296,7 +296,7 @@ mod tests {
 
     #[test]
     fn a_keys_only_page_is_limited_by_the_skipped_values() {
-        let directory = tempdir().expect("a folder");
+        let directory = tempdir().expect("a temporary directory");
         let store = open(&directory);
         let mut layers = Layers::new(1, store.clone());
         for (value, keys) in [(1_000, 0..100_u8), (500_000, 100..110)] {
@@ -307,14 +307,14 @@ mod tests {
         checkpoint(&store, &mut layers);
         let size = PageSize { keys_alone: true, ..PageSize::new(1_000, 1_000) };
         let page = layers.range(SET, b"", None, size).expect("it is readable");
-        assert_eq!(page.records.len(), 102, "a megabyte was looked at");
+        assert_eq!(page.records.len(), 102, "one megabyte was scanned");
         assert!(page.records.iter().all(|it| it.value.is_empty()));
         assert_eq!(page.through, page.records.last().map(|it| it.key.clone()));
     }
 
     #[test]
     fn large_records_are_read_a_few_at_a_time() {
-        let directory = tempdir().expect("a folder");
+        let directory = tempdir().expect("a temporary directory");
         let store = open(&directory);
         let mut layers = Layers::new(1, store.clone());
         let value = vec![7; STEP.bytes / 2];
@@ -322,10 +322,10 @@ mod tests {
             layers.recent.put(SET, &[number], Some(&value), revision(u64::from(number)));
         }
         checkpoint(&store, &mut layers);
-        let page = store.range(SET, Bound::Unbounded, STEP).expect("it is readable");
+        let page = store.range(SET, Bound::Unbounded, STEP).expect("the read succeeds");
         assert_eq!((page.records.len(), page.through), (2, Some(Bytes::from_static(&[1]))));
         let page =
             layers.range(SET, b"", None, PageSize::new(100, u32::MAX)).expect("it is readable");
-        assert_eq!(page.records.len(), 5, "what comes behind the first of them is found too");
+        assert_eq!(page.records.len(), 5, "later batches are read too");
     }
 }

@@ -158,7 +158,7 @@ impl Tables {
         }
         let head = HeadRow { log_from: meta.log_from, identity: meta.identity };
         let encoded = postcard::to_extend(&head, vec![FORMAT]);
-        let encoded = encoded.expect("a head always encodes, into memory");
+        let encoded = encoded.expect("encoding the head row into memory cannot fail");
         rows.write(HEAD_KEY, encoded).map_err(from_fjall)?;
         for (set, state) in &meta.sets {
             let key = [&SET_STATE_PREFIX[..], &set.0.to_be_bytes()].concat();

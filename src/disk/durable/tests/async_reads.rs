@@ -37,29 +37,29 @@ impl Engine {
         self.layers
             .base
             .checkpoint(&changes, &CheckpointMeta::default())
-            .expect("a disk with room");
+            .expect("the disk has space");
         self.layers.frozen = None;
         self.reads.invalidate();
     }
 
     fn begin(&mut self, token: u64, key: &'static str) -> Option<WorkerInput> {
         let read = StoreRead::Get { set: SET, token: ReadToken(token), key: key.into() };
-        self.reads.begin(&self.layers, read).expect("it is readable")
+        self.reads.begin(&self.layers, read).expect("the read succeeds")
     }
 
     fn scan(&mut self, token: u64) -> Option<WorkerInput> {
         let (set, token, prefix, after) = (SET, ReadToken(token), Key::new(), None);
         let size = PageSize::new(10, 1_000);
         let read = StoreRead::Range { set, token, prefix, after, size };
-        self.reads.begin(&self.layers, read).expect("it is readable")
+        self.reads.begin(&self.layers, read).expect("the read succeeds")
     }
 
     /// Runs disk reads until none is pending.
     fn settle(&mut self) -> Vec<WorkerInput> {
         let mut answers = Vec::new();
         while let Some(lookup) = self.reads.next_lookup() {
-            let rows = lookup.read().expect("it is readable");
-            answers.extend(self.reads.on_disk_read(&self.layers, rows).expect("it is readable"));
+            let rows = lookup.read().expect("the read succeeds");
+            answers.extend(self.reads.on_disk_read(&self.layers, rows).expect("the read succeeds"));
         }
         answers
     }
@@ -100,11 +100,11 @@ fn results_read_before_a_checkpoint_ended_are_discarded() {
     engine.put("a", 1);
     engine.checkpoint();
     assert!(engine.scan(1).is_none());
-    let before = engine.reads.next_lookup().expect("it waits").read().expect("it is readable");
+    let before = engine.reads.next_lookup().expect("it waits").read().expect("the read succeeds");
     engine.put("a", 2);
     engine.put("b", 3);
     engine.checkpoint();
-    let answers = engine.reads.on_disk_read(&engine.layers, before).expect("it is readable");
+    let answers = engine.reads.on_disk_read(&engine.layers, before).expect("the read succeeds");
     assert!(answers.is_empty(), "an answer without the newest writes");
     assert_eq!(engine.settle().iter().map(found).collect::<Vec<_>>(), [(1, vec![2, 3])]);
 }

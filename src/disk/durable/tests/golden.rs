@@ -1,9 +1,9 @@
-//! Goal: every later version reads existing disks. The bytes of a log record or a checkpoint's row
-//! never change, and rows without their later parts are valid.
-//! Method: one sample of each variant is compared with `golden.txt`, which has a line `name hex`
-//! for each. After a variant was *added*, `TANDEM_GOLDEN=write cargo test -p tandem-disk golden`
-//! writes the file again. A difference in an existing line breaks existing servers. The decoder
-//! shows that no variant is missing: the number after the last sampled one must be unknown to it.
+//! Goal: every later version can read existing disks. The encoding of log records and checkpoint
+//! rows never changes, and rows without their newer parts stay valid.
+//! Method: one sample per variant is compared with its `name hex` line in `golden.txt`. After
+//! *adding* a variant, regenerate the file with `TANDEM_GOLDEN=write cargo test -p tandem-disk
+//! golden`. A change to an existing line breaks existing servers. To prove that every variant has a
+//! sample, the decoder must reject the next variant number.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -134,7 +134,7 @@ fn row() -> (RecoveredReplica, Tombstones) {
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut hex, byte| {
-        write!(hex, "{byte:02x}").expect("strings take all that is written");
+        write!(hex, "{byte:02x}").expect("writing to a string cannot fail");
         hex
     })
 }
@@ -147,17 +147,17 @@ fn no_record_changes_its_bytes() {
         record.encode(&mut batch);
         let bytes = batch.joined();
         assert_eq!(LogRecord::decode(&bytes).expect("it was just encoded"), [record]);
-        writeln!(text, "record.{name} {}", hex(&bytes)).expect("strings take all that is written");
+        writeln!(text, "record.{name} {}", hex(&bytes)).expect("writing to a string cannot fail");
     }
     let (recovered_replica, tombstones) = row();
     let bytes = encode_row(&recovered_replica, &tombstones);
-    writeln!(text, "row {}", hex(&bytes)).expect("strings take all that is written");
+    writeln!(text, "row {}", hex(&bytes)).expect("writing to a string cannot fail");
     if std::env::var_os("TANDEM_GOLDEN").is_some_and(|value| value == "write") {
         let file = concat!(env!("CARGO_MANIFEST_DIR"), "/durable/tests/golden.txt");
         std::fs::write(file, &text).expect("the source tree can be written");
         return;
     }
-    assert_eq!(text, GOLDEN, "what is on disks changed");
+    assert_eq!(text, GOLDEN, "the on-disk format changed");
 }
 
 #[test]
@@ -184,9 +184,10 @@ fn rows_of_earlier_versions_are_read() {
     let history = History::starting_at(recovered_replica.committed, &recovered_replica.dedup);
     let older = RecoveredReplica { history, ..recovered_replica.clone() };
     let row = (&recovered_replica, &tombstones, &recovered_replica.expiries);
-    let read = decode_row(&postcard::to_stdvec(&row).expect("it always encodes"));
+    let read = decode_row(&postcard::to_stdvec(&row).expect("encoding into memory cannot fail"));
     assert_eq!(read.expect("a row without a history"), (older.clone(), tombstones.clone()));
-    let row = postcard::to_stdvec(&(&recovered_replica, &tombstones)).expect("it always encodes");
+    let row = postcard::to_stdvec(&(&recovered_replica, &tombstones))
+        .expect("encoding into memory cannot fail");
     let read = decode_row(&row).expect("a row without expiries");
     assert_eq!(read, (RecoveredReplica { expiries: Vec::new(), ..older }, tombstones));
 }

@@ -26,7 +26,11 @@ fn list(directory: &Path) -> Vec<PathBuf> {
     }
     found.remove(0);
     found.sort_by_key(|path| {
-        let name = path.strip_prefix(directory).expect("it is below").display().to_string();
+        let name = path
+            .strip_prefix(directory)
+            .expect("the path is inside the directory")
+            .display()
+            .to_string();
         let first = ["lock", "keyspaces", "0.jnl", "version"].iter().position(|it| *it == name);
         let part = name.get(12..).unwrap_or_default();
         let tree = ["", "tables", "v0", "current"].iter().position(|it| *it == part);
@@ -49,7 +53,7 @@ fn name_latest(part: &Path) {
         if tree.join("current").exists() {
             let latest = (0..9_u64).rfind(is_whole).expect("it was made before");
             let content = [&latest.to_le_bytes()[..], &[0; 17]].concat();
-            fs::write(tree.join("current"), content).expect("it writes");
+            fs::write(tree.join("current"), content).expect("the write succeeds");
         }
     }
 }
@@ -69,9 +73,9 @@ fn check_use(path: &Path, at: &str) {
 
 #[test]
 fn an_incompletely_created_store_is_created_again() {
-    let directory = tempdir().expect("a folder");
+    let directory = tempdir().expect("a temporary directory");
     let (whole, part) = (directory.path().join("whole"), directory.path().join("part"));
-    let database = Database::builder(&whole).open().expect("a folder of its own");
+    let database = Database::builder(&whole).open().expect("a new directory is usable");
     drop(database.keyspace("rows", KeyspaceCreateOptions::default).expect("a keyspace"));
     drop(database);
     let files = list(&whole);
@@ -81,18 +85,21 @@ fn an_incompletely_created_store_is_created_again() {
         let has_content = count > 0 && files[count - 1].is_file();
         for is_empty in [false, true].into_iter().take(1 + usize::from(has_content)) {
             let _ = fs::remove_dir_all(&part);
-            fs::create_dir_all(&part).expect("a folder of its own");
+            fs::create_dir_all(&part).expect("a new directory is usable");
             for (index, file) in files[..count].iter().enumerate() {
-                let to = part.join(file.strip_prefix(&whole).expect("it is below"));
+                let to =
+                    part.join(file.strip_prefix(&whole).expect("the path is inside the directory"));
                 if file.is_dir() {
                     fs::create_dir(&to).expect("it is not there");
                 } else if is_empty && index + 1 == count && !file.ends_with("current") {
                     let begun = if file.ends_with("version") { "FJL" } else { "" };
-                    fs::write(&to, begun).expect("it writes");
+                    fs::write(&to, begun).expect("the write succeeds");
                 } else if file.extension().is_some_and(|it| it == "jnl") {
                     // The file is large and entirely sparse.
-                    let bytes = fs::metadata(file).expect("it is there").len();
-                    fs::File::create(&to).and_then(|it| it.set_len(bytes)).expect("it writes");
+                    let bytes = fs::metadata(file).expect("the file exists").len();
+                    fs::File::create(&to)
+                        .and_then(|it| it.set_len(bytes))
+                        .expect("the write succeeds");
                 } else {
                     fs::copy(file, &to).expect("it copies");
                 }
@@ -105,11 +112,11 @@ fn an_incompletely_created_store_is_created_again() {
 
 #[test]
 fn a_store_without_its_version_file_is_corrupt() {
-    let scratch = tempdir().expect("a folder");
+    let scratch = tempdir().expect("a temporary directory");
     let directory = scratch.path();
-    check_use(directory, "a new one");
-    fs::write(directory.join("version"), "").expect("it is there");
-    let error = Store::open(directory, RESOURCES).err().expect("it is not whole");
+    check_use(directory, "a new log opens");
+    fs::write(directory.join("version"), "").expect("the file exists");
+    let error = Store::open(directory, RESOURCES).err().expect("the store is corrupt");
     assert!(matches!(error, BaseError::Corrupt(_)), "{error}");
     assert!(directory.join("keyspaces/1").exists(), "nothing was removed");
 }

@@ -19,24 +19,24 @@ use crate::durable::tests::sim_disk::SimDisk;
 
 #[test]
 fn the_longest_keys_are_kept() {
-    let directory = tempdir().expect("a folder");
+    let directory = tempdir().expect("a temporary directory");
     let longest = |last| [vec![0xff; KEY_BYTES_MAX as usize - 1], vec![last]].concat();
     let keys: Vec<_> = (0..4).map(longest).collect();
     let revision = |op| Revision { loss_epoch: LossEpoch(0), op: Op(op) };
-    let store = Store::open(directory.path(), RESOURCES).expect("a folder of its own");
+    let store = Store::open(directory.path(), RESOURCES).expect("a new directory is usable");
     for (key, op) in keys.iter().zip(1..) {
         let mut changes = Overlay::new(1);
         changes.put(KeySet(0), key, Some(b"value"), revision(op));
         store.checkpoint(&changes, &CheckpointMeta::default()).expect("a checkpoint");
     }
-    store.reclaim().expect("there is room");
+    store.reclaim().expect("the disk has space");
     drop(store);
-    let store = Store::open(directory.path(), RESOURCES).expect("it was written by the store");
+    let store = Store::open(directory.path(), RESOURCES).expect("the store reopens");
     for (key, op) in keys.iter().zip(1..) {
-        let found = store.get(KeySet(0), key).expect("it can be read");
+        let found = store.get(KeySet(0), key).expect("the read succeeds");
         assert_eq!(found.map(|(_, revision)| revision), Some(revision(op)));
     }
-    let page = store.range(KeySet(0), Bound::Unbounded, ScanLimit::ALL).expect("it can be read");
+    let page = store.range(KeySet(0), Bound::Unbounded, ScanLimit::ALL).expect("the read succeeds");
     assert!(page.records.iter().map(|record| &record.key[..]).eq(keys.iter().map(|key| &key[..])));
 }
 
@@ -53,18 +53,18 @@ fn changes(number: u64) -> Overlay {
 fn check_complete(store: &Store, count: u64) {
     let found = store.get(KeySet(0), b"every").expect("it can be read").map(|it| it.1.op);
     assert_eq!(found, Some(Op(count)));
-    let page = store.range(KeySet(0), Bound::Unbounded, ScanLimit::ALL).expect("it can be read");
+    let page = store.range(KeySet(0), Bound::Unbounded, ScanLimit::ALL).expect("the read succeeds");
     assert_eq!(page.records.len() as u64, count + 1);
     for number in 1..=count {
-        let found = store.get(KeySet(0), &number.to_be_bytes()).expect("it can be read");
+        let found = store.get(KeySet(0), &number.to_be_bytes()).expect("the read succeeds");
         assert_eq!(found.map(|it| it.1.op), Some(Op(number)), "of {count}");
     }
 }
 
 /// A store that was never compacted, as earlier versions could leave it.
 fn unmerged(count: u64) -> TempDir {
-    let directory = tempdir().expect("a folder");
-    let (tables, _) = Tables::open(directory.path(), RESOURCES).expect("a folder of its own");
+    let directory = tempdir().expect("a temporary directory");
+    let (tables, _) = Tables::open(directory.path(), RESOURCES).expect("a new directory is usable");
     for number in 1..=count {
         tables.checkpoint(&changes(number), &CheckpointMeta::default()).expect("a checkpoint");
     }
@@ -76,9 +76,10 @@ fn unmerged(count: u64) -> TempDir {
 fn runs_left_by_an_earlier_version_are_compacted() {
     const COUNT: u64 = u8::MAX as u64;
     let directory = unmerged(COUNT);
-    let store = Store::open(directory.path(), RESOURCES).expect("their number can be written");
+    let store =
+        Store::open(directory.path(), RESOURCES).expect("the run count fits in the manifest");
     check_complete(&store, COUNT);
-    store.merge().expect("there is room");
+    store.merge().expect("the disk has space");
     assert!(store.runs() < RUNS_MAX / 2, "{} runs are left", store.runs());
     check_complete(&store, COUNT);
 }
@@ -87,12 +88,12 @@ fn runs_left_by_an_earlier_version_are_compacted() {
 fn a_manifest_with_an_overflowed_run_count_is_repaired() {
     for count in [256, 300, 520] {
         let directory = unmerged(count);
-        let store = Store::open(directory.path(), RESOURCES).expect("the list explains itself");
+        let store = Store::open(directory.path(), RESOURCES).expect("the manifest is repaired");
         check_complete(&store, count);
-        store.merge().expect("there is room");
+        store.merge().expect("the disk has space");
         check_complete(&store, count);
         drop(store);
-        let store = Store::open(directory.path(), RESOURCES).expect("it was written by the store");
+        let store = Store::open(directory.path(), RESOURCES).expect("the store reopens");
         check_complete(&store, count);
     }
 }
@@ -100,8 +101,8 @@ fn a_manifest_with_an_overflowed_run_count_is_repaired() {
 #[test]
 fn a_checkpoint_compacts_if_no_other_thread_does() {
     const COUNT: u64 = 3 * RUNS_MAX as u64;
-    let directory = tempdir().expect("a folder");
-    let store = Store::open(directory.path(), RESOURCES).expect("a folder of its own");
+    let directory = tempdir().expect("a temporary directory");
+    let store = Store::open(directory.path(), RESOURCES).expect("a new directory is usable");
     for number in 1..=COUNT {
         store.checkpoint(&changes(number), &CheckpointMeta::default()).expect("a checkpoint");
         assert!(store.runs() <= RUNS_MAX, "{} runs after {number}", store.runs());
@@ -121,7 +122,7 @@ fn writers_are_throttled_while_a_checkpoint_waits() {
         let mut written = 0;
         while written < bytes * FILE_BYTES {
             engine.become_incarnation(Incarnation(2));
-            written += engine.next_batch().expect("something waits for it").payload.len() as u64;
+            written += engine.next_batch().expect("a batch is due").payload.len() as u64;
         }
         let strain = (engine.strain() * 100.0) as u64;
         assert!(strained.contains(&strain), "{strain} % instead of {strained:?}");
@@ -129,24 +130,24 @@ fn writers_are_throttled_while_a_checkpoint_waits() {
     drop(waits);
     engine.end_checkpoint(1);
     engine.begin_checkpoint(Model::new(KEY_SETS).holdings());
-    assert!(engine.strain() <= 0.0, "the next one has it all");
+    assert!(engine.strain() <= 0.0, "the next checkpoint resets the lag");
 }
 
 #[test]
 fn small_checkpoints_over_a_large_store_are_compacted_within_level_0() {
-    let directory = tempdir().expect("a folder");
-    let store = Store::open(directory.path(), RESOURCES).expect("a folder of its own");
+    let directory = tempdir().expect("a temporary directory");
+    let store = Store::open(directory.path(), RESOURCES).expect("a new directory is usable");
     let mut large = changes(1);
     let revision = Revision { loss_epoch: LossEpoch(0), op: Op(1) };
     large.put(KeySet(0), b"large", Some(&vec![1; 8 << 20]), revision);
     store.checkpoint(&large, &CheckpointMeta::default()).expect("a checkpoint");
-    store.reclaim().expect("there is room");
+    store.reclaim().expect("the disk has space");
     for number in 2..=100 {
         store.checkpoint(&changes(number), &CheckpointMeta::default()).expect("a checkpoint");
-        store.merge().expect("there is room");
+        store.merge().expect("the disk has space");
         assert!(store.runs() <= RUNS_MAX / 2, "{} runs after {number}", store.runs());
         let found = store.get(KeySet(0), b"every").expect("it can be read").map(|it| it.1.op);
-        assert_eq!(found, Some(Op(number)), "the latest lies on top");
+        assert_eq!(found, Some(Op(number)), "the newest value wins");
     }
     assert!(store.runs() > 0, "the large table was not written again");
 }

@@ -11,22 +11,24 @@ use crate::durable::tests::sim_disk::SimDisk;
 
 /// Writes a file like the version that had no `PREDECESSORS_SYNCED` flag.
 fn put_old_file(disk: &SimDisk, number: u64, end_before: u64, payloads: &[&[u8]]) -> u64 {
-    let mut file = disk.create("new", FILE_BYTES).expect("there is room");
-    file.write_at(0, &header_with_flags(number, end_before, 0)).expect("it writes");
-    file.sync().expect("it syncs");
-    disk.rename("new", &format!("{number:016x}.log")).expect("it is there");
-    LogDirectory::sync(disk).expect("it syncs");
+    let mut file = disk.create("new", FILE_BYTES).expect("the disk has space");
+    file.write_at(0, &header_with_flags(number, end_before, 0)).expect("the write succeeds");
+    file.sync().expect("the sync succeeds");
+    disk.rename("new", &format!("{number:016x}.log")).expect("the file exists");
+    LogDirectory::sync(disk).expect("the sync succeeds");
     let mut end = HEADER_BYTES as u64;
     for payload in payloads {
         let frame = encode(number, end, payload);
-        file.write_at(end, &frame).expect("it writes");
+        file.write_at(end, &frame).expect("the write succeeds");
         end += frame.len() as u64;
     }
     end
 }
 
 fn sync(disk: &SimDisk, number: u64) {
-    disk.open(&format!("{number:016x}.log")).and_then(|mut it| it.sync()).expect("it syncs");
+    disk.open(&format!("{number:016x}.log"))
+        .and_then(|mut it| it.sync())
+        .expect("the sync succeeds");
 }
 
 fn read(disk: &SimDisk) -> Result<Vec<Vec<u8>>, LogError> {
@@ -47,9 +49,9 @@ fn unsynced_files_of_an_earlier_version_are_durable_after_an_open() {
         let disk = SimDisk::default();
         let end = put_old_file(&disk, 1, 0, &PAYLOADS[..2]);
         put_old_file(&disk, 2, end, &PAYLOADS[2..]);
-        assert_eq!(read(&disk).expect("it is whole"), PAYLOADS);
+        assert_eq!(read(&disk).expect("the log is intact"), PAYLOADS);
         disk.crash(&mut TestRng(seed));
-        assert_eq!(read(&disk).expect("it is whole"), PAYLOADS, "seed {seed}");
+        assert_eq!(read(&disk).expect("the log is intact"), PAYLOADS, "seed {seed}");
     }
 }
 
@@ -62,10 +64,10 @@ fn a_truncated_file_is_not_corrupt_if_nothing_depends_on_it() {
         let disk = SimDisk::default();
         put_old_file(&disk, 1, 0, &PAYLOADS[..1]);
         sync(&disk, 1);
-        let mut file = disk.open("0000000000000001.log").expect("it is there");
+        let mut file = disk.open("0000000000000001.log").expect("the file exists");
         let first = HEADER_BYTES as u64 + encode(1, 40, PAYLOADS[0]).len() as u64;
         let large = vec![7; 1_500];
-        file.write_at(first, &encode(1, first, &large)).expect("it writes");
+        file.write_at(first, &encode(1, first, &large)).expect("the write succeeds");
         let end = first + encode(1, first, &large).len() as u64;
         put_old_file(&disk, 2, end, &[]);
         put_old_file(&disk, 3, HEADER_BYTES as u64, &[]);
@@ -82,12 +84,12 @@ fn a_truncated_file_is_not_corrupt_if_nothing_depends_on_it() {
 fn a_hole_in_synced_data_is_corruption() {
     let disk = SimDisk::default();
     let directory = Box::new(disk.clone());
-    let mut log = Log::open(directory, 1, FILE_BYTES, |_| Ok(())).expect("a new one");
-    log.append(&[7; 1_500]).expect("there is room");
-    log.cut().expect("there is room");
+    let mut log = Log::open(directory, 1, FILE_BYTES, |_| Ok(())).expect("a new log opens");
+    log.append(&[7; 1_500]).expect("the disk has space");
+    log.cut().expect("the disk has space");
     drop(log);
-    let mut file = disk.open("0000000000000001.log").expect("it is there");
-    file.write_at(512, &[0; 512]).expect("it writes");
+    let mut file = disk.open("0000000000000001.log").expect("the file exists");
+    file.write_at(512, &[0; 512]).expect("the write succeeds");
     let error = read(&disk).expect_err("a hole");
     assert!(matches!(error, LogError::Corrupt { .. }), "{error}");
 }
@@ -101,19 +103,20 @@ fn files_of_a_later_version_are_refused_and_unchanged() {
     for flags in [1, 3] {
         let disk = SimDisk::default();
         let directory = || Box::new(disk.clone());
-        let mut log = Log::open(directory(), 1, FILE_BYTES, |_| Ok(())).expect("a new one");
+        let mut log = Log::open(directory(), 1, FILE_BYTES, |_| Ok(())).expect("a new log opens");
         log.append(b"known").expect("there is room");
         log.append(if flags == 1 { b"later" } else { b"known" }).expect("there is room");
-        log.sync().expect("it syncs");
+        log.sync().expect("the sync succeeds");
         drop(log);
-        let mut file = disk.open("0000000000000001.log").expect("it is there");
-        file.write_at(0, &header_with_flags(1, 0, flags)).expect("it writes");
+        let mut file = disk.open("0000000000000001.log").expect("the file exists");
+        file.write_at(0, &header_with_flags(1, 0, flags)).expect("the write succeeds");
         let content = || {
             let names = disk.names().expect("names");
             names.into_iter().map(|name| (disk.read(&name).expect("reads"), name)).collect()
         };
         let before: Vec<_> = content();
-        let error = Log::open(directory(), 1, FILE_BYTES, unknown).expect_err("it is not known");
+        let error = Log::open(directory(), 1, FILE_BYTES, unknown)
+            .expect_err("unknown content is rejected");
         assert!(matches!(error, LogError::Unknown { .. }), "{error}");
         assert!(error.to_string().contains("run that version"), "{error}");
         assert_eq!(content(), before);
@@ -123,11 +126,11 @@ fn files_of_a_later_version_are_refused_and_unchanged() {
 #[test]
 fn a_record_of_a_later_version_is_not_corruption() {
     let disk = SimDisk::default();
-    let mut found = crash_cycles::open(&disk).expect("a new one");
-    found.log.append(&[11, 0, 0]).expect("there is room");
-    found.log.sync().expect("it syncs");
+    let mut found = crash_cycles::open(&disk).expect("a new log opens");
+    found.log.append(&[11, 0, 0]).expect("the disk has space");
+    found.log.sync().expect("the sync succeeds");
     drop(found);
-    let error = crash_cycles::open(&disk).err().expect("a kind that is not known");
+    let error = crash_cycles::open(&disk).err().expect("an unknown record kind");
     assert!(!error.is_damage() && !error.is_full(), "{error}");
     assert!(error.to_string().contains("another version of Tandem"), "{error}");
 }
@@ -138,7 +141,7 @@ fn a_record_of_a_later_version_is_not_corruption() {
 fn a_log_reopens_repeatedly_on_a_full_disk() {
     let disk = SimDisk::default();
     let mut expected: Vec<Vec<u8>> = Vec::new();
-    read(&disk).expect("a new one");
+    read(&disk).expect("a new log opens");
     disk.fill(true);
     for start in 0..200_u8 {
         let mut found = Vec::new();
@@ -151,14 +154,14 @@ fn a_log_reopens_repeatedly_on_a_full_disk() {
         let payload = vec![start; if start < 30 { 300 } else { 3_000 }];
         match log.append(&payload) {
             Ok(()) => expected.push(payload),
-            Err(LogError::Full { .. }) => assert!(start > 50, "start {start} has no room"),
+            Err(LogError::Full { .. }) => assert!(start > 50, "start {start} has no space"),
             Err(error) => panic!("start {start}: {error}"),
         }
-        log.sync().expect("it syncs");
+        log.sync().expect("the sync succeeds");
     }
     assert!(expected.len() < 200, "the disk is full");
     disk.fill(false);
-    assert_eq!(read(&disk).expect("there is room"), expected);
-    let reserve = disk.length("reserve").expect("it is taken back");
+    assert_eq!(read(&disk).expect("the disk has space"), expected);
+    let reserve = disk.length("reserve").expect("the reserve is recreated");
     assert!(reserve > FILE_BYTES);
 }

@@ -129,7 +129,7 @@ fn a_disk_that_ignores_syncs_is_detected() {
     let found_out = (0..40)
         .filter(|&seed| run_crash_cycles(seed, FaultMode::IgnoredSyncs, KINDS).is_err())
         .count();
-    assert!(found_out > 20, "only {found_out} of 40 lying disks were found out");
+    assert!(found_out > 20, "only {found_out} of 40 ignored syncs were detected");
 }
 
 #[test]
@@ -143,11 +143,11 @@ fn corrupt_data_is_never_served() {
         let mut generator = EffectGenerator::of(&all, KINDS);
         let mut run = WorkerRun::of(engine, log);
         for _ in 0..80 {
-            assert!(run.step(&mut rng, &mut generator, &mut all).is_ok(), "the disk is sound");
+            assert!(run.step(&mut rng, &mut generator, &mut all).is_ok(), "the disk is healthy");
         }
         let batch = run.engine.take_batch();
-        assert!(run.write_batch(batch).is_ok(), "the disk is sound");
-        run.log.sync().expect("this disk refuses nothing");
+        assert!(run.write_batch(batch).is_ok(), "the disk is healthy");
+        run.log.sync().expect("the disk is healthy");
         drop(run);
         let place = disk.flip(&mut rng);
         match open(&disk) {
@@ -160,33 +160,33 @@ fn corrupt_data_is_never_served() {
             }
         }
     }
-    assert!(found > 20, "hardly a flipped bit was ever found: {found}");
+    assert!(found > 20, "too few flipped bits were detected: {found}");
 }
 
 /// Reopens the real store repeatedly.
 #[test]
 fn store_and_model_agree() {
-    let directory = tempdir().expect("a folder");
+    let directory = tempdir().expect("a temporary directory");
     let place = directory.path();
     let mut rng = TestRng(7);
     let mut all = Model::new(KEY_SETS);
     for _ in 0..6 {
         let store = Store::open(&place.join("store"), RESOURCES).expect("a store opens again");
-        let directory = Directory::open(&place.join("log")).expect("a folder can be made");
+        let directory = Directory::open(&place.join("log")).expect("the directory is created");
         let limits = Limits::default();
         let (directory, store) = (Box::new(directory), Arc::new(store));
         let found = DurableEngine::open(directory, store, KEY_SETS, &limits, FILE_BYTES);
-        let found = found.expect("it is what was written");
+        let found = found.expect("the data is intact");
         assert!(all.matches_recovered(&found), "a restart finds what was synced");
         let RecoveredEngine { engine, log, .. } = found;
         let mut run = WorkerRun::of(engine, log);
         let mut generator = EffectGenerator::of(&all, KINDS);
         for _ in 0..200 {
-            assert!(run.step(&mut rng, &mut generator, &mut all).is_ok(), "the disk is sound");
+            assert!(run.step(&mut rng, &mut generator, &mut all).is_ok(), "the disk is healthy");
         }
         let batch = run.engine.take_batch();
-        assert!(run.write_batch(batch).is_ok(), "the disk is sound");
-        run.log.sync().expect("this disk refuses nothing");
+        assert!(run.write_batch(batch).is_ok(), "the disk is healthy");
+        run.log.sync().expect("the disk is healthy");
     }
 }
 
@@ -201,7 +201,7 @@ fn a_full_disk_refuses_whole_batches_and_loses_none() {
             found.push(payload.to_vec());
             Ok(())
         });
-        (log.expect("it is what was written"), found)
+        (log.expect("the data is intact"), found)
     };
     let (mut log, _) = open();
     disk.fill(true);
@@ -217,16 +217,16 @@ fn a_full_disk_refuses_whole_batches_and_loses_none() {
     assert_eq!(log.number(), 2, "the second file had its space");
     assert!(matches!(log.cut(), Err(LogError::Full { .. })));
     disk.fill(false);
-    taken.push(b"there is room".to_vec());
-    log.append(b"there is room").expect("there is room");
-    log.sync().expect("this disk refuses nothing");
-    assert_eq!(open().1, taken, "all of it, once, in its order");
+    taken.push(b"after the failure".to_vec());
+    log.append(b"after the failure").expect("there is room");
+    log.sync().expect("the disk is healthy");
+    assert_eq!(open().1, taken, "every batch is replayed once, in order");
 }
 
 /// A store with 200 records of 4 KiB in each of two key sets, in a temporary directory.
 fn filled_store() -> (TempDir, Store) {
-    let directory = tempdir().expect("a folder");
-    let store = Store::open(directory.path(), RESOURCES).expect("a folder of its own");
+    let directory = tempdir().expect("a temporary directory");
+    let store = Store::open(directory.path(), RESOURCES).expect("a new directory is usable");
     let mut changes = Overlay::new(2);
     let mut rng = TestRng(1);
     for number in 0..400_u64 {
@@ -251,7 +251,7 @@ fn reclaim_frees_the_space_of_deleted_records() {
     }
     store.checkpoint(&changes, &CheckpointMeta::default()).expect("a checkpoint");
     assert!(store.bytes() >= before, "deletes are rows too");
-    store.reclaim().expect("there is room");
+    store.reclaim().expect("the disk has space");
     let after = store.bytes();
     assert!(after < before / 3, "a quarter of {before} bytes is left: {after}");
     let left = |set| store.range(KeySet(set), Bound::Unbounded, ScanLimit::ALL).expect("records");
@@ -263,17 +263,18 @@ fn reclaim_frees_the_space_of_deleted_records() {
 fn compactions_leave_no_files_behind() {
     let (directory, store) = filled_store();
     for _ in 0..10 {
-        store.reclaim().expect("there is room");
+        store.reclaim().expect("the disk has space");
     }
-    let (stored, held) = (store.bytes(), super::files::held(directory.path()).expect("a folder"));
+    let (stored, held) =
+        (store.bytes(), super::files::held(directory.path()).expect("a temporary directory"));
     assert!(held < stored * 3 / 2, "{held} bytes on the disk for {stored}");
 }
 
 #[test]
 fn tables_of_a_cleared_key_set_are_removed_at_once() {
     const LARGE: usize = 1 << 20;
-    let directory = tempdir().expect("a folder");
-    let store = Store::open(directory.path(), RESOURCES).expect("a folder of its own");
+    let directory = tempdir().expect("a temporary directory");
+    let store = Store::open(directory.path(), RESOURCES).expect("a new directory is usable");
     let mut changes = Overlay::new(3);
     let mut rng = TestRng(2);
     let revision = Revision { loss_epoch: LossEpoch(0), op: Op(1) };
@@ -291,7 +292,7 @@ fn tables_of_a_cleared_key_set_are_removed_at_once() {
     store.checkpoint(&changes, &CheckpointMeta::default()).expect("a checkpoint");
     let after = store.bytes();
     assert!(after < before * 7 / 10, "{before} bytes became {after}");
-    let held = super::files::held(directory.path()).expect("a folder");
+    let held = super::files::held(directory.path()).expect("a temporary directory");
     assert!(held < before * 7 / 10, "{held} bytes on the disk");
     for (set, count) in [(0, 4), (1, 0), (2, 4)] {
         let left = store.range(KeySet(set), Bound::Unbounded, ScanLimit::ALL).expect("records");

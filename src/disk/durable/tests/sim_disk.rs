@@ -262,7 +262,7 @@ impl SimDisk {
         let names: Vec<(String, u64)> =
             state.names.iter().map(|(name, &id)| (name.clone(), id)).collect();
         let (name, id) = names[rng.below(names.len() as u64) as usize].clone();
-        let content = state.files.get_mut(&id).expect("a name is one of a file");
+        let content = state.files.get_mut(&id).expect("every name refers to a file");
         let written = content.current.iter().rposition(|&byte| byte != 0).map_or(0, |it| it + 1);
         let at = rng.below(written.max(1) as u64) as usize;
         content.current[at] ^= 1 << rng.below(8);
@@ -283,7 +283,7 @@ impl SimDisk {
     }
 
     fn with<R>(&self, id: u64, act: impl FnOnce(&mut Content) -> R) -> R {
-        act(self.state().files.get_mut(&id).expect("a file that is open is there"))
+        act(self.state().files.get_mut(&id).expect("an open file exists"))
     }
 }
 

@@ -51,7 +51,8 @@ impl SimStore {
     }
 }
 
-fn record(key: &[u8], (value, op): &(Vec<u8>, u64)) -> Record {
+fn record(key: &[u8], stored: &(Vec<u8>, u64)) -> Record {
+    let (value, op) = stored;
     let revision = Revision { loss_epoch: LossEpoch(0), op: Op(*op) };
     Record { key: Bytes::copy_from_slice(key), value: Value::copy_from_slice(value), revision }
 }
@@ -99,7 +100,7 @@ impl BaseStore for SimStore {
             }
         }
         let encoded = (&*records, meta.log_from, meta.identity, &meta.sets);
-        let encoded = postcard::to_stdvec(&encoded).expect("it always encodes, into memory");
+        let encoded = postcard::to_stdvec(&encoded).expect("encoding into memory cannot fail");
         let sum = xxhash_rust::xxh3::xxh3_64(&encoded).to_le_bytes();
         let bytes = [&sum[..], &encoded].concat();
         let write = || {

@@ -90,12 +90,12 @@ mod tests {
     #[test]
     fn the_newest_backup_is_remembered() {
         let directory = std::env::temp_dir().join(format!("tandem-backups-{}", std::process::id()));
-        std::fs::create_dir_all(&directory).expect("the temporary folder is writable");
+        std::fs::create_dir_all(&directory).expect("the temporary directory is writable");
         let backups = LastBackup::load(&directory);
         assert_eq!(backups.newest(), None);
         [5, 9, 7].into_iter().for_each(|at| backups.record(at));
         assert_eq!((backups.newest(), LastBackup::load(&directory).newest()), (Some(9), Some(9)));
-        std::fs::remove_dir_all(&directory).expect("it is there");
+        std::fs::remove_dir_all(&directory).expect("the file exists");
     }
 
     #[test]

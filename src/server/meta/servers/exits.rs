@@ -62,7 +62,7 @@ mod tests {
 
     #[test]
     fn the_last_line_is_reported_as_plain_text() {
-        let directory = tempfile::tempdir().expect("a folder");
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let log = directory.path().join("log");
         assert_eq!(last_log_line(&log), "", "there is none");
         let long = format!("{}\nlast\n", "x".repeat(10_000));

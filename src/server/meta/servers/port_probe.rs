@@ -112,7 +112,7 @@ mod tests {
         let address = listener.local_addr().expect("it is bound");
         let mut probe = PortProbe::new(address).expect("a port is free");
         assert!((0..9).all(|_| !probe.is_closed(false)));
-        assert!((0..9).all(|_| !probe.is_closed(true)), "it is silent, and takes what is sent");
+        assert!((0..9).all(|_| !probe.is_closed(true)), "a stalled process still accepts packets");
         drop(listener);
         assert!((0..9).any(|_| probe.is_closed(true)));
     }

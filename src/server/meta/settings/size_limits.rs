@@ -28,8 +28,10 @@ impl SizeLimitNegotiator {
     /// must enforce, and the links on which to announce them.
     pub fn on_report(
         &mut self,
-        (server, link): (ServerId, LinkId),
-        (configured, accepts): (SizeLimits, SizeLimits),
+        server: ServerId,
+        link: LinkId,
+        configured: SizeLimits,
+        accepts: SizeLimits,
         members: &BTreeSet<ServerId>,
     ) -> (SizeLimits, Vec<LinkId>) {
         self.links.insert(link);
@@ -72,9 +74,9 @@ mod tests {
         accepts: u32,
     ) -> (u32, usize) {
         let members = (1..=3).map(ServerId).collect();
-        let limits = (limit(configured), limit(accepts));
+        let (configured, accepts) = (limit(configured), limit(accepts));
         let (accepted, notified) =
-            size_limits.on_report((ServerId(id), LinkId(link)), limits, &members);
+            size_limits.on_report(ServerId(id), LinkId(link), configured, accepts, &members);
         (accepted.value_bytes_max, notified.len())
     }
 
@@ -90,7 +92,11 @@ mod tests {
         assert_eq!(report(&mut size_limits, 1, 1, 80, 10), (10, 1));
         assert_eq!(report(&mut size_limits, 2, 2, 80, 10), (10, 1));
         size_limits.on_disconnect(LinkId(1));
-        assert_eq!(report(&mut size_limits, 3, 3, 80, 10), (80, 2), "whoever has a link is told");
+        assert_eq!(
+            report(&mut size_limits, 3, 3, 80, 10),
+            (80, 2),
+            "every connected server is notified"
+        );
         assert_eq!(report(&mut size_limits, 3, 5, 20, 80), (20, 3), "a lower limit counts at once");
     }
 }
