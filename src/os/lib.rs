@@ -4,3 +4,4 @@
 pub mod clock;
 pub mod persist;
 pub mod scheduler;
+pub mod token_bucket;

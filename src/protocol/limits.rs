@@ -3,7 +3,7 @@
 //! A cluster may allow values that are larger than any of these queues. So a queue takes one such
 //! write beyond its limit. Large writes have a separate share of a worker's pending writes, and
 //! small writes may overtake them. Time limits are extended by the time that a large value takes.
-//! `cli/sizes.rs` sets these limits together with all other limits on sizes.
+//! `src/cli/size_limits.rs` checks these limits against all other limits on sizes.
 
 use super::message::SizeLimits;
 use super::time::Span;

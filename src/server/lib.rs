@@ -25,6 +25,7 @@ pub mod process;
 pub mod process_config;
 pub mod safety;
 pub mod startup;
+pub mod status;
 pub mod summary;
 
 pub use logs::{finish_logs, log_panics, say, start_logs, start_wanted_logs};
@@ -75,11 +76,4 @@ impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> ExitCode {
         ExitCode::from(exit.code())
     }
-}
-
-/// How results are printed.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Format {
-    People,
-    Json,
 }

@@ -5,11 +5,12 @@
 //! than before are closed, so that nothing goes on that began under the old rules.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::num::NonZeroU64;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tandem_net::{CloseReason, Connection};
 use tandem_os::clock;
+use tandem_os::token_bucket::TokenBucket;
 use tandem_protocol::identity::{Identity, PartyRole};
 use tandem_protocol::message::{Access, Grant, KeyRules, Refusal, Request};
 use tandem_protocol::time::{Span, Time};
@@ -42,21 +43,17 @@ struct Used {
     bytes: Meter,
 }
 
-/// The time at which everything is paid for that was used.
+/// A rate limit that allows a burst of `AHEAD`.
 #[derive(Default)]
-struct Meter(AtomicU64);
+struct Meter(TokenBucket);
 
 impl Meter {
     fn is_over(&self, now: Time) -> bool {
-        self.0.load(Relaxed) > (now + AHEAD).0
+        self.0.backlog(now) > AHEAD
     }
 
-    /// Adds `amount` at `a_second`.
-    fn add(&self, now: Time, amount: u64, a_second: u32) {
-        let takes = amount.saturating_mul(1_000_000_000) / u64::from(a_second.max(1));
-        let next = |paid: u64| Some(paid.max(now.0).saturating_add(takes));
-        // The closure always returns a value.
-        let _ = self.0.fetch_update(Relaxed, Relaxed, next);
+    fn add(&self, now: Time, amount: u64, per_second: u32) {
+        self.0.take(now, amount, NonZeroU64::new(per_second.into()).unwrap_or(NonZeroU64::MIN));
     }
 }
 

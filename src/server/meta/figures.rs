@@ -18,11 +18,7 @@ use crate::meta::monitoring::backups::LastBackup;
 use crate::meta::monitoring::certificates::CertificateExpiries;
 use crate::meta::monitoring::standbys::Standbys;
 use crate::metrics::{MetricsSource, Sheet};
-use crate::safety;
-
-/// Renders the data of the status page.
-pub static PAGE_JSON: std::sync::OnceLock<fn(Overview) -> serde_json::Value> =
-    std::sync::OnceLock::new();
+use crate::{safety, status};
 
 /// How long the control thread may take for an answer.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -216,7 +212,7 @@ impl MetricsSource for Cluster {
 
     async fn overview(&self) -> Option<String> {
         // Without an overview, the page says that it is out of date.
-        let mut shown = PAGE_JSON.get()?(self.ask_overview().await?);
+        let mut shown = status::json::page(self.ask_overview().await?);
         shown["name"] = self.name.as_str().into();
         Some(shown.to_string())
     }

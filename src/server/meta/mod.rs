@@ -23,7 +23,7 @@
 
 mod clients;
 mod control;
-pub mod figures;
+mod figures;
 mod hearing;
 #[cfg(feature = "hooks")]
 mod hooks;

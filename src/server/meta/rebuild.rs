@@ -2,23 +2,21 @@
 //! is not safe, it writes nothing and names what is missing.
 
 use std::collections::BTreeMap;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use indicatif::{ProgressBar, ProgressStyle};
-use serde_json::{Value, json};
 use tandem_config::ClusterConfig;
-use tandem_metaserver::rebuild::{Gap, Rebuild, RebuildSettings, Rebuilt, sets_in_words};
+use tandem_metaserver::rebuild::{Gap, Rebuild, RebuildSettings, Rebuilt};
 use tandem_net::{Endpoint, EndpointOptions};
 use tandem_os::clock;
 use tandem_protocol::records::MetaRecord;
-use tandem_protocol::types::{KeySet, Member, ServerId};
+use tandem_protocol::types::ServerId;
 use tokio::task::{LocalSet, spawn_local};
 
 use super::hearing::Hearing;
-use crate::Format;
 use crate::meta::state::MetaState;
 use crate::process::{Launch, Spawner};
 use crate::{Exit, say};
@@ -31,7 +29,7 @@ pub const WAIT: Duration = Duration::from_secs(30);
 const START_AFTER: Duration = Duration::from_secs(2);
 
 /// Collects the servers' reports for at most `wait`, and writes the metaserver's state if that is
-/// safe. The servers in `without` may be missing.
+/// safe. The servers in `without` may be missing. `report` prints the outcome.
 ///
 /// # Errors
 /// The rebuild cannot begin, or the state cannot be written. The message says what to do.
@@ -39,7 +37,7 @@ pub fn run(
     config: &ClusterConfig,
     wait: Duration,
     without: &[ServerId],
-    format: Format,
+    report: impl FnOnce(&Result<Rebuilt, Vec<Gap>>) -> Result<Exit>,
 ) -> Result<Exit> {
     if let Some(unknown) = without.iter().find(|&&it| config.server(it).is_none()) {
         // A mistyped number would have no effect, and look as if it had.
@@ -81,7 +79,7 @@ pub fn run(
                 .commit(&rebuilt.records)
                 .context("cannot write the rebuilt state; nothing was rebuilt")?;
         }
-        let exit = report(config, format, &judged)?;
+        let exit = report(&judged)?;
         clients.shutdown().await;
         endpoint.shutdown().await;
         term.inspect(|it| it.resign());
@@ -195,100 +193,4 @@ impl Progress {
             bar.finish_and_clear();
         }
     }
-}
-
-/// Prints what was done, or what is missing.
-fn report(
-    config: &ClusterConfig,
-    format: Format,
-    judged: &Result<Rebuilt, Vec<Gap>>,
-) -> Result<Exit> {
-    let mut out = io::stdout().lock();
-    let exit = match judged {
-        Ok(_) => Exit::Done,
-        Err(gaps) if gaps.iter().all(Gap::may_pass) => Exit::Unavailable,
-        Err(_) => Exit::Refused,
-    };
-    match (format, judged) {
-        (Format::Json, Ok(rebuilt)) => writeln!(out, "{}", rebuilt_json(rebuilt))?,
-        (Format::Json, Err(gaps)) => writeln!(out, "{}", gaps_json(gaps))?,
-        (Format::People, Ok(rebuilt)) => say_rebuilt(&mut out, config, rebuilt)?,
-        (Format::People, Err(gaps)) => {
-            for gap in gaps {
-                say(format_args!("tandem: {gap}"));
-            }
-            say(format_args!("tandem: nothing was written, and the servers are unaffected"));
-        }
-    }
-    Ok(exit)
-}
-
-fn say_rebuilt(out: &mut impl Write, config: &ClusterConfig, rebuilt: &Rebuilt) -> io::Result<()> {
-    let servers: Vec<String> = rebuilt.servers.iter().map(Member::to_string).collect();
-    writeln!(
-        out,
-        "rebuilt the metaserver's state: cluster {}, {} key sets with {} replicas each, servers {}",
-        rebuilt.cluster,
-        rebuilt.sets,
-        rebuilt.copies,
-        servers.join(", ")
-    )?;
-    if !rebuilt.below_floor.is_empty() {
-        writeln!(
-            out,
-            "{} had too few replicas to accept writes: until re-replication completes, the data \
-             exists only on the current members",
-            sets_in_words(&rebuilt.below_floor)
-        )?;
-    }
-    let lost_before: Vec<KeySet> =
-        rebuilt.lost.iter().filter(|it| !rebuilt.given_up.contains(it)).copied().collect();
-    if !lost_before.is_empty() {
-        writeln!(out, "{}: LOST before the rebuild, and still LOST", sets_in_words(&lost_before))?;
-    }
-    if !rebuilt.given_up.is_empty() {
-        writeln!(
-            out,
-            "{}: LOST, because a server with a replica is missing. Once the metaserver is running, \
-             `tandem status` lists the servers with stale replicas, and `tandem admin recover \
-             --all --from N --accept-loss` recovers from the replicas on server N",
-            sets_in_words(&rebuilt.given_up)
-        )?;
-    }
-    writeln!(
-        out,
-        "start the metaserver: tandem --role meta --config {}\nif the lost state is found later, \
-         never start a metaserver with it",
-        config.path().display()
-    )
-}
-
-fn numbers(sets: &[KeySet]) -> Vec<u16> {
-    sets.iter().map(|it| it.0).collect()
-}
-
-fn rebuilt_json(rebuilt: &Rebuilt) -> Value {
-    let member = |it: &Member| json!({ "server": it.server.0, "incarnation": it.incarnation.0 });
-    json!({
-        "rebuilt": true,
-        "cluster": rebuilt.cluster.to_string(),
-        "servers": rebuilt.servers.iter().map(member).collect::<Vec<_>>(),
-        "key_sets": rebuilt.sets,
-        "copies": rebuilt.copies,
-        "below_write_floor": numbers(&rebuilt.below_floor),
-        "lost": numbers(&rebuilt.lost),
-        "given_up": numbers(&rebuilt.given_up),
-    })
-}
-
-fn gaps_json(gaps: &[Gap]) -> Value {
-    let gap = |it: &Gap| {
-        json!({
-            "reason": it.name(),
-            "server": it.server().map(|it| it.0),
-            "key_sets": numbers(it.sets()),
-            "words": it.to_string(),
-        })
-    };
-    json!({ "rebuilt": false, "missing": gaps.iter().map(gap).collect::<Vec<_>>() })
 }

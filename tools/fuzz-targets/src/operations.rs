@@ -1,11 +1,11 @@
 //! Input from people and files: the lines of an import, and arguments.
 
 use tandem_cli as cli;
-use tandem_cli::run::{Layout, records as of_text};
+use tandem_cli::{Layout, records as of_text};
 
 /// The lines of an import: each gives a key and a value, or an error with its line number.
 pub fn records(data: &[u8]) {
-    for layout in [Layout::Recognised, Layout::Cells(None)] {
+    for layout in [Layout::Detect, Layout::Csv(None)] {
         let wrong = of_text(data, layout).find_map(Result::err);
         assert!(wrong.is_none_or(|words| !words.is_empty()));
     }

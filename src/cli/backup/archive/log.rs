@@ -1,0 +1,279 @@
+//! The change log of a segment: an append-only file of checksummed records.
+//!
+//! ```text
+//!   header:  magic (8), format (4), 0 (4)
+//!   records: length (4), xxh3 of the payload, seeded with its offset (8), payload (postcard)
+//! ```
+//!
+//! Numbers are little-endian. Only the changes before a `Complete` record are restorable. They are
+//! synced before that record is written, so an invalid record before a valid `Complete` is
+//! corruption, never an interrupted write.
+
+use std::fs::{File, TryLockError};
+use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use tandem_protocol::types::{Key, KeySet, Revision, Value};
+use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
+
+use super::super::file::BLOCK_BYTES_MAX;
+
+/// The magic, format 1 and four reserved bytes.
+const HEADER: &[u8; 16] = b"TANDEMCH\x01\0\0\0\0\0\0\0";
+/// The offset of the first record.
+pub const START: u64 = HEADER.len() as u64;
+
+/// The length and the checksum before each payload.
+const FRAME_BYTES: usize = 12;
+/// Bytes that are read at a time when the file is searched or hashed.
+const STEP_BYTES: u64 = 1 << 20;
+
+/// A record of the log. Times are Unix times in milliseconds.
+#[derive(Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub enum LogRecord {
+    /// Changes of one key set, in commit order. A transaction may span several records.
+    Changes { set: KeySet, changes: Vec<Change> },
+    /// A checkpoint: every change committed before `at` is in an earlier record. The watch resumes
+    /// from `position`.
+    Complete { at: u64, position: String },
+}
+
+/// The variant index of `Logged::Complete` in its encoding.
+const COMPLETE_TAG: u8 = 1;
+
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Change {
+    pub key: Key,
+    /// None for a delete.
+    pub value: Option<Value>,
+    pub revision: Revision,
+    /// The commit time.
+    pub at: u64,
+    /// The TTL, counted from `at`.
+    pub lifetime_ms: Option<u64>,
+}
+
+/// Whether the file is a change log.
+pub fn has_header(path: &Path) -> bool {
+    Reader::open(path).is_ok()
+}
+
+/// Keeps a second archiver out of the log, even if the archive's lock file was deleted.
+fn lock(file: &File) -> io::Result<()> {
+    match file.try_lock() {
+        Err(TryLockError::WouldBlock) => Err(io::Error::other("another archiver is writing it")),
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(()),
+    }
+}
+
+pub struct Writer {
+    out: BufWriter<File>,
+    offset: u64,
+    synced: u64,
+}
+
+impl Writer {
+    pub fn create(path: &Path) -> io::Result<Writer> {
+        let mut file = File::create_new(path)?;
+        lock(&file)?;
+        file.write_all(HEADER)?;
+        file.sync_all()?;
+        Ok(Writer { out: BufWriter::new(file), offset: START, synced: START })
+    }
+
+    /// Continues after the `Complete` record at `checkpoint`, and discards what follows it.
+    pub fn reopen(path: &Path, checkpoint: Range<u64>) -> io::Result<Writer> {
+        let mut file = File::options().read(true).write(true).open(path)?;
+        lock(&file)?;
+        // The record may be only in the page cache, even marked clean after a failed sync.
+        let mut record = vec![0; (checkpoint.end - checkpoint.start) as usize];
+        file.read_exact_at(&mut record, checkpoint.start)?;
+        file.write_all_at(&record, checkpoint.start)?;
+        file.set_len(checkpoint.end)?;
+        file.sync_all()?;
+        file.seek(SeekFrom::End(0))?;
+        Ok(Writer { out: BufWriter::new(file), offset: checkpoint.end, synced: checkpoint.end })
+    }
+
+    pub fn append(&mut self, record: &LogRecord) -> io::Result<()> {
+        let payload = postcard::to_stdvec(record).map_err(io::Error::other)?;
+        let length = u32::try_from(payload.len()).map_err(io::Error::other)?;
+        self.out.write_all(&length.to_le_bytes())?;
+        self.out.write_all(&xxh3_64_with_seed(&payload, self.offset).to_le_bytes())?;
+        self.out.write_all(&payload)?;
+        self.offset += FRAME_BYTES as u64 + u64::from(length);
+        Ok(())
+    }
+
+    /// Makes all records durable, and returns the length of the file.
+    pub fn sync(&mut self) -> io::Result<u64> {
+        if self.synced < self.offset {
+            self.out.flush()?;
+            self.out.get_ref().sync_data()?;
+            self.synced = self.offset;
+        }
+        Ok(self.synced)
+    }
+
+    /// Closes the file, and discards what follows `length`.
+    pub fn close(self, length: u64) -> io::Result<()> {
+        let (file, _buffered) = self.out.into_parts();
+        file.set_len(length)?;
+        file.sync_all()
+    }
+}
+
+/// Why a record cannot be read.
+#[derive(Debug)]
+pub enum Fault {
+    /// The file ends inside the record.
+    Short,
+    /// The checksum does not match, or the payload does not decode.
+    Invalid,
+    Io(io::Error),
+}
+
+impl From<io::Error> for Fault {
+    fn from(error: io::Error) -> Fault {
+        // An archiver truncates what follows its last checkpoint when it starts or stops.
+        if error.kind() == io::ErrorKind::UnexpectedEof { Fault::Short } else { Fault::Io(error) }
+    }
+}
+
+/// Reads the log up to the length that it had when it was opened.
+pub struct Reader {
+    input: BufReader<File>,
+    path: PathBuf,
+    offset: u64,
+    length: u64,
+}
+
+impl Reader {
+    pub fn open(path: &Path) -> Result<Reader, String> {
+        let unreadable = |error| format!("cannot read {}: {error}", path.display());
+        let file = File::open(path).map_err(unreadable)?;
+        let length = file.metadata().map_err(unreadable)?.len();
+        if length < START {
+            return Err(format!("{} is truncated inside its header", path.display()));
+        }
+        let mut input = BufReader::new(file);
+        let mut header = [0; HEADER.len()];
+        input.read_exact(&mut header).map_err(unreadable)?;
+        if &header != HEADER {
+            return Err(format!("{} has a corrupt header or a newer format", path.display()));
+        }
+        Ok(Reader { input, path: path.to_owned(), offset: START, length })
+    }
+
+    /// The offset after the last record that was read.
+    pub fn offset(&self) -> u64 {
+        self.offset
+    }
+
+    pub fn length(&self) -> u64 {
+        self.length
+    }
+
+    /// The next record, or none at the end of the file. No record can be read after a fault.
+    pub fn next(&mut self) -> Result<Option<LogRecord>, Fault> {
+        if self.offset == self.length {
+            return Ok(None);
+        }
+        let (mut length, mut sum) = ([0; 4], [0; 8]);
+        self.input.read_exact(&mut length)?;
+        self.input.read_exact(&mut sum)?;
+        let (length, sum) = (u32::from_le_bytes(length), u64::from_le_bytes(sum));
+        let end = self.offset + FRAME_BYTES as u64 + u64::from(length);
+        if end > self.length {
+            return Err(Fault::Short);
+        }
+        // Format 1 archivers wrote records of any size. A corrupt length must not be allocated.
+        if length > BLOCK_BYTES_MAX && self.checksum(self.offset, end)? != sum {
+            return Err(Fault::Invalid);
+        }
+        let mut payload = vec![0; length as usize];
+        self.input.read_exact(&mut payload)?;
+        if xxh3_64_with_seed(&payload, self.offset) != sum {
+            return Err(Fault::Invalid);
+        }
+        let record = postcard::from_bytes(&payload).map_err(|_| Fault::Invalid)?;
+        self.offset = end;
+        Ok(Some(record))
+    }
+
+    /// The record at `offset`, which an earlier pass found valid.
+    pub fn read_at(&mut self, offset: u64) -> Result<LogRecord, String> {
+        // A relative seek keeps the buffer for records that are close to each other.
+        let by = offset.cast_signed().wrapping_sub(self.offset.cast_signed());
+        self.offset = offset;
+        let read = self.input.seek_relative(by).map_err(Fault::from).and_then(|()| self.next());
+        read.and_then(|it| it.ok_or(Fault::Short)).map_err(|fault| self.describe(&fault))
+    }
+
+    pub fn describe(&self, fault: &Fault) -> String {
+        let (path, offset) = (self.path.display(), self.offset);
+        match fault {
+            Fault::Short => format!("{path} is corrupt at byte {offset} (invalid record length)"),
+            Fault::Invalid => format!("{path} is corrupt at byte {offset} (checksum mismatch)"),
+            Fault::Io(error) => format!("cannot read {path} at byte {offset}: {error}"),
+        }
+    }
+
+    /// The checksum of the record from `offset` to `end`, computed in bounded memory.
+    fn checksum(&self, offset: u64, end: u64) -> io::Result<u64> {
+        let mut hasher = Xxh3::with_seed(offset);
+        for start in (offset + FRAME_BYTES as u64..end).step_by(STEP_BYTES as usize) {
+            hasher.update(&self.bytes(start..end.min(start + STEP_BYTES))?);
+        }
+        Ok(hasher.digest())
+    }
+
+    fn bytes(&self, range: Range<u64>) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        self.input.get_ref().read_exact_at(&mut bytes, range.start)?;
+        Ok(bytes)
+    }
+
+    /// Whether the file ends with a zero, as it does if a power failure left blocks unwritten.
+    pub fn ends_with_zero(&self) -> Result<bool, Fault> {
+        Ok(self.bytes(self.length - 1..self.length)? == [0])
+    }
+
+    /// After a fault: whether the rest of the file has an intact `Complete` record. The checksum
+    /// covers the offset, so a value that contains a copy of a record does not match.
+    pub fn has_checkpoint_ahead(&self) -> Result<bool, Fault> {
+        /// The frame, the tag and two varints.
+        const PREFIX_BYTES_MAX: u64 = FRAME_BYTES as u64 + 1 + 10 + 5;
+        for start in (self.offset..self.length).step_by(STEP_BYTES as usize) {
+            let window =
+                self.bytes(start..self.length.min(start + STEP_BYTES + PREFIX_BYTES_MAX))?;
+            for index in 0..window.len().min(STEP_BYTES as usize) {
+                if self.is_checkpoint(start + index as u64, &window[index..])? {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether an intact `Complete` record is at `offset`, where the file has `prefix`.
+    fn is_checkpoint(&self, offset: u64, prefix: &[u8]) -> io::Result<bool> {
+        let Some((frame, [COMPLETE_TAG, fields @ ..])) = prefix.split_at_checked(FRAME_BYTES)
+        else {
+            return Ok(false);
+        };
+        let Ok(((_at, text_bytes), text)) = postcard::take_from_bytes::<(u64, u32)>(fields) else {
+            return Ok(false);
+        };
+        let length = (1 + fields.len() - text.len()) as u64 + u64::from(text_bytes);
+        let end = offset + FRAME_BYTES as u64 + length;
+        // In the faulty record itself, the length may be what is corrupt.
+        let has_length = offset == self.offset || frame[..4] == length.to_le_bytes()[..4];
+        Ok(has_length
+            && end <= self.length
+            && frame[4..] == self.checksum(offset, end)?.to_le_bytes())
+    }
+}

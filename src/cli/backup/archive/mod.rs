@@ -1,0 +1,53 @@
+//! The archive format: base backups and every change after them, for point-in-time recovery.
+//!
+//! ```text
+//!   directory, segment, log   the files, and the proof that they are Tandem's
+//!   writer     appends to one segment, with times from its `timeline`
+//!   survey     finds the restorable range and the damage of a segment
+//!   report     verifies all segments
+//!   retention  deletes the segments that `--keep` does not need
+//! ```
+
+pub mod directory;
+pub mod log;
+pub mod report;
+pub mod retention;
+pub mod segment;
+pub mod survey;
+#[cfg(test)]
+mod tests;
+pub mod timeline;
+pub mod writer;
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use self::timeline::Now;
+use crate::failure::Failure;
+
+/// The retention settings of an archive.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct RetentionPolicy {
+    /// How long recovery points are retained.
+    pub keep: Duration,
+    /// The interval between two base backups.
+    pub full_every: Duration,
+}
+
+impl RetentionPolicy {
+    /// The oldest recovery point that must be retained. It advances no faster than the time since
+    /// the archiver `started`, so a forward step of the wall clock deletes nothing.
+    pub fn since_ms(&self, started: Now, now: Now) -> u64 {
+        let elapsed = i128::from(now.monotonic.since(started.monotonic).0);
+        let now_ms = u64::try_from(now.wall.min(started.wall + elapsed) / 1_000_000).unwrap_or(0);
+        now_ms.saturating_sub(u64::try_from(self.keep.as_millis()).unwrap_or(u64::MAX))
+    }
+}
+
+pub fn unwritable(path: &Path, error: &io::Error) -> Failure {
+    use io::ErrorKind::{QuotaExceeded, StorageFull};
+    let is_full = matches!(error.kind(), QuotaExceeded | StorageFull);
+    let remedy = if is_full { "; free some space, or restart with a shorter --keep" } else { "" };
+    Failure::usage(format!("cannot write {}: {error}{remedy}", path.display()))
+}

@@ -1,0 +1,65 @@
+//! Verifies an archive, and reports its restorable ranges, its gaps and its damage.
+
+use super::segment::{Marker, Segment, State};
+use super::survey::{self, End, Survey, TimeRange};
+use crate::backup::verify::verify_backup;
+
+/// The recovery points of one segment.
+#[derive(Debug)]
+pub struct Range {
+    pub segment: String,
+    pub cluster: String,
+    pub times: TimeRange,
+    pub end: End,
+    /// The last recovery point of the previous range, if the recovery points between the two are
+    /// not restorable.
+    pub gap_from: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+pub struct Report {
+    pub ranges: Vec<Range>,
+    pub warnings: Vec<String>,
+    pub damage: Vec<String>,
+}
+
+impl Report {
+    /// Reads every file of the segments.
+    pub fn of(segments: &[Segment]) -> Report {
+        let mut report = Report::default();
+        for mut survey in survey::all(segments) {
+            let segment = survey.segment;
+            let checked = survey.manifest.as_ref().map(|it| verify_backup(&segment.backup(), it));
+            if let Some(Err(failure)) = checked {
+                (survey.range, survey.end) = (None, End::Damaged(failure.message));
+            }
+            if survey.is_damaged() && was_deleted(segment) {
+                continue;
+            }
+            // An archiver that was killed leaves this in format 1. Only a gap remains of it.
+            let is_harmless = segment.metadata().is_some_and(|it| it.state == State::Unconfirmed)
+                && segments.iter().any(|it| it.number > segment.number && it.taken_ms.is_some());
+            let is_damage = survey.is_damaged() && !is_harmless;
+            let problems = if is_damage { &mut report.damage } else { &mut report.warnings };
+            problems.extend(survey.problem());
+            report.add_range(survey);
+        }
+        report
+    }
+
+    fn add_range(&mut self, survey: Survey<'_>) {
+        let Survey { segment, manifest: Some(manifest), range: Some(range), end, .. } = survey
+        else {
+            return;
+        };
+        let gap_from = self.ranges.last().map(|it| it.times.to).filter(|&to| to < range.from);
+        let (segment, cluster) = (segment.name(), manifest.cluster);
+        self.ranges.push(Range { segment, cluster, times: range, end, gap_from });
+    }
+}
+
+/// Whether a running archiver has deleted the segment since it was listed.
+fn was_deleted(segment: &Segment) -> bool {
+    let reloaded = Segment::load(segment.path.clone(), segment.number);
+    reloaded.is_ok_and(|it| it.is_none_or(|it| it.marker == Marker::Tombstone))
+}

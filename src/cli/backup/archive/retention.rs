@@ -1,0 +1,78 @@
+//! Deletes the segments that `--keep` does not need.
+//!
+//! The anchor is the newest intact segment whose first recovery point is older than `--keep`. It
+//! and all later segments stay. It is read completely before anything is deleted, so retention
+//! never leaves an archive with nothing but damaged data.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tandem_protocol::types::KeySet;
+use tandem_server::say;
+
+use super::super::file::{Block, Reader};
+use super::super::manifest::Manifest;
+use super::directory::Directory;
+use super::segment::Segment;
+use super::survey::Survey;
+use crate::failure::Failure;
+
+/// Deletes unfinished segments, and segments without a recovery point after `since_ms`. No base
+/// backup may be running.
+pub fn apply(directory: &Directory, since_ms: u64, cancel: &AtomicBool) -> Result<(), Failure> {
+    let (unfinished, segments): (Vec<_>, Vec<_>) =
+        directory.segments()?.into_iter().partition(Segment::is_unfinished);
+    unfinished.iter().filter(|it| directory.owns(it)).for_each(delete);
+
+    // After the wall clock stepped backwards, an older segment can have later recovery points.
+    let is_expired = |segment: &Segment| {
+        let last_ms = segment.metadata().and_then(|it| it.synced).map(|it| it.complete_ms);
+        directory.owns(segment) && last_ms.or(segment.taken_ms).is_none_or(|it| it <= since_ms)
+    };
+    let Some(first) = segments.iter().position(is_expired) else { return Ok(()) };
+    let is_anchor = |segment: &Segment| {
+        segment.taken_ms.is_some_and(|it| it <= since_ms)
+            && !Survey::of(segment).is_damaged()
+            && read_base(segment, cancel).is_ok()
+    };
+    let Some(anchor) = (first + 1..segments.len()).rfind(|&it| is_anchor(&segments[it])) else {
+        return Ok(());
+    };
+    for (index, segment) in segments[..anchor].iter().enumerate() {
+        if cancel.load(Ordering::Relaxed) || !is_expired(segment) {
+            continue;
+        }
+        if let Some(cluster) = segment.cluster()
+            && segments[index + 1].cluster().is_some_and(|next| next != cluster)
+        {
+            let path = segment.path.display();
+            say(format_args!(
+                "tandem: deleting {path}, the last segment of cluster {cluster}: it is older \
+                 than --keep"
+            ));
+        }
+        delete(segment);
+    }
+    Ok(())
+}
+
+/// A segment that cannot be deleted is no reason to stop archiving.
+fn delete(segment: &Segment) {
+    if let Err(error) = segment.delete() {
+        say(format_args!("tandem: cannot delete {}: {error}", segment.path.display()));
+    }
+}
+
+/// Checks every checksum of a base backup in constant memory. Returns early if it is cancelled.
+pub fn read_base(segment: &Segment, cancel: &AtomicBool) -> Result<(), Failure> {
+    let backup = segment.backup();
+    for file in Manifest::load(&backup)?.sets {
+        let mut reader = Reader::open(file.path(&backup), KeySet(file.set))?;
+        while !matches!(reader.next()?.0, Block::End { .. }) {
+            if cancel.load(Ordering::Relaxed) {
+                return Ok(());
+            }
+        }
+        reader.end()?;
+    }
+    Ok(())
+}

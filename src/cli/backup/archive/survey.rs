@@ -1,0 +1,184 @@
+//! Reads the log of a segment to find its recovery points, and how the log ends.
+//!
+//! A log that is invalid or ends before its synced length is damaged. After that length, an
+//! interrupted write leaves a torn tail, which loses nothing that was reported as archived.
+
+use std::ops::Range;
+
+use super::super::manifest::Manifest;
+use super::log::{self, Fault, LogRecord};
+use super::segment::{Segment, State};
+use crate::backup::format_time;
+
+/// How the log of a segment ends.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum End {
+    /// The archiver closed the log.
+    Closed,
+    /// An archiver is writing the log, or was killed after a checkpoint.
+    Open,
+    /// Format 1 does not record it.
+    Unknown,
+    /// This many bytes follow the last checkpoint.
+    Torn(u64),
+    /// The segment has lost data, or its metadata is corrupt.
+    Damaged(String),
+}
+
+/// The recovery points of a segment, as Unix times in milliseconds, both inclusive.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct TimeRange {
+    pub from: u64,
+    pub to: u64,
+    pub changes: u64,
+}
+
+/// A `Complete` record.
+#[derive(Clone, Debug)]
+pub struct Checkpoint {
+    pub position: String,
+    pub offsets: Range<u64>,
+}
+
+pub struct Survey<'a> {
+    pub segment: &'a Segment,
+    /// None if it cannot be read.
+    pub manifest: Option<Manifest>,
+    /// The recovery points before any damage.
+    pub range: Option<TimeRange>,
+    /// The last checkpoint before any damage.
+    pub checkpoint: Option<Checkpoint>,
+    pub end: End,
+}
+
+/// The segments that have or had recovery points, oldest first. A log is read when the iterator
+/// reaches its segment.
+pub fn all(segments: &[Segment]) -> impl DoubleEndedIterator<Item = Survey<'_>> {
+    let newest = segments.iter().rfind(|it| !it.is_unfinished()).map(|it| it.number);
+    let finished = segments.iter().filter(|it| !it.is_unfinished());
+    finished.map(move |segment| {
+        let mut survey = Survey::of(segment);
+        let is_superseded = segment.metadata().is_some_and(|it| it.state == State::Superseded);
+        if is_superseded && Some(segment.number) == newest {
+            survey.damage(format!("the segment after {} is missing", segment.path.display()));
+        }
+        survey
+    })
+}
+
+impl Survey<'_> {
+    pub fn of(segment: &Segment) -> Survey<'_> {
+        let end = match segment.metadata().map(|it| it.state) {
+            Some(State::Open) => End::Open,
+            Some(State::Closed | State::Superseded) => End::Closed,
+            Some(State::Adopted | State::Unconfirmed) | None => End::Unknown,
+        };
+        let mut survey = Survey { segment, manifest: None, range: None, checkpoint: None, end };
+        if let Some(damage) = &segment.damage {
+            survey.damage(damage.clone());
+        }
+        if let Err(damage) = survey.read_manifest().and_then(|()| survey.read_log()) {
+            survey.damage(damage);
+        }
+        survey
+    }
+
+    /// Notes damage. The first one is reported.
+    pub fn damage(&mut self, damage: String) {
+        if !self.is_damaged() {
+            self.end = End::Damaged(damage);
+        }
+    }
+
+    pub fn is_damaged(&self) -> bool {
+        matches!(self.end, End::Damaged(_))
+    }
+
+    /// The damage or the torn tail, with what is still restorable.
+    pub fn problem(&self) -> Option<String> {
+        let problem = match &self.end {
+            End::Closed | End::Open | End::Unknown => return None,
+            End::Damaged(damage) => damage.clone(),
+            End::Torn(bytes) => format!(
+                "{} has a torn tail of {bytes} bytes (the archiver is running or was interrupted)",
+                self.segment.log().display()
+            ),
+        };
+        let rest = match self.range {
+            Some(range) => format!("its last recovery point is {}", format_time(range.to)),
+            None => "it has no recovery point".to_owned(),
+        };
+        Some(format!("segment {}: {problem}; {rest}", self.segment.name()))
+    }
+
+    fn read_manifest(&mut self) -> Result<(), String> {
+        let backup = self.segment.backup();
+        let manifest = Manifest::load(&backup).map_err(|failure| failure.message)?;
+        let recorded = self.segment.metadata().and_then(|it| it.cluster.as_ref());
+        if let Some(recorded) = recorded.filter(|it| **it != manifest.cluster) {
+            let (backup, found) = (backup.display(), &manifest.cluster);
+            return Err(format!("{backup} is a backup of cluster {found}, not of {recorded}"));
+        }
+        self.manifest = Some(manifest);
+        Ok(())
+    }
+
+    fn read_log(&mut self) -> Result<(), String> {
+        let path = self.segment.log();
+        let mut reader = log::Reader::open(&path)?;
+        let fault = self.read_records(&mut reader).err();
+        let synced = self.segment.metadata().and_then(|it| it.synced).map(|it| it.bytes);
+        let (length, path) = (reader.length(), path.display());
+        if let Some(synced) = synced.filter(|&synced| length < synced) {
+            return Err(format!("{path} is truncated: it has {length} of {synced} bytes"));
+        }
+        if let Some(fault) = fault {
+            match is_corruption(&reader, &fault, synced) {
+                Ok(true) => return Err(reader.describe(&fault)),
+                Err(fault @ Fault::Io(_)) => return Err(reader.describe(&fault)),
+                Ok(false) | Err(Fault::Short | Fault::Invalid) => {}
+            }
+        }
+        let end = self.checkpoint.as_ref().map_or(log::START, |it| it.offsets.end);
+        if synced.is_some_and(|synced| end < synced) {
+            return Err(format!("{path} lacks the last checkpoint that was written to it"));
+        }
+        if self.range.is_none() {
+            return Err(format!("{path} ends before the base backup was complete"));
+        }
+        if end < length && !self.is_damaged() {
+            self.end = End::Torn(length - end);
+        }
+        Ok(())
+    }
+
+    fn read_records(&mut self, reader: &mut log::Reader) -> Result<(), Fault> {
+        let (mut count, mut to) = (0, 0);
+        loop {
+            let start = reader.offset();
+            match reader.next()? {
+                Some(LogRecord::Changes { changes, .. }) => count += changes.len() as u64,
+                Some(LogRecord::Complete { at, position }) => {
+                    // In format 1, times follow the wall clock when it steps backwards.
+                    to = at.max(to);
+                    let from = self.segment.taken_ms.filter(|&from| from <= to);
+                    self.range = from.map(|from| TimeRange { from, to, changes: count });
+                    let offsets = start..reader.offset();
+                    self.checkpoint = Some(Checkpoint { position, offsets });
+                }
+                None => return Ok(()),
+            }
+        }
+    }
+}
+
+/// Whether the record at which `reader` failed had been written completely.
+fn is_corruption(reader: &log::Reader, fault: &Fault, synced: Option<u64>) -> Result<bool, Fault> {
+    let was_written = match (fault, synced) {
+        (Fault::Io(_), _) => true,
+        (_, Some(synced)) => reader.offset() < synced,
+        (Fault::Invalid, None) => !reader.ends_with_zero()?,
+        (Fault::Short, None) => false,
+    };
+    Ok(was_written || reader.has_checkpoint_ahead()?)
+}

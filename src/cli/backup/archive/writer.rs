@@ -1,0 +1,146 @@
+//! Writes one segment: batches changes, writes checkpoints, and records what is durable.
+//!
+//! A checkpoint syncs the changes, then the `Complete` record, then the length in the metadata.
+//! So after a crash the log is at least as long as the metadata says.
+
+use std::io;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{Key, KeySet, Revision, Value};
+
+use super::log::{self, Change, LogRecord};
+use super::segment::{Segment, State, Synced};
+use super::survey::Checkpoint;
+use super::timeline::{Now, Timeline};
+
+/// The most changes in a record, and the most bytes of their keys and values. A larger change is
+/// alone in its record.
+const BATCH_CHANGES_MAX: usize = 1_024;
+const BATCH_BYTES_MAX: usize = 1 << 20;
+
+/// A change as the watch delivered it.
+#[derive(Clone, Debug)]
+pub struct Committed {
+    pub set: KeySet,
+    pub key: Key,
+    pub value: Option<Value>,
+    pub revision: Revision,
+    pub at: SystemTime,
+    pub ttl: Option<Duration>,
+}
+
+/// Changes of one key set that are not in the log yet.
+#[derive(Default)]
+struct Batch {
+    set: u16,
+    changes: Vec<Change>,
+    bytes: usize,
+}
+
+pub struct SegmentWriter {
+    segment: Segment,
+    log: log::Writer,
+    timeline: Timeline,
+    batch: Batch,
+    synced: Synced,
+    /// When the base backup ended, until a checkpoint at or after that time finishes the segment.
+    base_end_ms: Option<u64>,
+}
+
+impl SegmentWriter {
+    pub fn create(archive: &Path, cluster: &str, now: Now) -> io::Result<SegmentWriter> {
+        let segment = Segment::create(archive, cluster)?;
+        let log = log::Writer::create(&segment.log())?;
+        Ok(SegmentWriter::new(segment, log, Synced { bytes: log::START, complete_ms: 0 }, now))
+    }
+
+    /// Continues an undamaged segment after its last checkpoint.
+    pub fn resume(
+        mut segment: Segment,
+        checkpoint: &Checkpoint,
+        complete_ms: u64,
+        now: Now,
+    ) -> io::Result<SegmentWriter> {
+        let log = log::Writer::reopen(&segment.log(), checkpoint.offsets.clone())?;
+        let synced = Synced { bytes: checkpoint.offsets.end, complete_ms };
+        segment.update(|it| (it.synced, it.state) = (Some(synced), State::Open))?;
+        Ok(SegmentWriter::new(segment, log, synced, now))
+    }
+
+    fn new(segment: Segment, log: log::Writer, synced: Synced, now: Now) -> SegmentWriter {
+        let timeline = Timeline::new(now, synced.complete_ms);
+        SegmentWriter { segment, log, timeline, batch: Batch::default(), synced, base_end_ms: None }
+    }
+
+    pub fn segment(&self) -> &Segment {
+        &self.segment
+    }
+
+    /// The last recovery point; none until the segment is finished.
+    pub fn complete_ms(&self) -> Option<u64> {
+        self.segment.taken_ms.map(|_| self.synced.complete_ms)
+    }
+
+    pub fn has_clock_stepped(&self) -> bool {
+        self.timeline.has_stepped()
+    }
+
+    pub fn append(&mut self, change: Committed, now: Now) -> io::Result<()> {
+        let Committed { set, key, value, revision, at, ttl } = change;
+        let bytes = key.len() + value.as_ref().map_or(0, Value::len);
+        let is_full = self.batch.changes.len() >= BATCH_CHANGES_MAX
+            || self.batch.bytes + bytes > BATCH_BYTES_MAX;
+        if is_full || set.0 != self.batch.set {
+            self.write_batch()?;
+        }
+        self.timeline.observe(now);
+        // The last checkpoint has everything that was committed before its time.
+        let at = self.timeline.convert(at, now).max(self.synced.complete_ms);
+        let lifetime_ms = ttl.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX));
+        self.batch.set = set.0;
+        self.batch.bytes += bytes;
+        self.batch.changes.push(Change { key, value, revision, at, lifetime_ms });
+        Ok(())
+    }
+
+    fn write_batch(&mut self) -> io::Result<()> {
+        let Batch { set, changes, .. } = std::mem::take(&mut self.batch);
+        if changes.is_empty() {
+            return Ok(());
+        }
+        self.log.append(&LogRecord::Changes { set: KeySet(set), changes })
+    }
+
+    /// Notes that the base backup is complete. It has no write that is later than `now`.
+    pub fn end_base(&mut self, now: Now) {
+        self.timeline.observe(now);
+        self.base_end_ms = Some(self.timeline.at(now.monotonic) + 1);
+    }
+
+    /// Records durably that every change committed before `complete` has been appended.
+    pub fn checkpoint(&mut self, complete: Time, position: &str, now: Now) -> io::Result<()> {
+        if !self.segment.log().try_exists()? {
+            return Err(io::Error::other("the change log of the open segment was deleted"));
+        }
+        self.timeline.observe(now);
+        let at = self.timeline.at(complete).max(self.synced.complete_ms);
+        self.write_batch()?;
+        self.log.sync()?;
+        self.log.append(&LogRecord::Complete { at, position: position.to_owned() })?;
+        let synced = Synced { bytes: self.log.sync()?, complete_ms: at };
+        self.synced = synced;
+        self.segment.update(|it| it.synced = Some(synced))?;
+        match self.base_end_ms.take_if(|end| *end <= at) {
+            Some(end) => self.segment.finish(end),
+            None => Ok(()),
+        }
+    }
+
+    /// Closes the segment at its last checkpoint.
+    pub fn close(mut self, state: State) -> io::Result<()> {
+        self.log.close(self.synced.bytes)?;
+        self.segment.update(|it| it.state = state)
+    }
+}

@@ -1,0 +1,268 @@
+//! The file format of one key set in a backup.
+//!
+//! ```text
+//!   header: magic (8), format (4), key set (2), 0 (2)
+//!   blocks: length (4), xxh3 of the payload, seeded with its position (8), payload (postcard)
+//! ```
+//!
+//! Numbers are little-endian. A later block overrides earlier versions of its keys. The last block
+//! holds the revision of the snapshot, so a truncated file is detected.
+
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use tandem_os::scheduler::give_way;
+use tandem_protocol::types::{Key, KeySet, Record, Revision};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::damaged;
+use crate::failure::Failure;
+
+const MAGIC: &[u8; 8] = b"TANDEMBK";
+/// A file without TTLs is written in format 1, which version 0.1.0 can read.
+const FORMAT: u32 = 1;
+const FORMAT_WITH_TTLS: u32 = 2;
+const HEADER_BYTES: usize = 16;
+/// Enough for a full scan page plus the largest record.
+pub const BLOCK_BYTES_MAX: u32 = 66 << 20;
+
+/// The bytes that are read or written before the thread yields the CPU.
+const STEP_BYTES: usize = 128 << 10;
+
+/// A block of a key set's file. The variants are encoded by position, so the enum is append-only.
+#[derive(Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub enum Block {
+    Records(Vec<Record>),
+    Changes {
+        records: Vec<Record>,
+        deleted: Vec<Key>,
+    },
+    End {
+        revision: Revision,
+    },
+    /// The keys that expire, with their remaining TTLs in milliseconds. Precedes the `End` block.
+    Ttls(Vec<(Key, u64)>),
+}
+
+/// Writes one key set's file.
+pub struct Writer {
+    out: BufWriter<File>,
+    set: KeySet,
+    blocks: u32,
+    bytes: u64,
+}
+
+impl Writer {
+    pub fn create(path: &Path, set: KeySet) -> io::Result<Writer> {
+        let out = BufWriter::new(File::options().write(true).create_new(true).open(path)?);
+        let mut writer = Writer { out, set, blocks: 0, bytes: 0 };
+        writer.header()?;
+        Ok(writer)
+    }
+
+    fn header(&mut self) -> io::Result<()> {
+        self.out.write_all(MAGIC)?;
+        self.out.write_all(&FORMAT.to_le_bytes())?;
+        self.out.write_all(&self.set.0.to_le_bytes())?;
+        self.out.write_all(&[0; 2])?;
+        (self.blocks, self.bytes) = (0, HEADER_BYTES as u64);
+        Ok(())
+    }
+
+    pub fn write(&mut self, block: &Block) -> io::Result<()> {
+        let payload = postcard::to_stdvec(block).map_err(io::Error::other)?;
+        // A reader would treat a larger block as corruption.
+        let length = u32::try_from(payload.len()).ok().filter(|&it| it <= BLOCK_BYTES_MAX);
+        let length = length.ok_or_else(|| {
+            let bytes = payload.len();
+            io::Error::other(format!(
+                "a block of {bytes} bytes exceeds the limit of {BLOCK_BYTES_MAX} bytes"
+            ))
+        })?;
+        give_way();
+        self.out.write_all(&length.to_le_bytes())?;
+        self.out.write_all(&checksum(&payload, self.set, self.blocks).to_le_bytes())?;
+        for step in payload.chunks(STEP_BYTES) {
+            give_way();
+            self.out.write_all(step)?;
+        }
+        self.blocks += 1;
+        self.bytes += 12 + u64::from(length);
+        Ok(())
+    }
+
+    /// Discards all blocks that were written.
+    pub fn restart(&mut self) -> io::Result<()> {
+        self.out.seek(SeekFrom::Start(0))?;
+        self.out.get_ref().set_len(0)?;
+        self.header()
+    }
+
+    /// Writes the last blocks, syncs the file, and returns its length.
+    pub fn end(mut self, revision: Revision, ttls: Vec<(Key, u64)>) -> io::Result<u64> {
+        let has_ttls = !ttls.is_empty();
+        if has_ttls {
+            self.write(&Block::Ttls(ttls))?;
+        }
+        self.write(&Block::End { revision })?;
+        self.out.flush()?;
+        if has_ttls {
+            self.out.get_ref().write_all_at(&FORMAT_WITH_TTLS.to_le_bytes(), MAGIC.len() as u64)?;
+        }
+        self.out.get_ref().sync_all()?;
+        Ok(self.bytes)
+    }
+}
+
+/// The seed includes the key set and the block number, so reordered blocks are detected.
+fn checksum(payload: &[u8], set: KeySet, block: u32) -> u64 {
+    xxh3_64_with_seed(payload, u64::from(set.0) << 32 | u64::from(block))
+}
+
+/// Reads one key set's file.
+pub struct Reader {
+    input: BufReader<File>,
+    path: PathBuf,
+    set: KeySet,
+    blocks: u32,
+}
+
+impl Reader {
+    pub fn open(path: PathBuf, set: KeySet) -> Result<Reader, Failure> {
+        let unreadable = |error| damaged(format!("cannot read {}: {error}", path.display()));
+        let file = File::open(&path).map_err(unreadable)?;
+        let mut reader = Reader { input: BufReader::new(file), path, set, blocks: 0 };
+        let header: [u8; HEADER_BYTES] = reader.take()?;
+        let [format, number] = [&header[8..12], &header[12..16]].map(|bytes| {
+            bytes.iter().rev().fold(0_u32, |number, &byte| number << 8 | u32::from(byte))
+        });
+        if &header[..8] != MAGIC {
+            return Err(reader.is_damaged("is not a backup file"));
+        }
+        if !(FORMAT..=FORMAT_WITH_TTLS).contains(&format) {
+            let message = format!(
+                "has format {format}, but this version reads only formats up to {FORMAT_WITH_TTLS}"
+            );
+            return Err(reader.is_damaged(&message));
+        }
+        if number != u32::from(set.0) {
+            return Err(
+                reader.is_damaged(&format!("belongs to key set {number}, not key set {}", set.0))
+            );
+        }
+        Ok(reader)
+    }
+
+    fn is_damaged(&self, message: &str) -> Failure {
+        damaged(format!("the backup is damaged: {} {message}", self.path.display()))
+    }
+
+    fn take<const N: usize>(&mut self) -> Result<[u8; N], Failure> {
+        let mut bytes = [0; N];
+        self.fill(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    fn fill(&mut self, bytes: &mut [u8]) -> Result<(), Failure> {
+        let read = self.input.read_exact(bytes);
+        read.map_err(|error| self.is_damaged(&format!("is truncated ({error})")))
+    }
+
+    /// The next block and its length in the file.
+    pub fn next(&mut self) -> Result<(Block, u64), Failure> {
+        let length = u32::from_le_bytes(self.take()?);
+        let sum = u64::from_le_bytes(self.take()?);
+        if length > BLOCK_BYTES_MAX {
+            return Err(self.is_damaged("has an invalid block length"));
+        }
+        let mut payload = vec![0; length as usize];
+        for step in payload.chunks_mut(STEP_BYTES) {
+            give_way();
+            self.fill(step)?;
+        }
+        if checksum(&payload, self.set, self.blocks) != sum {
+            let block = self.blocks;
+            return Err(self.is_damaged(&format!("has a checksum mismatch in block {block}")));
+        }
+        self.blocks += 1;
+        give_way();
+        let block = postcard::from_bytes(&payload)
+            .map_err(|error| self.is_damaged(&format!("cannot be decoded: {error}")))?;
+        give_way();
+        Ok((block, 12 + u64::from(length)))
+    }
+
+    /// Checks that no data follows the last block.
+    pub fn end(mut self) -> Result<(), Failure> {
+        let mut byte = [0];
+        match self.input.read(&mut byte) {
+            Ok(0) => Ok(()),
+            Ok(_) | Err(_) => Err(self.is_damaged("has trailing data")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a file reads back as it was written, and every bit flip and truncation is detected.
+    //! Method: flip each bit of a small file, and truncate it to each length.
+
+    use bytes::Bytes;
+    use tandem_protocol::types::{LossEpoch, Op};
+
+    use super::*;
+
+    const SET: KeySet = KeySet(7);
+
+    fn read(path: &Path) -> Result<Vec<Block>, Failure> {
+        let mut reader = Reader::open(path.to_owned(), SET)?;
+        let mut blocks = Vec::new();
+        loop {
+            let (block, _) = reader.next()?;
+            let ends = matches!(block, Block::End { .. });
+            blocks.push(block);
+            if ends {
+                reader.end()?;
+                return Ok(blocks);
+            }
+        }
+    }
+
+    #[test]
+    fn every_corruption_is_detected() {
+        let path = std::env::temp_dir().join(format!("tandem-backup-{}", std::process::id()));
+        let _ = std::fs::remove_file(&path);
+        let revision = Revision { loss_epoch: LossEpoch(1), op: Op(9) };
+        let (key, value) = (Bytes::from("key"), Bytes::from(vec![3; 40]));
+        let records = vec![Record { key: key.clone(), value, revision }];
+        let mut writer = Writer::create(&path, SET).expect("the temporary directory is writable");
+        writer.write(&Block::Records(Vec::new())).expect("the file is writable");
+        writer.restart().expect("the file is writable");
+        writer.write(&Block::Records(records)).expect("the file is writable");
+        let changes = Block::Changes { records: Vec::new(), deleted: vec![key.clone()] };
+        writer.write(&changes).expect("the file is writable");
+        let ttls = vec![(key, 30)];
+        let length = writer.end(revision, ttls.clone()).expect("the file is writable");
+        let blocks = read(&path).expect("the file is intact");
+        assert_eq!((blocks.len(), &blocks[1]), (4, &changes));
+        assert_eq!(blocks[2], Block::Ttls(ttls));
+        let intact = std::fs::read(&path).expect("the file exists");
+        assert_eq!(intact.len() as u64, length);
+        for bit in 0..intact.len() * 8 {
+            let mut other = intact.clone();
+            other[bit / 8] ^= 1 << (bit % 8);
+            std::fs::write(&path, &other).expect("the file is writable");
+            assert!(read(&path).is_err(), "bit {bit}");
+        }
+        for length in 0..intact.len() {
+            std::fs::write(&path, &intact[..length]).expect("the file is writable");
+            assert!(read(&path).is_err(), "cut to {length}");
+        }
+        std::fs::write(&path, [&intact[..], b"x"].concat()).expect("the file is writable");
+        assert!(read(&path).is_err(), "longer than it was");
+        std::fs::remove_file(&path).expect("the file exists");
+    }
+}

@@ -1,0 +1,142 @@
+//! The manifest of a backup, which is written after all other files are durable.
+
+use std::env;
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use tandem_protocol::placement::Spread;
+use tandem_protocol::types::{KeySet, LossEpoch, Op, Revision};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::damaged;
+use crate::failure::Failure;
+
+pub const NAME: &str = "manifest.json";
+const TEMPORARY: &str = "manifest.unfinished";
+/// Incremented when the meaning of a field changes.
+const FORMAT: u32 = 1;
+
+/// One key set of a backup.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct SetFile {
+    pub set: u16,
+    pub loss_epoch: u32,
+    pub op: u64,
+    /// The length of the key set's file.
+    pub bytes: u64,
+}
+
+impl SetFile {
+    pub fn new(set: KeySet, revision: Revision, bytes: u64) -> SetFile {
+        SetFile { set: set.0, loss_epoch: revision.loss_epoch.0, op: revision.op.0, bytes }
+    }
+
+    pub fn revision(&self) -> Revision {
+        Revision { loss_epoch: LossEpoch(self.loss_epoch), op: Op(self.op) }
+    }
+
+    pub fn path(&self, directory: &Path) -> PathBuf {
+        path_of(directory, KeySet(self.set))
+    }
+}
+
+/// The file of a key set.
+pub fn path_of(directory: &Path, set: KeySet) -> PathBuf {
+    directory.join(format!("set-{:05}.tandem", set.0))
+}
+
+/// Whether a backup writes a file of this name.
+pub fn is_backup_file(name: &str) -> bool {
+    let set = name.strip_prefix("set-").and_then(|it| it.strip_suffix(".tandem"));
+    let is_set = set.is_some_and(|it| it.len() == 5 && it.bytes().all(|it| it.is_ascii_digit()));
+    is_set || name == NAME || name == TEMPORARY
+}
+
+/// The contents of `manifest.json`.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Manifest {
+    pub format: u32,
+    /// The version of the binary that took the backup.
+    pub version: String,
+    /// The ID of the source cluster.
+    pub cluster: String,
+    pub key_sets: u16,
+    pub sets: Vec<SetFile>,
+}
+
+/// A manifest with its checksum.
+#[derive(Deserialize, Serialize)]
+struct Sealed {
+    manifest: Manifest,
+    xxh3: String,
+}
+
+impl Manifest {
+    pub fn new(cluster: String, mut sets: Vec<SetFile>) -> Manifest {
+        sets.sort_by_key(|it| it.set);
+        let key_sets = u16::try_from(sets.len()).unwrap_or(u16::MAX);
+        let version = env!("CARGO_PKG_VERSION").to_owned();
+        Manifest { format: FORMAT, version, cluster, key_sets, sets }
+    }
+
+    /// The source cluster's mapping of keys to key sets. See `ClusterId::has_tags`.
+    pub fn spread(&self) -> Spread {
+        let version = self.cluster.split('-').nth(2);
+        Spread { count: self.key_sets, by_tag: version.is_some_and(|it| it.starts_with('8')) }
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.sets.iter().map(|it| it.bytes).sum()
+    }
+
+    fn seal(&self) -> io::Result<String> {
+        Ok(format!("{:016x}", xxh3_64(&serde_json::to_vec(self)?)))
+    }
+
+    /// Writes the manifest atomically and syncs the directory. This is the commit point of a
+    /// backup.
+    pub fn store(&self, directory: &Path) -> io::Result<()> {
+        let xxh3 = self.seal()?;
+        let text = serde_json::to_vec_pretty(&Sealed { manifest: self.clone(), xxh3 })?;
+        let unfinished = directory.join(TEMPORARY);
+        let mut file = File::create(&unfinished)?;
+        file.write_all(&text)?;
+        file.sync_all()?;
+        std::fs::rename(unfinished, directory.join(NAME))?;
+        File::open(directory)?.sync_all()?;
+        // The directory itself may be new, so its parent is synced too.
+        let above = std::path::absolute(directory)?;
+        above.parent().map_or(Ok(()), |above| File::open(above)?.sync_all())
+    }
+
+    pub fn load(directory: &Path) -> Result<Manifest, Failure> {
+        let path = directory.join(NAME);
+        let text = std::fs::read(&path).map_err(|error| {
+            let directory = directory.display();
+            damaged(format!(
+                "{directory} is not a complete backup: cannot read its {NAME}: {error}"
+            ))
+        })?;
+        let corrupt =
+            |why: String| damaged(format!("the backup is damaged: {} {why}", path.display()));
+        let sealed: Sealed = serde_json::from_slice(&text)
+            .map_err(|error| corrupt(format!("cannot be parsed: {error}")))?;
+        let Sealed { manifest, xxh3 } = sealed;
+        if manifest.format != FORMAT {
+            let format = manifest.format;
+            return Err(corrupt(format!(
+                "has format {format}, but this version reads only format {FORMAT}"
+            )));
+        }
+        if manifest.seal()? != xxh3 {
+            return Err(corrupt("has a checksum mismatch".to_owned()));
+        }
+        let complete = manifest.sets.iter().map(|it| it.set).eq(0..manifest.key_sets);
+        if !complete {
+            return Err(corrupt("does not list every key set exactly once".to_owned()));
+        }
+        Ok(manifest)
+    }
+}

@@ -1,0 +1,99 @@
+//! Verifies a backup by reading all of it, and computes a digest of its contents.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+
+use tandem_protocol::placement::Spread;
+use tandem_protocol::types::{Key, KeySet, Record};
+use xxhash_rust::xxh3::Xxh3;
+
+use super::file::{Block, Reader};
+use super::manifest::{Manifest, SetFile};
+use super::{damaged, in_parallel, progress_bar};
+use crate::failure::Failure;
+
+const BAR: &str = "{bar:40} {bytes}/{total_bytes} read, {bytes_per_sec}, {eta} left";
+
+/// A summary of the data in a backup. It does not depend on the number of key sets.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Content {
+    pub keys: u64,
+    /// The total length of all keys and values.
+    pub bytes: u64,
+    /// The sum of the records' hashes.
+    pub digest: u128,
+}
+
+/// Checks every file of the backup in `directory`.
+pub fn verify_backup(directory: &Path, manifest: &Manifest) -> Result<Content, Failure> {
+    let progress = progress_bar(BAR, manifest.bytes());
+    let total = Mutex::new(Content::default());
+    let result = in_parallel(super::cores(), &manifest.sets, |file| {
+        let checked = check_set(directory, manifest.spread(), file);
+        progress.inc(file.bytes);
+        let content = checked?;
+        let mut total = total.lock().unwrap_or_else(PoisonError::into_inner);
+        total.keys += content.keys;
+        total.bytes += content.bytes;
+        total.digest = total.digest.wrapping_add(content.digest);
+        Ok(())
+    });
+    progress.finish_and_clear();
+    result.map(|()| total.into_inner().unwrap_or_else(PoisonError::into_inner))
+}
+
+/// Checks the checksum of every block, and that every key belongs to this key set.
+fn check_set(directory: &Path, spread: Spread, file: &SetFile) -> Result<Content, Failure> {
+    let (path, set) = (file.path(directory), KeySet(file.set));
+    let corrupt = |why: &str| damaged(format!("the backup is damaged: {} {why}", path.display()));
+    let mut reader = Reader::open(path.clone(), set)?;
+    let mut keys: BTreeMap<Key, (u64, u128)> = BTreeMap::new();
+    let put = |keys: &mut BTreeMap<Key, (u64, u128)>, records: Vec<Record>| {
+        for record in records {
+            if spread.key_set(&record.key) != set {
+                return Err(corrupt("contains a key from another key set"));
+            }
+            let bytes = (record.key.len() + record.value.len()) as u64;
+            let hash = hash(&record);
+            keys.insert(record.key, (bytes, hash));
+        }
+        Ok(())
+    };
+    loop {
+        match reader.next()?.0 {
+            Block::Records(records) => put(&mut keys, records)?,
+            Block::Changes { records, deleted } => {
+                put(&mut keys, records)?;
+                for key in deleted {
+                    keys.remove(&key);
+                }
+            }
+            Block::Ttls(ttls) => {
+                if ttls.iter().any(|(key, _)| spread.key_set(key) != set) {
+                    return Err(corrupt("contains a TTL for a key from another key set"));
+                }
+            }
+            Block::End { revision } => {
+                if revision != file.revision() {
+                    return Err(corrupt("does not have the revision recorded in the manifest"));
+                }
+                reader.end()?;
+                let empty = Content { keys: keys.len() as u64, ..Content::default() };
+                return Ok(keys.values().fold(empty, |sum, &(bytes, hash)| Content {
+                    bytes: sum.bytes + bytes,
+                    digest: sum.digest.wrapping_add(hash),
+                    ..sum
+                }));
+            }
+        }
+    }
+}
+
+fn hash(record: &Record) -> u128 {
+    let mut hasher = Xxh3::new();
+    hasher.update(&(record.key.len() as u64).to_le_bytes());
+    hasher.update(&record.key);
+    hasher.update(&record.value);
+    hasher.digest128()
+}

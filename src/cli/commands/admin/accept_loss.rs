@@ -1,0 +1,45 @@
+//! `tandem admin accept-loss`: clears the warning about lost writes.
+
+use serde_json::json;
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
+use tandem_server::Exit;
+
+use super::KeySets;
+use crate::command::{ClientTask, Command, Profile, Task};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::metaserver;
+use crate::parser::globals::Globals;
+
+/// Clear the warning about lost writes; changes no data.
+///
+/// When a key set has lost acknowledged writes, `status` reports the loss until you accept it.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    sets: KeySets,
+}
+
+impl Command for Args {
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        Ok(Task::client(self))
+    }
+}
+
+impl ClientTask for Args {
+    fn profile(&self) -> Profile {
+        Profile::ADMIN
+    }
+
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        // An empty list selects all key sets.
+        let request = ClusterRequest::AcceptLoss { sets: self.sets.one().into_iter().collect() };
+        let ClusterAnswer::LossAccepted = metaserver::request(context, request, context.timeout)?
+        else {
+            return metaserver::unexpected_response();
+        };
+        let text = "data loss accepted; `tandem status` no longer reports it";
+        context.print(|| json!({ "accepted": true }), text)?;
+        Ok(Exit::Done)
+    }
+}

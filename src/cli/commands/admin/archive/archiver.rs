@@ -1,0 +1,473 @@
+//! The loop of `admin archive`.
+//!
+//! A watch delivers all changes. About once a second the archiver takes a mark: the time, and then
+//! the position of every key set. When the watch has passed a mark, the log has every change that
+//! was committed before that time, and the archiver writes a checkpoint.
+//!
+//! While a base backup runs, changes go to both the current segment and the next one. So there is
+//! no gap between two segments unless the watch was restarted.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{Scope, scope};
+use std::time::Duration;
+
+use indicatif::ProgressBar;
+use tandem_client::{self as client, Session, Watch, WatchEvent, WatchFrom, WatchPosition};
+use tandem_os::clock;
+use tandem_protocol::message::Refusal;
+use tandem_protocol::placement::Spread;
+use tandem_protocol::session::NotDone;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::Key;
+use tandem_server::process::inherited;
+use tandem_server::{Exit, say};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+use tokio::task::coop::consume_budget;
+use tokio::time::sleep;
+
+use crate::backup::archive::directory::Directory;
+use crate::backup::archive::segment::{self, Segment, State};
+use crate::backup::archive::survey::{self, Survey};
+use crate::backup::archive::timeline::Now;
+use crate::backup::archive::writer::{Committed, SegmentWriter};
+use crate::backup::archive::{RetentionPolicy, retention, unwritable};
+use crate::backup::snapshot::take_backup;
+use crate::backup::{format_time, now_ms, report_to_metaserver};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::signals;
+
+/// The interval between marks. A mark costs a request to each key set, so a cluster with more than
+/// 1,000 key sets gets one millisecond for each.
+const MARK_INTERVAL_MS: u64 = 1_000;
+
+/// How often an awaited mark is checked, and the pause between marks at shutdown.
+const SHORT_PAUSE: Duration = Duration::from_millis(10);
+
+/// The delay before a failed base backup is retried.
+const RETRY_DELAY: Span = Span::from_millis(10_000);
+
+/// The delay before a lost key set is asked again.
+const LOST_RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// How often the archive's progress is reported to the metaserver, for its metrics.
+const REPORT_INTERVAL_MS: u64 = 60_000;
+
+/// The time without a checkpoint after which a warning is logged.
+const STALL_WARNING: Span = Span::from_millis(30_000);
+
+/// How long a shutdown waits for the final checkpoint.
+const STOP_TIMEOUT: Span = Span::from_millis(8_000);
+
+/// The checkpoints of a shutdown. The first has every write before the signal. Commit times are
+/// estimates that can be late, so only the time of the second is after all of them.
+const STOP_CHECKPOINTS: u8 = 2;
+
+/// The result of a shutdown by a signal.
+pub struct Stopped {
+    /// The last recovery point of this cluster.
+    pub complete_ms: Option<u64>,
+    /// Why the archive may lack writes from before the signal.
+    pub incomplete: Option<&'static str>,
+}
+
+/// Archives until SIGTERM or SIGINT.
+pub fn run(
+    context: &Context,
+    directory: &Directory,
+    policy: RetentionPolicy,
+) -> Result<Stopped, Failure> {
+    let runtime = signals::runtime()?;
+    let view = runtime.block_on(context.client.view(context.timeout));
+    let view = view.map_err(|message| Failure { exit: Exit::Unavailable, message })?;
+    scope(|threads| {
+        let (done, outcomes) = mpsc::unbounded_channel();
+        let mut archiver = Archiver {
+            context,
+            directory,
+            policy,
+            started: Now::read(),
+            cluster: view.cluster.to_string(),
+            spread: view.spread(),
+            threads,
+            done,
+            outcomes,
+            jobs: VecDeque::new(),
+            running: None,
+            backup_due: Some(clock::now()),
+            current: None,
+            next: None,
+            complete_ms: None,
+            reported_ms: 0,
+            progress: ProgressBar::new_spinner(),
+        };
+        let ended = runtime.block_on(archiver.follow());
+        archiver.progress.finish_and_clear();
+        let closed = archiver.close_segments();
+        let incomplete = ended?;
+        closed?;
+        Ok(Stopped { complete_ms: archiver.complete_ms, incomplete })
+    })
+}
+
+/// Work that runs on another thread, one job at a time.
+enum Job {
+    /// Reads the base backup of the segment that was resumed.
+    CheckBase(Box<Segment>),
+    Retention,
+    Backup,
+}
+
+enum Outcome {
+    CheckBase(Result<(), Failure>),
+    Retention(Result<(), Failure>),
+    /// The cluster of the backup.
+    Backup(Result<String, Failure>),
+}
+
+/// Every change that was committed before `time` is at or before `position`.
+struct Mark {
+    time: Time,
+    position: WatchPosition,
+}
+
+impl Mark {
+    /// Whether a checkpoint can be written for it. A checkpoint never splits a transaction.
+    fn is_reached(&self, watch: &Watch) -> bool {
+        watch.position().is_past(&self.position) && !watch.is_in_transaction()
+    }
+}
+
+/// A shutdown in progress.
+struct Stop {
+    requested: Time,
+    checkpoints: u8,
+}
+
+struct Archiver<'scope, 'env> {
+    context: &'env Context,
+    directory: &'env Directory,
+    policy: RetentionPolicy,
+    started: Now,
+    cluster: String,
+    spread: Spread,
+    threads: &'scope Scope<'scope, 'env>,
+    done: mpsc::UnboundedSender<Outcome>,
+    outcomes: mpsc::UnboundedReceiver<Outcome>,
+    jobs: VecDeque<Job>,
+    /// Cancels the running job.
+    running: Option<Arc<AtomicBool>>,
+    /// None from when a base backup is queued until its segment is finished or abandoned.
+    backup_due: Option<Time>,
+    /// The finished segment that receives changes.
+    current: Option<SegmentWriter>,
+    /// The segment that waits for its base backup.
+    next: Option<SegmentWriter>,
+    complete_ms: Option<u64>,
+    reported_ms: u64,
+    progress: ProgressBar,
+}
+
+impl Archiver<'_, '_> {
+    /// Runs until a signal. Returns the cause if the archive is not complete up to that signal.
+    async fn follow(&mut self) -> Result<Option<&'static str>, Failure> {
+        let (mut terminated, mut interrupted) =
+            (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        inherited::leave_signals_to_role();
+        let session = self.context.session();
+        let interval = Span::from_millis(MARK_INTERVAL_MS.max(self.spread.count.into()));
+        let mut watch = watch_all(&session, self.resume()?);
+        let mut marking = Box::pin(mark(&session, Duration::ZERO));
+        let mut awaited: Option<Mark> = None;
+        let mut stop: Option<Stop> = None;
+        let mut warn_at = Some(clock::now() + STALL_WARNING);
+        loop {
+            // A watch that always has an event must not starve timers and signals.
+            consume_budget().await;
+            let has_begun = watch.has_begun();
+            if has_begun && (stop.is_none() || self.current.is_none()) {
+                self.start_job()?;
+            }
+            let now = clock::now();
+            if warn_at.take_if(|at| *at <= now).is_some() {
+                say("tandem: the archive is not advancing: a key set is unavailable, or changes \
+                     arrive faster than they can be written; see `tandem status`");
+            }
+            let deadline = stop.as_ref().map(|it| it.requested + STOP_TIMEOUT);
+            let wake = deadline.or(warn_at).map(|at| at.since(now));
+            if deadline.is_some_and(|at| at <= now) {
+                return Ok(Some(match self.current {
+                    Some(_) => "some key sets did not deliver their changes in time",
+                    None => "its base backup was not finished",
+                }));
+            }
+            let mut is_signalled = false;
+            tokio::select! {
+                biased;
+                _ = terminated.recv(), if stop.is_none() => is_signalled = true,
+                _ = interrupted.recv(), if stop.is_none() => is_signalled = true,
+                Some(outcome) = self.outcomes.recv() => self.on_outcome(outcome)?,
+                mark = &mut marking, if has_begun && awaited.is_none() => awaited = Some(mark?),
+                event = next_event(&mut watch) => match event? {
+                    None => {}
+                    Some(WatchEvent::Changed { key, value, revision, at, lifetime }) => {
+                        let set = self.spread.key_set(&key);
+                        self.append(&Committed { set, key, value, revision, at, ttl: lifetime })?;
+                    }
+                    // The watch has restarted.
+                    Some(_) => {
+                        self.on_gap()?;
+                        watch = watch_all(&session, WatchFrom::Now);
+                        // The new watch never passes a mark of an earlier loss epoch.
+                        awaited = None;
+                        marking.set(mark(&session, Duration::ZERO));
+                    }
+                },
+                // The position can advance without an event.
+                () = sleep(SHORT_PAUSE), if awaited.is_some() => {}
+                () = sleep(wake.unwrap_or(Span::ZERO).into()), if wake.is_some() => {}
+            }
+            if is_signalled {
+                stop = Some(Stop { requested: clock::now(), checkpoints: 0 });
+                marking.set(mark(&session, Duration::ZERO));
+            }
+            let reached = awaited.take_if(|it| it.is_reached(&watch));
+            let Some(Mark { time, .. }) = reached else { continue };
+            self.checkpoint(time, watch.position())?;
+            warn_at = Some(clock::now() + STALL_WARNING);
+            if let Some(stop) = &mut stop
+                && time >= stop.requested
+                && self.current.is_some()
+            {
+                stop.checkpoints += 1;
+                if stop.checkpoints == STOP_CHECKPOINTS {
+                    return Ok(None);
+                }
+            }
+            let pause = (time + interval).since(clock::now()).into();
+            marking.set(mark(&session, if stop.is_some() { SHORT_PAUSE } else { pause }));
+        }
+    }
+
+    fn failed(&self, error: &io::Error) -> Failure {
+        unwritable(&self.directory.path, error)
+    }
+
+    /// Continues the newest segment if it is intact and of this cluster. Otherwise that segment is
+    /// left as it is, and a base backup stays due.
+    fn resume(&mut self) -> Result<WatchFrom, Failure> {
+        let segments = self.directory.segments()?;
+        let Some(newest) = survey::all(&segments).next_back() else { return Ok(WatchFrom::Now) };
+        let resumable = match (&newest.checkpoint, newest.range) {
+            (Some(checkpoint), Some(range)) => checkpoint.position.parse().ok().zip(Some(range)),
+            _ => None,
+        };
+        let obstacle = self.obstacle(&newest);
+        let (None, Some((position, range)), Some(checkpoint)) =
+            (&obstacle, resumable, &newest.checkpoint)
+        else {
+            let cause = obstacle.unwrap_or("the saved watch position is invalid".to_owned());
+            say(format_args!("tandem: {cause}; starting a new segment with a new base backup"));
+            return Ok(WatchFrom::Now);
+        };
+        let segment = newest.segment.clone();
+        self.jobs.push_back(Job::CheckBase(Box::new(segment.clone())));
+        let writer = SegmentWriter::resume(segment, checkpoint, range.to, Now::read());
+        self.current = Some(writer.map_err(|error| self.failed(&error))?);
+        self.complete_ms = Some(range.to);
+        let age = Duration::from_millis(now_ms().saturating_sub(range.from));
+        self.backup_due = Some(clock::now() + self.policy.full_every.saturating_sub(age).into());
+        Ok(WatchFrom::Position(position))
+    }
+
+    /// Why a segment must not be continued.
+    fn obstacle(&self, survey: &Survey<'_>) -> Option<String> {
+        let (name, ours) = (survey.segment.name(), &self.cluster);
+        if survey.is_damaged() {
+            return survey.problem().map(|problem| format!("the archive is damaged: {problem}"));
+        }
+        if let Some(theirs) = survey.segment.cluster().filter(|it| it != ours) {
+            return Some(format!(
+                "segment {name} belongs to cluster {theirs}, but the cluster ID is now {ours}: \
+                 the cluster was re-created, or this is a different cluster"
+            ));
+        }
+        let is_owned = survey.segment.is_owned() && segment::is_file(&survey.segment.log());
+        (!is_owned).then(|| format!("segment {name} is unmarked or behind a symbolic link"))
+    }
+
+    fn append(&mut self, change: &Committed) -> Result<(), Failure> {
+        let now = Now::read();
+        let mut writers = self.current.iter_mut().chain(&mut self.next);
+        let appended = writers.try_for_each(|it| it.append(change.clone(), now));
+        appended.map_err(|error| self.failed(&error))
+    }
+
+    fn checkpoint(&mut self, complete: Time, position: &WatchPosition) -> Result<(), Failure> {
+        let (now, position) = (Now::read(), position.to_string());
+        let mut writers = self.current.iter_mut().chain(&mut self.next);
+        let written = writers.try_for_each(|it| it.checkpoint(complete, &position, now));
+        written.map_err(|error| self.failed(&error))?;
+        if let Some(finished) = self.next.take_if(|it| it.complete_ms().is_some()) {
+            if let Some(previous) = self.current.replace(finished) {
+                previous.close(State::Superseded).map_err(|error| self.failed(&error))?;
+            }
+            self.backup_due = Some(clock::now() + self.policy.full_every.into());
+            self.jobs.push_back(Job::Retention);
+        }
+        let Some(current) = &self.current else { return Ok(()) };
+        let soon = clock::now() + RETRY_DELAY;
+        if current.has_clock_stepped() && self.backup_due.is_some_and(|due| due > soon) {
+            say("tandem: the wall clock has stepped; starting a new segment");
+            self.backup_due = Some(clock::now());
+        }
+        self.complete_ms = current.complete_ms();
+        let Some(at) = self.complete_ms else { return Ok(()) };
+        if at.abs_diff(self.reported_ms) >= REPORT_INTERVAL_MS {
+            self.reported_ms = at;
+            tokio::spawn(report_to_metaserver(self.context.client.clone(), at));
+        }
+        self.progress.set_message(format!("complete up to {}; Ctrl-C stops", format_time(at)));
+        self.progress.tick();
+        Ok(())
+    }
+
+    /// The watch has missed changes, so no open segment can be continued.
+    fn on_gap(&mut self) -> Result<(), Failure> {
+        let since =
+            self.complete_ms.map(|at| format!(" from {}", format_time(at))).unwrap_or_default();
+        say(format_args!(
+            "tandem: the change history is no longer available, or a key set was revived or \
+             restored: the archive has a gap{since} until its next base backup is complete"
+        ));
+        self.jobs.clear();
+        self.backup_due = Some(clock::now());
+        self.close_segments()
+    }
+
+    /// Cancels the running job, closes the current segment, and abandons the next one.
+    fn close_segments(&mut self) -> Result<(), Failure> {
+        if let Some(cancel) = &self.running {
+            cancel.store(true, Ordering::Relaxed);
+        }
+        self.next = None;
+        let closed = self.current.take().map_or(Ok(()), |it| it.close(State::Closed));
+        closed.map_err(|error| self.failed(&error))
+    }
+
+    fn start_job(&mut self) -> Result<(), Failure> {
+        if self.running.is_some() {
+            return Ok(());
+        }
+        if self.jobs.is_empty() && self.backup_due.take_if(|due| *due <= clock::now()).is_some() {
+            self.jobs.extend([Job::Retention, Job::Backup]);
+        }
+        let (context, directory) = (self.context, self.directory);
+        match self.jobs.pop_front() {
+            None => {}
+            Some(Job::CheckBase(segment)) => {
+                self.spawn(move |cancel| {
+                    Outcome::CheckBase(retention::read_base(&segment, cancel))
+                });
+            }
+            Some(Job::Retention) => {
+                let since = self.policy.since_ms(self.started, Now::read());
+                self.spawn(move |cancel| {
+                    Outcome::Retention(retention::apply(directory, since, cancel))
+                });
+            }
+            Some(Job::Backup) => {
+                let writer = SegmentWriter::create(&directory.path, &self.cluster, Now::read());
+                let writer = writer.map_err(|error| self.failed(&error))?;
+                let path = writer.segment().backup();
+                self.next = Some(writer);
+                self.spawn(move |cancel| {
+                    Outcome::Backup(take_backup(context, &path, cancel).map(|it| it.cluster))
+                });
+            }
+        }
+        Ok(())
+    }
+
+    fn on_outcome(&mut self, outcome: Outcome) -> Result<(), Failure> {
+        self.running = None;
+        match outcome {
+            Outcome::CheckBase(Ok(())) => {}
+            Outcome::CheckBase(Err(failure)) => {
+                say(format_args!("tandem: {}; starting a new segment", failure.message));
+                self.backup_due = Some(clock::now());
+            }
+            Outcome::Retention(applied) => applied?,
+            // A gap cancelled the backup, and another one is due.
+            Outcome::Backup(_) if self.next.is_none() => {}
+            Outcome::Backup(Ok(cluster)) if cluster != self.cluster => {
+                let message = format!(
+                    "the cluster was re-created: its id changed from {} to {cluster}; restart the \
+                     archiver to begin a new segment",
+                    self.cluster
+                );
+                return Err(Failure { exit: Exit::Refused, message });
+            }
+            Outcome::Backup(Ok(_)) => self.next.iter_mut().for_each(|it| it.end_base(Now::read())),
+            Outcome::Backup(Err(failure)) if failure.exit == Exit::Usage => return Err(failure),
+            Outcome::Backup(Err(failure)) => {
+                say(format_args!("tandem: a base backup failed: {}; retrying", failure.message));
+                self.next = None;
+                self.backup_due = Some(clock::now() + RETRY_DELAY);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl<'scope> Archiver<'scope, '_> {
+    fn spawn(&mut self, job: impl FnOnce(&AtomicBool) -> Outcome + Send + 'scope) {
+        let (cancel, done) = (Arc::new(AtomicBool::new(false)), self.done.clone());
+        self.running = Some(cancel.clone());
+        self.threads.spawn(move || {
+            // The receiver is gone only when the command ends.
+            let _ = done.send(job(&cancel));
+        });
+    }
+}
+
+fn watch_all(session: &Session, from: WatchFrom) -> Watch {
+    session.watch(Key::new(), from).with_precise_times()
+}
+
+/// The next event, or none when the watch has just begun.
+async fn next_event(watch: &mut Watch) -> client::Result<Option<WatchEvent>> {
+    retry_while_lost(async || match watch.has_begun() {
+        true => watch.next().await.map(Some),
+        false => watch.ready().await.map(|()| None),
+    })
+    .await
+}
+
+/// Takes a mark after `pause`. During an outage it waits until every key set answers.
+async fn mark(session: &Session, pause: Duration) -> client::Result<Mark> {
+    sleep(pause).await;
+    retry_while_lost(async || {
+        let time = clock::now();
+        Ok(Mark { time, position: session.watch_position().await? })
+    })
+    .await
+}
+
+/// A lost key set is an outage: a replica may return, or an administrator may revive it.
+async fn retry_while_lost<T>(
+    mut attempt: impl AsyncFnMut() -> client::Result<T>,
+) -> client::Result<T> {
+    loop {
+        match attempt().await {
+            Err(client::Error::NotDone { why: NotDone::Refused(Refusal::Lost), .. }) => {
+                sleep(LOST_RETRY_DELAY).await;
+            }
+            result => return result,
+        }
+    }
+}

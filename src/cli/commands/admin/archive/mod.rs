@@ -1,0 +1,101 @@
+//! `tandem admin archive`: continuously archives all changes for point-in-time recovery.
+//!
+//! `archiver` follows a watch and schedules base backups. The format is `crate::backup::archive`.
+
+mod archiver;
+
+use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use serde_json::json;
+use tandem_server::process::inherited;
+use tandem_server::{Exit, say};
+
+use self::archiver::Stopped;
+use crate::backup::archive::directory::Directory;
+use crate::backup::archive::timeline::Now;
+use crate::backup::archive::{RetentionPolicy, retention};
+use crate::backup::format_time;
+use crate::command::{ClientTask, Command, Profile, Task, Workload};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::{self, Format};
+use crate::parser::globals::Globals;
+use crate::parser::values;
+
+/// Archive all changes continuously for point-in-time recovery.
+///
+/// Takes a full backup, then records every change until Ctrl-C. Run this command as a service;
+/// after a restart, it resumes where it stopped.
+///
+/// If archiving is interrupted for more than ten minutes, or misses more changes than
+/// `watch_history` retains, a new full backup is taken. Points in time within the gap cannot be
+/// restored.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// Archive directory.
+    #[arg(id = "folder", value_name = "DIR")]
+    directory: PathBuf,
+    /// Retention period: how far back a restore can go.
+    #[arg(long, value_name = "TIME", default_value = "7d")]
+    #[arg(value_parser = values::duration)]
+    keep: Duration,
+    /// Interval between full backups. A restore replays the changes since the preceding full
+    /// backup.
+    #[arg(long, value_name = "TIME", default_value = "1d")]
+    #[arg(value_parser = values::duration)]
+    full_every: Duration,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  tandem admin archive ./archive --keep 30d     # runs until Ctrl-C
+
+Point-in-time recovery:
+  tandem admin verify-backup ./archive          # show the restorable range
+  tandem admin restore ./archive --at 15m       # as of 15 minutes ago";
+
+impl Command for Args {
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        Ok(Task::client(self))
+    }
+}
+
+impl ClientTask for Args {
+    fn profile(&self) -> Profile {
+        // An archiver that waits for a CPU records late commit times.
+        Profile { workload: Workload::TimelyBulk, ..Profile::ADMIN }
+    }
+
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        let policy = RetentionPolicy { keep: self.keep, full_every: self.full_every };
+        inherited::keep_private();
+        let directory = Directory::lock(&self.directory)?;
+        // Retention comes before the first write, because the disk may be full.
+        let now = Now::read();
+        retention::apply(&directory, policy.since_ms(now, now), &AtomicBool::new(false))?;
+        directory.mark()?;
+        for segment in directory.segments()?.iter().filter(|it| !it.is_owned()) {
+            say(format_args!(
+                "tandem: {} is not marked as a segment of this archive, and is never deleted",
+                segment.path.display()
+            ));
+        }
+        let Stopped { complete_ms, incomplete } = archiver::run(context, &directory, policy)?;
+        let complete = complete_ms.map(format_time);
+        match (context.format, &complete) {
+            (Format::Json, _) => output::json(&json!({ "complete": complete }))?,
+            (Format::Table, Some(at)) => output::line(format_args!("complete up to {at}"))?,
+            (Format::Table, None) => {}
+        }
+        let Some(cause) = incomplete else { return Ok(Exit::Done) };
+        let rest = complete.map_or_else(
+            || "nothing was archived".to_owned(),
+            |at| format!("the last recovery point is {at}"),
+        );
+        let message = format!("the archive is missing the latest changes because {cause}; {rest}");
+        Err(Failure { exit: Exit::Unavailable, message })
+    }
+}

@@ -1,0 +1,63 @@
+//! `tandem admin backup`: takes an online backup of all key sets.
+
+use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
+
+use serde_json::json;
+use tandem_client::block_on;
+use tandem_server::Exit;
+
+use crate::backup::snapshot::take_backup;
+use crate::backup::{now_ms, report_to_metaserver};
+use crate::command::{ClientTask, Command, Profile, Task, Workload};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::{self, Format, counted};
+use crate::parser::globals::Globals;
+
+/// Back up all keys online, as one snapshot per key set.
+///
+/// Each key set is consistent at one revision, but key sets are captured at different times.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// Destination directory, which must be empty or not exist yet.
+    #[arg(id = "folder", value_name = "DIR")]
+    directory: PathBuf,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  tandem admin backup ./backup
+  tandem admin verify-backup ./backup";
+
+impl Command for Args {
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        Ok(Task::client(self))
+    }
+}
+
+impl ClientTask for Args {
+    fn profile(&self) -> Profile {
+        Profile { workload: Workload::Bulk, ..Profile::ADMIN }
+    }
+
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        let directory = &self.directory;
+        let started = now_ms();
+        let manifest = take_backup(context, directory, &AtomicBool::new(false))?;
+        block_on(report_to_metaserver(context.client.clone(), started));
+        let (bytes, key_sets) = (manifest.bytes(), manifest.key_sets);
+        match context.format {
+            Format::Json => output::json(&json!({ "key_sets": key_sets, "bytes": bytes }))?,
+            Format::Table => output::line(format_args!(
+                "backed up {key_sets} ({bytes}) to {}; check the backup with `tandem admin \
+                 verify-backup`",
+                directory.display(),
+                key_sets = counted(key_sets, "key set"),
+                bytes = counted(bytes, "byte")
+            ))?,
+        }
+        Ok(Exit::Done)
+    }
+}

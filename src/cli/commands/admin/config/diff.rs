@@ -1,0 +1,45 @@
+//! `tandem admin config diff`: compares a configuration file with the cluster settings.
+
+use std::path::PathBuf;
+
+use tandem_protocol::message::SettingsRequest;
+use tandem_server::Exit;
+
+use super::{SCOPE, load, print_changes};
+use crate::command::{ClientTask, Command, Profile, Task};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::metaserver;
+use crate::parser::globals::Globals;
+
+/// Print the changes that `apply` would make.
+///
+/// Exits with 1 if the file differs from the current settings.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Configuration file to compare [default: the --config file]
+    file: Option<PathBuf>,
+}
+
+impl Command for Args {
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        Ok(Task::client(self))
+    }
+}
+
+impl ClientTask for Args {
+    fn profile(&self) -> Profile {
+        Profile::ADMIN
+    }
+
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        let file = load(&context.config, self.file.as_deref())?;
+        let current = metaserver::settings(context, SettingsRequest::Show)?.current;
+        let changes = current.settings.difference(&file);
+        let summary = if changes.is_empty() { "the file matches" } else { "the file differs from" };
+        let summary =
+            format!("{summary} version {} of the cluster settings{SCOPE}", current.version);
+        print_changes(context, current.version, &changes, &summary)?;
+        Ok(if changes.is_empty() { Exit::Done } else { Exit::NotFound })
+    }
+}

@@ -1,0 +1,92 @@
+//! `tandem admin config show`: prints the cluster settings.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use tandem_protocol::message::{Grant, OnPending, Revocations, SettingsReport, SettingsRequest};
+use tandem_protocol::settings::ClusterSettings;
+use tandem_protocol::types::Key;
+use tandem_server::Exit;
+
+use crate::command::{ClientTask, Command, Profile, Task};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::{self, Format};
+use crate::parser::globals::Globals;
+use crate::{metaserver, status};
+
+/// Print the current settings and their version.
+#[derive(Debug, clap::Args)]
+pub struct Args {}
+
+impl Command for Args {
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        Ok(Task::client(self))
+    }
+}
+
+impl ClientTask for Args {
+    fn profile(&self) -> Profile {
+        Profile::ADMIN
+    }
+
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        let SettingsReport { current, status: file, .. } =
+            metaserver::settings(context, SettingsRequest::Show)?;
+        let Revocations { certificates, removed } = &current.revocations;
+        if context.format == Format::Json {
+            let mut shown = settings_json(&current.settings);
+            shown["version"] = current.version.into();
+            shown["locked_out"] = json!(removed);
+            shown["revoked"] = certificates.keys().map(ToString::to_string).collect();
+            shown["metaserver_file"] = status::json::settings_file(&file);
+            output::json(&shown)?;
+            return Ok(Exit::Done);
+        }
+        let mut lines = vec![format!("version {}", current.version)];
+        lines.extend(current.settings.entries());
+        lines.extend(removed.iter().map(|it| format!("locked out: {}", it.escape_debug())));
+        lines.extend(certificates.keys().map(|id| format!("revoked certificate: {id}")));
+        output::text(&format!("{}\n{}", lines.join("\n"), status::settings::table(&file)))?;
+        Ok(Exit::Done)
+    }
+}
+
+fn settings_json(settings: &ClusterSettings) -> Value {
+    let text = |key: &Key| String::from_utf8_lossy(key).into_owned();
+    let named = |role| -> Vec<&str> {
+        settings.identities.iter().filter_map(|it| it.strip_prefix(role)).collect()
+    };
+    let grant = |it: &Grant| {
+        let [read, write] =
+            [&it.read, &it.write].map(|all| all.iter().map(text).collect::<Value>());
+        json!({
+            "read": read, "write": write,
+            "requests": it.requests, "bytes": it.bytes, "stored": it.stored,
+        })
+    };
+    let access = settings.access.grants.as_ref();
+    let access =
+        access.map(|all| all.iter().map(|it| (it.0, grant(it.1))).collect::<BTreeMap<_, _>>());
+    let keys = settings.keys.iter().map(|(prefix, rule)| {
+        let on_pending = rule.map(|it| if it == OnPending::Wait { "wait" } else { "refuse" });
+        let ack = if rule.is_some() { "primary" } else { "every" };
+        json!({ "prefix": text(prefix), "ack": ack, "on_pending": on_pending })
+    });
+    let servers = settings.servers.iter().map(|(id, zone)| json!({ "id": id.0, "zone": zone }));
+    let (elastic, scaling) = (settings.elastic, settings.elastic.scaling);
+    json!({
+        "servers": servers.collect::<Value>(),
+        "clients": named("client/"),
+        "admins": named("admin/"),
+        "access": access,
+        "keys": keys.collect::<Value>(),
+        "elastic": {
+            "balance": if elastic.is_automatic { "auto" } else { "manual" },
+            "high": scaling.map(|it| it.high), "low": scaling.map(|it| it.low),
+            "min": scaling.map(|it| it.min), "max": scaling.map(|it| it.max),
+            "hold_ms": elastic.hold.as_millis(),
+            "dry_run": elastic.is_dry,
+        },
+    })
+}

@@ -1,0 +1,224 @@
+//! `tandem admin debug-bundle`: collects diagnostics for a bug report.
+//!
+//! Parts that cannot be collected are listed in `missing.txt`. No part contains keys, values or
+//! private keys.
+
+use std::env;
+use std::fmt::Write as _;
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Read, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde_json::json;
+use tandem_client::block_on;
+use tandem_config::ClusterConfig;
+use tandem_os::clock;
+use tandem_protocol::types::ServerId;
+use tandem_server::process::log_in;
+use tandem_server::{Exit, https};
+
+use crate::command::{Command, LocalTask, Profile, Task, Workload};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::{self, Format, counted};
+use crate::parser::globals::Globals;
+use crate::{runner, status};
+
+/// The default timeout of the requests to the metaserver.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The timeout for the metrics of one process.
+const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Only this much of the end of a log is collected.
+const LOG_BYTES_MAX: u64 = 4 << 20;
+
+/// Earlier versions logged the key of a denied request with this message, and their logs outlive an
+/// upgrade.
+const DENIED: &str = "refused: [access] does not allow it";
+
+/// Collect diagnostics for a bug report.
+///
+/// The bundle contains the status, the configuration, metrics, and the most recent logs on this
+/// machine. It contains no keys, values or certificates.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Output directory.
+    #[arg(id = "folder", value_name = "DIR")]
+    directory: PathBuf,
+}
+
+impl Command for Args {
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        Ok(Task::local(self))
+    }
+}
+
+impl LocalTask for Args {
+    fn run(&self, globals: &Globals) -> Result<Exit, Failure> {
+        let (config, directory) = (&globals.load_config()?, &self.directory);
+        fs::create_dir_all(directory).map_err(|error| Failure::unwritable(directory, &error))?;
+        let is_empty = fs::read_dir(directory).map(|mut it| it.next().is_none());
+        if !is_empty.map_err(|error| Failure::unwritable(directory, &error))? {
+            return Err(Failure::usage(format!(
+                "{} is not empty; specify a new or empty directory",
+                directory.display()
+            )));
+        }
+        let mut bundle = Bundle { directory, written: Vec::new(), missing: String::new() };
+        let about = format!(
+            "tandem {}, {}, {} {}\n",
+            env!("CARGO_PKG_VERSION"),
+            clock::wall_clock(),
+            std::env::consts::OS,
+            std::env::consts::ARCH
+        );
+        bundle.add("about.txt", Ok(about.into_bytes()))?;
+        let text = fs::read(config.path()).map_err(|error| error.to_string());
+        bundle.add("cluster.toml", text)?;
+        match overview(config, globals) {
+            Ok((message, json)) => {
+                bundle.add("status.txt", Ok(message.into_bytes()))?;
+                bundle.add("status.json", Ok(json.into_bytes()))?;
+            }
+            Err(reason) => bundle.add("status.txt", Err(reason))?,
+        }
+        for (name, url) in metrics(config) {
+            bundle.add(&name, url.and_then(|url| fetch(config, &url)))?;
+        }
+        for server in config.servers() {
+            let log = log_in(&server.state);
+            let name = format!("server-{}.log", server.id.0);
+            let tail = tail(&log).map_err(|error| format!("{}: {error}", log.display()));
+            bundle.add(&name, tail.map(|it| redact(&String::from_utf8_lossy(&it)).into_bytes()))?;
+        }
+        let Bundle { written, missing, .. } = bundle;
+        let path = directory.join("missing.txt");
+        if !missing.is_empty() {
+            fs::write(&path, &missing).map_err(|error| Failure::unwritable(&path, &error))?;
+        }
+        let summary = match globals.format {
+            Format::Json => {
+                let missing: Vec<&str> = missing.lines().collect();
+                format!("{}\n", json!({ "written": written, "missing": missing }))
+            }
+            Format::Table => {
+                let directory = directory.display();
+                let mut message = format!(
+                    "wrote {} to {directory}: {}\n",
+                    counted(written.len(), "file"),
+                    written.join(", ")
+                );
+                if !missing.is_empty() {
+                    let _ = write!(message, "could not collect:\n{missing}");
+                }
+                message
+                    + "systemd logs are not included; collect them with: journalctl -u 'tandem-*'\n"
+            }
+        };
+        output::flushed(summary.as_bytes())?;
+        Ok(Exit::Done)
+    }
+}
+
+/// The parts that were written, and the reasons for the missing parts.
+struct Bundle<'a> {
+    directory: &'a Path,
+    written: Vec<String>,
+    missing: String,
+}
+
+impl Bundle<'_> {
+    /// Writes a part, or notes why it is missing.
+    fn add(&mut self, name: &str, content: Result<Vec<u8>, String>) -> Result<(), Failure> {
+        match content {
+            Ok(content) => {
+                let path = self.directory.join(name);
+                fs::write(&path, content).map_err(|error| Failure::unwritable(&path, &error))?;
+                self.written.push(name.to_owned());
+            }
+            // Writing to a string does not fail.
+            Err(reason) => drop(writeln!(self.missing, "{name}: {reason}")),
+        }
+        Ok(())
+    }
+}
+
+/// The status as text and as JSON.
+fn overview(config: &ClusterConfig, globals: &Globals) -> Result<(String, String), String> {
+    let identity = runner::identity(config, globals, &Profile::CLIENT);
+    let client = runner::connect(config, &identity, globals, Workload::Brief);
+    let context = Context {
+        client: client.map_err(|error| error.to_string())?,
+        config: config.clone(),
+        identity,
+        limits: config.machine_limits(),
+        timeout: globals.timeout.unwrap_or(STATUS_TIMEOUT),
+        format: globals.format,
+    };
+    let overview = block_on(status::fetch(&context, context.timeout));
+    block_on(context.client.close());
+    let mut overview = overview.map_err(|failure| failure.message)?;
+    for ending in &mut overview.endings {
+        // This is the last line of a server's log.
+        ending.words = redact(&ending.words);
+    }
+    Ok((status::table(&overview, true), format!("{:#}\n", status::json(&overview))))
+}
+
+/// The file name and the metrics URL of each process.
+fn metrics(config: &ClusterConfig) -> Vec<(String, Result<String, String>)> {
+    let url = |id: ServerId| {
+        let listen = config.metrics_listen().ok_or("cluster.toml has no [metrics] section")?;
+        let port = listen
+            .port()
+            .checked_add(id.0)
+            .ok_or("the metrics port plus the server ID exceeds 65535")?;
+        let scheme = if config.metrics_credentials().is_some() { "https" } else { "http" };
+        Ok(format!("{scheme}://{}/metrics", listen.at(port)))
+    };
+    let servers =
+        config.servers().iter().map(|it| (format!("metrics-server-{}.txt", it.id.0), it.id));
+    let all = std::iter::once(("metrics-meta.txt".to_owned(), ServerId(0))).chain(servers);
+    all.map(|(name, id)| (name, url(id).map_err(|it: &str| it.to_owned()))).collect()
+}
+
+fn fetch(config: &ClusterConfig, url: &str) -> Result<Vec<u8>, String> {
+    let served = config.metrics_credentials().map(|it| it.certificate.clone());
+    let trusted: PathBuf = served.unwrap_or_else(|| config.ca_file());
+    let caller = https::client(&trusted, None, METRICS_TIMEOUT)?;
+    let failed = |error: ureq::Error| format!("{url}: {error}");
+    caller.get(url).call().map_err(failed)?.body_mut().read_to_vec().map_err(failed)
+}
+
+/// The last lines of a file. A line that the size limit cuts is dropped, because `redact` could not
+/// recognise it.
+fn tail(path: &Path) -> std::io::Result<Vec<u8>> {
+    let mut file = File::open(path)?;
+    let start = file.metadata()?.len().saturating_sub(LOG_BYTES_MAX);
+    file.seek(SeekFrom::Start(start))?;
+    let mut reader = BufReader::new(file.take(LOG_BYTES_MAX));
+    if start > 0 {
+        reader.skip_until(b'\n')?;
+    }
+    let mut end = Vec::new();
+    reader.read_to_end(&mut end)?;
+    Ok(end)
+}
+
+/// Removes the keys of denied requests from a log in text or JSON format. The key is the last field
+/// of its line.
+fn redact(log: &str) -> String {
+    let mut redacted = String::with_capacity(log.len());
+    for line in log.split_inclusive('\n') {
+        let (field, close) = if line.starts_with('{') { (",\"key\":", "}") } else { (" key=", "") };
+        match line.split_once(field).filter(|_| line.contains(DENIED)) {
+            Some((before, _)) => {
+                redacted.extend([before, close, if line.ends_with('\n') { "\n" } else { "" }]);
+            }
+            None => redacted.push_str(line),
+        }
+    }
+    redacted
+}

@@ -1,0 +1,70 @@
+//! `tandem admin fence`: declares a server process dead.
+
+use serde_json::json;
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
+use tandem_protocol::types::{Incarnation, Member, ServerId};
+use tandem_server::Exit;
+
+use crate::command::{ClientTask, Command, Profile, Task};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::{self, Format};
+use crate::parser::globals::Globals;
+use crate::{metaserver, status};
+
+/// Declare a server process dead and abandon its data.
+///
+/// The cluster will never use the data of that process (incarnation) again. Make sure that
+/// the process has stopped: the cluster cannot verify this.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Server ID and incarnation number as shown by `status`, such as s2.7.
+    #[arg(value_parser = member)]
+    member: Member,
+    /// Fence the server even if it is running and key sets depend on it. Data that only this
+    /// server holds is lost.
+    #[arg(long)]
+    accept_loss: bool,
+}
+
+/// Parses a server ID and an incarnation, such as `s2.7`.
+fn member(text: &str) -> Result<Member, String> {
+    let text = text.strip_prefix('s').unwrap_or(text);
+    let parts = text.split_once('.').and_then(|(server, incarnation)| {
+        let incarnation = Incarnation(incarnation.parse().ok()?);
+        Some(Member { server: ServerId(server.parse().ok()?), incarnation })
+    });
+    parts.ok_or_else(|| "expected a server ID and an incarnation number, such as s2.7".to_owned())
+}
+
+impl Command for Args {
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        Ok(Task::client(self))
+    }
+}
+
+impl ClientTask for Args {
+    fn profile(&self) -> Profile {
+        Profile::ADMIN
+    }
+
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        let Args { member, accept_loss } = *self;
+        let request = if accept_loss {
+            ClusterRequest::FenceAlive { member }
+        } else {
+            ClusterRequest::Fence { member }
+        };
+        match metaserver::request(context, request, context.timeout)? {
+            ClusterAnswer::Fenced => {}
+            _ => return metaserver::unexpected_response(),
+        }
+        match context.format {
+            Format::Json => output::json(&json!({ "fenced": status::json::member(member) }))?,
+            Format::Table => {
+                output::line(format_args!("{member} is fenced and now considered dead"))?
+            }
+        }
+        Ok(Exit::Done)
+    }
+}

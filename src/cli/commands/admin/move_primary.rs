@@ -1,0 +1,59 @@
+//! `tandem admin move-primary`: transfers the primary role of one key set.
+
+use serde_json::json;
+use tandem_protocol::message::{ClusterRequest, MoveCommand};
+use tandem_protocol::types::{KeySet, ServerId};
+use tandem_server::Exit;
+
+use super::moves;
+use crate::command::{ClientTask, Command, Profile, Task};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::{self, Format};
+use crate::parser::globals::Globals;
+use crate::parser::values;
+
+/// Transfer the primary role of a key set to another replica.
+///
+/// Waits until the transfer finishes. Client requests do not fail during the transfer. After a
+/// metaserver restart, the primary may move again if primaries are unevenly distributed.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Key set number, as shown by `status --sets`.
+    #[arg(value_name = "KEYSET")]
+    set: u16,
+    /// ID of the new primary, which must hold a replica of the key set.
+    #[arg(value_name = "SERVER", value_parser = values::server)]
+    server: ServerId,
+    /// Print the planned moves without making any change.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+impl Command for Args {
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        Ok(Task::client(self))
+    }
+}
+
+impl ClientTask for Args {
+    fn profile(&self) -> Profile {
+        Profile::ADMIN
+    }
+
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        let (set, server) = (KeySet(self.set), self.server);
+        if self.dry_run {
+            return moves::dry_run(context, MoveCommand::ChoosePrimary { set, server });
+        }
+        moves::complete(context, &ClusterRequest::ChoosePrimary { set, server })?;
+        let (set, server) = (set.0, server.0);
+        match context.format {
+            Format::Json => output::json(&json!({ "key_set": set, "primary": server }))?,
+            Format::Table => {
+                output::line(format_args!("server {server} is now the primary of key set {set}"))?
+            }
+        }
+        Ok(Exit::Done)
+    }
+}

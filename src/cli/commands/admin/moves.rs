@@ -1,0 +1,162 @@
+//! Shared by the commands that move replicas: dry runs, waiting for the moves, and membership.
+
+use std::thread;
+use std::time::Duration;
+
+use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::json;
+use tandem_os::clock;
+use tandem_protocol::message::{
+    ClusterAnswer, ClusterRequest, ElasticRequest, Membership, Move, MoveCommand,
+};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::ServerId;
+use tandem_server::Exit;
+
+use crate::command::{ClientTask, Profile, Task};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::metaserver;
+use crate::output::{self, Format, counted};
+use crate::parser::values;
+
+/// The default timeout of a command that waits while data is copied.
+pub const MOVE_TIMEOUT: Duration = Duration::from_secs(3_600);
+
+/// The interval between two requests for the progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The timeout of each request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The profile of an admin command, with a long default timeout if it waits for moves.
+pub fn profile(waits: bool) -> Profile {
+    Profile { default_timeout: waits.then_some(MOVE_TIMEOUT), ..Profile::ADMIN }
+}
+
+/// Prints the moves that `command` would cause.
+pub(super) fn dry_run(context: &Context, command: MoveCommand) -> Result<Exit, Failure> {
+    let request = ClusterRequest::Elastic(ElasticRequest::Plan(command));
+    let ClusterAnswer::Plan(moves) = metaserver::request(context, request, context.timeout)? else {
+        return metaserver::unexpected_response();
+    };
+    let ids = |servers: &[ServerId]| servers.iter().map(|it| it.0).collect::<Vec<_>>();
+    let new = |it: &Move| it.to.iter().filter(|server| !it.from.contains(server)).count();
+    let replicas: usize = moves.iter().map(new).sum();
+    if context.format == Format::Json {
+        let to_json =
+            |it: &Move| json!({ "key_set": it.set.0, "from": ids(&it.from), "to": ids(&it.to) });
+        let moves: Vec<_> = moves.iter().map(to_json).collect();
+        output::json(&json!({ "dry_run": true, "copies": replicas, "moves": moves }))?;
+        return Ok(Exit::Done);
+    }
+    for Move { set, from, to } in &moves {
+        output::line(format_args!("key set {}: servers {:?} -> {:?}", set.0, ids(from), ids(to)))?;
+    }
+    let count = moves.len();
+    output::line(format_args!(
+        "dry run: would change {key_sets} and create {new_replicas}",
+        key_sets = counted(count, "key set"),
+        new_replicas = counted(replicas, "new replica")
+    ))?;
+    Ok(Exit::Done)
+}
+
+/// Submits `request`, and waits until its moves are complete. Returns the number of key sets moved.
+///
+/// Each poll repeats the idempotent request, so it also reaches a metaserver that crashed before
+/// persisting it.
+pub fn complete(context: &Context, request: &ClusterRequest) -> Result<u16, Failure> {
+    let deadline = clock::now() + Span::from(context.timeout);
+    let all = submit(context, request, context.timeout.min(REQUEST_TIMEOUT))?;
+    let progress = ProgressBar::new(u64::from(all));
+    if let Ok(style) = ProgressStyle::with_template("{bar:40} {pos}/{len} key sets, {elapsed}") {
+        progress.set_style(style);
+    }
+    let mut left = all;
+    while left > 0 {
+        let time = Duration::from(deadline.since(clock::now()));
+        if time.is_zero() {
+            progress.finish_and_clear();
+            let message = format!(
+                "timed out with {left} of {key_sets} remaining; the operation continues in the \
+                 background, and `tandem status` shows its progress",
+                key_sets = counted(all, "key set")
+            );
+            return Err(Failure { exit: Exit::Unavailable, message });
+        }
+        thread::sleep(PROGRESS_INTERVAL.min(time));
+        match submit(context, request, REQUEST_TIMEOUT) {
+            Ok(now) => left = now,
+            // The metaserver may be restarting. The servers keep copying meanwhile.
+            Err(Failure { exit: Exit::Unavailable | Exit::Unknown, .. }) => {}
+            Err(failure) => return Err(failure),
+        }
+        progress.set_position(u64::from(all.saturating_sub(left)));
+    }
+    progress.finish_and_clear();
+    Ok(all)
+}
+
+/// Submits `request` once. Returns the number of key sets that still have to move.
+pub fn submit(
+    context: &Context,
+    request: &ClusterRequest,
+    timeout: Duration,
+) -> Result<u16, Failure> {
+    match metaserver::request(context, request.clone(), timeout)? {
+        ClusterAnswer::Moving { left } => Ok(left),
+        _ => metaserver::unexpected_response(),
+    }
+}
+
+// The arguments of `remove`, `servers forbid` and `servers allow`.
+#[derive(Debug, clap::Args)]
+pub(super) struct MembershipArgs {
+    /// Server ID, such as 3.
+    #[arg(value_name = "SERVER", value_parser = values::server)]
+    server: ServerId,
+    /// Print the planned moves without making any change.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+impl MembershipArgs {
+    pub fn into_task(self, membership: Membership) -> Task {
+        Task::client(SetMembership { server: self.server, membership, dry_run: self.dry_run })
+    }
+}
+
+#[derive(Debug)]
+struct SetMembership {
+    server: ServerId,
+    membership: Membership,
+    dry_run: bool,
+}
+
+impl ClientTask for SetMembership {
+    fn profile(&self) -> Profile {
+        profile(!self.dry_run)
+    }
+
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        let SetMembership { server, membership, .. } = *self;
+        if self.dry_run {
+            return dry_run(context, MoveCommand::Membership(server, membership));
+        }
+        let moved = complete(
+            context,
+            &ClusterRequest::Elastic(ElasticRequest::Membership(server, membership)),
+        )?;
+        let (state, next) = match membership {
+            Membership::ByFile | Membership::Joined => {
+                ("allowed", "it receives its share of the key sets while it is running")
+            }
+            Membership::Removed => ("removed", "stop it, and delete its section from cluster.toml"),
+            Membership::Forbidden => ("forbidden", "to undo, run `tandem admin servers allow`"),
+        };
+        let message = format!("server {} is {state}; {next}", server.0);
+        context.print(|| json!({ state: server.0, "moved": moved }), &message)?;
+        Ok(Exit::Done)
+    }
+}

@@ -1,0 +1,69 @@
+//! `tandem admin rebalance`: balances replicas, primaries and load, or cancels a rebalance.
+
+use serde_json::json;
+use tandem_protocol::message::{ClusterRequest, ElasticRequest, MoveCommand};
+use tandem_server::Exit;
+
+use super::moves;
+use crate::command::{ClientTask, Command, Profile, Task};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::metaserver;
+use crate::output::{self, Format, counted};
+use crate::parser::globals::Globals;
+
+/// Balance replicas, primaries and load across servers.
+///
+/// Waits until the moves finish. Client requests do not fail during the moves. The cluster
+/// rebalances automatically unless cluster.toml sets `balance = "manual"`. The default timeout
+/// is 1h.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Print the planned moves without making any change.
+    #[arg(long)]
+    dry_run: bool,
+    /// Cancel a rebalance that an earlier command left running. Moves in progress still finish.
+    #[arg(long, conflicts_with = "dry_run")]
+    cancel: bool,
+}
+
+impl Command for Args {
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        Ok(Task::client(self))
+    }
+}
+
+impl ClientTask for Args {
+    fn profile(&self) -> Profile {
+        moves::profile(!self.dry_run && !self.cancel)
+    }
+
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        if self.dry_run {
+            return moves::dry_run(context, MoveCommand::Rebalance);
+        }
+        if self.cancel {
+            return cancel(context);
+        }
+        let moved = moves::complete(context, &ClusterRequest::Elastic(ElasticRequest::Rebalance))?;
+        match context.format {
+            Format::Json => output::json(&json!({ "moved": moved }))?,
+            Format::Table => output::line(format_args!(
+                "the cluster is balanced: {key_sets} moved",
+                key_sets = counted(moved, "key set")
+            ))?,
+        }
+        Ok(Exit::Done)
+    }
+}
+
+fn cancel(context: &Context) -> Result<Exit, Failure> {
+    metaserver::request(context, ClusterRequest::Elastic(ElasticRequest::Cancel), context.timeout)?;
+    match context.format {
+        Format::Json => output::json(&json!({ "cancelled": true }))?,
+        Format::Table => output::line(format_args!(
+            "rebalance cancelled; moves already in progress will finish"
+        ))?,
+    }
+    Ok(Exit::Done)
+}

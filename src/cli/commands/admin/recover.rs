@@ -1,0 +1,168 @@
+//! `tandem admin recover`: reopens lost key sets from a stale replica on a server's disk.
+
+use std::fmt::Write;
+use std::thread;
+
+use serde_json::{Value, json};
+use tandem_metaserver::rebuild::sets_in_words;
+use tandem_os::clock;
+use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, OldCopy, SetLoss};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{KeySet, Op, ServerId};
+use tandem_server::Exit;
+use tandem_server::status::timestamp;
+use time::OffsetDateTime;
+
+use super::KeySets;
+use crate::command::{ClientTask, Command, Profile, Task};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::{self, Format};
+use crate::parser::globals::Globals;
+use crate::parser::values;
+use crate::{metaserver, status};
+
+/// Reopen lost key sets from an outdated replica.
+///
+/// A key set is lost when all of its members are confirmed dead or fenced. Servers keep their
+/// outdated replicas on disk until the key set is reopened. Without --accept-loss, this command
+/// only reports the age of the replica.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    #[command(flatten)]
+    sets: KeySets,
+    /// ID of the server that holds the outdated replica.
+    #[arg(long, value_name = "SERVER", value_parser = values::server)]
+    from: ServerId,
+    /// Confirm that all writes newer than the replica are permanently lost.
+    #[arg(long)]
+    accept_loss: bool,
+}
+
+const EXAMPLES: &str = "\
+Recovering a lost key set:
+  tandem status                                  # find an outdated replica
+  tandem admin recover 3 --from 1                # check the replica's age
+  tandem admin recover 3 --from 1 --accept-loss";
+
+impl Command for Args {
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        Ok(Task::client(self))
+    }
+}
+
+impl ClientTask for Args {
+    fn profile(&self) -> Profile {
+        Profile::ADMIN
+    }
+
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        let (selected, from, accept_loss) = (self.sets.one(), self.from, self.accept_loss);
+        let ClusterAnswer::Losses(losses) =
+            metaserver::request(context, ClusterRequest::Losses, context.timeout)?
+        else {
+            return metaserver::unexpected_response();
+        };
+        let replica = |loss: &SetLoss| loss.copies.iter().find(|it| it.0 == from).map(|it| it.1);
+        let wanted = |loss: &SetLoss| match selected {
+            Some(set) => loss.set == set,
+            None => true,
+        };
+        let found: Vec<(&SetLoss, OldCopy)> = losses
+            .iter()
+            .filter(|it| it.lost && wanted(it))
+            .filter_map(|it| Some((it, replica(it)?)))
+            .collect();
+        if found.is_empty() {
+            let refusal = match selected {
+                Some(set) if losses.iter().any(|it| it.set == set && it.lost) => {
+                    ClusterRefusal::NoOldCopy { set, server: from }
+                }
+                Some(set) => ClusterRefusal::NotLost(set),
+                None => {
+                    let message = format!("server {} has no replica of any lost key set", from.0);
+                    return Err(Failure { exit: Exit::Refused, message });
+                }
+            };
+            return Err(metaserver::refusal(refusal));
+        }
+        if accept_loss {
+            reopen(context, from, found.iter().map(|(loss, _)| loss.set).collect())?;
+        }
+        match context.format {
+            Format::Json => {
+                let sets: Vec<Value> = found
+                    .iter()
+                    .map(|(loss, _)| json!({ "set": loss.set.0, "loss": status::json::loss(loss) }))
+                    .collect();
+                output::json(&json!({ "recovered": accept_loss, "sets": sets }))?;
+            }
+            Format::Table => {
+                for (loss, replica) in &found {
+                    output::line(describe(loss, replica))?;
+                }
+            }
+        }
+        if accept_loss {
+            return Ok(Exit::Done);
+        }
+        let message = format!(
+            "nothing was changed; add --accept-loss to recover from the replicas on server {} and \
+             discard all other replicas of these key sets",
+            from.0
+        );
+        Err(Failure { exit: Exit::Refused, message })
+    }
+}
+
+/// Describes the age of a stale replica, so that the operator can decide whether to use it.
+fn describe(loss: &SetLoss, replica: &OldCopy) -> String {
+    let mut message = format!(
+        "key set {}: the replica ends at op {} of epoch {}",
+        loss.set.0, replica.end.op.0, replica.end.epoch.0
+    );
+    let written = replica.written.and_then(|it| OffsetDateTime::from_unix_timestamp(it).ok());
+    if let Some(written) = written {
+        let _ = write!(message, ", last modified {}", timestamp(written));
+    }
+    let committed = loss.committed;
+    if committed > replica.end.op {
+        let _ = write!(message, "; acknowledged writes up to op {} are missing", committed.0);
+    } else if committed == Op(0) {
+        message.push_str("; the number of missing acknowledged writes is unknown");
+    }
+    message
+}
+
+/// Polls the metaserver until all of `sets` are reopened.
+fn reopen(context: &Context, from: ServerId, sets: Vec<KeySet>) -> Result<(), Failure> {
+    let deadline = clock::now() + Span::from(context.timeout);
+    let mut left = sets;
+    loop {
+        let mut waiting = Vec::new();
+        for set in left {
+            let timeout = deadline.since(clock::now()).into();
+            match metaserver::request(context, ClusterRequest::TakeBack { set, from }, timeout)? {
+                ClusterAnswer::TakingBack { done: true } => {}
+                ClusterAnswer::TakingBack { done: false } => waiting.push(set),
+                _ => return metaserver::unexpected_response(),
+            }
+        }
+        if waiting.is_empty() {
+            return Ok(());
+        }
+        left = waiting;
+        let rest = deadline.since(clock::now());
+        if rest == Span::ZERO {
+            let message = format!(
+                "timed out waiting for server {} to recover {}; check the outcome with `tandem \
+                 status`",
+                from.0,
+                sets_in_words(&left)
+            );
+            return Err(Failure { exit: Exit::Unknown, message });
+        }
+        thread::sleep(metaserver::POLL_INTERVAL.min(rest.into()));
+    }
+}

@@ -1,0 +1,24 @@
+//! `tandem admin remove`: removes a drained server from the cluster.
+
+use tandem_protocol::message::Membership;
+
+use super::moves::MembershipArgs;
+use crate::command::{Command, Task};
+use crate::parser::globals::Globals;
+
+/// Remove a drained server; it rejoins if started again.
+///
+/// The server must hold no key sets. `status` no longer lists the server, and the metaserver no
+/// longer starts it. The server rejoins if you start it again; `admin servers forbid` prevents
+/// that. The default timeout is 1h.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    server: MembershipArgs,
+}
+
+impl Command for Args {
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        Ok(self.server.into_task(Membership::Removed))
+    }
+}

@@ -1,0 +1,307 @@
+//! `tandem admin restart`: a rolling restart of servers and the metaserver.
+//!
+//! Each process restarts with the installed binary, so this command also performs an upgrade.
+
+use std::cell::RefCell;
+use std::thread;
+use std::time::Duration;
+
+use serde_json::json;
+use tandem_client::block_on;
+use tandem_os::clock;
+use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest};
+use tandem_protocol::status::{ServerState, ServerStatus, Status};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{Member, ServerId};
+use tandem_server::status::server_state;
+use tandem_server::{Exit, safety, say};
+
+use super::moves;
+use crate::command::{ClientTask, Command, Profile, Task};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::metaserver;
+use crate::output::{self, Format, counted};
+use crate::parser::globals::Globals;
+use crate::parser::values;
+use crate::status::shortages;
+
+/// The timeout of each request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A server that accepts a restart begins to hand over its key sets within this time.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A longer wait for replicas is explained to the user. If a server is down, any wait is.
+const QUIET_MAX: Duration = Duration::from_secs(2);
+
+/// Restart servers one at a time, using the installed binary.
+///
+/// Waits until all key sets are fully replicated again. Client requests do not fail during the
+/// restart. The default timeout is 1h.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+#[command(override_usage = "tandem admin restart [OPTIONS] <SERVER>...\n       \
+                            tandem admin restart [OPTIONS] --rolling")]
+pub struct Args {
+    /// IDs of the servers to restart.
+    #[arg(value_name = "SERVER", value_parser = values::server)]
+    #[arg(required_unless_present = "rolling", conflicts_with = "rolling")]
+    servers: Vec<ServerId>,
+    /// Restart all servers, then the metaserver.
+    #[arg(long)]
+    rolling: bool,
+    /// Print the restart order without restarting anything.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  tandem admin restart --rolling --dry-run";
+
+impl Command for Args {
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        Ok(Task::client(self))
+    }
+}
+
+impl ClientTask for Args {
+    fn profile(&self) -> Profile {
+        Profile { default_timeout: Some(moves::MOVE_TIMEOUT), ..Profile::ADMIN }
+    }
+
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        let (servers, dry_run) = (&self.servers, self.dry_run);
+        let deadline = clock::now() + Span::from(context.timeout);
+        let status = metaserver::status(context, context.timeout.min(REQUEST_TIMEOUT))?;
+        let chosen = choose(&status, servers)?;
+        let has_meta = servers.is_empty();
+        for it in status.servers.iter().filter(|it| has_meta && it.state != ServerState::Up) {
+            let state = server_state(it.state);
+            say(format_args!("skipping server {}: its state is \"{state}\"", it.id.0));
+        }
+        check_writable(context, deadline)?;
+        if dry_run {
+            return print_result(context, &chosen, has_meta, true);
+        }
+        // A metaserver that cannot restart itself refuses before any server is restarted.
+        let run = match metaserver::request(
+            context,
+            ClusterRequest::RestartSelf { run: None },
+            REQUEST_TIMEOUT,
+        )? {
+            ClusterAnswer::Runs { run } => run,
+            _ => return metaserver::unexpected_response(),
+        };
+        for (index, &server) in chosen.iter().enumerate() {
+            let member = wait_until_safe(context, server, deadline)?;
+            check_writable(context, deadline)?;
+            announce(
+                context,
+                &format!("restarting server {} ({} of {})", server.0, index + 1, { chosen.len() }),
+            );
+            restart_server(context, member, deadline)?;
+        }
+        if has_meta {
+            check_writable(context, deadline)?;
+            announce(context, "restarting the metaserver");
+            restart_metaserver(context, run, deadline)?;
+        }
+        wait_for_replicas(
+            context,
+            deadline,
+            "the restart finished, but replicas are still missing",
+        )?;
+        print_result(context, &chosen, has_meta, false)
+    }
+}
+
+/// The servers to restart: `servers`, or all running servers if that list is empty.
+fn choose(status: &Status, servers: &[ServerId]) -> Result<Vec<ServerId>, Failure> {
+    let up = |it: &ServerStatus| it.state == ServerState::Up;
+    let running: Vec<ServerId> =
+        status.servers.iter().filter(|it| up(it)).map(|it| it.id).collect();
+    if let Some(down) = servers.iter().find(|it| !running.contains(it)) {
+        let message =
+            format!("server {} is not up; `tandem status` shows the state of each server", down.0);
+        return Err(Failure { exit: Exit::Refused, message });
+    }
+    Ok(if servers.is_empty() { running } else { servers.to_vec() })
+}
+
+/// Fails if the metaserver cannot write its state: no key set could move, and its own restart could
+/// not finish.
+fn check_writable(context: &Context, deadline: Time) -> Result<(), Failure> {
+    let timeout_message = || "the metaserver does not answer".to_owned();
+    poll(deadline, timeout_message, || {
+        match block_on(context.client.request(ClusterRequest::OwnSpace, REQUEST_TIMEOUT)) {
+            Ok(ClusterAnswer::OwnSpace(own)) if own.waits => {
+                let message = safety::cannot_write(context.config.is_meta_in_etcd());
+                Err(Failure { exit: Exit::Refused, message })
+            }
+            Ok(ClusterAnswer::Refused(ClusterRefusal::Older)) => Ok(Some(())),
+            answer => metaserver::check_reply(answer).map(|_| Some(())),
+        }
+    })
+}
+
+/// Waits until other servers have a replica of each key set on `server`. Returns its incarnation.
+fn wait_until_safe(context: &Context, server: ServerId, deadline: Time) -> Result<Member, Failure> {
+    let timeout_message =
+        format!("server {} was not restarted because replicas are missing", server.0);
+    let status = wait_for_replicas(context, deadline, &timeout_message)?;
+    let Some(member) = status.servers.iter().find(|it| it.id == server).map(member_of) else {
+        let message = format!("server {} is no longer in the cluster", server.0);
+        return Err(Failure { exit: Exit::Refused, message });
+    };
+    let configurations = status.sets.iter().filter_map(|it| it.configuration.as_ref());
+    let alone =
+        configurations.filter(|it| it.secondaries.is_empty() && it.primary == member).count();
+    if alone > 0 {
+        let message = format!(
+            "server {} has the only replica of {key_sets}, so requests would fail during its \
+             restart; raise `replicas` with `tandem admin set` first, or stop and start the \
+             server manually",
+            server.0,
+            key_sets = counted(alone, "key set")
+        );
+        return Err(Failure { exit: Exit::Refused, message });
+    }
+    Ok(member)
+}
+
+/// Waits until all replicas are up, and explains a long wait on standard error.
+fn wait_for_replicas(
+    context: &Context,
+    deadline: Time,
+    timeout_message: &str,
+) -> Result<Status, Failure> {
+    let mut explain_at = Some(clock::now() + Span::from(QUIET_MAX));
+    let reason = RefCell::new(String::new());
+    let explain = || format!("{}{}", reason.borrow(), shortages::explain(context, REQUEST_TIMEOUT));
+    let check = || {
+        let missing = match metaserver::status(context, REQUEST_TIMEOUT) {
+            Ok(status) => match safety::check_replicas(&status) {
+                Ok(()) => return Ok(Some(status)),
+                Err(missing) => {
+                    let down = [ServerState::Suspected, ServerState::Dead];
+                    if status.servers.iter().any(|it| down.contains(&it.state)) {
+                        explain_at = explain_at.map(|_| clock::now());
+                    }
+                    missing
+                }
+            },
+            Err(Failure { exit: Exit::Unavailable | Exit::Unknown, message }) => message,
+            Err(failure) => return Err(failure),
+        };
+        reason.replace(missing);
+        if explain_at.take_if(|at| clock::now() >= *at).is_some() {
+            let left =
+                Duration::from_secs(deadline.since(clock::now()).as_millis().div_ceil(1_000));
+            let left = humantime::format_duration(left);
+            say(format_args!("waiting up to {left} for all replicas: {}", explain()));
+        }
+        Ok(None)
+    };
+    poll(deadline, || format!("{timeout_message}: {}", explain()), check)
+}
+
+fn member_of(server: &ServerStatus) -> Member {
+    Member { server: server.id, incarnation: server.incarnation }
+}
+
+fn restart_server(context: &Context, member: Member, deadline: Time) -> Result<(), Failure> {
+    let server = member.server.0;
+    let fetch = || -> Result<Option<ServerStatus>, Failure> {
+        let status = metaserver::status(context, REQUEST_TIMEOUT)?;
+        Ok(status.servers.into_iter().find(|it| it.id == member.server))
+    };
+    let handover_deadline =
+        deadline.min(clock::now() + Span::from(HANDOVER_TIMEOUT) + context.limits.standstill());
+    let not_restarted = || {
+        format!(
+            "server {server} did not restart; check its log. The installed binary may not run, or \
+             its cluster.toml may be invalid"
+        )
+    };
+    let mut is_requested = false;
+    poll(handover_deadline, not_restarted, || {
+        if !is_requested {
+            match metaserver::request(context, ClusterRequest::Restart { member }, REQUEST_TIMEOUT)?
+            {
+                ClusterAnswer::Noted => is_requested = true,
+                _ => return metaserver::unexpected_response(),
+            }
+        }
+        Ok(fetch()?.filter(|it| it.state != ServerState::Up || member_of(it) != member))
+    })?;
+    let timeout_message =
+        || format!("timed out waiting for server {server} to rejoin; check its log");
+    let is_back = |it: &ServerStatus| it.state == ServerState::Up && member_of(it) != member;
+    poll(deadline, timeout_message, || Ok(fetch()?.filter(is_back))).map(drop)
+}
+
+fn restart_metaserver(context: &Context, run: u64, deadline: Time) -> Result<(), Failure> {
+    let timeout_message =
+        || "timed out waiting for the metaserver to restart; check its log".to_owned();
+    poll(deadline, timeout_message, || {
+        match metaserver::request(
+            context,
+            ClusterRequest::RestartSelf { run: Some(run) },
+            REQUEST_TIMEOUT,
+        )? {
+            ClusterAnswer::Runs { run: now } => Ok((now != run).then_some(())),
+            _ => metaserver::unexpected_response(),
+        }
+    })
+}
+
+/// Calls `check` until it returns a value or the deadline passes.
+fn poll<T>(
+    deadline: Time,
+    timeout_message: impl Fn() -> String,
+    mut check: impl FnMut() -> Result<Option<T>, Failure>,
+) -> Result<T, Failure> {
+    loop {
+        match check() {
+            Ok(Some(found)) => return Ok(found),
+            // The metaserver may be restarting or failing over.
+            Ok(None) | Err(Failure { exit: Exit::Unavailable | Exit::Unknown, .. }) => {}
+            Err(failure) => return Err(failure),
+        }
+        if clock::now() >= deadline {
+            return Err(Failure { exit: Exit::Unavailable, message: timeout_message() });
+        }
+        thread::sleep(metaserver::POLL_INTERVAL);
+    }
+}
+
+fn announce(context: &Context, message: &str) {
+    if context.format == Format::Table {
+        say(format_args!("{message}"));
+    }
+}
+
+fn print_result(
+    context: &Context,
+    servers: &[ServerId],
+    has_meta: bool,
+    dry_run: bool,
+) -> Result<Exit, Failure> {
+    let servers: Vec<u16> = servers.iter().map(|it| it.0).collect();
+    if context.format == Format::Json {
+        let name = if dry_run { "would_restart" } else { "restarted" };
+        output::json(&json!({ name: servers, "metaserver": has_meta }))?;
+        return Ok(Exit::Done);
+    }
+    let mut names: Vec<String> = servers.iter().map(|it| format!("server {it}")).collect();
+    names.extend(has_meta.then(|| "the metaserver".to_owned()));
+    let names = names.join(", ");
+    if dry_run {
+        output::line(format_args!("would restart, one at a time: {names}"))?;
+    } else {
+        output::line(format_args!("restarted: {names}; all key sets are fully replicated"))?;
+    }
+    Ok(Exit::Done)
+}

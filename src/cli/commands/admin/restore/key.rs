@@ -1,0 +1,252 @@
+//! The restore of one key, as a state machine without I/O.
+//!
+//! ```text
+//!   Inspect --absent, or no TTL--> Write (compare-and-swap on what was seen) --> restored
+//!      |  ^------ another client wrote first ------|  |
+//!      +--has a TTL--> Compare <--mismatch after an unknown outcome
+//! ```
+//!
+//! A lock or lease is a key with a TTL, and nothing else identifies it, so no key with a TTL is
+//! overwritten. Setting a TTL changes the key's revision, so the write's condition makes the check
+//! atomic. A write with an unknown outcome is repeated only with the same condition, so it cannot
+//! overwrite a value that was written after it.
+
+use tandem_client::{Answer, Error, Expect, Operation, Pipeline, Unknown, measure};
+use tandem_protocol::types::{Key, Value};
+
+/// The maximum number of write attempts for one key.
+const ATTEMPTS_MAX: u32 = 10;
+
+/// How a restore treats existing keys.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Policy {
+    /// Keys probably exist, so each is inspected before its value is sent.
+    pub(super) expects_keys: bool,
+    pub(super) over: bool,
+    pub(super) over_ttl: bool,
+    pub(super) dry_run: bool,
+}
+
+/// The outcome for a key, or the predicted outcome in a dry run.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Outcome {
+    Created,
+    Overwritten,
+    /// The key has a TTL in the cluster and in the backup, and the same value.
+    Unchanged,
+    Skipped(Skip),
+}
+
+/// Why a key keeps the value that it has in the cluster.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Skip {
+    HasTtl,
+    /// Another client wrote the key during the restore.
+    Modified,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq)]
+enum Step {
+    /// Reads the key's revision and TTL.
+    Inspect,
+    Write(Expect),
+    /// Reads the key's value, and compares it with the backup's.
+    Compare {
+        equal: Outcome,
+        different: Skip,
+    },
+    Done(Outcome),
+}
+
+/// The state of the restore of one key.
+pub(super) struct KeyRestore {
+    pub(super) key: Key,
+    value: Value,
+    ttl_ms: Option<u64>,
+    policy: Policy,
+    step: Step,
+    attempts: u32,
+    /// A write has an unknown outcome.
+    in_doubt: bool,
+}
+
+impl KeyRestore {
+    pub(super) fn new(key: Key, value: Value, ttl_ms: Option<u64>, policy: Policy) -> KeyRestore {
+        let step = Step::Inspect;
+        let mut restore =
+            KeyRestore { key, value, ttl_ms, policy, step, attempts: 0, in_doubt: false };
+        if !policy.expects_keys {
+            restore.step = restore.write(Expect::Absent);
+        }
+        restore
+    }
+
+    /// The length of the key and its value.
+    pub(super) fn bytes(&self) -> usize {
+        self.key.len() + self.value.len()
+    }
+
+    pub(super) fn outcome(&self) -> Option<Outcome> {
+        if let Step::Done(outcome) = self.step { Some(outcome) } else { None }
+    }
+
+    /// Whether the next request is a write.
+    pub(super) fn is_writing(&self) -> bool {
+        matches!(self.step, Step::Write(_))
+    }
+
+    /// Whether an earlier write may or may not have been applied.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.in_doubt
+    }
+
+    /// Sends the next request, if there is no outcome yet.
+    pub(super) fn submit(&self, pipeline: &mut Pipeline, tag: u64) {
+        let (key, value) = (self.key.clone(), self.value.clone());
+        match (self.step.clone(), self.ttl_ms) {
+            (Step::Inspect, _) => pipeline.submit_measure(key, tag),
+            (Step::Write(expect), None) => {
+                pipeline.submit(Operation::Cas { key, expect, value: Some(value) }, tag);
+            }
+            (Step::Write(expect), Some(lifetime_ms)) => {
+                pipeline.submit(Operation::CasFor { key, expect, value, lifetime_ms }, tag);
+            }
+            (Step::Compare { .. }, _) => pipeline.submit(Operation::Get { key }, tag),
+            (Step::Done(_), _) => {}
+        }
+    }
+
+    /// Handles the result of the last request.
+    pub(super) fn on_result(&mut self, result: Result<Answer, Error>) -> Result<(), Error> {
+        self.step = match self.step.clone() {
+            Step::Inspect => self.on_inspected(result?)?,
+            Step::Write(expect) => self.on_written(expect, result)?,
+            Step::Compare { equal, different } => Step::Done(match result? {
+                Answer::Found { value, .. } if value == self.value => equal,
+                _ => Outcome::Skipped(different),
+            }),
+            done @ Step::Done(_) => done,
+        };
+        Ok(())
+    }
+
+    fn write(&self, expect: Expect) -> Step {
+        if self.policy.dry_run { Step::Done(written(&expect)) } else { Step::Write(expect) }
+    }
+
+    fn on_inspected(&self, answer: Answer) -> Result<Step, Error> {
+        let revision = match &answer {
+            Answer::Page { records, .. } => records.first().map(|record| record.revision),
+            _ => None,
+        };
+        let found = measure(answer).ok_or_else(|| self.unexpected_answer())?;
+        if found.expires_in.is_none() || self.policy.over_ttl {
+            return Ok(self.write(revision.map_or(Expect::Absent, Expect::Revision)));
+        }
+        Ok(if self.ttl_ms.is_some() && found.length == Some(self.value.len() as u64) {
+            Step::Compare { equal: Outcome::Unchanged, different: Skip::HasTtl }
+        } else {
+            Step::Done(Outcome::Skipped(Skip::HasTtl))
+        })
+    }
+
+    fn on_written(&mut self, expect: Expect, result: Result<Answer, Error>) -> Result<Step, Error> {
+        self.attempts += 1;
+        let may_retry = self.attempts < ATTEMPTS_MAX;
+        self.in_doubt |= result.as_ref().is_err_and(|error| !error.is_surely_not_done());
+        let answer = match result {
+            Ok(answer) | Err(Error::Unknown { why: Unknown::Earlier(answer), .. }) => answer,
+            Err(Error::Unknown { .. }) if may_retry => return Ok(Step::Write(expect)),
+            Err(error) => return Err(error),
+        };
+        Ok(match answer {
+            Answer::Written { .. } => Step::Done(written(&expect)),
+            Answer::Mismatch { .. } if self.in_doubt => {
+                Step::Compare { equal: written(&expect), different: Skip::Modified }
+            }
+            Answer::Mismatch { .. } if self.policy.over && may_retry => Step::Inspect,
+            Answer::Mismatch { .. } => Step::Done(Outcome::Skipped(Skip::Modified)),
+            _ => return Err(self.unexpected_answer()),
+        })
+    }
+
+    fn unexpected_answer(&self) -> Error {
+        let what = format!("restore of {}", tandem_protocol::text::shown(&self.key));
+        Error::Unknown { what, why: Unknown::Misfit }
+    }
+}
+
+fn written(expect: &Expect) -> Outcome {
+    if *expect == Expect::Absent { Outcome::Created } else { Outcome::Overwritten }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: no race and no unknown outcome makes a restore overwrite a lock or a newer write.
+    //! Method: the answers of such races, by hand.
+
+    use tandem_protocol::message::lifetime_bytes;
+    use tandem_protocol::types::{Op, Position, Record, Revision};
+
+    use super::*;
+
+    const OVER: Policy = Policy { expects_keys: true, over: true, over_ttl: false, dry_run: false };
+
+    fn revision(op: u64) -> Revision {
+        Revision { op: Op(op), ..Revision::default() }
+    }
+
+    fn inspected(op: u64, ttl_ms: Option<u64>) -> Result<Answer, Error> {
+        let value = Value::copy_from_slice(&3_u64.to_le_bytes());
+        let records = vec![Record { key: lifetime_bytes(ttl_ms), value, revision: revision(op) }];
+        Ok(Answer::Page { position: Position::default(), records, more: false })
+    }
+
+    fn mismatch() -> Result<Answer, Error> {
+        Ok(Answer::Mismatch { position: Position::default(), found: Some(revision(9)) })
+    }
+
+    fn found(value: &'static str) -> Result<Answer, Error> {
+        let (position, revision) = (Position::default(), revision(9));
+        Ok(Answer::Found { position, revision, value: value.into() })
+    }
+
+    fn unknown() -> Result<Answer, Error> {
+        Err(Error::Unknown { what: String::new(), why: Unknown::Forgotten })
+    }
+
+    fn after(policy: Policy, results: impl IntoIterator<Item = Result<Answer, Error>>) -> Step {
+        let mut restore = KeyRestore::new("key".into(), "old".into(), None, policy);
+        results.into_iter().for_each(|it| restore.on_result(it).expect("the restore continues"));
+        restore.step
+    }
+
+    #[test]
+    fn a_lock_that_is_taken_just_before_the_write_is_kept() {
+        assert_eq!(after(OVER, [inspected(4, None)]), Step::Write(Expect::Revision(revision(4))));
+        let step = after(OVER, [inspected(4, None), mismatch(), inspected(9, Some(500))]);
+        assert_eq!(step, Step::Done(Outcome::Skipped(Skip::HasTtl)));
+    }
+
+    #[test]
+    fn an_unknown_outcome_is_not_retried_over_a_newer_write() {
+        let retried = after(OVER, [inspected(4, None), unknown()]);
+        assert_eq!(retried, Step::Write(Expect::Revision(revision(4))));
+        let ends = |value| after(OVER, [inspected(4, None), unknown(), mismatch(), found(value)]);
+        assert_eq!(ends("new"), Step::Done(Outcome::Skipped(Skip::Modified)));
+        assert_eq!(ends("old"), Step::Done(Outcome::Overwritten));
+    }
+
+    #[test]
+    fn without_over_a_key_that_another_client_creates_is_kept() {
+        assert_eq!(after(Policy::default(), []), Step::Write(Expect::Absent));
+        let step = after(Policy::default(), [mismatch()]);
+        assert_eq!(step, Step::Done(Outcome::Skipped(Skip::Modified)));
+    }
+
+    #[test]
+    fn a_key_that_never_stops_changing_is_skipped() {
+        let races = (0..ATTEMPTS_MAX).flat_map(|_| [inspected(4, None), mismatch()]);
+        assert_eq!(after(OVER, races), Step::Done(Outcome::Skipped(Skip::Modified)));
+    }
+}

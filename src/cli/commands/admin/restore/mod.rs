@@ -1,0 +1,231 @@
+//! `tandem admin restore`: writes the keys of a backup into a cluster of any size.
+//!
+//! ```text
+//!   verify the backup -> check prefixes, limits and the target -> write each key once -> summary
+//! ```
+//!
+//! Nothing is written until all checks have passed. A restore never deletes a key, and every write
+//! is conditional (see `key`).
+
+mod key;
+mod rate_limit;
+mod revisions;
+mod selection;
+mod summary;
+mod validation;
+mod writer;
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
+
+use tandem_client::{ScanOptions, Session, block_on};
+use tandem_protocol::text;
+use tandem_protocol::types::Key;
+use tandem_server::Exit;
+use tandem_server::process::inherited::Interrupts;
+
+use self::key::Policy;
+use self::rate_limit::RateLimit;
+use self::selection::Selection;
+use self::summary::Summary;
+use self::writer::{Shared, Writer};
+use crate::backup::recovery_point::RecoveryPoint;
+use crate::backup::verify::verify_backup;
+use crate::backup::{in_parallel, progress_bar, threads, threads_under_load};
+use crate::command::{ClientTask, Command, Profile, Task, Workload};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::parser::globals::Globals;
+use crate::parser::timestamp::parse_timestamp;
+use crate::parser::values;
+
+const BAR: &str = "{bar:40} {bytes}/{total_bytes} done, {bytes_per_sec}, {eta} left";
+
+/// The default rate, in bytes per second, for a cluster that holds keys and so has other clients.
+const RATE_UNDER_LOAD: u64 = 8 << 20;
+
+/// Restore keys from a backup or an archive.
+///
+/// The target cluster may have any number of key sets and servers. The entire backup is
+/// verified before the first write, and a restore never deletes keys. With --at, each key set
+/// is restored with all writes up to that time and no later writes.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// Backup or archive directory.
+    #[arg(id = "folder", value_name = "DIR")]
+    directory: PathBuf,
+    /// Restore only keys that start with PREFIX. May be repeated [default: all keys]
+    #[arg(long = "prefix", value_name = "PREFIX")]
+    prefixes: Vec<OsString>,
+    /// Overwrite existing keys, except keys with a TTL, which may be held locks or leases.
+    /// Without this option, the cluster or each --prefix must be empty.
+    #[arg(long)]
+    over: bool,
+    /// Like --over, but also overwrite keys with a TTL, including held locks and leases.
+    #[arg(long)]
+    over_ttl: bool,
+    /// Count the keys that would be created, overwritten or skipped, without writing.
+    #[arg(long)]
+    dry_run: bool,
+    /// Point in time to restore from an archive: '2026-12-23 09:30:00' (UTC),
+    /// 2026-12-23T10:30:00+01:00, a Unix timestamp, or an age such as 15m [default: latest]
+    #[arg(long, value_name = "TIME", value_parser = parse_timestamp)]
+    at: Option<u64>,
+    /// Write rate limit per second, such as 100MiB, or 0 for no limit. Each write counts as at
+    /// least 1KiB [default: no limit for an empty cluster, otherwise 8MiB]
+    #[arg(long, value_name = "SIZE", value_parser = rate)]
+    rate: Option<u64>,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  tandem admin backup ./monday
+  tandem admin restore ./monday --over --dry-run
+  tandem admin restore ./monday --over
+
+Recovering a deleted prefix from an archive:
+  tandem admin restore ./archive --prefix user/ --at 15m";
+
+/// Parses a rate in bytes per second.
+fn rate(text: &str) -> Result<u64, String> {
+    let size = text.trim().trim_end_matches("/s");
+    let bytes = size.parse().ok().or_else(|| tandem_config::bytes_of(size));
+    bytes.ok_or_else(|| "expected a size such as 500KiB or 100MiB".to_owned())
+}
+
+impl Command for Args {
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        let Args { directory, prefixes, over, over_ttl, dry_run, at, rate } = self;
+        let prefixes = prefixes.into_iter().map(|prefix| values::bytes("PREFIX", prefix));
+        let (prefixes, over) = (prefixes.collect::<Result<_, _>>()?, over || over_ttl);
+        Ok(Task::client(Restore { directory, prefixes, over, over_ttl, dry_run, at, rate }))
+    }
+}
+
+#[derive(Debug)]
+struct Restore {
+    directory: PathBuf,
+    /// Only keys with one of these prefixes are restored; all keys if there is none.
+    prefixes: Vec<Key>,
+    /// Existing keys without a TTL are overwritten.
+    over: bool,
+    /// Existing keys with a TTL are overwritten too.
+    over_ttl: bool,
+    dry_run: bool,
+    /// The point in time in an archive, as Unix milliseconds; none for the latest.
+    at: Option<u64>,
+    /// Bytes per second. Zero is unlimited, and none selects the default.
+    rate: Option<u64>,
+}
+
+impl ClientTask for Restore {
+    fn profile(&self) -> Profile {
+        Profile { workload: Workload::Bulk, ..Profile::ADMIN }
+    }
+
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        let point = RecoveryPoint::new(&self.directory, self.at)?;
+        verify_backup(&point.directory, &point.manifest)?;
+        let session = context.session();
+        let selection = Selection { point: &point, prefixes: &self.prefixes };
+        let target = Target::inspect(&session, &self.prefixes)?;
+        let refusal = target.occupied.as_ref().filter(|_| !self.over).map(occupied);
+        // A dry run first shows what --over would do.
+        let refusal = match refusal {
+            Some(refusal) if !self.dry_run => return Err(refusal),
+            refusal => refusal,
+        };
+        let total = validation::check(context, &session, &selection)?;
+
+        // All checks have passed: from here on the cluster is changed, unless this is a dry run.
+        let raised = (!self.dry_run).then(|| revisions::raise_above(context, &point));
+        let (summary, outcome) = write_all(context, self, &selection, &target);
+        if let Err(failure) = outcome {
+            return Err(summary.incomplete(failure, total, self, point.at()));
+        }
+        summary.print(context.format, self, point.at(), raised)?;
+        refusal.map_or(Ok(Exit::Done), Err)
+    }
+}
+
+/// The state of the cluster before the restore.
+struct Target {
+    holds_keys: bool,
+    /// A restored prefix under which the cluster has keys; the empty prefix in a full restore.
+    occupied: Option<Key>,
+}
+
+impl Target {
+    fn inspect(session: &Session, prefixes: &[Key]) -> Result<Target, Failure> {
+        let has_keys = |prefix: &Key| {
+            let options = ScanOptions { page_items_max: 1, ..ScanOptions::default() };
+            block_on(session.scan_keys(prefix.clone(), options).next()).map(|it| it.is_some())
+        };
+        for prefix in prefixes {
+            if has_keys(prefix)? {
+                return Ok(Target { holds_keys: true, occupied: Some(prefix.clone()) });
+            }
+        }
+        let holds_keys = match has_keys(&Key::new()) {
+            // A client that is restricted to its prefixes shares the cluster with others.
+            Err(error) if error.is_forbidden() && !prefixes.is_empty() => true,
+            found => found?,
+        };
+        Ok(Target { holds_keys, occupied: (holds_keys && prefixes.is_empty()).then(Key::new) })
+    }
+}
+
+fn occupied(prefix: &Key) -> Failure {
+    let found = match prefix.is_empty() {
+        true => "the cluster is not empty: restore into an empty cluster, or".to_owned(),
+        false => format!("the cluster already has keys with the prefix {}:", text::shown(prefix)),
+    };
+    let message = format!(
+        "{found} add --over, which overwrites the keys that are in the backup and keeps all others"
+    );
+    Failure { exit: Exit::Refused, message }
+}
+
+/// Restores all key sets, or only counts in a dry run. The summary is valid after a failure too.
+fn write_all(
+    context: &Context,
+    restore: &Restore,
+    selection: &Selection<'_>,
+    target: &Target,
+) -> (Summary, Result<(), Failure>) {
+    let interrupts = match Interrupts::catch() {
+        Ok(interrupts) => interrupts,
+        Err(error) => {
+            let failure = Failure::usage(format!("cannot handle signals: {error}"));
+            return (Summary::default(), Err(failure));
+        }
+    };
+    let rate = restore.rate.unwrap_or(if target.holds_keys { RATE_UNDER_LOAD } else { 0 });
+    let limits = &context.limits;
+    let threads = if rate == 0 { threads(limits) } else { threads_under_load(limits) };
+    let shared = Shared {
+        policy: Policy {
+            expects_keys: target.occupied.is_some(),
+            over: restore.over,
+            over_ttl: restore.over_ttl,
+            dry_run: restore.dry_run,
+        },
+        rate_limit: RateLimit::new(rate),
+        interrupts,
+        failure: Mutex::default(),
+        failed: AtomicBool::new(false),
+        summary: Mutex::default(),
+    };
+    let manifest = &selection.point.manifest;
+    let progress = progress_bar(BAR, manifest.bytes());
+    // Writers record their failures in `shared`, at once, so that the others stop too.
+    let _ = in_parallel(threads, &manifest.sets, |file| {
+        let session = context.session();
+        Writer::new(&session, &shared).restore(selection, file, &progress)
+    });
+    progress.finish_and_clear();
+    shared.finish()
+}

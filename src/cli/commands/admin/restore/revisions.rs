@@ -1,0 +1,92 @@
+//! Raises the target cluster's revisions above those of a backup, before a restore (rule 31).
+//!
+//! Otherwise a revision or fencing token from the old cluster could match, or exceed, a new one.
+
+use std::thread;
+use std::time::Duration;
+
+use tandem_client::block_on;
+use tandem_os::clock;
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest, KEYS_ALONE, Operation};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{Key, KeySet, LossEpoch, Revision};
+use tandem_server::Exit;
+use tandem_server::logs::say;
+
+use crate::backup::recovery_point::RecoveryPoint;
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::metaserver;
+use crate::output::counted;
+
+/// Loss epochs above the backup's highest. The old cluster may have used some after the backup:
+/// this covers one rebuild and five more reopenings.
+const MARGIN: u32 = 16;
+
+/// The interval between requests. Each request starts the next key sets.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Returns whether all new revisions will be above those of the backup. If not, it has printed a
+/// warning: a restore must also work with older versions, and without the metaserver.
+pub(super) fn raise_above(context: &Context, backup: &RecoveryPoint) -> bool {
+    let outcome = raise(context, backup);
+    if let Err(Failure { message, .. }) = &outcome {
+        say(format_args!(
+            "tandem: warning: revisions were not raised above those of the backup: {message}. The \
+             keys are restored anyway, but revisions and fencing tokens of the old cluster may \
+             be issued again. Fix the cause, then repeat the restore with --over"
+        ));
+    }
+    outcome.is_ok()
+}
+
+/// Whether every key set has reached its revision in the backup. Revisions only grow within a
+/// cluster, unless all of its disks were rolled back.
+fn has_reached(context: &Context, revisions: &[Revision]) -> Result<bool, Failure> {
+    let first_key = |set| Operation::Scan {
+        set: KeySet(set as u16),
+        prefix: Key::new(),
+        after: None,
+        items_max: 1,
+        bytes_max: KEYS_ALONE,
+    };
+    let pages = block_on(context.session().batch((0..revisions.len()).map(first_key).collect()));
+    for (page, revision) in pages.into_iter().zip(revisions) {
+        if page?.position().is_none_or(|it| it.revision() < *revision) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn raise(context: &Context, backup: &RecoveryPoint) -> Result<(), Failure> {
+    let unavailable = |message| Failure { exit: Exit::Unavailable, message };
+    let view = block_on(context.client.view(context.timeout)).map_err(unavailable)?;
+    if view.cluster.to_string() == backup.manifest.cluster && has_reached(context, &backup.newest)?
+    {
+        return Ok(());
+    }
+    let floor = LossEpoch(backup.loss_epoch_max.saturating_add(MARGIN));
+    let (mut fewest_left, mut progressed_at) = (u16::MAX, clock::now());
+    loop {
+        let request = ClusterRequest::RaiseRevisions { floor };
+        let ClusterAnswer::Moving { left } =
+            metaserver::request(context, request, context.timeout)?
+        else {
+            return metaserver::unexpected_response();
+        };
+        if left == 0 {
+            return Ok(());
+        }
+        if left < fewest_left {
+            (fewest_left, progressed_at) = (left, clock::now());
+        } else if clock::now().since(progressed_at) > Span::from(context.timeout) {
+            let message = format!(
+                "{key_sets} unavailable or being copied (see `tandem status`)",
+                key_sets = counted(left, "key set")
+            );
+            return Err(unavailable(message));
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+}

@@ -1,0 +1,106 @@
+//! Which records of a backup are restored: the last version of each key with a selected prefix.
+
+use std::collections::BTreeMap;
+
+use tandem_protocol::types::Key;
+
+use crate::backup::file::Block;
+use crate::backup::manifest::SetFile;
+use crate::backup::recovery_point::RecoveryPoint;
+use crate::failure::Failure;
+
+/// A backup and the prefixes to restore from it.
+pub(super) struct Selection<'a> {
+    pub(super) point: &'a RecoveryPoint,
+    /// None selects all keys.
+    pub(super) prefixes: &'a [Key],
+}
+
+/// The last version of a key.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) struct Version {
+    /// The number of the block that contains this version.
+    pub(super) block: u32,
+    pub(super) value_bytes: usize,
+    pub(super) ttl_ms: Option<u64>,
+}
+
+/// The selected keys of one key set.
+pub(super) type Index = BTreeMap<Key, Version>;
+
+impl Selection<'_> {
+    /// Reads a key set once, without keeping its values.
+    pub(super) fn index(&self, file: &SetFile) -> Result<Index, Failure> {
+        let mut source = self.point.source(file)?;
+        let mut index = Index::new();
+        for number in 0.. {
+            match source.next()?.0 {
+                Block::End { .. } => break,
+                block => apply(&mut index, self.prefixes, block, number),
+            }
+        }
+        Ok(index)
+    }
+}
+
+fn apply(index: &mut Index, prefixes: &[Key], block: Block, number: u32) {
+    let (records, deleted) = match block {
+        Block::Records(records) => (records, Vec::new()),
+        Block::Changes { records, deleted } => (records, deleted),
+        Block::Ttls(ttls) => {
+            for (key, ttl_ms) in ttls {
+                index.entry(key).and_modify(|version| version.ttl_ms = Some(ttl_ms));
+            }
+            return;
+        }
+        Block::End { .. } => return,
+    };
+    for record in records {
+        if prefixes.is_empty() || prefixes.iter().any(|prefix| record.key.starts_with(prefix)) {
+            let version = Version { block: number, value_bytes: record.value.len(), ttl_ms: None };
+            index.insert(record.key, version);
+        }
+    }
+    for key in deleted {
+        index.remove(&key);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: only the last version of a selected key counts, with the TTL of that version.
+    //! Method: handwritten blocks.
+
+    use tandem_protocol::types::{Record, Revision};
+
+    use super::*;
+
+    fn records(keys: &[&'static str]) -> Vec<Record> {
+        let record = |key: &&'static str| Record {
+            key: Key::from(*key),
+            value: Key::new(),
+            revision: Revision::default(),
+        };
+        keys.iter().map(record).collect()
+    }
+
+    fn indexed(prefixes: &[Key]) -> Vec<(Key, u32, Option<u64>)> {
+        let deleted = vec![Key::from("b"), Key::from("elsewhere")];
+        let blocks = [
+            Block::Records(records(&["a", "b", "c"])),
+            Block::Ttls(["a", "b", "c"].map(|key| (Key::from(key), 7)).into()),
+            Block::Changes { records: records(&["c"]), deleted },
+            Block::Records(records(&["d"])),
+        ];
+        let mut index = Index::new();
+        (0..).zip(blocks).for_each(|(number, block)| apply(&mut index, prefixes, block, number));
+        index.into_iter().map(|(key, it)| (key, it.block, it.ttl_ms)).collect()
+    }
+
+    #[test]
+    fn the_last_version_of_a_selected_key_counts() {
+        let [a, c, d] = ["a", "c", "d"].map(Key::from);
+        assert_eq!(indexed(&[]), [(a.clone(), 0, Some(7)), (c, 2, None), (d.clone(), 3, None)]);
+        assert_eq!(indexed(&[a.clone(), d.clone()]), [(a, 0, Some(7)), (d, 3, None)]);
+    }
+}

@@ -1,0 +1,110 @@
+//! The checks of a restore before its first write: prefixes that match, and sizes that fit.
+
+use std::sync::{Mutex, PoisonError};
+
+use tandem_client::{Error, Expect, NotDone, Session, Unknown, block_on};
+use tandem_protocol::message::Refusal;
+use tandem_protocol::text;
+use tandem_protocol::types::{Key, Revision};
+use tandem_server::Exit;
+
+use super::selection::{Index, Selection};
+use crate::backup::{in_parallel, threads_under_load};
+use crate::context::Context;
+use crate::failure::Failure;
+
+/// An error message shows at most this many bytes of a key.
+const KEY_SHOWN_MAX: usize = 80;
+
+/// The limits that the selected keys require of the target cluster.
+#[derive(Default)]
+struct Demand {
+    keys: u64,
+    /// The prefixes that no key has matched yet.
+    unmatched: Vec<Key>,
+    longest_key: Key,
+    /// The key with the largest value, and the length of that value.
+    largest_value: (Key, usize),
+}
+
+impl Demand {
+    fn add(&mut self, index: &Index) {
+        self.keys += index.len() as u64;
+        self.unmatched.retain(|prefix| {
+            index.range(prefix.clone()..).next().is_none_or(|(key, _)| !key.starts_with(prefix))
+        });
+        for (key, version) in index {
+            if key.len() > self.longest_key.len() {
+                self.longest_key = key.clone();
+            }
+            if version.value_bytes > self.largest_value.1 {
+                self.largest_value = (key.clone(), version.value_bytes);
+            }
+        }
+    }
+}
+
+/// Returns the number of keys to restore.
+pub(super) fn check(
+    context: &Context,
+    session: &Session,
+    selection: &Selection<'_>,
+) -> Result<u64, Failure> {
+    let demand = Mutex::new(Demand { unmatched: selection.prefixes.to_vec(), ..Demand::default() });
+    let threads = threads_under_load(&context.limits);
+    in_parallel(threads, &selection.point.manifest.sets, |file| {
+        let index = selection.index(file)?;
+        demand.lock().unwrap_or_else(PoisonError::into_inner).add(&index);
+        Ok::<(), Failure>(())
+    })?;
+    let Demand { keys, unmatched, longest_key, largest_value } =
+        demand.into_inner().unwrap_or_else(PoisonError::into_inner);
+    if let Some(prefix) = unmatched.iter().find(|prefix| !prefix.is_empty()) {
+        let at = selection.point.at().map(|at| format!(" as of {at}")).unwrap_or_default();
+        let prefix = text::shown(prefix);
+        let message =
+            format!("the backup has no key with the prefix {prefix}{at}; nothing was written");
+        return Err(Failure { exit: Exit::NotFound, message });
+    }
+    for (key, value_bytes) in [(longest_key, 0), largest_value] {
+        if !key.is_empty() {
+            probe(session, &key, value_bytes)?;
+        }
+    }
+    Ok(keys)
+}
+
+/// Asks whether the cluster accepts a write of this size. The servers' limits may be lower than
+/// those in this client's `cluster.toml`, so it sends a compare-and-swap that cannot succeed: no
+/// key has revision 0.0.
+fn probe(session: &Session, key: &Key, value_bytes: usize) -> Result<(), Failure> {
+    let impossible = Expect::Revision(Revision::default());
+    let value = Some(vec![0; value_bytes].into());
+    let error = match block_on(session.cas(key.clone(), impossible, value)) {
+        Ok(_) | Err(Error::Unknown { why: Unknown::Earlier(_), .. }) => return Ok(()),
+        Err(error) => error,
+    };
+    let (part, bytes, setting, limit) =
+        match error {
+            Error::NotDone {
+                why: NotDone::Refused(Refusal::KeyTooLarge { bytes_max }), ..
+            } if !error.is_forbidden() => ("the key", key.len(), "key_bytes_max", bytes_max),
+            Error::NotDone {
+                why: NotDone::Refused(Refusal::ValueTooLarge { bytes_max }), ..
+            } if !error.is_over_quota() => {
+                ("the value of", value_bytes, "value_bytes_max", bytes_max)
+            }
+            error => {
+                let Failure { exit, message } = error.into();
+                let message =
+                    format!("cannot check the cluster's limits: {message}; nothing was written");
+                return Err(Failure { exit, message });
+            }
+        };
+    let shown = text::shown(&key[..key.len().min(KEY_SHOWN_MAX)]);
+    let message = format!(
+        "{part} {shown} is {bytes} bytes long, but the cluster's limit is {limit}; raise \
+         {setting} in cluster.toml, or exclude the key with --prefix; nothing was written"
+    );
+    Err(Failure { exit: Exit::Refused, message })
+}

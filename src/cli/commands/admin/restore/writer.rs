@@ -1,0 +1,222 @@
+//! Writes one key set of a backup, with a bounded number of keys in flight.
+//!
+//! After a failure or a signal, no further request is sent. Requests in flight get a grace period
+//! to complete, so that the summary is accurate.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{self, Wake, Waker};
+use std::thread::{self, Thread};
+
+use indicatif::ProgressBar;
+use tandem_client::{Pipeline, Session};
+use tandem_os::clock;
+use tandem_protocol::time::Span;
+use tandem_protocol::types::Record;
+use tandem_server::Exit;
+use tandem_server::process::inherited::Interrupts;
+
+use super::key::{KeyRestore, Policy};
+use super::rate_limit::RateLimit;
+use super::selection::Selection;
+use super::summary::Summary;
+use crate::backup::file::Block;
+use crate::backup::manifest::SetFile;
+use crate::failure::Failure;
+
+/// The limits on the keys in flight for each key set, and on their bytes. A single key may exceed
+/// the byte limit.
+const KEYS_MAX: usize = 64;
+const BYTES_MAX: usize = 1 << 20;
+
+/// How often a waiting writer checks for a signal.
+const POLL: Span = Span::from_millis(50);
+
+/// How long requests in flight may take after a failure or a signal.
+const GRACE: Span = Span::from_millis(2_000);
+
+/// The state that the writers of all key sets share.
+pub(super) struct Shared {
+    pub(super) policy: Policy,
+    pub(super) rate_limit: RateLimit,
+    pub(super) interrupts: Interrupts,
+    /// The first failure.
+    pub(super) failure: Mutex<Option<Failure>>,
+    pub(super) failed: AtomicBool,
+    pub(super) summary: Mutex<Summary>,
+}
+
+/// The restore ends early; `Shared` has the reason.
+pub(super) struct Stopped;
+
+impl Shared {
+    fn fail(&self, failure: Failure) -> Stopped {
+        self.failure.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(failure);
+        self.failed.store(true, Ordering::Relaxed);
+        Stopped
+    }
+
+    fn proceed(&self) -> Result<(), Stopped> {
+        if self.failed.load(Ordering::Relaxed) {
+            return Err(Stopped);
+        }
+        let Some(signal) = self.interrupts.caught() else { return Ok(()) };
+        let message = format!("interrupted by {}", signal.name);
+        Err(self.fail(Failure { exit: Exit::Command(signal.exit_code), message }))
+    }
+
+    pub(super) fn finish(self) -> (Summary, Result<(), Failure>) {
+        let failure = self.failure.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let summary = self.summary.into_inner().unwrap_or_else(PoisonError::into_inner);
+        (summary, failure.map_or(Ok(()), Err))
+    }
+}
+
+pub(super) struct Writer<'a> {
+    shared: &'a Shared,
+    pipeline: Pipeline,
+    waker: Waker,
+    /// By the tag of their request.
+    in_flight: BTreeMap<u64, KeyRestore>,
+    bytes: usize,
+    next_tag: u64,
+    summary: Summary,
+}
+
+struct Unpark(Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Unpark>) {
+        self.0.unpark();
+    }
+}
+
+impl<'a> Writer<'a> {
+    pub(super) fn new(session: &Session, shared: &'a Shared) -> Writer<'a> {
+        Writer {
+            shared,
+            pipeline: session.pipeline(),
+            waker: Arc::new(Unpark(thread::current())).into(),
+            in_flight: BTreeMap::new(),
+            bytes: 0,
+            next_tag: 0,
+            summary: Summary::default(),
+        }
+    }
+
+    /// Restores the selected keys of a key set, and adds their outcomes to the shared summary.
+    pub(super) fn restore(
+        mut self,
+        selection: &Selection<'_>,
+        file: &SetFile,
+        progress: &ProgressBar,
+    ) -> Result<(), Stopped> {
+        let outcome = self
+            .start_all(selection, file, progress)
+            .and_then(|()| self.wait_while(|writer| !writer.in_flight.is_empty()));
+        let deadline = clock::now() + GRACE;
+        while !self.in_flight.is_empty() && clock::now() < deadline {
+            self.poll(POLL);
+        }
+        let unanswered = self.in_flight.values().filter(|it| it.is_writing() || it.is_in_doubt());
+        self.summary.unknown += unanswered.count() as u64;
+        self.shared.summary.lock().unwrap_or_else(PoisonError::into_inner).merge(self.summary);
+        // The failure of the last key in flight is noticed only here.
+        outcome.and_then(|()| match self.shared.failed.load(Ordering::Relaxed) {
+            true => Err(Stopped),
+            false => Ok(()),
+        })
+    }
+
+    fn start_all(
+        &mut self,
+        selection: &Selection<'_>,
+        file: &SetFile,
+        progress: &ProgressBar,
+    ) -> Result<(), Stopped> {
+        let shared = self.shared;
+        let fail = |failure| shared.fail(failure);
+        shared.proceed()?;
+        let mut index = selection.index(file).map_err(fail)?;
+        let mut source = selection.point.source(file).map_err(fail)?;
+        for number in 0.. {
+            shared.proceed()?;
+            let (block, bytes) = source.next().map_err(fail)?;
+            let records = match block {
+                Block::Records(records) | Block::Changes { records, .. } => records,
+                Block::Ttls(_) => Vec::new(),
+                Block::End { .. } => break,
+            };
+            for Record { key, value, .. } in records {
+                if let Some(&version) = index.get(&key).filter(|it| it.block == number) {
+                    index.remove(&key);
+                    self.start(KeyRestore::new(key, value, version.ttl_ms, shared.policy))?;
+                }
+            }
+            // Sends the started requests before the next block is read.
+            self.poll(Span::ZERO);
+            progress.inc(bytes);
+        }
+        Ok(())
+    }
+
+    /// Waits for space in the window and for the rate limit, and sends the key's first request.
+    fn start(&mut self, key: KeyRestore) -> Result<(), Stopped> {
+        let bytes = key.bytes();
+        self.wait_while(|writer| {
+            let count = writer.in_flight.len();
+            count >= KEYS_MAX || count > 0 && writer.bytes + bytes > BYTES_MAX
+        })?;
+        if !self.shared.policy.dry_run {
+            let mut now = clock::now();
+            let deadline = now + self.shared.rate_limit.take(now, bytes);
+            while now < deadline {
+                self.poll(deadline.since(now).min(POLL));
+                self.shared.proceed()?;
+                now = clock::now();
+            }
+        }
+        self.advance(key);
+        Ok(())
+    }
+
+    /// Counts a key that is done, or sends its next request.
+    fn advance(&mut self, key: KeyRestore) {
+        if let Some(outcome) = key.outcome() {
+            self.summary.count(&key.key, key.bytes(), outcome);
+        } else if self.shared.proceed().is_err() {
+            self.summary.unknown += u64::from(key.is_in_doubt());
+        } else {
+            self.next_tag += 1;
+            self.bytes += key.bytes();
+            key.submit(&mut self.pipeline, self.next_tag);
+            self.in_flight.insert(self.next_tag, key);
+        }
+    }
+
+    fn wait_while(&mut self, is_busy: impl Fn(&Writer<'_>) -> bool) -> Result<(), Stopped> {
+        while is_busy(self) {
+            self.shared.proceed()?;
+            self.poll(POLL);
+        }
+        Ok(())
+    }
+
+    /// Sends the submitted requests, and handles results. Waits up to `timeout` if there are none.
+    fn poll(&mut self, timeout: Span) {
+        let mut results = Vec::new();
+        let _ = self.pipeline.poll_done(&mut task::Context::from_waker(&self.waker), &mut results);
+        if results.is_empty() {
+            thread::park_timeout(timeout.into());
+        }
+        for (tag, result) in results {
+            let Some(mut key) = self.in_flight.remove(&tag) else { continue };
+            self.bytes -= key.bytes();
+            if let Err(error) = key.on_result(result) {
+                self.shared.fail(error.into());
+            }
+            self.advance(key);
+        }
+    }
+}

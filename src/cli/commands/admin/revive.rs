@@ -1,0 +1,73 @@
+//! `tandem admin revive`: reopens lost key sets without their data.
+
+use serde_json::json;
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
+use tandem_protocol::types::KeySet;
+use tandem_protocol::view::SetState;
+use tandem_server::Exit;
+
+use super::KeySets;
+use crate::command::{ClientTask, Command, Profile, Task};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::metaserver;
+use crate::output::{self, Format, counted};
+use crate::parser::globals::Globals;
+
+/// Reopen lost key sets empty, discarding all of their data.
+///
+/// This cannot be undone. If a server still has an outdated replica, use `admin recover`
+/// instead.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    sets: KeySets,
+    /// Confirm that the data is permanently lost (required).
+    #[arg(long, required = true)]
+    accept_loss: bool,
+}
+
+impl Command for Args {
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        Ok(Task::client(self))
+    }
+}
+
+impl ClientTask for Args {
+    fn profile(&self) -> Profile {
+        Profile::ADMIN
+    }
+
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        let sets: Vec<KeySet> = match self.sets.one() {
+            Some(set) => vec![set],
+            None => {
+                let status = metaserver::status(context, context.timeout)?;
+                let lost = status.sets.iter().filter(|it| it.state == SetState::Lost);
+                lost.map(|it| it.set).collect()
+            }
+        };
+        let revived = if sets.is_empty() {
+            Vec::new()
+        } else {
+            match metaserver::request(context, ClusterRequest::Revive { sets }, context.timeout)? {
+                ClusterAnswer::Revived { sets } => sets,
+                _ => return metaserver::unexpected_response(),
+            }
+        };
+        match context.format {
+            Format::Json => {
+                let sets: Vec<u16> = revived.iter().map(|set| set.0).collect();
+                output::json(&json!({ "revived": sets }))?;
+            }
+            Format::Table if revived.is_empty() => {
+                output::line(format_args!("no key set is lost"))?
+            }
+            Format::Table => output::line(format_args!(
+                "{key_sets} revived with no data",
+                key_sets = counted(revived.len(), "key set")
+            ))?,
+        }
+        Ok(Exit::Done)
+    }
+}

@@ -1,0 +1,23 @@
+//! `tandem admin servers forbid`: drains a server and prevents it from rejoining.
+
+use tandem_protocol::message::Membership;
+
+use crate::command::{Command, Task};
+use crate::commands::admin::moves::MembershipArgs;
+use crate::parser::globals::Globals;
+
+/// Drain a server and prevent it from rejoining.
+///
+/// Waits until the server's key sets have moved. The server is rejected at its next start, even
+/// with a valid certificate. The default timeout is 1h.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    server: MembershipArgs,
+}
+
+impl Command for Args {
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        Ok(self.server.into_task(Membership::Forbidden))
+    }
+}

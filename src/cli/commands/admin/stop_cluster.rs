@@ -1,0 +1,189 @@
+//! `tandem admin stop-cluster`: shuts down every server and then the metaserver.
+//!
+//! The request is idempotent and its reply reports the progress, so the command repeats it. Once
+//! all servers have exited, the command waits for the metaserver to exit.
+
+use std::thread;
+use std::time::Duration;
+
+use serde_json::json;
+use tandem_os::clock;
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest, StopPhase, StopReport, StopState};
+use tandem_protocol::time::{Span, Time};
+use tandem_server::{Exit, say};
+
+use crate::command::{ClientTask, Command, Profile, Task};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::metaserver;
+use crate::output::{self, Format, counted};
+use crate::parser::globals::Globals;
+
+/// Longer than the time for which the metaserver waits for its servers.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The timeout of each request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The time that the metaserver has to exit after its servers.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Shut down all servers, then the metaserver.
+///
+/// No key sets are moved. With the durable engine, all data is available again after a restart.
+/// The default timeout is 1m.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Confirm the loss of all data. Required with the memory engine.
+    #[arg(long)]
+    accept_loss: bool,
+}
+
+impl Command for Args {
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        Ok(Task::client(self))
+    }
+}
+
+impl ClientTask for Args {
+    fn profile(&self) -> Profile {
+        Profile { default_timeout: Some(DEFAULT_TIMEOUT), ..Profile::ADMIN }
+    }
+
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        let accept_loss = self.accept_loss;
+        let deadline = clock::now() + Span::from(context.timeout);
+        let (mut last, mut shown) = (None, String::new());
+        let outcome = loop {
+            let request = ClusterRequest::StopCluster { accept_loss };
+            let left = Duration::from(deadline.since(clock::now()));
+            let report = match metaserver::request(context, request, REQUEST_TIMEOUT.min(left)) {
+                Ok(ClusterAnswer::Stopping(report)) => report,
+                Ok(_) => return metaserver::unexpected_response(),
+                Err(failure) if failure.exit == Exit::Refused || clock::now() >= deadline => {
+                    return Err(with_progress(failure, last.as_ref()));
+                }
+                Err(_) => {
+                    thread::sleep(metaserver::POLL_INTERVAL);
+                    continue;
+                }
+            };
+            let message = progress(&report);
+            if context.format == Format::Table && message != shown {
+                say(format_args!("{message}"));
+                shown = message;
+            }
+            if report.phase == StopPhase::Over {
+                break report;
+            }
+            last = Some(report);
+            if clock::now() >= deadline {
+                return Err(Failure { exit: Exit::Unknown, message: timeout_message(&shown) });
+            }
+            thread::sleep(metaserver::POLL_INTERVAL);
+        };
+        wait_for_metaserver_exit(context, clock::now() + Span::from(EXIT_TIMEOUT))?;
+        print_result(context, &outcome)
+    }
+}
+
+/// A failure after the shutdown has begun leaves the outcome unknown.
+fn with_progress(failure: Failure, last: Option<&StopReport>) -> Failure {
+    let Some(last) = last else { return failure };
+    let message = format!(
+        "{}; the shutdown had already begun ({}), so check which processes are still running",
+        failure.message,
+        progress(last)
+    );
+    Failure { exit: Exit::Unknown, message }
+}
+
+fn timeout_message(shown: &str) -> String {
+    format!("timed out, but the shutdown continues ({shown}); run the command again to follow it")
+}
+
+/// Probes the metaserver with a read-only request until it stops responding.
+fn wait_for_metaserver_exit(context: &Context, deadline: Time) -> Result<(), Failure> {
+    const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
+    while metaserver::request(context, ClusterRequest::Space, PROBE_TIMEOUT).is_ok() {
+        if clock::now() >= deadline {
+            let message = "the servers have exited, but a metaserver still responds; a service \
+                           manager may have restarted it"
+                .to_owned();
+            return Err(Failure { exit: Exit::Unknown, message });
+        }
+        thread::sleep(metaserver::POLL_INTERVAL);
+    }
+    Ok(())
+}
+
+fn print_result(context: &Context, outcome: &StopReport) -> Result<Exit, Failure> {
+    let running: Vec<_> = outcome.servers.iter().filter(|it| it.2 != StopState::Ended).collect();
+    if context.format == Format::Json {
+        let servers = outcome.servers.iter().map(|(server, process, state)| {
+            json!({ "server": server.0, "process": process, "state": name(*state) })
+        });
+        let servers: Vec<_> = servers.collect();
+        output::json(&json!({ "stopped": running.is_empty(), "servers": servers }))?;
+    }
+    if running.is_empty() {
+        if context.format == Format::Table {
+            output::line(format_args!(
+                "cluster stopped: {servers} and the metaserver",
+                servers = counted(outcome.servers.len(), "server")
+            ))?;
+        }
+        return Ok(Exit::Done);
+    }
+    let running = running.into_iter().map(|(server, process, state)| match state {
+        StopState::Unreached => format!("server {} (process {process}) was unreachable", server.0),
+        _ => format!(
+            "server {} (process {process}) was asked to exit and is still running",
+            server.0
+        ),
+    });
+    let running: Vec<String> = running.collect();
+    let message = format!("the metaserver has exited, but {}", running.join(", and "));
+    Err(Failure { exit: Exit::Unknown, message })
+}
+
+fn progress(report: &StopReport) -> String {
+    let count =
+        |wanted: StopState| report.servers.iter().filter(|(_, _, state)| *state == wanted).count();
+    let all = report.servers.len();
+    let mut message = match report.phase {
+        StopPhase::Quiescing => {
+            format!(
+                "{} of {servers} finished in-flight requests",
+                { all - count(StopState::Busy) - count(StopState::Unreached) },
+                servers = counted(all, "server")
+            )
+        }
+        StopPhase::Ending => format!(
+            "{} of {servers} exited",
+            count(StopState::Ended),
+            servers = counted(all, "server")
+        ),
+        StopPhase::Over => {
+            format!(
+                "{} of {servers} exited; stopping the metaserver",
+                count(StopState::Ended),
+                servers = counted(all, "server")
+            )
+        }
+    };
+    let unreached = count(StopState::Unreached);
+    if unreached > 0 {
+        message.push_str(&format!(", {unreached} unreachable"));
+    }
+    message
+}
+
+fn name(state: StopState) -> &'static str {
+    match state {
+        StopState::Busy => "busy",
+        StopState::Quiet => "quiet",
+        StopState::Ended => "ended",
+        StopState::Unreached => "unreached",
+    }
+}

@@ -1,0 +1,56 @@
+//! `tandem admin undrain`: makes a drained server eligible for key sets again.
+
+use serde_json::json;
+use tandem_protocol::message::{ClusterRequest, MoveCommand};
+use tandem_protocol::types::ServerId;
+use tandem_server::Exit;
+
+use super::moves;
+use crate::command::{ClientTask, Command, Profile, Task};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::{self, Format};
+use crate::parser::globals::Globals;
+use crate::parser::values;
+
+/// Let a drained server receive key sets again.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Server ID, such as 3.
+    #[arg(value_name = "SERVER", value_parser = values::server)]
+    server: ServerId,
+    /// Print the planned moves without making any change.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+impl Command for Args {
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        Ok(Task::client(self))
+    }
+}
+
+impl ClientTask for Args {
+    fn profile(&self) -> Profile {
+        Profile::ADMIN
+    }
+
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        let server = self.server;
+        if self.dry_run {
+            return moves::dry_run(context, MoveCommand::Drain { server, drained: false });
+        }
+        moves::submit(context, &ClusterRequest::Drain { server, drained: false }, context.timeout)?;
+        let server = server.0;
+        match context.format {
+            Format::Json => output::json(&json!({ "undrained": server }))?,
+            Format::Table => {
+                output::line(format_args!(
+                    "server {server} is no longer drained and will receive its share of the key \
+                     sets"
+                ))?;
+            }
+        }
+        Ok(Exit::Done)
+    }
+}

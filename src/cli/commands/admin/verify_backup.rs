@@ -1,0 +1,114 @@
+//! `tandem admin verify-backup`: reads a whole backup or archive, and summarizes its contents.
+
+use std::path::PathBuf;
+
+use serde_json::json;
+use tandem_server::{Exit, say};
+
+use crate::backup::archive::directory;
+use crate::backup::archive::report::{Range, Report};
+use crate::backup::archive::survey::End;
+use crate::backup::manifest::Manifest;
+use crate::backup::recovery_point::no_recovery_point;
+use crate::backup::verify::verify_backup;
+use crate::backup::{damaged, format_time};
+use crate::command::{Command, LocalTask, Task};
+use crate::failure::Failure;
+use crate::output::{self, Format, counted};
+use crate::parser::globals::Globals;
+
+/// Verify a backup or an archive and summarize its contents.
+///
+/// Reads all of the data. No running cluster is needed.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Backup or archive directory.
+    #[arg(id = "folder", value_name = "DIR")]
+    directory: PathBuf,
+}
+
+impl Command for Args {
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        Ok(Task::local(self))
+    }
+}
+
+impl LocalTask for Args {
+    fn run(&self, globals: &Globals) -> Result<Exit, Failure> {
+        let (path, format) = (&self.directory, globals.format);
+        if let Some(segments) = directory::segments(path)? {
+            return print_archive(&Report::of(&segments), format);
+        }
+        let manifest = Manifest::load(path)?;
+        let content = verify_backup(path, &manifest)?;
+        let digest = format!("{:032x}", content.digest);
+        match format {
+            Format::Json => {
+                let sets = manifest.sets.iter().map(|it| output::revision(it.revision()));
+                let sets: Vec<String> = sets.collect();
+                output::json(&json!({
+                    "cluster": manifest.cluster,
+                    "key_sets": manifest.key_sets,
+                    "keys": content.keys,
+                    "bytes": content.bytes,
+                    "digest": digest,
+                    "revisions": sets,
+                }))?;
+            }
+            Format::Table => output::line(format_args!(
+                "backup verified: {keys} in {key_sets}, {bytes} of keys and values, digest \
+                 {digest}",
+                keys = counted(content.keys, "key"),
+                key_sets = counted(manifest.key_sets, "key set"),
+                bytes = counted(content.bytes, "byte")
+            ))?,
+        }
+        Ok(Exit::Done)
+    }
+}
+
+/// Prints the restorable ranges. Fails if the archive is damaged or has no recovery point.
+fn print_archive(report: &Report, format: Format) -> Result<Exit, Failure> {
+    report.ranges.iter().try_for_each(|range| print_range(range, format))?;
+    report.warnings.iter().for_each(|warning| say(format_args!("tandem: {warning}")));
+    if !report.damage.is_empty() {
+        let damage = report.damage.join("\ntandem: ");
+        return Err(damaged(format!("the archive is damaged: {damage}")));
+    }
+    if report.ranges.is_empty() { Err(no_recovery_point()) } else { Ok(Exit::Done) }
+}
+
+fn print_range(range: &Range, format: Format) -> Result<(), Failure> {
+    let Range { segment, cluster, times, .. } = range;
+    let (from, to, changes) = (format_time(times.from), format_time(times.to), times.changes);
+    let gap_from = range.gap_from.map(format_time);
+    let (end, ending) = match range.end {
+        End::Closed => ("closed", "closed"),
+        End::Open => ("open", "open"),
+        End::Unknown => ("unknown", "format 1"),
+        End::Torn(_) => ("torn", "torn tail"),
+        End::Damaged(_) => ("damaged", "damaged"),
+    };
+    match format {
+        Format::Json => output::json(&json!({
+            "from": from,
+            "to": to,
+            "changes": changes,
+            "segment": segment,
+            "cluster": cluster,
+            "end": end,
+            "gap_from": gap_from,
+        }))?,
+        Format::Table => {
+            if let Some(gap_from) = gap_from {
+                output::line(format_args!("gap from {gap_from} to {from}: not restorable"))?;
+            }
+            output::line(format_args!(
+                "any moment from {from} to {to} can be restored: {changes} (segment {segment}, \
+                 cluster {cluster}, {ending})",
+                changes = counted(changes, "change")
+            ))?;
+        }
+    }
+    Ok(())
+}

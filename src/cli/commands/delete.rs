@@ -1,0 +1,145 @@
+//! `tandem delete`: deletes one key, several keys, or all keys with a prefix.
+
+use std::ffi::OsString;
+
+use bytes::Bytes;
+use serde_json::json;
+use tandem_client::{Answer, Operation, ScanOptions, WriteTo, block_on};
+use tandem_protocol::text;
+use tandem_protocol::types::Key;
+use tandem_server::Exit;
+
+use crate::command::{ClientTask, Command, KeyCompletion, Profile, Syntax, Task};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::{self, Format, counted};
+use crate::parser::globals::Globals;
+use crate::parser::options::Acks;
+use crate::parser::values;
+
+/// Delete keys by name or by prefix.
+///
+/// Exits with 1 if a named key does not exist. Deleting several keys is not atomic.
+#[derive(Debug, clap::Args)]
+#[command(visible_alias = "del", after_help = EXAMPLES)]
+#[command(override_usage = "tandem delete [OPTIONS] <KEY>...\n       \
+                            tandem delete [OPTIONS] --prefix <PREFIX> [--dry-run]")]
+pub struct Args {
+    /// Keys to delete.
+    #[arg(required_unless_present = "prefix", conflicts_with = "prefix", value_name = "KEY")]
+    keys: Vec<OsString>,
+    /// Delete all keys that start with PREFIX. An empty prefix deletes every key.
+    #[arg(long, value_name = "PREFIX")]
+    prefix: Option<OsString>,
+    /// Print the keys that would be deleted, without deleting them.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    acks: Acks,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  tandem put draft hello
+  tandem delete draft
+  tandem delete --prefix session/ --dry-run";
+
+/// An unset shell variable must not delete every key.
+const EMPTY_PREFIX: &str = "the prefix is empty; to delete every key, write `delete --prefix ''`";
+
+impl Command for Args {
+    const SYNTAX: Syntax = Syntax {
+        has_prefix_switch: true,
+        empty_prefix_error: Some(EMPTY_PREFIX),
+        key_completion: KeyCompletion::All,
+        ..Syntax::DEFAULT
+    };
+
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        let (dry_run, to) = (self.dry_run, self.acks.write_to());
+        let prefix = self.prefix.map(|it| values::bytes("--prefix", it)).transpose()?;
+        Ok(match (values::keys(self.keys)?.as_slice(), prefix) {
+            ([key], None) if !dry_run => Task::client(Delete { key: key.clone(), to }),
+            (keys, prefix) => Task::client(DeleteMany { keys: keys.to_vec(), prefix, dry_run, to }),
+        })
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Delete {
+    pub(super) key: Key,
+    pub(super) to: WriteTo,
+}
+
+impl ClientTask for Delete {
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        let session = context.session().with_writes(self.to);
+        let deleted = block_on(session.delete(self.key.clone()))?;
+        let position = output::position(deleted.position);
+        let json = || json!({ "position": position, "existed": deleted.existed });
+        context.print(json, if deleted.existed { "deleted" } else { "key not found" })?;
+        Ok(if deleted.existed { Exit::Done } else { Exit::NotFound })
+    }
+}
+
+/// The number of keys that are deleted concurrently.
+const BATCH_KEYS_MAX: usize = 1_024;
+
+/// Deletes `keys` and all keys with `prefix`. The deletes are not atomic.
+#[derive(Debug)]
+pub(super) struct DeleteMany {
+    pub(super) keys: Vec<Key>,
+    pub(super) prefix: Option<Bytes>,
+    pub(super) dry_run: bool,
+    pub(super) to: WriteTo,
+}
+
+impl ClientTask for DeleteMany {
+    fn profile(&self) -> Profile {
+        Profile::SUSTAINED
+    }
+
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        let (mut keys, prefix) = (self.keys.clone(), self.prefix.clone());
+        let session = context.session().with_writes(self.to);
+        let mut scan = prefix.map(|prefix| session.scan_keys(prefix, ScanOptions::default()));
+        let (mut deleted, mut exit) = (0_u64, Exit::Done);
+        loop {
+            while let Some(more) = &mut scan
+                && keys.len() < BATCH_KEYS_MAX
+            {
+                match block_on(more.next())? {
+                    Some(record) => keys.push(record.key),
+                    None => scan = None,
+                }
+            }
+            let batch: Vec<Key> = keys.drain(..keys.len().min(BATCH_KEYS_MAX)).collect();
+            if batch.is_empty() {
+                break;
+            }
+            if self.dry_run {
+                for key in &batch {
+                    match context.format {
+                        Format::Json => output::json(&output::bytes_field("key", key).into())?,
+                        Format::Table => output::line(text::shown(key))?,
+                    }
+                }
+                continue;
+            }
+            let deletes = batch.iter().map(|key| Operation::Delete { key: key.clone() }).collect();
+            for answer in block_on(session.batch(deletes)) {
+                match answer? {
+                    Answer::Written { .. } => deleted += 1,
+                    _ => exit = Exit::NotFound,
+                }
+            }
+        }
+        if !self.dry_run {
+            context.print(
+                || json!({ "deleted": deleted }),
+                &format!("{keys} deleted", keys = counted(deleted, "key")),
+            )?;
+        }
+        Ok(exit)
+    }
+}

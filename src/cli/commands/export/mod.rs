@@ -1,0 +1,99 @@
+//! `tandem export`: prints keys and values for `import`, from a cluster or from a server's disk.
+
+mod offline;
+
+use std::io::{self, IsTerminal};
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use indicatif::{ProgressBar, ProgressStyle};
+use tandem_protocol::types::ServerId;
+use tandem_server::Exit;
+
+use self::offline::OfflineExport;
+use super::scan::Scan;
+use crate::command::{ClientTask, Command, KeyCompletion, Profile, Syntax, Task, Workload};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::parser::globals::{Globals, Role};
+use crate::parser::options::Prefix;
+
+const OFFLINE: &str = "Offline export options (with --role server)";
+
+/// Print keys and values in a format that `import` reads.
+///
+/// Keys and values are preserved byte for byte. TTLs are not exported.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    #[command(flatten)]
+    prefix: Prefix,
+    /// Read this state directory of a stopped server.
+    #[arg(long, value_name = "DIR", help_heading = OFFLINE)]
+    state: Option<PathBuf>,
+    /// Read the state directory that cluster.toml lists for server N.
+    #[arg(long, value_name = "N", help_heading = OFFLINE)]
+    id: Option<u16>,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  tandem export > all.tsv
+  tandem export user/ -o json > users.jsonl
+
+Offline export:
+  As a last resort, keys can be read from the state directory of a stopped
+  server, without a cluster. If the disk is failing, copy the directory first.
+  If several servers have the same key, use the highest revision.
+
+  tandem --role server export --state /var/lib/tandem/server-1";
+
+impl Command for Args {
+    const SYNTAX: Syntax = Syntax {
+        has_prefix_switch: true,
+        roles: &[Role::Client, Role::Server],
+        key_completion: KeyCompletion::First,
+        ..Syntax::DEFAULT
+    };
+
+    fn validate(self, globals: &Globals) -> Result<Task, String> {
+        if globals.role == Role::Server {
+            return Ok(Task::process(OfflineExport {
+                server: self.id.or(globals.id).map(ServerId),
+                state: self.state.or_else(|| globals.overrides.state.clone()),
+                prefix: self.prefix.validate()?,
+            }));
+        }
+        if self.state.is_some() || self.id.is_some() {
+            return Err("--state and --id read the state directory of a stopped server; use \
+                        `tandem --role server export`"
+                .to_owned());
+        }
+        Ok(Task::client(Export { prefix: self.prefix.validate()? }))
+    }
+}
+
+#[derive(Debug)]
+struct Export {
+    prefix: Bytes,
+}
+
+impl ClientTask for Export {
+    fn profile(&self) -> Profile {
+        Profile { workload: Workload::Bulk, ..Profile::CLIENT }
+    }
+
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        let scan = Scan { prefix: self.prefix.clone(), limit: None, keys_only: false };
+        let is_terminal = io::stdout().is_terminal();
+        let progress = if is_terminal { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
+        if let Ok(style) =
+            ProgressStyle::with_template("{spinner} {pos} keys, {per_sec}, {elapsed}")
+        {
+            progress.set_style(style);
+        }
+        let printed = scan.print(context, &progress);
+        progress.finish_and_clear();
+        printed
+    }
+}

@@ -1,0 +1,185 @@
+//! Writes imported records with a bounded window of requests in flight, and counts the outcomes.
+
+use std::collections::{HashSet, VecDeque};
+use std::pin::Pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use indicatif::ProgressBar;
+use tandem_client::{Answer, Operation, Result as ClientResult, Session, block_on};
+use tandem_os::clock;
+use tandem_protocol::time::Time;
+use tandem_server::{Exit, finish_logs, say};
+
+use crate::failure::exit_of;
+use crate::import::item::Record;
+
+/// The maximum total size of the values in flight.
+const BYTES_MAX: usize = 8 << 20;
+
+/// Only this many failures are printed individually.
+const REPORTED_MAX: u64 = 10;
+
+type Reply = Pin<Box<dyn Future<Output = ClientResult<Answer>>>>;
+
+/// The number of keys with each outcome.
+#[derive(Debug)]
+pub(super) struct Tally {
+    pub done: u64,
+    pub not_done: u64,
+    pub unknown: u64,
+    /// The most severe exit code among the failures.
+    pub exit: Option<Exit>,
+    /// The time of the last successful write, or of the start.
+    last_success: Time,
+}
+
+impl Tally {
+    pub fn new() -> Tally {
+        Tally { done: 0, not_done: 0, unknown: 0, exit: None, last_success: clock::now() }
+    }
+
+    fn count(&mut self, progress: &ProgressBar, result: ClientResult<Answer>) {
+        match result {
+            Ok(_) => {
+                self.done += 1;
+                self.last_success = clock::now();
+            }
+            Err(error) => {
+                if error.is_surely_not_done() {
+                    self.not_done += 1;
+                } else {
+                    self.unknown += 1;
+                }
+                self.fail(progress, exit_of(&error), &error.to_string());
+            }
+        }
+        progress.set_message(self.done.to_string());
+    }
+
+    /// Counts a record that could not be read.
+    pub fn miss(&mut self, progress: &ProgressBar, message: &str) {
+        self.not_done += 1;
+        self.fail(progress, Exit::Usage, message);
+    }
+
+    fn fail(&mut self, progress: &ProgressBar, exit: Exit, message: &str) {
+        if self.not_done + self.unknown <= REPORTED_MAX {
+            warn(progress, message);
+        }
+        // An unknown outcome is the most severe, because the user has to check the keys.
+        let weight = |exit: Exit| (exit == Exit::Unknown, exit);
+        self.exit = self.exit.into_iter().chain([exit]).max_by_key(|&exit| weight(exit));
+    }
+}
+
+/// Prints a message without garbling the progress bar.
+pub(super) fn warn(progress: &ProgressBar, message: &str) {
+    progress.suspend(|| {
+        say(format_args!("tandem: {message}"));
+        finish_logs();
+    });
+}
+
+/// The writes in flight.
+pub(super) struct Loader<'a> {
+    session: Session,
+    outstanding_max: usize,
+    /// The import stops if no write succeeds for this long.
+    stall_timeout: Duration,
+    progress: &'a ProgressBar,
+    pub tally: Tally,
+    in_flight: VecDeque<(Bytes, usize, Reply)>,
+    keys: HashSet<Bytes>,
+    bytes: usize,
+}
+
+impl<'a> Loader<'a> {
+    pub fn new(
+        session: Session,
+        outstanding_max: usize,
+        stall_timeout: Duration,
+        progress: &'a ProgressBar,
+    ) -> Loader<'a> {
+        let (in_flight, keys) = (VecDeque::new(), HashSet::new());
+        let tally = Tally::new();
+        Loader {
+            session,
+            outstanding_max,
+            stall_timeout,
+            progress,
+            tally,
+            in_flight,
+            keys,
+            bytes: 0,
+        }
+    }
+
+    /// Starts a write once the window has space. Writes to the same key are serialized, so the last
+    /// record of a key wins.
+    pub fn put(&mut self, Record { key, value, ttl }: Record) {
+        let bytes = value.len();
+        while self.in_flight.len() >= self.outstanding_max
+            || self.bytes + bytes > BYTES_MAX
+            || self.keys.contains(&key)
+        {
+            if !self.complete_oldest() {
+                break;
+            }
+        }
+        self.keys.insert(key.clone());
+        self.bytes += bytes;
+        let operation = match ttl.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX)) {
+            Some(lifetime_ms) => Operation::PutFor { key: key.clone(), value, lifetime_ms },
+            None => Operation::Put { key: key.clone(), value },
+        };
+        let reply = Box::pin(self.session.begin(operation));
+        self.in_flight.push_back((key, bytes, reply));
+    }
+
+    /// Waits for the oldest write. Returns false if no write is in flight.
+    fn complete_oldest(&mut self) -> bool {
+        let Some((key, bytes, reply)) = self.in_flight.pop_front() else { return false };
+        self.tally.count(self.progress, block_on(reply));
+        self.keys.remove(&key);
+        self.bytes -= bytes;
+        true
+    }
+
+    /// Whether the cluster is unavailable, and no write has succeeded within the stall timeout.
+    pub fn is_stalled(&self) -> bool {
+        let is_unavailable = matches!(self.tally.exit, Some(Exit::Unavailable | Exit::Unknown));
+        is_unavailable
+            && Duration::from(clock::now().since(self.tally.last_success)) >= self.stall_timeout
+    }
+
+    pub fn finish(mut self) -> Tally {
+        while self.complete_oldest() {}
+        self.tally
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: the most severe outcome determines the exit code.
+    //! Method: count several kinds of failure.
+
+    use tandem_client::{Error, NotDone, Unknown};
+    use tandem_protocol::message::Refusal;
+
+    use super::*;
+
+    #[test]
+    fn the_most_severe_outcome_determines_the_exit_code() {
+        let progress = ProgressBar::hidden();
+        let mut tally = Tally::new();
+        let what = || "put \"a\"".to_owned();
+        tally.miss(&progress, "cannot read b");
+        assert_eq!(tally.exit, Some(Exit::Usage));
+        tally.count(&progress, Err(Error::Unknown { what: what(), why: Unknown::Forgotten }));
+        let why = NotDone::Refused(Refusal::Lost);
+        tally.count(&progress, Err(Error::NotDone { what: what(), why }));
+        assert_eq!((tally.done, tally.not_done, tally.unknown), (0, 2, 1));
+        assert_eq!(tally.exit, Some(Exit::Unknown));
+    }
+}

@@ -1,0 +1,272 @@
+//! `tandem import`: streams records from a file, a directory or standard input into the cluster.
+//!
+//! The parsers are in `crate::import`.
+
+mod loader;
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Bytes;
+use encoding_rs::Encoding;
+use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::json;
+use tandem_protocol::limits::Limits;
+use tandem_server::Exit;
+
+use self::loader::{Loader, Tally, warn};
+use crate::command::{ClientTask, Command, Profile, Task, Workload};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::import::decoding::Text;
+use crate::import::detect::{self, ReadOptions};
+use crate::import::item::{Item, Items, Record};
+use crate::import::{LINE_OVERHEAD_BYTES, Layout, Leased, files, signature};
+use crate::output::{self, Format};
+use crate::parser::globals::Globals;
+use crate::parser::values::{self, MaybeEmpty};
+
+/// The most characters that one byte can take in a text: `\u0000` in JSON.
+const CHARACTERS_PER_BYTE_MAX: usize = 6;
+
+/// The interval at which the progress bar is redrawn.
+const TICK: Duration = Duration::from_millis(200);
+
+/// Load keys from a file, a directory or standard input.
+///
+/// Reads TSV, CSV, JSON, and etcd or Consul exports. For a directory, each file is stored with
+/// its relative path as the key. An interrupted import reports how many keys it stored, and is
+/// safe to repeat.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// File or directory to import, or - for standard input.
+    path: PathBuf,
+    /// Prepend PREFIX to every key.
+    #[arg(long, default_value = "")]
+    prefix: OsString,
+    /// Maximum number of writes in flight, from 1 to 1024.
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=1024))]
+    #[arg(value_name = "N")]
+    outstanding: u16,
+    /// Parse the input as CSV, which is implied for files named *.csv [default: the separator
+    /// is detected]
+    #[arg(long, value_name = "SEPARATOR", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "", value_parser = values::or_empty(separator))]
+    csv: Option<MaybeEmpty<u8>>,
+    /// Character encoding of the input [default: UTF-8, or UTF-16 with a byte order mark]
+    #[arg(long, value_name = "NAME", value_parser = parse_encoding)]
+    encoding: Option<&'static Encoding>,
+    /// Disable format detection and unquoting: split each line at its first tab into a key and
+    /// a value.
+    #[arg(long, conflicts_with_all = ["csv", "encoding"])]
+    verbatim: bool,
+    /// How to import keys that have an etcd lease or a Consul session: skip them, keep them
+    /// without a TTL, or set a TTL such as 60s [default: report them as not stored]
+    #[arg(long, value_name = "skip|keep|TIME", value_parser = parse_leased)]
+    leased: Option<Leased>,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  tandem export user/ > users.tsv
+  tandem import users.tsv --prefix copy/
+  echo 'color,blue' | tandem import - --csv
+
+Other sources:
+  tandem import ./site --prefix site/
+  tandem import old.tsv --encoding windows-1252
+  tandem export user/ | tandem --config other.toml import -
+  consul kv export | tandem import -
+  etcdctl get '' --prefix -w json | tandem import - --leased skip
+
+Input formats:
+  A TSV line has a key, a tab and a value. Binary data is quoted: $'caf\\xe9'.
+  A header row can name the columns key, value and ttl in any order.
+  A JSON object has the fields key and value (or key_hex and value_hex for
+  binary data), and an optional ttl in seconds.";
+
+impl Command for Args {
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        let Args { path, prefix, outstanding, csv, encoding, verbatim, leased } = self;
+        let layout = match csv {
+            _ if verbatim => Layout::Verbatim,
+            Some(separator) => Layout::Csv(separator.0),
+            None => Layout::Detect,
+        };
+        let (prefix, outstanding) = (values::bytes("--prefix", prefix)?, usize::from(outstanding));
+        let leased = leased.unwrap_or_default();
+        Ok(Task::client(Import { path, prefix, outstanding, layout, encoding, leased }))
+    }
+}
+
+/// Parses the column separator of `--csv`.
+fn separator(text: &str) -> Result<u8, String> {
+    match text.as_bytes() {
+        [byte] => Ok(*byte),
+        b"\\t" | b"tab" => Ok(b'\t'),
+        _ => Err("expected a single character such as ; or the word tab".to_owned()),
+    }
+}
+
+/// Parses a WHATWG encoding label.
+fn parse_encoding(text: &str) -> Result<&'static Encoding, String> {
+    Encoding::for_label(text.as_bytes()).ok_or_else(|| {
+        "unknown encoding; expected a WHATWG label such as utf-8, utf-16le, windows-1252, \
+         iso-8859-2, shift_jis or gbk"
+            .to_owned()
+    })
+}
+
+/// Parses the policy of `--leased`.
+fn parse_leased(text: &str) -> Result<Leased, String> {
+    match text {
+        "skip" => Ok(Leased::Skip),
+        "keep" => Ok(Leased::Keep),
+        ttl => values::ttl(ttl)
+            .map(Leased::Expire)
+            .map_err(|_| "expected skip, keep, or a TTL of at least 1ms, such as 60s".to_owned()),
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Import {
+    pub(super) path: PathBuf,
+    pub(super) prefix: Bytes,
+    pub(super) outstanding: usize,
+    pub(super) layout: Layout,
+    pub(super) encoding: Option<&'static Encoding>,
+    pub(super) leased: Leased,
+}
+
+impl ClientTask for Import {
+    fn profile(&self) -> Profile {
+        Profile { workload: Workload::Bulk, ..Profile::CLIENT }
+    }
+
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        let progress = ProgressBar::no_length();
+        let limits = &context.limits;
+        let items = open(self, limits, &progress).map_err(|message| {
+            Failure::usage(format!("cannot import {}: {message}", name(self)))
+        })?;
+        progress.enable_steady_tick(TICK);
+        let session = context.session();
+        let mut loader = Loader::new(session, self.outstanding, context.timeout, &progress);
+        let mut stopped = None;
+        for item in items {
+            match item {
+                Ok(Item::Record(record)) => {
+                    let key = [&self.prefix[..], &record.key].concat().into();
+                    loader.put(Record { key, ..record });
+                }
+                Ok(Item::Note(message)) => warn(&progress, &message),
+                Ok(Item::Missing(message)) => loader.tally.miss(&progress, &message),
+                Err(message) => {
+                    stopped = Some((Exit::Usage, format!("{message} ({})", name(self))));
+                    break;
+                }
+            }
+            if loader.is_stalled() {
+                let message = "the cluster is not accepting writes".to_owned();
+                stopped = Some((Exit::Unavailable, message));
+                break;
+            }
+        }
+        let tally = loader.finish();
+        progress.finish_and_clear();
+        print_summary(context, &tally, stopped.as_ref().map(|(_, message)| &message[..]))?;
+        let exit = tally.exit.unwrap_or(Exit::Done);
+        match stopped {
+            Some((reason, message)) => Err(Failure {
+                exit: if exit == Exit::Unknown { exit } else { reason },
+                message: format!("the import stopped early: {message}"),
+            }),
+            None => Ok(exit),
+        }
+    }
+}
+
+fn print_summary(context: &Context, tally: &Tally, stopped: Option<&str>) -> io::Result<()> {
+    let Tally { done, not_done, unknown, .. } = tally;
+    let keys = if *done == 1 { "key" } else { "keys" };
+    match (context.format, stopped) {
+        (Format::Json, None) => {
+            output::json(&json!({ "done": done, "not_done": not_done, "unknown": unknown }))
+        }
+        (Format::Json, Some(stopped)) => output::json(&json!({
+            "done": done, "not_done": not_done, "unknown": unknown, "stopped": stopped,
+        })),
+        (Format::Table, None) if not_done + unknown == 0 => {
+            output::line(format_args!("{done} {keys} stored"))
+        }
+        (Format::Table, Some(_)) if not_done + unknown == 0 => {
+            output::line(format_args!("{done} {keys} stored; the import is incomplete"))
+        }
+        (Format::Table, _) => output::line(format_args!(
+            "{done} {keys} stored, {not_done} failed, {unknown} unknown; it is safe to repeat the \
+             import"
+        )),
+    }
+}
+
+fn name(import: &Import) -> String {
+    if is_stdin(&import.path) {
+        return "standard input".to_owned();
+    }
+    import.path.display().to_string()
+}
+
+fn is_stdin(path: &Path) -> bool {
+    path.as_os_str() == "-"
+}
+
+/// Opens the input. ReadOptions the items advances `progress`.
+fn open<'a>(
+    import: &'a Import,
+    limits: &Limits,
+    progress: &ProgressBar,
+) -> Result<Items<'a>, String> {
+    let value_max = limits.value_bytes_max as usize;
+    let length_max =
+        CHARACTERS_PER_BYTE_MAX * (limits.key_bytes_max as usize + value_max) + LINE_OVERHEAD_BYTES;
+    let path = &import.path;
+    let mut layout = import.layout;
+    let (from, length): (Box<dyn Read>, Option<u64>) = if is_stdin(path) {
+        (Box::new(io::stdin()), None)
+    } else {
+        let metadata = path.metadata().map_err(|error| error.to_string())?;
+        if metadata.is_dir() {
+            files::refuse_redis(path)?;
+            style(progress, "{spinner} {msg} keys stored, {elapsed}");
+            return Ok(files::with_redis_warning(files::items(path, value_max)));
+        }
+        let is_csv = path.extension().is_some_and(|it| it.eq_ignore_ascii_case("csv"));
+        if is_csv && layout == Layout::Detect {
+            layout = Layout::Csv(None);
+        }
+        let file = File::open(path).map_err(|error| error.to_string())?;
+        (Box::new(file), metadata.is_file().then_some(metadata.len()))
+    };
+    match length {
+        Some(length) => {
+            progress.set_length(length);
+            style(progress, "{bar:30} {bytes}/{total_bytes}, {msg} keys stored, {eta} left");
+        }
+        None => style(progress, "{spinner} {msg} keys stored, {bytes}, {elapsed}"),
+    }
+    let text = Text::raw(progress.wrap_read(from));
+    signature::refuse_database(&text.head)?;
+    let Import { encoding, leased, .. } = *import;
+    detect::items(text, ReadOptions { layout, encoding, leased, length_max })
+}
+
+fn style(progress: &ProgressBar, template: &str) {
+    // If the template is invalid, the default style is good enough.
+    if let Ok(style) = ProgressStyle::with_template(template) {
+        progress.set_style(style);
+    }
+}

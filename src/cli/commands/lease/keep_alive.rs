@@ -1,0 +1,97 @@
+//! `tandem lease keep-alive`: renews a lease and its keys until it is interrupted.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use tandem_client::{Error, Lease, NotDone};
+use tandem_os::clock;
+use tandem_protocol::text;
+use tandem_protocol::types::Key;
+use tandem_server::{Exit, say};
+use tokio::time::{MissedTickBehavior, interval};
+
+use crate::command::{ClientTask, Command, Profile, Task};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::parser::globals::Globals;
+use crate::parser::values;
+use crate::signals::{self, Signals};
+
+/// Renew a lease and its keys until Ctrl-C.
+///
+/// Exits with 1 if the lease has expired or was revoked.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Name of the lease.
+    #[arg(value_name = "NAME")]
+    lease: OsString,
+    /// Renew once and exit.
+    #[arg(long)]
+    once: bool,
+}
+
+impl Command for Args {
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        Ok(Task::client(KeepAlive { name: values::bytes("NAME", self.lease)?, once: self.once }))
+    }
+}
+
+#[derive(Debug)]
+struct KeepAlive {
+    name: Key,
+    once: bool,
+}
+
+impl ClientTask for KeepAlive {
+    fn profile(&self) -> Profile {
+        Profile::SUSTAINED
+    }
+
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        let Some(lease) = super::find(context, &self.name)? else { return Ok(Exit::NotFound) };
+        renew(lease, self.once, context.timeout)
+    }
+}
+
+/// Renews a lease until a signal arrives or the lease expires. A signal does not interrupt a
+/// renewal, which has to record the new revisions of the keys.
+fn renew(mut lease: Lease, once: bool, timeout: Duration) -> Result<Exit, Failure> {
+    let runtime = signals::runtime()?;
+    runtime.block_on(async {
+        let mut signals = Signals::listen()?;
+        let period = (lease.lifetime() / 4).max(Duration::from_millis(1));
+        if !once {
+            // A key set that does not answer must not delay the next renewal of the other keys.
+            lease.set_timeout(timeout.min(lease.lifetime() / 2));
+        }
+        let name = text::named(lease.name()).to_string();
+        let mut ticks = interval(period);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                biased;
+                _ = signals.next() => return Ok(Exit::Done),
+                _ = ticks.tick() => {}
+            }
+            let message = match lease.keep_alive().await {
+                Ok(true) if once => return Ok(Exit::Done),
+                Ok(true) => continue,
+                Ok(false) => format!("lease {name} has expired or was revoked"),
+                Err(error) if once => return Err(error.into()),
+                Err(error) if clock::now() < lease.expires_by() => {
+                    say(format_args!(
+                        "tandem: could not renew all keys of lease {name}: {error}; retrying"
+                    ));
+                    continue;
+                }
+                Err(error @ Error::NotDone { why: NotDone::Refused(_), .. }) => {
+                    return Err(error.into());
+                }
+                Err(error) => {
+                    format!("lease {name} expired because it could not be renewed: {error}")
+                }
+            };
+            return Err(Failure { exit: Exit::NotFound, message });
+        }
+    })
+}

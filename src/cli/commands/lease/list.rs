@@ -1,0 +1,49 @@
+//! `tandem lease list`: prints each lease with its TTL and its keys.
+
+use humantime::format_duration;
+use tandem_client::block_on;
+use tandem_protocol::text;
+use tandem_server::Exit;
+
+use crate::command::{ClientTask, Command, Profile, Task};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::{self, Format};
+use crate::parser::globals::Globals;
+
+/// List all leases with their TTLs and keys.
+#[derive(Debug, clap::Args)]
+pub struct Args {}
+
+impl Command for Args {
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        Ok(Task::client(self))
+    }
+}
+
+impl ClientTask for Args {
+    fn profile(&self) -> Profile {
+        Profile::SUSTAINED
+    }
+
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        for lease in block_on(context.session().leases())? {
+            let (name, ttl) = (lease.name(), lease.lifetime());
+            match context.format {
+                Format::Json => {
+                    let mut object = output::bytes_field("lease", name);
+                    let keys = lease.keys().map(|it| text::shown(it).to_string());
+                    object.insert("keys".to_owned(), keys.collect::<Vec<_>>().into());
+                    object.insert("lifetime_ms".to_owned(), (ttl.as_millis() as u64).into());
+                    output::json(&object.into())?;
+                }
+                Format::Table => {
+                    let keys = lease.keys().map(|it| format!("\t{}", text::shown(it)));
+                    let (name, keys) = (text::shown(name), keys.collect::<String>());
+                    output::line(format_args!("{name}\t{}{keys}", format_duration(ttl)))?;
+                }
+            }
+        }
+        Ok(Exit::Done)
+    }
+}

@@ -1,0 +1,47 @@
+//! `tandem lease`: leases, which let a group of keys expire together.
+
+mod grant;
+mod keep_alive;
+mod list;
+mod revoke;
+
+use tandem_client::{Lease, block_on};
+use tandem_protocol::text;
+use tandem_protocol::types::Key;
+use tandem_server::say;
+
+use crate::command::Entry;
+use crate::context::Context;
+use crate::failure::Failure;
+
+/// Manage leases, which let a group of keys expire together.
+///
+/// A lease expires with its keys unless it is renewed. Deleting a key, or overwriting it
+/// without --lease, detaches the key from its lease. A lease is stored as the key lease/NAME
+/// and is maintained by clients, so its keys are not deleted atomically.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {}
+
+const EXAMPLES: &str = "\
+Examples:
+  tandem lease grant web-1 --ttl 60s
+  tandem put services/web/1 10.0.0.7:80 --lease web-1
+  tandem lease keep-alive web-1                  # runs until Ctrl-C
+  tandem lease revoke web-1";
+
+pub const COMMANDS: &[Entry] = &[
+    Entry::command::<grant::Args>("grant"),
+    Entry::command::<keep_alive::Args>("keep-alive"),
+    Entry::command::<revoke::Args>("revoke"),
+    Entry::command::<list::Args>("list"),
+];
+
+/// Reads the lease `name`. Prints an error if the lease does not exist.
+pub(super) fn find(context: &Context, name: &Key) -> Result<Option<Lease>, Failure> {
+    let lease = block_on(context.session().lease(name.clone()))?;
+    if lease.is_none() {
+        say(format_args!("tandem: lease {} not found", text::named(name)));
+    }
+    Ok(lease)
+}

@@ -1,0 +1,44 @@
+//! `tandem lease revoke`: deletes a lease and its keys.
+
+use std::ffi::OsString;
+
+use tandem_client::block_on;
+use tandem_protocol::types::Key;
+use tandem_server::Exit;
+
+use crate::command::{ClientTask, Command, Profile, Task};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::parser::globals::Globals;
+use crate::parser::values;
+
+/// Revoke a lease and delete its keys.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Name of the lease.
+    #[arg(value_name = "NAME")]
+    lease: OsString,
+}
+
+impl Command for Args {
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        Ok(Task::client(Revoke { name: values::bytes("NAME", self.lease)? }))
+    }
+}
+
+#[derive(Debug)]
+struct Revoke {
+    name: Key,
+}
+
+impl ClientTask for Revoke {
+    fn profile(&self) -> Profile {
+        Profile::SUSTAINED
+    }
+
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        let Some(lease) = super::find(context, &self.name)? else { return Ok(Exit::NotFound) };
+        block_on(lease.revoke())?;
+        Ok(Exit::Done)
+    }
+}

@@ -1,0 +1,197 @@
+//! The process that holds the lock of `tandem lock` and runs its command.
+//!
+//! Invariant: while any process of the job runs, the lock is renewed, and the supervisor has a
+//! deadline that is earlier than the lock can expire.
+
+use std::ffi::{CStr, OsString};
+use std::io;
+use std::process::{Command, ExitStatus};
+
+use rustix::process::Signal;
+use tandem_client::Lock;
+use tandem_os::clock;
+use tandem_protocol::text;
+use tandem_protocol::time::{Span, Time};
+use tandem_server::process::descendants::Descendants;
+use tandem_server::{Exit, say};
+
+use super::job::{Job, exit_code};
+use super::link::{self, SupervisorLink};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::lock::LockRequest;
+use crate::lock::acquire::acquire;
+use crate::lock::schedule::{Schedule, release, renew_when_due, sleep_until};
+use crate::signals::Signals;
+
+/// The keeper's process name. It does not contain "tandem", so that `killall -9 tandem` leaves one
+/// process to stop the command.
+pub(super) const NAME: &CStr = c"lock-keeper";
+
+/// The longest time between SIGTERM and SIGKILL after the lock was lost or a process was killed.
+pub(super) const ABRUPT_GRACE_MAX: Span = Span::from_millis(5_000);
+
+/// SIGKILL is repeated at this interval until every process is gone.
+const KILL_INTERVAL: Span = Span::from_millis(200);
+
+const NEVER: Time = Time(u64::MAX);
+
+/// Acquires the lock, and runs the command under it.
+pub(super) async fn run(
+    context: &Context,
+    request: &LockRequest,
+    command: &[OsString],
+    signals: &mut Signals,
+) -> Result<Exit, Failure> {
+    let Some((program, arguments)) = command.split_first() else {
+        return Err(Failure::usage("there is no command to run".to_owned()));
+    };
+    let unsupervised = |error| {
+        Failure::usage(format!("cannot set up process supervision for the command: {error}"))
+    };
+    // The name is cosmetic, so a failure is ignored.
+    let _ = rustix::thread::set_name(NAME);
+    let mut link = SupervisorLink::open().map_err(unsupervised)?;
+    let descendants = Descendants::track().map_err(unsupervised)?;
+    let lock = acquire(context, request, &holder().into(), signals).await?;
+    let mut command = Command::new(program);
+    command
+        .args(arguments)
+        .env_remove(link::VARIABLE)
+        .env("TANDEM_LOCK", text::shown(&request.name).to_string())
+        .env("TANDEM_LOCK_TOKEN", lock.token().to_string());
+    let schedule = Schedule::of(&lock);
+    link.set_deadline(Some(schedule.backstop)).map_err(unsupervised)?;
+    let job = match Job::start(descendants, &mut command) {
+        Ok(job) => job,
+        Err(error) => {
+            link.set_deadline(None).map_err(unsupervised)?;
+            release(lock).await;
+            let program = program.to_string_lossy();
+            return Err(Failure::usage(format!("cannot start {program}: {error}")));
+        }
+    };
+    link.set_command(job.command());
+    link.set_deadline(Some(schedule.backstop)).map_err(unsupervised)?;
+    let mut keeper = Keeper { lock, job, link, schedule, is_lost: false, phase: Phase::Running };
+    // After an error the supervisor still has its deadline, and stops the command.
+    let status = keeper.keep(signals).await.map_err(unsupervised)?;
+    keeper.link.set_deadline(None).map_err(unsupervised)?;
+    if keeper.lock.is_held() {
+        release(keeper.lock).await;
+    }
+    // A command that was signalled to stop may have left its work unfinished.
+    let is_cut_short = keeper.phase != Phase::Running && status.success();
+    Ok(if is_cut_short { Exit::Unknown } else { Exit::Command(exit_code(status)) })
+}
+
+/// The lock's value, which identifies its holder to operators.
+fn holder() -> String {
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let supervisor = std::os::unix::process::parent_id();
+    format!("{} process {supervisor} since {}", host.trim(), clock::wall_clock())
+}
+
+/// How far the keeper has gone to stop the job. Forwarded signals do not count.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Phase {
+    Running,
+    /// SIGTERM was sent. SIGKILL follows at `kill_by`, or earlier if the lock could expire.
+    Terminating {
+        kill_by: Time,
+    },
+    Killed {
+        again_at: Time,
+    },
+}
+
+struct Keeper {
+    lock: Lock,
+    job: Job,
+    link: SupervisorLink,
+    /// As of the last successful renewal.
+    schedule: Schedule,
+    is_lost: bool,
+    phase: Phase,
+}
+
+impl Keeper {
+    /// Renews the lock until the job has finished, and stops the job if the lock is in danger.
+    async fn keep(&mut self, signals: &mut Signals) -> io::Result<ExitStatus> {
+        loop {
+            let deadline = match self.phase {
+                Phase::Running => self.schedule.terminate,
+                Phase::Terminating { kill_by } => kill_by.min(self.schedule.kill),
+                Phase::Killed { again_at } => again_at,
+            };
+            tokio::select! {
+                biased;
+                status = self.job.finished() => return status,
+                () = sleep_until(deadline) => self.on_deadline()?,
+                is_held = renew_when_due(&mut self.lock), if !self.is_lost => {
+                    self.on_renewal(is_held)?;
+                }
+                signal = signals.next() => self.on_signal(signal)?,
+            }
+        }
+    }
+
+    fn on_renewal(&mut self, is_held: bool) -> io::Result<()> {
+        if !is_held {
+            self.is_lost = true;
+            return self
+                .abort("the lock is lost: its key has expired, or was deleted or overwritten");
+        }
+        self.schedule = Schedule::of(&self.lock);
+        if let Phase::Killed { .. } = self.phase {
+            return Ok(());
+        }
+        self.link.set_deadline(Some(self.schedule.backstop))
+    }
+
+    fn on_signal(&mut self, signal: Signal) -> io::Result<()> {
+        if self.link.is_supervisor_alive() {
+            self.job.signal(signal)
+        } else {
+            self.abort("`tandem lock` was killed")
+        }
+    }
+
+    fn on_deadline(&mut self) -> io::Result<()> {
+        let now = clock::now();
+        if self.phase == Phase::Running && now < self.schedule.kill {
+            // If a renewal succeeds after all, the command may take its time.
+            return self.terminate(NEVER, "the lock could not be renewed, and may be lost");
+        }
+        let killed = self.job.kill();
+        let before =
+            std::mem::replace(&mut self.phase, Phase::Killed { again_at: now + KILL_INTERVAL });
+        if let Phase::Killed { .. } = before {
+            return Ok(());
+        }
+        self.link.set_deadline(None)?;
+        match killed {
+            Ok(()) => say("tandem: killed the command so that it cannot run without the lock"),
+            Err(error) => say(format_args!("tandem: cannot kill the command: {error}")),
+        }
+        Ok(())
+    }
+
+    /// Stops the job within a short grace period.
+    fn abort(&mut self, reason: &str) -> io::Result<()> {
+        self.terminate(clock::now() + self.schedule.grace().min(ABRUPT_GRACE_MAX), reason)
+    }
+
+    fn terminate(&mut self, kill_by: Time, reason: &str) -> io::Result<()> {
+        match &mut self.phase {
+            Phase::Running => {
+                self.phase = Phase::Terminating { kill_by };
+                self.job.signal(Signal::TERM)?;
+                say(format_args!("tandem: {reason}; sent SIGTERM to the command"));
+            }
+            Phase::Terminating { kill_by: known } => *known = kill_by.min(*known),
+            Phase::Killed { .. } => {}
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,125 @@
+//! `tandem put`: writes a key, with an optional TTL or lease.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde_json::json;
+use tandem_client::{WriteTo, block_on};
+use tandem_protocol::text;
+use tandem_protocol::types::Key;
+use tandem_server::Exit;
+
+use super::lease;
+use crate::command::{ClientTask, Command, KeyCompletion, Syntax, Task};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::input::Input;
+use crate::output;
+use crate::parser::globals::Globals;
+use crate::parser::options::{Acks, Ttl};
+use crate::parser::values;
+
+/// Set the value of a key.
+#[derive(Debug, clap::Args)]
+#[command(visible_alias = "set", after_help = EXAMPLES)]
+#[command(override_usage = "tandem put [OPTIONS] <KEY> <VALUE>\n       \
+                            tandem put [OPTIONS] <KEY> --file <FILE>")]
+pub struct Args {
+    /// Key to write.
+    key: OsString,
+    #[command(flatten)]
+    source: Source,
+    #[command(flatten)]
+    ttl: Ttl,
+    /// Attach the key to this lease, so that the key expires with the lease [default: no lease]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["ttl", "ack"])]
+    lease: Option<OsString>,
+    #[command(flatten)]
+    acks: Acks,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  tandem put greeting hello
+  tandem put session/42 alice --ttl 30m
+  tandem put config/cluster --file cluster.toml
+  date | tandem put last-run -";
+
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = false)]
+struct Source {
+    /// Value to store, or - to read the value from standard input.
+    value: Option<OsString>,
+    /// Read the value from FILE.
+    #[arg(long, value_name = "FILE")]
+    file: Option<PathBuf>,
+}
+
+impl Command for Args {
+    const SYNTAX: Syntax = Syntax {
+        takes_values: true,
+        extra_argument_hint: "; for a TTL, use --ttl",
+        key_completion: KeyCompletion::First,
+        ..Syntax::DEFAULT
+    };
+
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        let key = values::key(self.key)?;
+        let value = match self.source {
+            Source { file: Some(path), .. } => Input::File(path),
+            Source { value, .. } => Input::parse(value.unwrap_or_default())?,
+        };
+        Ok(match self.lease {
+            Some(lease) => {
+                Task::client(PutWithLease { key, value, lease: values::bytes("--lease", lease)? })
+            }
+            None => Task::client(Put { key, value, ttl: self.ttl.ttl, to: self.acks.write_to() }),
+        })
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Put {
+    pub(super) key: Key,
+    pub(super) value: Input,
+    pub(super) ttl: Option<Duration>,
+    pub(super) to: WriteTo,
+}
+
+impl ClientTask for Put {
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        let (key, value) = (self.key.clone(), self.value.read()?);
+        let session = context.session().with_writes(self.to);
+        let written = match self.ttl {
+            Some(ttl) => block_on(session.put_for(key, value, ttl))?,
+            None => block_on(session.put(key, value))?,
+        };
+        let revision = output::revision(written.revision());
+        let json =
+            || json!({ "position": output::position(written.position), "revision": revision });
+        context.print(json, &format!("stored, revision {revision}"))?;
+        Ok(Exit::Done)
+    }
+}
+
+/// Writes a key that expires with a lease.
+#[derive(Debug)]
+pub(super) struct PutWithLease {
+    pub(super) key: Key,
+    pub(super) value: Input,
+    pub(super) lease: Key,
+}
+
+impl ClientTask for PutWithLease {
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        let (key, value, name) = (self.key.clone(), self.value.read()?, &self.lease);
+        let Some(mut lease) = lease::find(context, name)? else { return Ok(Exit::NotFound) };
+        if !block_on(lease.put(key, value))? {
+            let message = format!("lease {} has expired or was revoked", text::named(name));
+            return Err(Failure { exit: Exit::NotFound, message });
+        }
+        context.print(|| json!({ "stored": true }), "stored")?;
+        Ok(Exit::Done)
+    }
+}

@@ -1,0 +1,214 @@
+//! `tandem --role meta rebuild`: rebuilds the metaserver's lost state, and prints the outcome.
+
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tandem_config::ClusterConfig;
+use tandem_metaserver::rebuild::{Gap, Rebuilt, sets_in_words};
+use tandem_protocol::types::{KeySet, Member, ServerId};
+use tandem_server::meta::{self, REBUILD_WAIT};
+use tandem_server::{Exit, process_config, say, startup};
+
+use crate::command::{Command, LocalTask, Syntax, Task};
+use crate::failure::Failure;
+use crate::output::Format;
+use crate::parser::globals::{Globals, Role};
+use crate::parser::values;
+
+/// Rebuild lost metaserver state from the servers (--role meta).
+///
+/// Stop the metaserver first; its state directory must be empty. The rebuild listens on the
+/// metaserver's addresses, collects the state of every server in cluster.toml, and starts the
+/// servers that have `spawn = true`. Other servers can keep running or be restarted.
+///
+/// The new state is written only if every member of each key set's latest configuration reports
+/// with its data intact. Otherwise the rebuild lists the missing servers and writes nothing.
+/// Start the metaserver afterwards.
+///
+/// Run each server on its most recent state directory: without the lost state, an outdated
+/// directory cannot be detected.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+#[command(override_usage = "tandem --role meta rebuild [OPTIONS]")]
+pub struct Args {
+    /// How long to wait for all servers to report [default: 30s]
+    #[arg(long, value_name = "TIME", value_parser = values::duration)]
+    wait: Option<Duration>,
+    /// Proceed without these servers, whose data is permanently lost. Writes that only they
+    /// held are lost [default: none]
+    #[arg(long, value_name = "SERVER", value_parser = values::server, value_delimiter = ',')]
+    without: Vec<ServerId>,
+    /// State directory of the metaserver [default: from cluster.toml]
+    #[arg(long, value_name = "DIR")]
+    state: Option<PathBuf>,
+}
+
+const EXAMPLES: &str = "\
+Rebuilding:
+  tandem --role meta rebuild --wait 2m
+
+Rebuilding after losing a server:
+  Key sets that depend on the lost server are reported as lost. Start the
+  metaserver after the rebuild, then recover them from another server:
+
+  tandem --role meta rebuild --without 3
+  tandem admin recover --all --from 1 --accept-loss
+
+Exit codes:
+  0  the state was rebuilt
+  3  a server did not respond; nothing was written
+  5  the rebuild was refused; nothing was written";
+
+impl Command for Args {
+    const SYNTAX: Syntax =
+        Syntax { roles: &[Role::Client, Role::Meta], is_in_repl: false, ..Syntax::DEFAULT };
+
+    fn validate(self, globals: &Globals) -> Result<Task, String> {
+        // The client role is accepted up to here, for the sake of this message.
+        if globals.role != Role::Meta {
+            return Err(
+                "rebuild runs as the metaserver; use `tandem --role meta rebuild`".to_owned()
+            );
+        }
+        Ok(Task::process(self))
+    }
+}
+
+impl LocalTask for Args {
+    fn run(&self, globals: &Globals) -> Result<Exit, Failure> {
+        let mut overrides = globals.overrides.clone();
+        overrides.state = self.state.clone().or(overrides.state);
+        let wait = self.wait.unwrap_or(REBUILD_WAIT);
+        Ok(startup::run_stateful(&globals.config, |config| {
+            let config = process_config::for_metaserver(config, None, &overrides)?;
+            meta::rebuild(&config, wait, &self.without, |it| print(&config, globals.format, it))
+        }))
+    }
+}
+
+/// Prints the rebuilt state, or the gaps that prevented the rebuild.
+fn print(
+    config: &ClusterConfig,
+    format: Format,
+    outcome: &Result<Rebuilt, Vec<Gap>>,
+) -> anyhow::Result<Exit> {
+    let mut out = io::stdout().lock();
+    let exit = match outcome {
+        Ok(_) => Exit::Done,
+        Err(gaps) if gaps.iter().all(Gap::may_pass) => Exit::Unavailable,
+        Err(_) => Exit::Refused,
+    };
+    match (format, outcome) {
+        (Format::Json, Ok(rebuilt)) => writeln!(out, "{}", rebuilt_json(rebuilt))?,
+        (Format::Json, Err(gaps)) => writeln!(out, "{}", gaps_json(gaps))?,
+        (Format::Table, Ok(rebuilt)) => write_rebuilt(&mut out, config, rebuilt)?,
+        (Format::Table, Err(gaps)) => {
+            for gap in gaps {
+                say(format_args!("tandem: {gap}"));
+            }
+            say(format_args!("tandem: nothing was written, and the servers are unaffected"));
+        }
+    }
+    Ok(exit)
+}
+
+fn write_rebuilt(
+    out: &mut impl Write,
+    config: &ClusterConfig,
+    rebuilt: &Rebuilt,
+) -> io::Result<()> {
+    let servers: Vec<String> = rebuilt.servers.iter().map(Member::to_string).collect();
+    writeln!(
+        out,
+        "rebuilt the metaserver's state: cluster {}, {} key sets with {} replicas each, servers {}",
+        rebuilt.cluster,
+        rebuilt.sets,
+        rebuilt.copies,
+        servers.join(", ")
+    )?;
+    if !rebuilt.below_floor.is_empty() {
+        writeln!(
+            out,
+            "{} had too few replicas to accept writes: until re-replication completes, the data \
+             exists only on the current members",
+            sets_in_words(&rebuilt.below_floor)
+        )?;
+    }
+    let lost_before: Vec<KeySet> =
+        rebuilt.lost.iter().filter(|it| !rebuilt.given_up.contains(it)).copied().collect();
+    if !lost_before.is_empty() {
+        writeln!(out, "{}: LOST before the rebuild, and still LOST", sets_in_words(&lost_before))?;
+    }
+    if !rebuilt.given_up.is_empty() {
+        writeln!(
+            out,
+            "{}: LOST, because a server with a replica is missing. Once the metaserver is running, \
+             `tandem status` lists the servers with stale replicas, and `tandem admin recover \
+             --all --from N --accept-loss` recovers from the replicas on server N",
+            sets_in_words(&rebuilt.given_up)
+        )?;
+    }
+    writeln!(
+        out,
+        "start the metaserver: tandem --role meta --config {}\nif the lost state is found later, \
+         never start a metaserver with it",
+        config.path().display()
+    )
+}
+
+fn numbers(sets: &[KeySet]) -> Vec<u16> {
+    sets.iter().map(|it| it.0).collect()
+}
+
+fn rebuilt_json(rebuilt: &Rebuilt) -> Value {
+    let member = |it: &Member| json!({ "server": it.server.0, "incarnation": it.incarnation.0 });
+    json!({
+        "rebuilt": true,
+        "cluster": rebuilt.cluster.to_string(),
+        "servers": rebuilt.servers.iter().map(member).collect::<Vec<_>>(),
+        "key_sets": rebuilt.sets,
+        "copies": rebuilt.copies,
+        "below_write_floor": numbers(&rebuilt.below_floor),
+        "lost": numbers(&rebuilt.lost),
+        "given_up": numbers(&rebuilt.given_up),
+    })
+}
+
+fn gaps_json(gaps: &[Gap]) -> Value {
+    let gap = |it: &Gap| {
+        json!({
+            "reason": it.name(),
+            "server": it.server().map(|it| it.0),
+            "key_sets": numbers(it.sets()),
+            "words": it.to_string(),
+        })
+    };
+    json!({ "rebuilt": false, "missing": gaps.iter().map(gap).collect::<Vec<_>>() })
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a rebuild runs only in the metaserver role.
+    //! Method: parse the command with each role.
+
+    use tandem_server::process_config::Overrides;
+
+    use super::*;
+    use crate::parser::Invocation;
+    use crate::parser::testing::{error, parse_line};
+
+    #[test]
+    fn a_rebuild_requires_the_metaserver_role() {
+        let line = "--role meta rebuild --config c.toml --wait 5s --without 2,5 -o json";
+        let Invocation { globals, task, .. } = parse_line(line).expect(line);
+        let (wait, without) = (Some(Duration::from_secs(5)), vec![ServerId(2), ServerId(5)]);
+        let expected = Task::process(Args { wait, without, state: None });
+        assert_eq!(format!("{task:?}"), format!("{expected:?}"));
+        assert_eq!((globals.config, globals.format), ("c.toml".into(), Format::Json));
+        assert_eq!(globals.overrides, Overrides::default());
+        assert!(error("rebuild").contains("--role meta rebuild"));
+        assert!(parse_line("--role server --id 1 rebuild").is_err());
+    }
+}

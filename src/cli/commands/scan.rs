@@ -1,0 +1,92 @@
+//! `tandem scan`: lists the keys with a prefix in key order.
+
+use std::io::{self, Write};
+
+use bytes::Bytes;
+use indicatif::ProgressBar;
+use tandem_client::{ScanOptions, block_on};
+use tandem_server::Exit;
+
+use crate::command::{ClientTask, Command, KeyCompletion, Profile, Syntax, Task};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output;
+use crate::parser::globals::Globals;
+use crate::parser::options::Prefix;
+
+/// List keys and values in key order.
+///
+/// Keys are fetched in pages. Each page is consistent within its key set, but the scan as a
+/// whole is not a snapshot.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    #[command(flatten)]
+    prefix: Prefix,
+    /// Print at most N keys [default: no limit]
+    #[arg(long, value_name = "N")]
+    limit: Option<u64>,
+    /// Print keys without their values.
+    #[arg(long)]
+    keys_only: bool,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  tandem scan user/ --limit 10
+  tandem scan --prefix user/ --keys-only";
+
+impl Command for Args {
+    const SYNTAX: Syntax =
+        Syntax { has_prefix_switch: true, key_completion: KeyCompletion::First, ..Syntax::DEFAULT };
+
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        let Args { prefix, limit, keys_only } = self;
+        Ok(Task::client(Scan { prefix: prefix.validate()?, limit, keys_only }))
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Scan {
+    pub(super) prefix: Bytes,
+    pub(super) limit: Option<u64>,
+    pub(super) keys_only: bool,
+}
+
+impl ClientTask for Scan {
+    fn profile(&self) -> Profile {
+        Profile::SUSTAINED
+    }
+
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        self.print(context, &ProgressBar::hidden())
+    }
+}
+
+impl Scan {
+    /// Prints a line for each key, and counts the keys in `progress`.
+    pub(super) fn print(&self, context: &Context, progress: &ProgressBar) -> Result<Exit, Failure> {
+        let Scan { ref prefix, limit, keys_only } = *self;
+        let mut left = limit.unwrap_or(u64::MAX);
+        let page_items_max = ScanOptions::default().page_items_max;
+        let page_items_max =
+            u32::try_from(left).map_or(page_items_max, |it| it.min(page_items_max));
+        let options = ScanOptions { page_items_max, ..ScanOptions::default() };
+        let session = context.session();
+        let mut scan = if keys_only {
+            session.scan_keys(prefix.clone(), options)
+        } else {
+            session.scan(prefix.clone(), options)
+        };
+        let mut out = io::BufWriter::new(io::stdout().lock());
+        while left > 0 {
+            let Some(record) = block_on(scan.next())? else { break };
+            left -= 1;
+            let value = (!keys_only).then_some(&record.value);
+            output::record(&mut out, context.format, &record.key, value, record.revision)?;
+            progress.inc(1);
+        }
+        out.flush()?;
+        Ok(Exit::Done)
+    }
+}

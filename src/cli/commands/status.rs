@@ -1,0 +1,206 @@
+//! `tandem status`: prints the status of the cluster, once or at an interval.
+//!
+//! With `--watch`, each frame replaces the previous frame on a terminal, and is one line in JSON.
+//! An unreachable metaserver is shown in the frame and does not stop the command.
+
+use std::io::{self, IsTerminal};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tandem_client::block_on;
+use tandem_os::clock;
+use tandem_protocol::message::Overview;
+use tandem_server::Exit;
+use tandem_server::status::timestamp;
+use tokio::time::{MissedTickBehavior, interval};
+
+use crate::command::{ClientTask, Command, Profile, Task, Workload};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::{self, Format};
+use crate::parser::globals::Globals;
+use crate::parser::options::Health;
+use crate::parser::values;
+use crate::{signals, status};
+
+/// The shortest `--watch` interval. Each frame costs the metaserver a request.
+const INTERVAL_MIN: Duration = Duration::from_millis(50);
+
+/// The timeout of the request for one frame.
+const FRAME_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// ANSI escape sequences: cursor to the top left, erase the rest of the line, erase the rest of the
+/// screen.
+const HOME: &str = "\x1b[H";
+
+const CLEAR_LINE: &str = "\x1b[K";
+
+const CLEAR_BELOW: &str = "\x1b[J";
+
+/// Show the health of servers and key sets, and recent failovers.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// List every key set instead of a summary.
+    #[arg(long)]
+    sets: bool,
+    /// Refresh at this interval until Ctrl-C. With -o json, print one object per line [default:
+    /// 1s if TIME is omitted]
+    #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "1s")]
+    #[arg(value_parser = watch_interval)]
+    watch: Option<Duration>,
+    #[command(flatten)]
+    health: Health,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  tandem status --sets
+  tandem status -o json
+  tandem status --watch 500ms     # runs until Ctrl-C";
+
+fn watch_interval(text: &str) -> Result<Duration, String> {
+    let every = values::duration(text)?;
+    if every < INTERVAL_MIN {
+        return Err(format!(
+            "the interval must be at least {}",
+            humantime::format_duration(INTERVAL_MIN)
+        ));
+    }
+    Ok(every)
+}
+
+impl Command for Args {
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        Ok(Task::client(self))
+    }
+}
+
+impl ClientTask for Args {
+    fn profile(&self) -> Profile {
+        Profile {
+            workload: if self.watch.is_some() { Workload::Sustained } else { Workload::Brief },
+            warns_if_unreachable: false,
+            ..Profile::CLIENT
+        }
+    }
+
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        if let Some(every) = self.watch {
+            let terminal = io::stdout().is_terminal();
+            let screen = Screen { format: context.format, sets: self.sets, every, terminal };
+            signals::runtime()?.block_on(signals::until_interrupted(screen.refresh(context)))?;
+            return Ok(Exit::Done);
+        }
+        let overview = block_on(status::fetch(context, context.timeout))?;
+        match context.format {
+            Format::Json => output::json(&status::json(&overview))?,
+            Format::Table => output::text(&status::table(&overview, self.sets))?,
+        }
+        Ok(status::exit(&overview, self.health.exit_code))
+    }
+}
+
+/// The display of `--watch`.
+#[derive(Clone, Copy, Debug)]
+struct Screen {
+    format: Format,
+    sets: bool,
+    every: Duration,
+    terminal: bool,
+}
+
+impl Screen {
+    /// Prints a frame at each interval, until a write fails.
+    async fn refresh(&self, context: &Context) -> Result<(), Failure> {
+        let mut ticks = interval(self.every);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            let overview = match status::fetch(context, FRAME_TIMEOUT.min(context.timeout)).await {
+                Ok(overview) => Ok(overview),
+                Err(Failure { exit: Exit::Unavailable | Exit::Refused, message }) => Err(message),
+                Err(failure) => return Err(failure),
+            };
+            output::flushed(self.frame(&overview, &timestamp(clock::wall_clock())).as_bytes())?;
+        }
+    }
+
+    /// Renders an overview, or the error that prevented fetching it.
+    fn frame(&self, fetched: &Result<Overview, String>, at: &str) -> String {
+        match self.format {
+            Format::Json => {
+                let mut object = match fetched {
+                    Ok(overview) => status::json(overview),
+                    Err(message) => json!({ "ready": false, "error": message }),
+                };
+                object["at"] = Value::from(at);
+                format!("{object}\n")
+            }
+            Format::Table => {
+                let every = humantime::format_duration(self.every);
+                let body = match fetched {
+                    Ok(overview) => status::table(overview, self.sets),
+                    Err(message) => format!("{message}\n"),
+                };
+                let text = format!("{at}, every {every}; Ctrl-C to exit\n\n{body}\n");
+                if !self.terminal {
+                    return text;
+                }
+                let end = format!("{CLEAR_LINE}\n");
+                format!("{HOME}{}{CLEAR_BELOW}", text.replace('\n', &end))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a frame replaces the previous frame on a terminal, and is one line in JSON.
+    //! Method: frames of an empty status and of an error.
+
+    use super::*;
+    use crate::parser::testing::{client, error, task};
+
+    fn frame(format: Format, terminal: bool, fetched: &Result<Overview, String>) -> String {
+        let every = Duration::from_millis(500);
+        Screen { format, sets: false, every, terminal }.frame(fetched, "12:00:00")
+    }
+
+    #[test]
+    fn the_interval_has_a_default_and_a_minimum() {
+        let status =
+            |sets, watch| client(Args { sets, watch, health: Health { exit_code: false } });
+        assert_eq!(task("status"), status(false, None));
+        assert_eq!(task("status --watch"), status(false, Some(Duration::from_secs(1))));
+        let often = Some(Duration::from_millis(500));
+        assert_eq!(task("status --watch 500ms --sets"), status(true, often));
+        assert!(error("status --watch 1ms").contains("at least 50ms"));
+    }
+
+    #[test]
+    fn a_json_frame_is_one_line() {
+        let failed = Err("it is\naway".to_owned());
+        for (fetched, ready) in [(Ok(Overview::default()), false), (failed, false)] {
+            let text = frame(Format::Json, true, &fetched);
+            assert_eq!(text.matches('\n').count(), 1, "{text}");
+            let object: Value = serde_json::from_str(&text).expect("JSON");
+            assert_eq!(object["ready"], ready);
+            assert_eq!(object["at"], "12:00:00");
+            assert_eq!(object["error"].is_string(), fetched.is_err());
+        }
+    }
+
+    #[test]
+    fn a_terminal_frame_overwrites_the_previous_frame() {
+        let failed = Err("the metaserver does not answer".to_owned());
+        let plain = frame(Format::Table, false, &failed);
+        assert_eq!(
+            plain,
+            "12:00:00, every 500ms; Ctrl-C to exit\n\nthe metaserver does not answer\n\n"
+        );
+        let drawn = frame(Format::Table, true, &failed);
+        assert!(drawn.starts_with("\x1b[H12:00:00") && drawn.ends_with("\x1b[J"), "{drawn:?}");
+        assert!(!drawn.replace("\x1b[K\n", "").contains('\n'), "every line is cleared: {drawn:?}");
+    }
+}

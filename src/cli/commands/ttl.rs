@@ -1,0 +1,53 @@
+//! `tandem ttl`: prints the remaining TTL of a key.
+
+use std::ffi::OsString;
+
+use humantime::format_duration;
+use serde_json::json;
+use tandem_client::block_on;
+use tandem_protocol::text;
+use tandem_protocol::types::Key;
+use tandem_server::{Exit, say};
+
+use crate::command::{ClientTask, Command, KeyCompletion, Syntax, Task};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::parser::globals::Globals;
+use crate::parser::values;
+
+/// Print the remaining TTL of a key.
+///
+/// Exits with 1 if the key does not exist.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Key to inspect.
+    key: OsString,
+}
+
+impl Command for Args {
+    const SYNTAX: Syntax = Syntax { key_completion: KeyCompletion::First, ..Syntax::DEFAULT };
+
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        Ok(Task::client(PrintTtl { key: values::key(self.key)? }))
+    }
+}
+
+#[derive(Debug)]
+struct PrintTtl {
+    key: Key,
+}
+
+impl ClientTask for PrintTtl {
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        let measure = block_on(context.session().measure(self.key.clone()))?;
+        if measure.length.is_none() {
+            say(format_args!("tandem: key {} not found", text::named(&self.key)));
+            return Ok(Exit::NotFound);
+        }
+        let ttl = measure.expires_in;
+        let json = || json!({ "expires_in_ms": ttl.map(|it| it.as_millis() as u64) });
+        let message = ttl.map_or("no TTL".to_owned(), |it| format_duration(it).to_string());
+        context.print(json, &message)?;
+        Ok(Exit::Done)
+    }
+}

@@ -1,0 +1,113 @@
+//! `tandem wait --ready`: polls the status until every key set is available and fully replicated.
+
+use std::thread;
+use std::time::Duration;
+
+use serde_json::json;
+use tandem_client::block_on;
+use tandem_os::clock;
+use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest};
+use tandem_protocol::time::Span;
+use tandem_server::{Exit, say};
+
+use crate::command::{ClientTask, Command, Profile, Task};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::metaserver;
+use crate::output::{self, Format};
+use crate::parser::globals::Globals;
+use crate::parser::options::Health;
+use crate::status::{self, shortages};
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The timeout of the request that explains why the wait has timed out.
+const EXPLANATION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Wait until all key sets are available and fully replicated.
+///
+/// The default timeout is 30s.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// Wait until every key set is available and fully replicated.
+    #[arg(long, required = true)]
+    ready: bool,
+    #[command(flatten)]
+    health: Health,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  tandem wait --ready --timeout 1m";
+
+impl Command for Args {
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        Ok(Task::client(self))
+    }
+}
+
+impl ClientTask for Args {
+    fn profile(&self) -> Profile {
+        Profile {
+            default_timeout: Some(DEFAULT_TIMEOUT),
+            warns_if_unreachable: false,
+            ..Profile::CLIENT
+        }
+    }
+
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        let deadline = clock::now() + Span::from(context.timeout);
+        let (mut last, mut has_responded) = (None, false);
+        let mut exit = Exit::Unavailable;
+        loop {
+            let left = deadline.since(clock::now());
+            if left == Span::ZERO {
+                break;
+            }
+            match metaserver::status(context, left.into()) {
+                Ok(status) if status::is_ready(&status) => {
+                    warn_about_losses(context);
+                    if context.format == Format::Json {
+                        output::json(&json!({ "ready": true }))?;
+                    }
+                    return Ok(Exit::Done);
+                }
+                Ok(status) => {
+                    (last, has_responded) = (Some(status::summary(&status)), true);
+                    exit = if self.health.exit_code { status::health(&status) } else { exit };
+                }
+                Err(failure) if context.client.revocation().is_some() => return Err(failure),
+                Err(Failure { exit: Exit::Unavailable | Exit::Refused, message }) => {
+                    (last, has_responded) = (Some(message), false);
+                    exit = Exit::Unavailable;
+                }
+                Err(failure) => return Err(failure),
+            }
+            thread::sleep(metaserver::POLL_INTERVAL.min(deadline.since(clock::now()).into()));
+        }
+        let mut message = format!(
+            "timed out waiting for the cluster to become ready: {}",
+            last.unwrap_or_else(|| "the metaserver does not answer".to_owned())
+        );
+        if has_responded {
+            message.push_str(&shortages::explain(context, EXPLANATION_TIMEOUT));
+        }
+        Err(Failure { exit, message })
+    }
+}
+
+/// A ready cluster may still have lost acknowledged writes, which deserves a warning.
+fn warn_about_losses(context: &Context) {
+    let reason = match block_on(context.client.request(ClusterRequest::Losses, context.timeout)) {
+        Ok(ClusterAnswer::Losses(losses)) if losses.is_empty() => return,
+        Ok(ClusterAnswer::Losses(losses)) => {
+            return say(format_args!("tandem: {}", status::losses::table(&losses).trim()));
+        }
+        Ok(ClusterAnswer::Refused(ClusterRefusal::Older)) => return,
+        Ok(ClusterAnswer::Refused(refused)) => metaserver::refusal(refused).message,
+        Ok(_) => "unexpected response from the metaserver".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    say(format_args!("tandem: could not check for lost writes: {reason}"));
+}

@@ -1,0 +1,217 @@
+//! `tandem watch`: prints changes to a key or a prefix until it is interrupted.
+
+use std::ffi::OsString;
+use std::io::{self, Write};
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde_json::{Value as Json, json};
+use tandem_client::{Error, NotDone, RestartReason, Watch, WatchEvent, WatchFrom, WatchPosition};
+use tandem_protocol::message::Refusal;
+use tandem_protocol::text;
+use tandem_protocol::types::{Key, Revision, Value};
+use tandem_server::{Exit, say};
+
+use crate::command::{ClientTask, Command, KeyCompletion, Profile, Syntax, Task};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::{self, Format};
+use crate::parser::globals::Globals;
+use crate::parser::values;
+use crate::signals;
+
+const LOST_RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Stream changes to a key or a prefix.
+///
+/// Runs until Ctrl-C, then prints a position from which --from can resume. Once started, a
+/// watch continues across failovers and outages, regardless of --timeout. Changes in different
+/// key sets are not ordered.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+#[command(override_usage = "tandem watch [OPTIONS] <KEY>\n       \
+                            tandem watch [OPTIONS] --prefix <PREFIX>")]
+pub struct Args {
+    /// Key to watch.
+    #[arg(required_unless_present = "prefix", conflicts_with = "prefix")]
+    key: Option<OsString>,
+    /// Watch all keys that start with PREFIX.
+    #[arg(long, value_name = "PREFIX")]
+    prefix: Option<OsString>,
+    /// Resume from the POSITION that an earlier watch printed on exit [default: now]
+    #[arg(long, value_name = "POSITION", conflicts_with = "state")]
+    from: Option<WatchPosition>,
+    /// Print the existing keys first.
+    #[arg(long)]
+    state: bool,
+    /// Exit after N events. A transaction is always printed completely [default: no limit]
+    #[arg(long, value_name = "N")]
+    limit: Option<u64>,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  tandem watch greeting                     # runs until Ctrl-C
+  tandem watch --prefix config/ --state     # runs until Ctrl-C
+  tandem watch --prefix '' -o json          # all keys, until Ctrl-C
+
+Output:
+  Each line has an event type (put, delete or present), the key and the value,
+  separated by tabs. With -o json, each line is a JSON object.
+  A restart event means that changes were missed; the reason is printed on
+  standard error. Discard the earlier events: all existing keys follow.";
+
+impl Command for Args {
+    const SYNTAX: Syntax =
+        Syntax { has_prefix_switch: true, key_completion: KeyCompletion::First, ..Syntax::DEFAULT };
+
+    fn validate(self, _: &Globals) -> Result<Task, String> {
+        let from = match self.from {
+            Some(position) => WatchFrom::Position(position),
+            None if self.state => WatchFrom::State,
+            None => WatchFrom::Now,
+        };
+        let scope = match self.key {
+            Some(key) => Scope::Key(values::key(key)?),
+            None => Scope::Prefix(values::bytes("--prefix", self.prefix.unwrap_or_default())?),
+        };
+        Ok(Task::client(PrintChanges { scope, from, limit: self.limit }))
+    }
+}
+
+#[derive(Debug)]
+enum Scope {
+    Key(Key),
+    Prefix(Bytes),
+}
+
+#[derive(Debug)]
+struct PrintChanges {
+    scope: Scope,
+    from: WatchFrom,
+    limit: Option<u64>,
+}
+
+impl ClientTask for PrintChanges {
+    fn profile(&self) -> Profile {
+        Profile::SUSTAINED
+    }
+
+    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+        let (session, from) = (context.session(), self.from.clone());
+        let mut watch = match &self.scope {
+            Scope::Key(key) => session.watch_key(key.clone(), from),
+            Scope::Prefix(prefix) => session.watch(prefix.clone(), from),
+        };
+        let (limit, mut unprinted) = (self.limit.unwrap_or(u64::MAX), None);
+        let runtime = signals::runtime()?;
+        let printing = print(context, &mut watch, limit, &mut unprinted);
+        let result = runtime.block_on(signals::until_interrupted(printing));
+        let position = unprinted.as_ref().unwrap_or(watch.position());
+        match context.format {
+            Format::Json if unprinted.is_none() => {
+                output::json(&json!({ "position": position.to_string() }))?
+            }
+            // A watch that never started has no position to resume from.
+            Format::Json | Format::Table if position.key_sets().is_empty() => {}
+            Format::Json | Format::Table => say(format_args!("to resume: --from {position}")),
+        }
+        result.map(|()| Exit::Done)
+    }
+}
+
+/// Waits for the next event. A lost key set does not end the watch: it restarts once an
+/// administrator has reopened the key set.
+async fn next(watch: &mut Watch) -> Result<WatchEvent, Error> {
+    let mut is_reported = false;
+    loop {
+        match watch.next().await {
+            Err(error @ Error::NotDone { why: NotDone::Refused(Refusal::Lost), .. }) => {
+                if !std::mem::replace(&mut is_reported, true) {
+                    say(format_args!("tandem: {error}; retrying"));
+                }
+                tokio::time::sleep(LOST_RETRY_DELAY).await;
+            }
+            other => return other,
+        }
+    }
+}
+
+fn explain(reason: RestartReason) -> &'static str {
+    match reason {
+        RestartReason::HistoryLost => {
+            "the change history is no longer available, or a key set was revived or restored"
+        }
+        RestartReason::OtherCluster => "its position is from another cluster",
+        RestartReason::OtherScope => "its position is from a watch of other keys",
+        _ => "it cannot resume from its position",
+    }
+}
+
+/// Prints `limit` events, and the rest of the last one's transaction. If an event cannot be
+/// printed, `unprinted` is set to the position before it.
+async fn print(
+    context: &Context,
+    watch: &mut Watch,
+    mut limit: u64,
+    unprinted: &mut Option<WatchPosition>,
+) -> Result<(), Failure> {
+    if limit == 0 {
+        watch.ready().await?;
+    }
+    while limit > 0 || watch.is_in_transaction() {
+        limit = limit.saturating_sub(1);
+        let before = watch.position().clone();
+        let event = next(watch).await?;
+        if let Some(reason) = watch.restart_reason().filter(|_| event == WatchEvent::Restarted) {
+            say(format_args!("tandem: restarting the watch: {}", explain(reason)));
+        }
+        write(context.format, &event).inspect_err(|_| *unprinted = Some(before))?;
+    }
+    Ok(())
+}
+
+fn write(format: Format, event: &WatchEvent) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    let (kind, key, value, revision) = match event {
+        WatchEvent::Changed { key, value: Some(value), revision, .. } => {
+            ("put", Some(key), Some(value), Some(*revision))
+        }
+        WatchEvent::Changed { key, value: None, revision, .. } => {
+            ("delete", Some(key), None, Some(*revision))
+        }
+        WatchEvent::Present { key, value, revision } => {
+            ("present", Some(key), Some(value), Some(*revision))
+        }
+        WatchEvent::Restarted => ("restart", None, None, None),
+        _ => return Ok(()),
+    };
+    match format {
+        Format::Json => writeln!(out, "{}", object(kind, key, value, revision))?,
+        Format::Table => {
+            let parts = [key, value].into_iter().flatten();
+            let parts = parts.map(|it| format!("\t{}", text::shown(it)));
+            writeln!(out, "{kind}{}", parts.collect::<String>())?;
+        }
+    }
+    out.flush()
+}
+
+fn object(
+    kind: &str,
+    key: Option<&Bytes>,
+    value: Option<&Value>,
+    revision: Option<Revision>,
+) -> Json {
+    let mut object = json!({ "change": kind });
+    let parts = [("key", key), ("value", value)];
+    for (name, bytes) in parts.into_iter().filter_map(|(name, it)| Some((name, it?))) {
+        for (name, part) in output::bytes_field(name, bytes) {
+            object[name] = part;
+        }
+    }
+    if let Some(revision) = revision {
+        object["revision"] = output::revision(revision).into();
+    }
+    object
+}

@@ -1,0 +1,36 @@
+//! The client and the settings with which a `ClientTask` runs.
+
+use std::io::{self, Write};
+use std::time::Duration;
+
+use serde_json::Value;
+use tandem_client::{Client, Session};
+use tandem_config::ClusterConfig;
+use tandem_protocol::limits::Limits;
+
+use crate::output::{self, Format};
+
+pub struct Context {
+    pub client: Client,
+    pub config: ClusterConfig,
+    /// The name of the client or admin that runs the command.
+    pub identity: String,
+    pub limits: Limits,
+    pub timeout: Duration,
+    pub format: Format,
+}
+
+impl Context {
+    /// Opens a new session with the command's timeout.
+    pub fn session(&self) -> Session {
+        self.client.session().with_timeout(self.timeout)
+    }
+
+    /// Prints a result as JSON or as a line of text, depending on `--output`.
+    pub fn print(&self, json: impl FnOnce() -> Value, text: &str) -> io::Result<()> {
+        match self.format {
+            Format::Json => output::json(&json()),
+            Format::Table => writeln!(io::stdout(), "{text}"),
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Detects the format of a text, and chooses its reader.
+
+use bytes::Bytes;
+use encoding_rs::Encoding;
+use serde_json::{Map, Value};
+
+use super::decoding::Text;
+use super::header::is_header;
+use super::item::{self, Item, Items, Output, Reader, Record};
+use super::json::Json;
+use super::scanner::{LineEnds, Scanner, at};
+use super::table::{Dialect, QUOTED, Table, is_in_quotes};
+use super::{Layout, Leased, csv};
+
+/// The options for reading a text.
+#[derive(Clone, Copy)]
+pub struct ReadOptions {
+    pub layout: Layout,
+    pub encoding: Option<&'static Encoding>,
+    pub leased: Leased,
+    /// The maximum length of one record in the text.
+    pub length_max: usize,
+}
+
+/// # Errors
+/// The start of the text shows that it cannot be imported with these options.
+pub fn items(text: Text<'_>, options: ReadOptions) -> Result<Items<'_>, String> {
+    let ReadOptions { layout, encoding, leased, length_max } = options;
+    if layout == Layout::Verbatim {
+        return Ok(item::items(Verbatim(Scanner::new(text.all, LineEnds::Feed, length_max))));
+    }
+    let Text { head, all } = text.decoded(encoding)?;
+    let from = Scanner::new(all, LineEnds::Any, length_max);
+    let dialect = match layout {
+        Layout::Csv(Some(separator)) => Dialect::Csv { separator },
+        Layout::Csv(None) => Dialect::Csv { separator: csv::separator_of(&head)? },
+        _ if is_json(&head) => return Ok(item::items(Json::new(from, leased))),
+        _ if is_quoted_table(&head) => {
+            return Err(format!("it {QUOTED}, or --verbatim to store the quotes"));
+        }
+        _ => Dialect::Tabs,
+    };
+    Ok(item::items(Table::new(from, dialect)))
+}
+
+/// Whether `import` could mistake a line with this key and value for a header, a spreadsheet's row
+/// or JSON. `export` quotes such a key.
+pub fn is_ambiguous(key: &[u8], value: &[u8]) -> bool {
+    is_header(key, value)
+        || is_in_quotes(key)
+        || (key.starts_with(b"{") && is_object_with_key(&[key, b"\t", value].concat()))
+}
+
+fn lines(head: &[u8]) -> impl Iterator<Item = &[u8]> {
+    head.split(|byte| matches!(byte, b'\r' | b'\n')).filter(|line| !line.trim_ascii().is_empty())
+}
+
+/// A key can start with a bracket, as in `{7}state`, but then its line has a tab.
+fn is_json(head: &[u8]) -> bool {
+    let Some(line) = lines(head).next().map(<[u8]>::trim_ascii_start) else { return false };
+    match line.iter().position(|&byte| byte == b'\t') {
+        None => matches!(line[0], b'{' | b'['),
+        Some(tab) => is_object_with_key(line) && !is_object_with_key(&line[..tab]),
+    }
+}
+
+fn is_object_with_key(line: &[u8]) -> bool {
+    serde_json::from_slice::<Map<String, Value>>(line).is_ok_and(|it| it.contains_key("key"))
+}
+
+/// A spreadsheet that quotes text quotes the header or every key. A few keys in quotes among others
+/// are data.
+fn is_quoted_table(head: &[u8]) -> bool {
+    let rows = lines(head).filter_map(|line| {
+        let mut cells = line.split(|&byte| byte == b'\t');
+        cells.next().zip(cells.next())
+    });
+    let mut rows = rows.filter(|(first, second)| !is_header(first, second));
+    match rows.next() {
+        Some(([b'"', first @ .., b'"'], [b'"', second @ .., b'"'])) if is_header(first, second) => {
+            true
+        }
+        Some((key, _)) => is_in_quotes(key) && rows.all(|(key, _)| is_in_quotes(key)),
+        None => false,
+    }
+}
+
+/// Lines of a key, a tab and a value, whatever their bytes are.
+struct Verbatim<'a>(Scanner<'a>);
+
+impl Reader for Verbatim<'_> {
+    fn advance(&mut self, out: &mut Output) -> Result<bool, String> {
+        let Some((number, line)) = self.0.next_line()? else { return Ok(false) };
+        let tab = line.iter().position(|&byte| byte == b'\t');
+        let tab = tab.ok_or_else(|| at(number, "has no tab: expected a key, a tab and a value"))?;
+        let line = Bytes::from(line);
+        let (key, value) = (line.slice(..tab), line.slice(tab + 1..));
+        out.push(Item::Record(Record { key, value, ttl: None }));
+        Ok(true)
+    }
+}

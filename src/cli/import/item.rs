@@ -1,0 +1,69 @@
+//! The items that the readers of all formats produce, and an adapter from a reader to an iterator.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+/// Notes beyond this many topics are dropped, because the input chooses some of the topics.
+const TOPICS_MAX: usize = 20;
+
+#[derive(Debug, Eq, PartialEq)]
+pub enum Item {
+    Record(Record),
+    /// A warning that does not change the exit code.
+    Note(String),
+    /// Data that is not imported. The import continues, and fails at the end.
+    Missing(String),
+}
+
+#[derive(Debug, Eq, PartialEq)]
+pub struct Record {
+    pub key: Bytes,
+    pub value: Bytes,
+    pub ttl: Option<Duration>,
+}
+
+/// An error is the last item.
+pub type Items<'a> = Box<dyn Iterator<Item = Result<Item, String>> + 'a>;
+
+/// Reads one input format.
+pub trait Reader {
+    /// Reads the next row or object into `out`. Returns false at the end of the input.
+    fn advance(&mut self, out: &mut Output) -> Result<bool, String>;
+}
+
+/// The items that a reader has produced and the import has not yet consumed.
+#[derive(Default)]
+pub struct Output {
+    queue: VecDeque<Item>,
+    topics: BTreeSet<String>,
+}
+
+impl Output {
+    pub fn push(&mut self, item: Item) {
+        self.queue.push_back(item);
+    }
+
+    /// Adds a note unless there has been one on this topic.
+    pub fn note_once(&mut self, topic: &str, message: impl FnOnce() -> String) {
+        if self.topics.len() < TOPICS_MAX && !self.topics.contains(topic) {
+            self.topics.insert(topic.to_owned());
+            self.push(Item::Note(message()));
+        }
+    }
+}
+
+pub fn items<'a>(mut reader: impl Reader + 'a) -> Items<'a> {
+    let mut out = Output::default();
+    let mut state = Ok(true);
+    Box::new(std::iter::from_fn(move || {
+        while out.queue.is_empty() && state == Ok(true) {
+            state = reader.advance(&mut out);
+        }
+        match out.queue.pop_front() {
+            Some(item) => Some(Ok(item)),
+            None => std::mem::replace(&mut state, Ok(false)).err().map(Err),
+        }
+    }))
+}

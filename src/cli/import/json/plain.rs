@@ -1,0 +1,72 @@
+//! Objects as `export -o json` and `get -o json` print them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde_json::{Map, Value};
+use tandem_protocol::text;
+
+use super::super::item::{Output, Record};
+use super::super::scanner::at;
+use super::super::ttl::TtlField;
+use super::objects::Object;
+
+/// The fields that Tandem prints, apart from the TTL.
+const KNOWN: [&str; 8] =
+    ["key", "key_hex", "value", "value_hex", "revision", "position", "found", "age_ms_max"];
+
+pub fn record(object: &Object, out: &mut Output) -> Result<Record, String> {
+    let (key, value) = (field(&object.fields, "key")?, field(&object.fields, "value")?);
+    let mut ttl = None;
+    for (name, content) in object.fields.iter().filter(|(name, _)| !KNOWN.contains(&&name[..])) {
+        match TtlField::named(name) {
+            Some(field) => match (ttl, ttl_of(field, content)?) {
+                (Some(one), Some(other)) if one != other => {
+                    return Err("has two different TTLs".to_owned());
+                }
+                (one, other) => ttl = one.or(other),
+            },
+            None => {
+                let name: String = name.chars().take(64).collect();
+                let topic = format!("field {}", text::named(name.as_bytes()));
+                out.note_once(&topic, || at(object.line, &format!("has the {topic}: ignored")));
+            }
+        }
+    }
+    Ok(Record { key, value, ttl })
+}
+
+fn ttl_of(field: TtlField, content: &Value) -> Result<Option<Duration>, String> {
+    match content {
+        Value::Null => Ok(None),
+        Value::String(text) => field.read(text),
+        other => field.read(&other.to_string()),
+    }
+}
+
+/// The bytes of `name`, or of `name_hex`.
+fn field(fields: &Map<String, Value>, name: &str) -> Result<Bytes, String> {
+    let hex = format!("{name}_hex");
+    match (fields.get(name), fields.get(&hex)) {
+        (Some(Value::String(text)), None) => Ok(Bytes::copy_from_slice(text.as_bytes())),
+        (Some(Value::Number(number)), None) if number.is_i64() || number.is_u64() => {
+            Ok(number.to_string().into())
+        }
+        (None, Some(Value::String(digits))) => {
+            bytes_of_hex(digits).ok_or_else(|| format!("has a {hex} that is not hexadecimal"))
+        }
+        (None, None) => Err(format!(
+            "has no {name}: expected objects such as {{\"key\": \"a\", \"value\": \"1\"}}; `jq -c \
+             'to_entries[]'` converts the fields of a single object to this form"
+        )),
+        (Some(_), Some(_)) => Err(format!("has both {name} and {hex}")),
+        (Some(_), None) | (None, Some(_)) => Err(format!("has a {name} that is not a string")),
+    }
+}
+
+fn bytes_of_hex(digits: &str) -> Option<Bytes> {
+    let digit = |it: u8| char::from(it).to_digit(16);
+    let (pairs, []) = digits.as_bytes().as_chunks() else { return None };
+    let byte = |&[high, low]: &[u8; 2]| u8::try_from(digit(high)? << 4 | digit(low)?).ok();
+    pairs.iter().map(byte).collect::<Option<Vec<u8>>>().map(Bytes::from)
+}

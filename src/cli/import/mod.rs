@@ -1,0 +1,75 @@
+//! The parsers behind `tandem import`, which turn a file or a directory into a stream of records.
+//!
+//! ```text
+//!   directory --files----------------------------------+
+//!                                  +--csv--+           |
+//!   text -------decoding--scanner--+-------+--table----+--> items
+//!                                  +--json-------------+
+//! ```
+//!
+//! Every format is streamed: memory use depends on the longest record, not on the file.
+
+mod csv;
+pub mod decoding;
+pub mod detect;
+pub mod files;
+mod header;
+pub mod item;
+mod json;
+mod scanner;
+pub mod signature;
+mod table;
+#[cfg(test)]
+mod tests;
+mod ttl;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use self::decoding::Text;
+use self::detect::ReadOptions;
+use self::item::{Item, Record};
+
+/// The bytes that a line may have in addition to its key and value.
+pub const LINE_OVERHEAD_BYTES: usize = 1 << 10;
+
+/// The format of a text input.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Layout {
+    /// TSV or JSON, detected from the first line.
+    Detect,
+    /// CSV with this separator, or with a detected separator.
+    Csv(Option<u8>),
+    /// A key, a tab and a value on each line, without decoding or unquoting.
+    Verbatim,
+}
+
+/// What to do with a key that has an etcd lease or a Consul session, whose TTL is not exported.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub enum Leased {
+    /// Report the key as not stored. As a permanent key, a lock would be held forever.
+    #[default]
+    Refuse,
+    Skip,
+    /// Store the key without a TTL.
+    Keep,
+    /// Store the key with this TTL.
+    Expire(Duration),
+}
+
+/// Parses `text` into keys and values, for fuzz tests. The first error is the last item.
+pub fn records(
+    text: &[u8],
+    layout: Layout,
+) -> impl Iterator<Item = Result<(Bytes, Bytes), String>> {
+    let length_max = text.len() + LINE_OVERHEAD_BYTES;
+    let reading = ReadOptions { layout, encoding: None, leased: Leased::Keep, length_max };
+    let items = detect::items(Text::raw(text), reading);
+    let items = items.unwrap_or_else(|message| Box::new(std::iter::once(Err(message))));
+    items.filter_map(|item| match item {
+        Ok(Item::Record(Record { key, value, .. })) => Some(Ok((key, value))),
+        Ok(Item::Note(_) | Item::Missing(_)) => None,
+        Err(message) => Some(Err(message)),
+    })
+}

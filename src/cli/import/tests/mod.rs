@@ -1,0 +1,69 @@
+//! Goal: a text is imported as it was meant or refused with its line, whatever its size.
+//! Method: tables of small texts and their items. `boundaries` repeats every table at large sizes.
+
+mod boundaries;
+mod json;
+mod tables;
+
+use std::io::Read;
+
+use encoding_rs::Encoding;
+
+use super::decoding::Text;
+use super::detect::{ReadOptions, items};
+use super::item::{Item, Record};
+use super::{Layout, Leased};
+
+/// A text and its items. A record is `key=value`, followed by its TTL. A message starts with
+/// `note: `, `missing: ` or `error: `, and the rest is a part of it.
+type Case = (&'static [u8], &'static [&'static str]);
+
+const LENGTH_MAX: usize = 100_000;
+
+fn reading(layout: Layout, encoding: Option<&'static Encoding>) -> ReadOptions {
+    ReadOptions { layout, encoding, leased: Leased::Refuse, length_max: LENGTH_MAX }
+}
+
+fn read(from: impl Read, reading: ReadOptions) -> Vec<String> {
+    match items(Text::raw(from), reading) {
+        Ok(items) => items.map(shown).collect(),
+        Err(message) => vec![shown(Err(message))],
+    }
+}
+
+fn shown(item: Result<Item, String>) -> String {
+    match item {
+        Ok(Item::Record(Record { key, value, ttl })) => {
+            let ttl = ttl.map(|it| format!(" for {it:?}")).unwrap_or_default();
+            format!(
+                "{}={}{ttl}",
+                tandem_protocol::text::shown(&key),
+                tandem_protocol::text::shown(&value)
+            )
+        }
+        Ok(Item::Note(message)) => format!("note: {message}"),
+        Ok(Item::Missing(message)) => format!("missing: {message}"),
+        Err(message) => format!("error: {message}"),
+    }
+}
+
+#[track_caller]
+fn assert_items(items: &[String], expected: &[&str], context: &str) {
+    let fits = |(item, expected): (&String, &&str)| match expected.split_once(": ") {
+        Some((kind @ ("note" | "missing" | "error"), part)) => {
+            item.starts_with(kind) && item.contains(part)
+        }
+        _ => item == expected,
+    };
+    let is_same = items.len() == expected.len() && items.iter().zip(expected).all(fits);
+    assert!(is_same, "{context}\n     got {items:?}\nexpected {expected:?}");
+}
+
+/// Checks each case as it is, and then with a buffer boundary at each of its bytes.
+#[track_caller]
+fn check(reading: ReadOptions, cases: &[Case]) {
+    for (text, expected) in cases {
+        assert_items(&read(*text, reading), expected, &text.escape_ascii().to_string());
+        boundaries::check(text, reading);
+    }
+}

@@ -1,0 +1,54 @@
+//! The source of a value that a command writes: an argument, a file or standard input.
+
+use std::ffi::OsString;
+use std::io::{self, Read};
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use tandem_server::Exit;
+
+use crate::failure::Failure;
+use crate::parser::values;
+
+/// The largest value that any cluster can be configured to accept.
+const INPUT_BYTES_MAX: u64 = 64 << 20;
+
+#[derive(Clone, Debug)]
+pub enum Input {
+    Literal(Bytes),
+    File(PathBuf),
+    Stdin,
+}
+
+impl Input {
+    /// Parses a `VALUE` argument, in which `-` means standard input.
+    pub fn parse(value: OsString) -> Result<Input, String> {
+        if value == "-" {
+            return Ok(Input::Stdin);
+        }
+        values::bytes("VALUE", value).map(Input::Literal)
+    }
+
+    pub fn read(&self) -> Result<Bytes, Failure> {
+        let (name, from): (_, Box<dyn Read>) = match self {
+            Input::Literal(value) => return Ok(value.clone()),
+            Input::Stdin => ("standard input".to_owned(), Box::new(io::stdin())),
+            Input::File(path) => {
+                let name = path.display().to_string();
+                let file = std::fs::File::open(path);
+                (name.clone(), Box::new(file.map_err(|error| Failure::unreadable(&name, &error))?))
+            }
+        };
+        let mut value = Vec::new();
+        let read = from.take(INPUT_BYTES_MAX + 1).read_to_end(&mut value);
+        read.map_err(|error| Failure::unreadable(&name, &error))?;
+        if value.len() as u64 > INPUT_BYTES_MAX {
+            let message = format!(
+                "the value in {name} is too large: the limit is at most {} MiB",
+                INPUT_BYTES_MAX >> 20
+            );
+            return Err(Failure { exit: Exit::Refused, message });
+        }
+        Ok(value.into())
+    }
+}

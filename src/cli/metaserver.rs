@@ -1,0 +1,191 @@
+//! Requests to the metaserver, and the error message for each of its refusals.
+
+use std::thread;
+use std::time::Duration;
+
+use tandem_client::{AskError, block_on};
+use tandem_os::clock;
+use tandem_protocol::message::{
+    ClusterAnswer, ClusterRefusal, ClusterRequest, SettingsReport, SettingsRequest,
+};
+use tandem_protocol::status::Status;
+use tandem_protocol::time::Span;
+use tandem_server::Exit;
+use tandem_server::safety::ETCD_REMEDY;
+
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::counted;
+
+/// The interval between two requests of a command that polls the metaserver.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Sends `request`, and blocks until the reply arrives or `timeout` expires.
+pub fn request(
+    context: &Context,
+    request: ClusterRequest,
+    timeout: Duration,
+) -> Result<ClusterAnswer, Failure> {
+    check_reply(block_on(context.client.request(request, timeout)))
+}
+
+pub fn status(context: &Context, timeout: Duration) -> Result<Status, Failure> {
+    match request(context, ClusterRequest::Status, timeout)? {
+        ClusterAnswer::Status(status) => Ok(*status),
+        _ => unexpected_response(),
+    }
+}
+
+/// Sends a settings request, and retries while a new metaserver collects the servers' versions.
+pub fn settings(context: &Context, request: SettingsRequest) -> Result<SettingsReport, Failure> {
+    let request = ClusterRequest::Settings(request);
+    let deadline = clock::now() + Span::from(context.timeout);
+    loop {
+        let left = Duration::from(deadline.since(clock::now()));
+        let answer = block_on(context.client.request(request.clone(), left));
+        if answer == Ok(ClusterAnswer::Refused(ClusterRefusal::Busy)) && left > 2 * POLL_INTERVAL {
+            thread::sleep(POLL_INTERVAL);
+            continue;
+        }
+        return match check_reply(answer)? {
+            ClusterAnswer::Settings(report) => Ok(*report),
+            _ => unexpected_response(),
+        };
+    }
+}
+
+/// Converts a refusal or a missing reply into a failure.
+pub fn check_reply(answer: Result<ClusterAnswer, AskError>) -> Result<ClusterAnswer, Failure> {
+    let answer = answer.map_err(|error| {
+        let exit = match error {
+            AskError::Unanswered { .. } => Exit::Unavailable,
+            AskError::Unknown { .. } => Exit::Unknown,
+        };
+        Failure { exit, message: error.to_string() }
+    })?;
+    match answer {
+        ClusterAnswer::Refused(refused) => Err(refusal(refused)),
+        answer => Ok(answer),
+    }
+}
+
+pub fn unexpected_response<T>() -> Result<T, Failure> {
+    let message = "unexpected response from the metaserver".to_owned();
+    Err(Failure { exit: Exit::Unknown, message })
+}
+
+pub fn refusal(refusal: ClusterRefusal) -> Failure {
+    let message = format!("the metaserver refused the request: {}", explain(refusal));
+    Failure { exit: Exit::Refused, message }
+}
+
+fn explain(refusal: ClusterRefusal) -> String {
+    match refusal {
+        ClusterRefusal::NotAdministrator => {
+            "permission denied: only an administrator may run this command; use --as with the \
+             name of an [[admin]]"
+                .to_owned()
+        }
+        ClusterRefusal::NotLost(set) => {
+            format!("key set {set} is not lost, so there is nothing to revive or recover")
+        }
+        ClusterRefusal::NoServers => {
+            "no registered server can hold the key set; start a server first".to_owned()
+        }
+        ClusterRefusal::UnknownMember(member) => {
+            format!("unknown incarnation {member}; `tandem status` lists the current incarnations")
+        }
+        ClusterRefusal::NotMetaserver => {
+            "the process at this address is not the metaserver; check client_advertise in \
+             cluster.toml"
+                .to_owned()
+        }
+        ClusterRefusal::Unborn => {
+            "the cluster is not created yet; the metaserver is waiting for the servers to register"
+                .to_owned()
+        }
+        ClusterRefusal::Busy => "too many concurrent requests; retry later".to_owned(),
+        ClusterRefusal::WouldLoseAll => {
+            "with engine = \"memory\", stopping the cluster discards all data; take a backup \
+             first, then add --accept-loss"
+                .to_owned()
+        }
+        ClusterRefusal::DiskFull => format!(
+            "it cannot write its state, because its disk or etcd is full (`status` says which); \
+             free space on the disk, or {ETCD_REMEDY}"
+        ),
+        ClusterRefusal::Stopping => "the cluster is shutting down".to_owned(),
+        ClusterRefusal::Outdated => {
+            "its state is older than the cluster's, so it makes no changes until all servers have \
+             reported their state; its log lists the missing servers. If a metaserver with newer \
+             state exists, start that one instead"
+                .to_owned()
+        }
+        ClusterRefusal::NoOldCopy { set, server } => format!(
+            "server {} is not up or has no complete replica of key set {set}; `tandem status` \
+             lists the servers that have one",
+            server.0
+        ),
+        ClusterRefusal::Older => {
+            "it runs an older version that does not support this request; upgrade the metaserver \
+             first"
+                .to_owned()
+        }
+        ClusterRefusal::NotAway(server) => format!(
+            "server {} is up or has no replicas to replace; `tandem status` lists the servers \
+             that are down",
+            server.0
+        ),
+        ClusterRefusal::UnknownServer(server) => {
+            format!(
+                "server {} is not in the cluster settings; `tandem status` lists the known servers",
+                server.0
+            )
+        }
+        ClusterRefusal::TooFewServers { servers } => {
+            format!(
+                "only {servers} can hold key sets; add a server first",
+                servers = counted(servers, "server")
+            )
+        }
+        ClusterRefusal::BelowFloor { floor } => format!(
+            "key sets with fewer than {replicas} reject writes; lower min_write_copies first",
+            replicas = counted(floor, "replica")
+        ),
+        ClusterRefusal::Needed(server) => format!(
+            "without server {} there would be fewer servers than replicas per key set; add a \
+             server first",
+            server.0
+        ),
+        ClusterRefusal::Everywhere => {
+            "cluster.toml has `replicas = \"all\"`; set it to a number, restart the metaserver, \
+             and retry"
+                .to_owned()
+        }
+        ClusterRefusal::NoCopy { set, server } => format!(
+            "server {} has no replica of key set {}; `tandem status --sets` lists the replicas",
+            server.0, set.0
+        ),
+        ClusterRefusal::Holds { server, sets } => format!(
+            "server {0} still holds {key_sets}; run `tandem admin drain {0}` first",
+            server.0,
+            key_sets = counted(sets, "key set")
+        ),
+        ClusterRefusal::OlderServer(server) => {
+            format!("server {} runs an older version: upgrade it first", server.0)
+        }
+        ClusterRefusal::LossEpochTooHigh(loss_epoch) => {
+            format!("loss epoch {} is too high for 64-bit fencing tokens", loss_epoch.0)
+        }
+        ClusterRefusal::Settings(error) => error.to_string(),
+        ClusterRefusal::NoProgram => {
+            "the installed binary does not run, or its cluster.toml is invalid; the process was \
+             not restarted, and its log has the cause"
+                .to_owned()
+        }
+        ClusterRefusal::Alive(member) => format!(
+            "{member} is running, and key sets depend on it; check the incarnation in `tandem \
+             status`. To fence it anyway and lose any data that only it holds, add --accept-loss"
+        ),
+    }
+}

@@ -1,0 +1,106 @@
+//! The options that apply to all commands, and the options of servers and metaservers.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::ValueEnum;
+use tandem_config::ClusterConfig;
+use tandem_server::process_config::Overrides;
+
+use super::values::{self, MaybeEmpty};
+use crate::failure::Failure;
+use crate::output::Format;
+
+const DEFAULT_CONFIG: &str = "cluster.toml";
+
+const GLOBAL: &str = "Global options";
+
+const DAEMON: &str = "Server and metaserver options";
+
+#[derive(Debug, clap::Args)]
+#[group(skip)]
+pub struct Args {
+    /// Path of the cluster configuration file.
+    #[arg(long, global = true, default_value = DEFAULT_CONFIG, value_name = "FILE")]
+    #[arg(env = "TANDEM_CONFIG", help_heading = GLOBAL)]
+    config: OsString,
+
+    /// Client or admin identity to use [default: the first client, or the first admin if needed]
+    #[arg(long = "as", global = true, value_name = "NAME", env = "TANDEM_AS")]
+    #[arg(help_heading = GLOBAL)]
+    name: Option<String>,
+
+    /// Request timeout, such as 500ms or 10s [default: 5s, or as stated for the command]
+    #[arg(long, global = true, value_name = "TIME", env = "TANDEM_TIMEOUT")]
+    #[arg(value_parser = values::or_empty(values::duration), help_heading = GLOBAL)]
+    timeout: Option<MaybeEmpty<Duration>>,
+
+    /// Output format.
+    #[arg(short, long, global = true, value_enum, value_name = "FORMAT", default_value = "table")]
+    #[arg(help_heading = GLOBAL)]
+    output: Format,
+
+    /// Run as a metaserver, a server or a client.
+    #[arg(long, value_enum, default_value = "client", help_heading = DAEMON)]
+    role: Role,
+
+    /// ID of this server, or of this metaserver if there are several.
+    #[arg(long, value_name = "N", env = "TANDEM_ID")]
+    #[arg(value_parser = values::or_empty(str::parse::<u16>), help_heading = DAEMON)]
+    id: Option<MaybeEmpty<u16>>,
+
+    /// Address at which other nodes reach this server: one host for all workers, or a
+    /// comma-separated HOST:PORT for each worker [default: from cluster.toml]
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',', env = "TANDEM_ADVERTISE")]
+    #[arg(help_heading = DAEMON)]
+    advertise: Vec<String>,
+
+    /// State directory of this server or metaserver [default: from cluster.toml]
+    #[arg(long, value_name = "DIR", env = "TANDEM_STATE", help_heading = DAEMON)]
+    state: Option<OsString>,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
+pub enum Role {
+    Meta,
+    Server,
+    Client,
+}
+
+/// The values of [`Args`]. An empty value counts as unset, because orchestrators leave environment
+/// variables empty instead of removing them.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Globals {
+    pub config: PathBuf,
+    /// The value of `--as`.
+    pub identity: Option<String>,
+    pub timeout: Option<Duration>,
+    pub format: Format,
+    pub role: Role,
+    pub id: Option<u16>,
+    /// The values of `--advertise` and `--state`, which override `cluster.toml`.
+    pub overrides: Overrides,
+}
+
+impl From<Args> for Globals {
+    fn from(args: Args) -> Globals {
+        let path = |it: OsString| (!it.is_empty()).then(|| PathBuf::from(it));
+        let advertise = args.advertise.into_iter().filter(|it| !it.is_empty()).collect();
+        Globals {
+            config: path(args.config).unwrap_or_else(|| DEFAULT_CONFIG.into()),
+            identity: args.name.filter(|it| !it.is_empty()),
+            timeout: args.timeout.and_then(|it| it.0),
+            format: args.output,
+            role: args.role,
+            id: args.id.and_then(|it| it.0),
+            overrides: Overrides { advertise, state: args.state.and_then(path) },
+        }
+    }
+}
+
+impl Globals {
+    pub fn load_config(&self) -> Result<ClusterConfig, Failure> {
+        ClusterConfig::load(&self.config).map_err(|error| Failure::usage(error.to_string()))
+    }
+}

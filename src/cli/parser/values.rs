@@ -1,0 +1,85 @@
+//! Parsers for the values of arguments that several commands have.
+
+use std::ffi::OsString;
+use std::fmt::Display;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tandem_protocol::text;
+use tandem_protocol::types::{Key, ServerId};
+use tandem_server::say;
+
+/// The value of an option or its environment variable; none if that value is the empty string.
+#[derive(Clone, Copy, Debug)]
+pub struct MaybeEmpty<T>(pub Option<T>);
+
+/// Wraps a parser so that it accepts the empty string.
+pub fn or_empty<T, E: Display>(
+    parse: impl Fn(&str) -> Result<T, E> + Clone,
+) -> impl Fn(&str) -> Result<MaybeEmpty<T>, String> + Clone {
+    move |text| match text {
+        "" => Ok(MaybeEmpty(None)),
+        text => parse(text).map(|it| MaybeEmpty(Some(it))).map_err(|error| error.to_string()),
+    }
+}
+
+/// Decodes a key or a value, which may use bash's ANSI-C quoting. An error names the argument but
+/// does not quote it, because it may be a secret.
+pub fn bytes(name: &str, word: OsString) -> Result<Bytes, String> {
+    if !text::is_quoted(word.as_bytes()) {
+        return Ok(word.into_vec().into());
+    }
+    let read = text::read(word.as_bytes());
+    read.map(|it| it.into_owned().into()).map_err(|error| format!("{name}: {error}"))
+}
+
+pub fn key(word: OsString) -> Result<Key, String> {
+    bytes("KEY", word)
+}
+
+pub fn keys(words: Vec<OsString>) -> Result<Vec<Key>, String> {
+    words.into_iter().map(key).collect()
+}
+
+/// Parses a duration. The unit `M` means months, with a warning, because users also write it for
+/// minutes.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    let duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    if means_months(text) {
+        say(format_args!(
+            "tandem: warning: M in {text} means months; write m for minutes, or months to avoid \
+             this warning"
+        ));
+    }
+    Ok(duration)
+}
+
+/// Whether a valid duration has the unit `M`. No other unit has a capital letter.
+pub fn means_months(duration: &str) -> bool {
+    duration.contains('M')
+}
+
+/// Parses the TTL of a key.
+pub fn ttl(text: &str) -> Result<Duration, String> {
+    let ttl = duration(text)?;
+    if ttl < Duration::from_millis(1) {
+        return Err("the TTL must be at least 1ms".to_owned());
+    }
+    Ok(ttl)
+}
+
+/// Parses the TTL of a lock or a lease, which must leave time for renewals.
+pub fn lease_ttl(text: &str) -> Result<Duration, String> {
+    let ttl = duration(text)?;
+    if ttl < Duration::from_secs(1) {
+        return Err("the TTL must be at least 1s".to_owned());
+    }
+    Ok(ttl)
+}
+
+/// Parses a server ID such as `3` or `s3`.
+pub fn server(text: &str) -> Result<ServerId, String> {
+    let number = text.strip_prefix('s').unwrap_or(text).parse().map(ServerId);
+    number.map_err(|_| "expected a server ID such as 1".to_owned())
+}

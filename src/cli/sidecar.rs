@@ -1,0 +1,227 @@
+//! `--resp`: runs the Redis sidecar, a client that serves the Redis protocol to applications.
+
+use std::net::ToSocketAddrs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail};
+use tandem_client::{Client, ClientOptions};
+use tandem_config::ClusterConfig;
+use tandem_net as net;
+use tandem_redis::{Listen, Options, Port, Socket};
+use tandem_server::process::{inherited, notify, open_files};
+use tandem_server::{Exit, startup};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::spawn_local;
+
+use crate::command::LocalTask;
+use crate::failure::Failure;
+use crate::parser::globals::Globals;
+
+const HEADING: &str = "Redis sidecar options";
+
+#[derive(Debug, clap::Args)]
+#[group(skip)]
+pub struct Args {
+    /// Run a sidecar that serves the Redis protocol on PORT (loopback), HOST:PORT or unix:PATH.
+    #[arg(long, value_name = "ADDRESS", env = "TANDEM_RESP", help_heading = HEADING)]
+    resp: Option<String>,
+
+    /// File with the password that Redis clients must send [default: no password, and only local
+    /// connections are accepted]
+    #[arg(long, value_name = "FILE", env = "TANDEM_RESP_PASSWORD_FILE", help_heading = HEADING)]
+    resp_password_file: Option<PathBuf>,
+
+    /// Allow FLUSHALL, which deletes all keys.
+    #[arg(long, help_heading = HEADING)]
+    resp_flush: bool,
+
+    /// Run a MULTI that spans key sets non-atomically, one command at a time, instead of rejecting
+    /// it with CROSSSLOT.
+    #[arg(long, help_heading = HEADING)]
+    resp_split: bool,
+
+    /// Run pipelined commands concurrently. This is faster, but commands on different keys may take
+    /// effect in any order.
+    #[arg(long, help_heading = HEADING)]
+    resp_unordered: bool,
+
+    /// Maximum size of unread replies per connection. A client that exceeds the limit and does not
+    /// read within --timeout is disconnected.
+    #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = size)]
+    #[arg(help_heading = HEADING)]
+    resp_reply_buffer: usize,
+
+    /// Maximum number of Redis client connections.
+    #[arg(long, value_name = "N", default_value_t = 10_000, help_heading = HEADING)]
+    resp_clients: usize,
+}
+
+impl Args {
+    /// Returns none without `--resp`.
+    pub fn validate(self) -> Result<Option<Sidecar>, String> {
+        let Some(address) = self.resp.as_deref().filter(|it| !it.is_empty()) else {
+            return Ok(None);
+        };
+        Ok(Some(Sidecar {
+            listen: listen_address(address)?,
+            password_file: self.resp_password_file.filter(|it| !it.as_os_str().is_empty()),
+            may_flush: self.resp_flush,
+            may_split: self.resp_split,
+            is_unordered: self.resp_unordered,
+            reply_bytes_max: self.resp_reply_buffer,
+            clients_max: self.resp_clients,
+        }))
+    }
+}
+
+/// Parses a port, an address or the path of a Unix socket.
+fn listen_address(address: &str) -> Result<Listen, String> {
+    let address = address.trim();
+    if let Some(path) = address.strip_prefix("unix:") {
+        return Ok(Listen::Unix(path.into()));
+    }
+    if address.parse::<u16>().is_ok() {
+        return Ok(Listen::Tcp(format!("127.0.0.1:{address}")));
+    }
+    match address.rsplit_once(':') {
+        Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => {
+            Ok(Listen::Tcp(address.to_owned()))
+        }
+        _ => Err(format!("--resp expects PORT, HOST:PORT or unix:PATH, not {address}")),
+    }
+}
+
+/// A number of bytes, or a size such as `64MiB`.
+fn size(text: &str) -> Result<usize, String> {
+    let bytes = text.parse().ok().or_else(|| tandem_config::bytes_of(text));
+    let bytes = bytes.and_then(|it| usize::try_from(it).ok()).filter(|it| *it > 0);
+    bytes.ok_or_else(|| "expected a size such as 512KiB, 64MiB or 1GiB".to_owned())
+}
+
+#[derive(Debug)]
+pub struct Sidecar {
+    listen: Listen,
+    password_file: Option<PathBuf>,
+    may_flush: bool,
+    may_split: bool,
+    is_unordered: bool,
+    reply_bytes_max: usize,
+    clients_max: usize,
+}
+
+impl LocalTask for Sidecar {
+    fn run(&self, globals: &Globals) -> Result<Exit, Failure> {
+        let serve = |config: &ClusterConfig| self.serve(config, globals).map(|()| Exit::Done);
+        Ok(startup::run_stateful(&globals.config, serve))
+    }
+}
+
+impl Sidecar {
+    /// Serves until SIGTERM or SIGINT. Fails if the cluster is re-created.
+    fn serve(&self, config: &ClusterConfig, globals: &Globals) -> anyhow::Result<()> {
+        open_files::raise();
+        let first = config.clients().first().map(String::as_str);
+        let mut options = ClientOptions::from_config(
+            config,
+            globals.identity.as_deref().or(first).unwrap_or("(any client)"),
+        )?;
+        options.timeout = globals.timeout.unwrap_or(options.timeout);
+        let password = self.password_file.as_deref().map(read_password).transpose()?;
+        if password.is_none() {
+            require_loopback(&self.listen)?;
+        }
+        let serving = Options {
+            password,
+            may_flush: self.may_flush,
+            may_split: self.may_split,
+            is_unordered: self.is_unordered,
+            reply_bytes_max: self.reply_bytes_max,
+            key_bytes_max: options.limits.key_bytes_max as usize,
+            clients_max: self.clients_max,
+            timeout: options.timeout,
+            value_bytes_max: options.limits.value_bytes_max as usize,
+        };
+        let listen = self.listen.clone();
+        inherited::leave_signals_to_role();
+        net::run_on_thread(async move {
+            let (client, running) = Client::connect_local(options)?;
+            spawn_local(running);
+            let mut signals = [signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?];
+            let socket = Socket::open(&listen)
+                .await
+                .with_context(|| format!("cannot listen on {}", describe(&listen)))?;
+            tracing::info!(at = socket.place(), "listening for Redis clients");
+            notify::ready();
+            let port = Port::new(client.clone(), serving);
+            let [terminate, interrupt] = &mut signals;
+            let failure = tokio::select! {
+                () = port.accept(socket) => None,
+                _ = terminate.recv() => None,
+                _ = interrupt.recv() => None,
+                reason = client.stopped() => Some(reason),
+            };
+            notify::stopping();
+            client.close().await;
+            failure.map_or(Ok(()), |reason| bail!(reason))
+        })?
+    }
+}
+
+fn describe(listen: &Listen) -> String {
+    match listen {
+        Listen::Tcp(address) => address.clone(),
+        Listen::Unix(path) => format!("unix:{}", path.display()),
+    }
+}
+
+fn read_password(path: &Path) -> anyhow::Result<Vec<u8>> {
+    let file = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let password = file.trim_ascii();
+    if password.is_empty() {
+        bail!("the password file {} is empty", path.display());
+    }
+    Ok(password.to_vec())
+}
+
+/// Without a password, every peer that can reach the port has this client's permissions.
+fn require_loopback(listen: &Listen) -> anyhow::Result<()> {
+    let Listen::Tcp(address) = listen else { return Ok(()) };
+    let mut found =
+        address.to_socket_addrs().with_context(|| format!("cannot resolve {address}"))?;
+    if found.all(|it| it.ip().is_loopback()) {
+        return Ok(());
+    }
+    bail!(
+        "{address} is reachable from other machines; listen on 127.0.0.1, or set a password with \
+         --resp-password-file. Redis connections are not encrypted, even with a password"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: `--resp` accepts a port, an address or a socket path, and excludes other modes.
+    //! Method: parse valid and invalid command lines.
+
+    use super::*;
+    use crate::parser::testing::{error, task};
+
+    #[test]
+    fn the_listen_address_has_three_forms() {
+        let local = Listen::Tcp("127.0.0.1:6379".to_owned());
+        for (line, listen) in [
+            ("--role client --resp 6379", local.clone()),
+            ("--resp 127.0.0.1:6379", local),
+            ("--resp unix:/run/redis.sock", Listen::Unix("/run/redis.sock".into())),
+        ] {
+            assert!(task(line).contains(&format!("Sidecar {{ listen: {listen:?},")), "{line}");
+        }
+        for (line, part) in [
+            ("--resp here", "not here"),
+            ("--resp 99999", "not 99999"),
+            ("--resp 6379 get key", "no command"),
+            ("--role meta --resp 6379", "no other --role"),
+        ] {
+            assert!(error(line).contains(part), "{line}");
+        }
+    }
+}

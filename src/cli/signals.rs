@@ -1,0 +1,77 @@
+//! The signals that stop a long-running command.
+
+use std::fs;
+use std::future;
+use std::io;
+use std::task::Poll;
+
+use rustix::process::Signal;
+use tandem_server::process::inherited;
+use tokio::signal::unix::{self, SignalKind};
+
+use crate::failure::Failure;
+
+/// A single-threaded runtime for a command that waits for signals and timers.
+pub fn runtime() -> io::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()
+}
+
+/// Runs `work` until it completes, or until SIGINT or SIGTERM arrives, which counts as success.
+pub async fn until_interrupted(
+    work: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
+    let mut signals = Signals::listen_to(vec![Signal::INT, Signal::TERM])?;
+    tokio::select! {
+        biased;
+        _ = signals.next() => Ok(()),
+        result = work => result,
+    }
+}
+
+/// SIGTERM; also SIGINT, SIGHUP and SIGQUIT unless they are ignored, as after `&` in a script or
+/// under `nohup`. Without a handler they stay ignored for the command of `lock` too.
+pub fn stop_signals_for_command() -> Vec<Signal> {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let ignored = mask.and_then(|it| u128::from_str_radix(it.trim(), 16).ok()).unwrap_or(0);
+    let is_wanted = |signal: &Signal| ignored & (1 << (signal.as_raw() - 1)) == 0;
+    let optional = [Signal::INT, Signal::HUP, Signal::QUIT].into_iter().filter(is_wanted);
+    [Signal::TERM].into_iter().chain(optional).collect()
+}
+
+/// Receives the signals that ask this process to stop.
+pub struct Signals(Vec<(Signal, unix::Signal)>);
+
+impl Signals {
+    /// For a process that runs no command: SIGINT counts even if it was ignored.
+    pub fn listen() -> io::Result<Signals> {
+        let mut signals = stop_signals_for_command();
+        if !signals.contains(&Signal::INT) {
+            signals.push(Signal::INT);
+        }
+        Signals::listen_to(signals)
+    }
+
+    pub fn listen_for_command() -> io::Result<Signals> {
+        Signals::listen_to(stop_signals_for_command())
+    }
+
+    fn listen_to(signals: Vec<Signal>) -> io::Result<Signals> {
+        let listen = |it: Signal| Ok((it, unix::signal(SignalKind::from_raw(it.as_raw()))?));
+        let streams = signals.into_iter().map(listen).collect::<io::Result<_>>()?;
+        inherited::leave_signals_to_role();
+        Ok(Signals(streams))
+    }
+
+    /// Waits for a signal. Dropping the future loses none.
+    pub async fn next(&mut self) -> Signal {
+        future::poll_fn(|context| {
+            let mut streams = self.0.iter_mut();
+            let received = streams.find_map(|(signal, stream)| {
+                stream.poll_recv(context).is_ready().then_some(*signal)
+            });
+            received.map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+}

@@ -1,0 +1,158 @@
+//! Goal: the largest key and value that `cluster.toml` allows fit every frame, queue, window, log,
+//! store and backup block that they pass through.
+//! Method: check all size limits against each other for the smallest, the default and the largest
+//! configuration, and encode the largest messages.
+
+use std::rc::Rc;
+
+use bytes::{Bytes, BytesMut};
+use tandem_client as client;
+use tandem_config::{ClusterConfig, loopback_example};
+use tandem_protocol::limits::{COPIES_MAX, KEY_BYTES_MAX, LARGE_BYTES, Limits};
+use tandem_protocol::message::{Answer, Expect, LeaseAsk, Operation, PeerMessage, Request};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{
+    Change, Entry, Epoch, Key, KeySet, Op, Position, Record, Revision, RunId, Value, Written,
+};
+use tandem_protocol::wire::{self, Kind};
+use tandem_server::data::ANSWERS_BYTES_MAX;
+use tandem_store::change_log::TRANSACTION_BYTES_MAX;
+
+use crate::backup::file::BLOCK_BYTES_MAX;
+
+/// An upper bound on the bytes of a message other than keys and values.
+const OVERHEAD: usize = 1 << 10;
+
+fn limits(engine: &str, key: &str, value: &str) -> Option<Limits> {
+    let text = loopback_example("demo", 2, 4700)
+        .replace("engine = \"durable\"", &format!("engine = {engine:?}"))
+        .replace("key_bytes_max = \"1KiB\"", &format!("key_bytes_max = {key}"))
+        .replace("value_bytes_max = \"1MiB\"", &format!("value_bytes_max = {value}"));
+    ClusterConfig::parse(&text, "cluster.toml").ok().map(|config| config.machine_limits())
+}
+
+fn all() -> [Limits; 5] {
+    let mebibytes = |count: u32| (count << 20).to_string();
+    let durable = KEY_BYTES_MAX.to_string();
+    let known = [
+        ("durable", "1", "1"),
+        ("durable", "1024", &mebibytes(1)),
+        ("durable", "1024", &mebibytes(5)),
+        ("durable", &durable, &mebibytes(64)),
+        ("memory", "65536", &mebibytes(64)),
+    ];
+    known.map(|(engine, key, value)| limits(engine, key, value).expect("a valid configuration"))
+}
+
+#[test]
+fn larger_limits_than_the_tested_ones_are_rejected() {
+    let [.., durable, memory] = all();
+    let more = [
+        ("durable", durable.key_bytes_max + 1, 1),
+        ("memory", memory.key_bytes_max + 1, 1),
+        ("memory", 1, memory.value_bytes_max + 1),
+    ];
+    for (engine, key, value) in more {
+        assert_eq!(limits(engine, &key.to_string(), &value.to_string()), None, "{engine}");
+    }
+}
+
+#[test]
+fn every_limit_fits_the_others() {
+    for limits in all() {
+        let wire = wire_limits(&limits);
+        let (key, value) = (limits.key_bytes_max as usize, limits.value_bytes_max as usize);
+        let (write, cas) = (limits.write_bytes_max(), key + 2 * value + OVERHEAD);
+        let body = |kind| wire.body_bytes_max(kind);
+        let at_least = |name: &str, found: usize, needed: usize| {
+            assert!(found >= needed, "{name}: {found} of {needed} bytes, with {limits:?}");
+        };
+        // Frames: a message can exceed its batch limit by one record.
+        let (prepare, chunk) = (limits.prepare_bytes_max, limits.chunk_bytes_max as usize);
+        at_least("a message of writes", body(Kind::Peer), prepare + write + OVERHEAD);
+        at_least("a copy chunk", body(Kind::Peer), chunk + write + OVERHEAD);
+        at_least("a page", body(Kind::Answer), limits.page_bytes_max as usize + write + OVERHEAD);
+        let changes = TRANSACTION_BYTES_MAX as usize + write + key + 64 * OVERHEAD;
+        at_least("a transaction's changes", body(Kind::Answer).min(body(Kind::Peer)), changes);
+        at_least("a cas", body(Kind::Request), cas);
+        // Queues: the item that crosses a limit is still queued when the next item is rejected.
+        let link = limits.link_bytes_max();
+        at_least("a link's queue", link, 2 * limits.worker_window_bytes_max + 2 * write);
+        at_least("a link's queue", link, limits.learner_lag_bytes_max + write);
+        at_least("a client's answers", link, ANSWERS_BYTES_MAX + body(Kind::Answer));
+        at_least("requests of a worker", limits.worker_queue_bytes_max, cas);
+        at_least("requests of a key set", limits.queue_bytes_max, LARGE_BYTES);
+        at_least("a learner's lag", limits.learner_lag_bytes(), 2 * write);
+        // Replica transfers, scans and backups.
+        let copied = limits.copies_max() * limits.chunks_in_flight_max as usize * (chunk + write);
+        at_least("copies in progress", 512 << 20, copied);
+        at_least("a scan's pages", client::HELD_BYTES_MAX, 2 * write);
+        at_least("a backup block", BLOCK_BYTES_MAX as usize, chunk + write + OVERHEAD);
+        // The length field has 32 bits in a log frame, and 16 bits for a key in the store.
+        at_least("a batch of the log", u32::MAX as usize, 4 * link);
+    }
+    assert_eq!(usize::from(u16::MAX), KEY_BYTES_MAX as usize + size_of::<KeySet>());
+}
+
+#[test]
+fn only_large_values_raise_timeouts_and_reduce_concurrent_copies() {
+    let [least, usual, larger, largest, _] = all();
+    for limits in [least, usual] {
+        assert_eq!((limits.standstill(), limits.copies_max()), (Span::ZERO, COPIES_MAX));
+        assert_eq!(limits.learner_lag_bytes(), limits.learner_lag_bytes_max);
+    }
+    assert!(larger.standstill() < largest.standstill());
+    assert!(largest.standstill() < Span::from_millis(20_000), "a stuck copy is noticed late");
+    assert!(largest.copies_max() < larger.copies_max());
+}
+
+fn wire_limits(limits: &Limits) -> wire::Limits {
+    let Limits { key_bytes_max, value_bytes_max, .. } = *limits;
+    wire::Limits { key_bytes_max, value_bytes_max }
+}
+
+#[test]
+fn the_largest_messages_are_sent() {
+    let [.., limits] = all();
+    let wire = wire_limits(&limits);
+    let key = Key::from(vec![b'k'; limits.key_bytes_max as usize]);
+    let value = Value::from(vec![b'v'; limits.value_bytes_max as usize]);
+    let set = KeySet(0);
+    let mut buffer = BytesMut::new();
+
+    let (expect, new) = (Expect::Value(value.clone()), Some(value.clone()));
+    let request = Request::read(Operation::Cas { key: key.clone(), expect, value: new });
+    wire::encode_request(&mut buffer, &wire, 1, &request).expect("a cas");
+    buffer.clear();
+
+    let small = entry(&Key::from("k"), &Bytes::from(vec![0; limits.prepare_bytes_max - 1]));
+    let entries = vec![Rc::new(small), Rc::new(entry(&key, &value))];
+    let ask = LeaseAsk { sent: Time(0), lease: Span(1) };
+    let message = PeerMessage::Prepare { set, epoch: Epoch(1), entries, commit: Op(0), ask };
+    wire::encode_peer(&mut buffer, &wire, &message).expect("writes");
+    buffer.clear();
+
+    let revision = Revision::default();
+    let records = vec![Record { key: key.clone(), value, revision }];
+    let (run, through, read_at) = (RunId(1), Some(key), Op(0));
+    let after = through.clone();
+    let message =
+        PeerMessage::CopyChunk { set, run, after, through, read_at, records: records.clone() };
+    wire::encode_peer(&mut buffer, &wire, &message).expect("a copy chunk");
+    buffer.clear();
+
+    let answer = Answer::Page { position: Position::default(), records, more: true };
+    wire::encode_answer(&mut buffer, &wire, 1, &answer).expect("a page");
+}
+
+fn entry(key: &Key, value: &Value) -> Entry {
+    Entry {
+        epoch: Epoch(1),
+        born: Epoch(1),
+        op: Op(1),
+        origin: None,
+        key: key.clone(),
+        change: Change::Put(value.clone()),
+        written: Written::Stored,
+    }
+}

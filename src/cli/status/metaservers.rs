@@ -1,0 +1,22 @@
+//! The section of the status about the active and standby metaservers.
+
+use tandem_protocol::message::{MetaserverState, MetaserverStatus};
+
+/// Empty if there are no entries.
+pub fn table(metaservers: &[MetaserverStatus]) -> String {
+    if metaservers.is_empty() {
+        return String::new();
+    }
+    let line = |it: &MetaserverStatus| {
+        let process = it.process.map_or("-".to_owned(), |it| it.to_string());
+        let address = it.address.as_deref().unwrap_or("not in cluster.toml");
+        let advice = match it.state {
+            MetaserverState::Active | MetaserverState::Standby => "",
+            MetaserverState::Missing => "  (not registered in etcd)",
+            MetaserverState::Unknown => "  (the active metaserver cannot read etcd)",
+        };
+        format!("{:<10}  {:<7}  {process:>7}  {address}{advice}\n", it.id, it.state.name())
+    };
+    let lines: String = metaservers.iter().map(line).collect();
+    format!("\nmetaserver  state    process  address\n{lines}")
+}

@@ -1,0 +1,47 @@
+//! Fetches the status of a cluster, evaluates its health, and renders it as text.
+//!
+//! `table` assembles the text from sections, most of which have their own module. The JSON form is
+//! in the server crate, because the metaserver's web page uses it too.
+
+mod certificates;
+mod data_size;
+mod fetch;
+pub mod losses;
+mod metaservers;
+mod planned;
+pub mod settings;
+pub mod shortages;
+mod table;
+#[cfg(test)]
+mod tests;
+
+use tandem_protocol::message::Overview;
+use tandem_protocol::status::{SetStatus, Status};
+use tandem_protocol::view::SetState;
+use tandem_server::Exit;
+
+pub use tandem_server::status::is_ready;
+pub use tandem_server::status::json::{self, overview as json};
+
+pub use self::fetch::fetch;
+pub use self::table::{summary, table};
+
+/// The health of all key sets as an exit code.
+pub fn health(status: &Status) -> Exit {
+    let is_served = |it: &SetStatus| it.state == SetState::Available && it.open;
+    match status.sets.iter().all(is_served) {
+        _ if is_ready(status) => Exit::Done,
+        true if !status.sets.is_empty() => Exit::Incomplete,
+        _ => Exit::Unserved,
+    }
+}
+
+/// The exit code of `status`. With `--exit-code`, bad health takes precedence over a missing
+/// section.
+pub fn exit(overview: &Overview, checks_health: bool) -> Exit {
+    match health(&overview.status) {
+        bad @ (Exit::Incomplete | Exit::Unserved) if checks_health => bad,
+        _ if overview.unknown.iter().any(|it| it.is_error) => Exit::Unavailable,
+        _ => Exit::Done,
+    }
+}

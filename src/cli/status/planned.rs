@@ -1,0 +1,22 @@
+//! The section of the status about planned work and stopped servers.
+
+use std::fmt::Write;
+
+use tandem_protocol::message::{CausesReport, PlannedWork};
+
+pub fn table(report: &CausesReport) -> String {
+    let mut text = String::new();
+    // Writing to a string does not fail.
+    for server in &report.stopped {
+        let _ = writeln!(text, "server {}: stopped gracefully and HAS NOT RETURNED", server.0);
+    }
+    if !report.planned.is_empty() {
+        text.push_str("\nplanned work  server  replicas  state\n");
+    }
+    for PlannedWork { cause, server, replicas, is_done } in &report.planned {
+        let (cause, server) = (cause.name(), server.to_string());
+        let state = if *is_done { "done" } else { "in progress" };
+        let _ = writeln!(text, "{cause:<12}  {server:<6}  {replicas:>8}  {state}");
+    }
+    text
+}

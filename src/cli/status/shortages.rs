@@ -1,0 +1,73 @@
+//! The section of the status about missing replicas.
+
+use std::fmt::Write;
+use std::time::Duration;
+
+use tandem_client::block_on;
+use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, Next, Shortage};
+use tandem_server::Exit;
+
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::metaserver;
+use crate::output::counted;
+
+/// The missing replicas; none if the metaserver is too old to report them.
+pub fn fetch(context: &Context, within: Duration) -> Result<Vec<Shortage>, Failure> {
+    match block_on(context.client.request(ClusterRequest::Shortages, within)) {
+        Ok(ClusterAnswer::Shortages(shortages)) => Ok(shortages),
+        Ok(ClusterAnswer::Refused(ClusterRefusal::Older)) => Ok(Vec::new()),
+        Ok(ClusterAnswer::Refused(refused)) => Err(metaserver::refusal(refused)),
+        Ok(_) => metaserver::unexpected_response(),
+        Err(error) => Err(Failure { exit: Exit::Unavailable, message: error.to_string() }),
+    }
+}
+
+/// Lines to append to a message that replicas are missing.
+pub fn explain(context: &Context, within: Duration) -> String {
+    match fetch(context, within) {
+        Ok(shortages) => table(&shortages).trim_end().to_owned(),
+        Err(failure) => format!("\nthe cause is unknown: {}", failure.message),
+    }
+}
+
+/// A line for each server whose replicas are missing, with the next step of the repair.
+pub fn table(shortages: &[Shortage]) -> String {
+    let mut text = String::new();
+    for Shortage { server, sets, next } in shortages {
+        let (server, count) = (server.0, sets.len());
+        // Writing to a string does not fail.
+        let _ = match next {
+            Next::Copied => writeln!(
+                text,
+                "server {server}: rebuilding {replicas}",
+                replicas = counted(count, "replica")
+            ),
+            Next::Replaced { within } => {
+                let left = Duration::from_secs(within.as_millis().div_ceil(1_000));
+                writeln!(
+                    text,
+                    "server {server}: {replicas} missing; other servers take over if server \
+                     {server} does not return within {} (to start now, run `tandem admin replace \
+                     {server}`)",
+                    humantime::format_duration(left),
+                    replicas = counted(count, "replica")
+                )
+            }
+            Next::NoRoom => writeln!(
+                text,
+                "server {server}: {replicas} missing, and no other running server can take over \
+                 (each is full or already a replica); start server {server}, add a server, or \
+                 free space",
+                replicas = counted(count, "replica")
+            ),
+            Next::Waited => writeln!(
+                text,
+                "server {server}: {key_sets} unavailable until this server or another replica \
+                 returns",
+                key_sets = counted(count, "key set")
+            ),
+        };
+    }
+    if text.is_empty() { text } else { format!("\n{text}") }
+}

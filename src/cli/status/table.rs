@@ -1,0 +1,218 @@
+//! The status as text.
+
+use std::fmt::Write;
+use std::time::Duration;
+
+use tandem_protocol::message::{ElasticReport, Ending, Overview, OwnSpace};
+use tandem_protocol::records::Recovery;
+use tandem_protocol::space::{Level, Space};
+use tandem_protocol::status::{SetStatus, Status};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::ServerId;
+use tandem_protocol::view::SetState;
+use tandem_server::safety::ETCD_REMEDY;
+use tandem_server::status::{
+    CertificateExpiry, is_in_etcd, of_server, resource, server_state, set_state, step,
+};
+
+use super::{certificates, data_size, losses, metaservers, planned, settings, shortages};
+use crate::output::counted;
+
+/// Renders all sections. With `all_sets`, each key set gets a line.
+pub fn table(overview: &Overview, all_sets: bool) -> String {
+    let status = &overview.status;
+    let mut text = format!("cluster {}, view {}\n\n", status.cluster, status.version);
+    text.push_str(
+        "server  incarnation  state      primary  secondary  learner  process  space used\n",
+    );
+    for it in &status.servers {
+        // Writing to a string does not fail.
+        let _ = writeln!(
+            text,
+            "{:<6}  {:<11}  {:<9}  {:>7}  {:>9}  {:>7}  {:>7}  {}",
+            it.id.to_string(),
+            it.incarnation.to_string(),
+            server_state(it.state),
+            it.primary_of,
+            it.secondary_of,
+            it.learner_of,
+            it.process,
+            of_server(&overview.spaces, it.id).as_ref().map_or("-".to_owned(), space)
+        );
+    }
+    text.push_str(&metaservers::table(&overview.metaservers));
+    if let Some(own) = &overview.own {
+        text.push_str(&metaserver_space_line(own, is_in_etcd(overview)));
+    }
+    if let Some(certificates) = CertificateExpiry::of(overview) {
+        text.push_str(&certificates::table(&certificates));
+    }
+    let _ = write!(text, "\n{}\n", summary(status));
+    text.push_str(&data_size::line(overview));
+    for parts in overview.unknown.chunk_by(|a, b| a.reason == b.reason) {
+        let names: Vec<&str> = parts.iter().map(|it| it.name).collect();
+        let _ = writeln!(text, "UNKNOWN: {}: {}", names.join(", "), parts[0].reason);
+    }
+    text.extend(overview.settings.as_ref().map(settings::table));
+    timeout_lines(&mut text, &overview.patience);
+    elastic_lines(&mut text, &overview.elastic);
+    let lost: u64 = overview.lost_writes.iter().map(|it| it.count).sum();
+    if lost > 0 {
+        let failovers = overview.lost_writes.len();
+        let _ = writeln!(
+            text,
+            "primary-only acknowledgement: at least {acknowledged_writes} lost in {failovers}",
+            acknowledged_writes = counted(lost, "acknowledged write"),
+            failovers = counted(failovers, "failover")
+        );
+    }
+    overview.endings.iter().for_each(|it| exit_line(&mut text, it));
+    text.push_str(&shortages::table(&overview.shortages));
+    text.push_str(&losses::table(&overview.losses));
+    text.extend(overview.causes.as_ref().map(planned::table));
+    if all_sets {
+        text.push_str("\nset    state        epoch  replicas (primary first)\n");
+        status.sets.iter().for_each(|it| set_line(&mut text, it));
+    }
+    if !status.recoveries.is_empty() {
+        text.push_str(
+            "\nrecovery  server  sets  step            invalidate  copy-primary  copy-secondary  \
+             resume\n",
+        );
+        status.recoveries.iter().for_each(|it| recovery_line(&mut text, it));
+    }
+    text
+}
+
+/// Counts the key sets by state, in one line.
+pub fn summary(status: &Status) -> String {
+    let count = |wanted: fn(&SetStatus) -> bool| status.sets.iter().filter(|it| wanted(it)).count();
+    let mut line = counted(status.sets.len(), "key set");
+    let parts = [
+        (count(|it| it.open), "open"),
+        (count(|it| it.redundant), "fully replicated"),
+        (count(|it| it.state == SetState::Unborn), "not created"),
+        (count(|it| it.state == SetState::Unavailable), "UNAVAILABLE"),
+        (count(|it| it.state == SetState::Lost), "LOST"),
+    ];
+    for (index, (count, state)) in parts.into_iter().enumerate() {
+        // The healthy counts are always shown, the others only if they are not zero.
+        if index < 2 || count > 0 {
+            let _ = write!(line, ", {count} {state}");
+        }
+    }
+    line
+}
+
+/// The load of each server, the spare servers, and recent scaling decisions.
+fn elastic_lines(text: &mut String, report: &ElasticReport) {
+    let loads = report.loads.iter().map(|(server, load)| format!("{server} {load}")).collect();
+    let spares: Vec<String> = report.spares.iter().map(ToString::to_string).collect();
+    // Writing to a string does not fail.
+    for (name, parts) in [("load per second", loads), ("spares", spares)] {
+        if !parts.is_empty() {
+            let _ = writeln!(text, "{name}: {}", parts.join(", "));
+        }
+    }
+    for (age, decision) in &report.decisions {
+        let age = Duration::from_secs(age.as_millis() / 1_000);
+        let _ = writeln!(text, "{} ago: {decision}", humantime::format_duration(age));
+    }
+}
+
+/// The servers whose failure timeout was raised because their heartbeats were late.
+fn timeout_lines(text: &mut String, timeouts: &[(ServerId, Span)]) {
+    let usual = timeouts.iter().map(|(_, timeout)| *timeout).min().unwrap_or_default();
+    for (server, timeout) in timeouts.iter().filter(|(_, it)| *it > usual) {
+        // Writing to a string does not fail.
+        let _ = writeln!(
+            text,
+            "server {}: heartbeats are sometimes late; failure timeout raised to {} ms",
+            server.0,
+            timeout.as_millis()
+        );
+    }
+}
+
+/// Why a server that the metaserver spawns is not running.
+fn exit_line(text: &mut String, it: &Ending) {
+    let Ending { server, status, words: last_line, log, .. } = it;
+    // Writing to a string does not fail.
+    let _ =
+        write!(text, "\nserver {}: its last process exited ({status}); its log {log}", server.0);
+    text.push_str(if last_line.is_empty() { " gives no reason\n" } else { " ends with\n  " });
+    if !last_line.is_empty() {
+        let _ = writeln!(text, "{last_line}");
+    }
+}
+
+/// A warning about the space for the metaserver's state, if there is one.
+pub fn metaserver_space_line(own: &OwnSpace, is_in_etcd: bool) -> String {
+    let (share, directory) = (own.space.per_mille() / 10, &own.directory);
+    match own.space.level {
+        _ if own.waits && is_in_etcd => {
+            format!("\nmetaserver: etcd is FULL, and no key set can fail over; {ETCD_REMEDY}\n")
+        }
+        _ if own.waits => format!(
+            "\nmetaserver: disk is FULL, and no key set can fail over until you free space in \
+             {directory}\n"
+        ),
+        // The state is in etcd, so the local disk does not limit the metaserver.
+        _ if is_in_etcd => String::new(),
+        Level::Ok => String::new(),
+        Level::Soft | Level::High | Level::Hard => {
+            format!("\nmetaserver: disk is {share}% full; free space in {directory}\n")
+        }
+    }
+}
+
+/// The disk or memory usage of a server.
+fn space(it: &Space) -> String {
+    let (of, share) = (resource(it.of), it.per_mille() / 10);
+    let amount = format!("{share}% of {} {of}", bytes(it.capacity));
+    match it.level {
+        Level::Ok => amount,
+        Level::Soft => format!("{amount}, filling up"),
+        Level::High => format!("{amount}, NEARLY FULL: accepts no new replicas"),
+        Level::Hard => format!("{amount}, FULL: rejects writes that add data"),
+    }
+}
+
+/// Formats a size in the largest unit that gives at least two digits.
+pub fn bytes(count: u64) -> String {
+    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
+    let unit = (1..UNITS.len()).rev().find(|&unit| count >> (10 * unit) >= 10).unwrap_or(0);
+    format!("{} {}", count >> (10 * unit), UNITS[unit])
+}
+
+fn set_line(text: &mut String, it: &SetStatus) {
+    let configuration = it.configuration.as_ref();
+    let members = configuration.map(|it| it.members().map(|it| it.to_string()).collect());
+    let members: Vec<String> = members.unwrap_or_default();
+    let _ = writeln!(
+        text,
+        "{:<5}  {:<11}  {:>5}  {}{}{}",
+        it.set.to_string(),
+        set_state(it.state),
+        configuration.map_or(0, |it| it.epoch.0),
+        members.join(" "),
+        if it.redundant { "" } else { "  (under-replicated)" },
+        if it.open { "" } else { "  (not open)" },
+    );
+}
+
+fn recovery_line(text: &mut String, it: &Recovery) {
+    let took = it.took_ms.map(|ms| ms.map_or("-".to_owned(), |ms| format!("{ms} ms")));
+    let _ = writeln!(
+        text,
+        "{:<8}  {:<6}  {:>4}  {:<14}  {:>10}  {:>12}  {:>14}  {:>6}",
+        it.id.to_string(),
+        it.failed.to_string(),
+        it.primary_of.len() + it.secondary_of.len(),
+        step(it.step),
+        took[0],
+        took[1],
+        took[2],
+        took[3]
+    );
+}

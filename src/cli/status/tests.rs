@@ -1,0 +1,147 @@
+//! Goal: the status shows every problem, and "ready" requires every key set to be healthy.
+//! Method: a small status, healthy and with one defect at a time.
+
+use tandem_protocol::message::{
+    ElasticReport, Ending, Next, Overview, OwnSpace, SetLoss, Shortage, UnknownPart,
+};
+use tandem_protocol::records::{Gone, Recovery, Step};
+use tandem_protocol::space::{Level, Resource, Space};
+use tandem_protocol::status::{ServerState, ServerStatus, SetStatus, Status};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{Incarnation, KeySet, Member, Op, RecoveryId, ServerId};
+use tandem_protocol::view::SetState;
+
+use super::exit;
+use super::table::metaserver_space_line;
+use super::*;
+
+fn set(number: u16) -> SetStatus {
+    let state = SetState::Available;
+    let set = KeySet(number);
+    SetStatus { set, configuration: None, state, redundant: true, open: true }
+}
+
+fn healthy() -> Status {
+    Status { sets: vec![set(0), set(1)], ..Status::default() }
+}
+
+#[test]
+fn ready_means_every_key_set_is_open_and_fully_replicated() {
+    assert!(is_ready(&healthy()));
+    assert!(!is_ready(&Status::default()), "a cluster without key sets");
+    let defects: [fn(&mut SetStatus); 3] =
+        [|it| it.open = false, |it| it.redundant = false, |it| it.state = SetState::Unavailable];
+    for degrade in defects {
+        let mut status = healthy();
+        degrade(&mut status.sets[1]);
+        assert!(!is_ready(&status));
+    }
+}
+
+#[test]
+fn a_full_local_disk_is_no_warning_when_the_state_is_in_etcd() {
+    let space = Space { level: Level::Hard, of: Resource::Disk, used: 96, capacity: 100 };
+    let own = OwnSpace { space, directory: "/state/meta".to_owned(), waits: false };
+    assert!(metaserver_space_line(&own, false).contains("free space in /state/meta"));
+    assert_eq!(metaserver_space_line(&own, true), "");
+}
+
+#[test]
+fn an_incomplete_status_fails() {
+    let mut overview = Overview { status: healthy(), ..Overview::default() };
+    let codes = |it: &Overview| [false, true].map(|checks_health| exit(it, checks_health).code());
+    assert_eq!(codes(&overview), [0, 0]);
+    let reason = "timeout".to_owned();
+    overview.unknown.push(UnknownPart { name: "losses", reason, is_error: true });
+    assert_eq!(codes(&overview), [3, 3]);
+    overview.status.sets[0].open = false;
+    assert_eq!(codes(&overview), [3, 7]);
+}
+
+#[test]
+fn the_table_shows_servers_losses_and_the_time_of_each_step() {
+    let mut status = healthy();
+    status.sets[1].state = SetState::Lost;
+    status.servers.push(ServerStatus {
+        id: ServerId(3),
+        incarnation: Incarnation(7),
+        state: ServerState::Suspected,
+        primary_of: 85,
+        secondary_of: 86,
+        learner_of: 0,
+        process: 4242,
+    });
+    status.recoveries.push(Recovery {
+        id: RecoveryId(1),
+        failed: Member { server: ServerId(2), incarnation: Incarnation(2) },
+        primary_of: vec![KeySet(0)],
+        secondary_of: vec![KeySet(1)],
+        step: Step::CopySecondary,
+        took_ms: [Some(251), Some(300), None, None],
+        dropped: 0,
+    });
+    let full = Space { level: Level::Hard, of: Resource::Disk, used: 96, capacity: 100 };
+    let directory = "/state/meta".to_owned();
+    let own = Some(OwnSpace { space: full, directory, waits: true });
+    let spaces = vec![(ServerId(3), full)];
+    let gone = Some(Gone { after: Op(70), through: Op(90) });
+    let (set, lost, committed) = (KeySet(1), false, Op(0));
+    let losses = vec![SetLoss { set, lost, committed, copies: Vec::new(), gone }];
+    let away = |next| Shortage { server: ServerId(2), sets: vec![KeySet(0), KeySet(1)], next };
+    let within = Span::from_millis(47_100);
+    let shortages = [Next::Copied, Next::Replaced { within }, Next::NoRoom, Next::Waited];
+    let shortages = shortages.map(away).to_vec();
+    let certificates = None;
+    let endings = vec![Ending {
+        server: ServerId(3),
+        process: 77,
+        status: "exit status: 3".to_owned(),
+        words: "the address is in use".to_owned(),
+        log: "state/server-3/server.log".to_owned(),
+    }];
+    let patience =
+        vec![(ServerId(3), Span::from_millis(250)), (ServerId(2), Span::from_millis(1_200))];
+    let overview = Overview {
+        status,
+        spaces,
+        own,
+        certificates,
+        losses,
+        shortages,
+        endings,
+        patience,
+        elastic: ElasticReport::default(),
+        ..Overview::default()
+    };
+    let table = table(&overview, true);
+    for part in [
+        "s3 ",
+        "suspected",
+        "4242",
+        "1 LOST",
+        "key set 1: ACKNOWLEDGED WRITES WERE LOST after op 70, through at least op 90",
+        "s2.2",
+        "251 ms",
+        "96% of 100 B disk, FULL",
+        "until you free space in /state/meta",
+        "server 2: rebuilding 2 replicas",
+        "does not return within 48s",
+        "no other running server can take",
+        "2 key sets unavailable until",
+        "(exit status: 3); its log state/server-3/server.log ends with\n  the address is",
+        "server 2: heartbeats are sometimes late; failure timeout raised to 1200 ms",
+        "under-replicated",
+    ] {
+        let expected = part != "under-replicated";
+        assert_eq!(table.contains(part), expected, "{part} in\n{table}");
+    }
+    let json = json(&overview);
+    assert_eq!(json["servers"][0]["space"]["level"], "hard");
+    assert_eq!(json["servers"][0]["suspected_after_ms"], 250);
+    assert_eq!(json["metaserver"]["waits_for_room"], true);
+    assert_eq!(json["sets"][1]["loss"]["gone"]["through"], 90);
+    assert_eq!(json["servers"][0]["ended"]["words"], "the address is in use");
+    assert_eq!(json["shortages"][1]["within_ms"], 47_100);
+    assert_eq!(json["recoveries"][0]["took_ms"]["copy_primary"], 300);
+    assert_eq!((&json["ready"], &json["sets"][1]["state"]), (&false.into(), &"lost".into()));
+}

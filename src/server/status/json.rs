@@ -1,0 +1,238 @@
+//! The status as JSON, for `tandem status -o json` and the metaserver's web page.
+
+use serde_json::{Value, json};
+use tandem_protocol::message::{
+    CausesReport, MetaserverStatus, Next, OldCopy, Overview, PlannedWork, SetLoss, SettingsStatus,
+    Shortage,
+};
+use tandem_protocol::records::Recovery;
+use tandem_protocol::space::{DataSize, Level, Space};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{Configuration, KeySet, Member, Op, ServerId};
+
+use super::{
+    CertificateExpiry, is_in_etcd, is_ready, of_server, resource, server_state, set_state, step,
+    total_size,
+};
+
+/// All sections of the status.
+pub fn overview(overview: &Overview) -> Value {
+    let status = &overview.status;
+    let certificates = CertificateExpiry::of(overview);
+    let certificates = certificates.as_ref();
+    let causes = overview.causes.as_ref();
+    let ended = |server| {
+        let ending = overview.endings.iter().find(|it| it.server == server);
+        ending.map(|it| {
+            json!({
+                "process": it.process,
+                "status": it.status,
+                "words": it.words,
+                "log": it.log,
+            })
+        })
+    };
+    let servers: Vec<Value> = status
+        .servers
+        .iter()
+        .map(|it| {
+            json!({
+                "server": it.id.0,
+                "incarnation": it.incarnation.0,
+                "state": server_state(it.state),
+                "primary_of": it.primary_of,
+                "secondary_of": it.secondary_of,
+                "learner_of": it.learner_of,
+                "process": it.process,
+                "space": of_server(&overview.spaces, it.id).as_ref().map(space_json),
+                "suspected_after_ms": of_server(&overview.patience, it.id).map(Span::as_millis),
+                "load": of_server(&overview.elastic.loads, it.id).unwrap_or(0),
+                "spare": overview.elastic.spares.contains(&it.id),
+                "stopped": causes.is_some_and(|all| all.stopped.contains(&it.id)),
+                "ended": ended(it.id),
+                "certificate": certificates.and_then(|all| all.server(it.id)),
+            })
+        })
+        .collect();
+    let sets: Vec<Value> = status
+        .sets
+        .iter()
+        .map(|it| {
+            json!({
+                "set": it.set.0,
+                "state": set_state(it.state),
+                "configuration": it.configuration.as_ref().map(configuration),
+                "redundant": it.redundant,
+                "open": it.open,
+                "data": key_set_size(overview, it.set),
+                "loss": overview.losses.iter().find(|loss| loss.set == it.set).map(loss),
+            })
+        })
+        .collect();
+    json!({
+        "settings": overview.settings.as_ref().map(settings),
+        "cluster": status.cluster.to_string(),
+        "view": status.version.0,
+        "ready": is_ready(status),
+        "unknown": overview.unknown.iter().map(|it| json!({
+            "part": it.name,
+            "reason": it.reason,
+        })).collect::<Vec<_>>(),
+        "servers": servers,
+        "lost_early_writes": overview.lost_writes.iter().map(|it| json!({
+            "key_set": it.set.0,
+            "epoch": it.epoch.0,
+            "count": it.count,
+        })).collect::<Vec<_>>(),
+        "decisions": overview.elastic.decisions.iter().map(|(age, decision)| json!({
+            "age_ms": age.as_millis(),
+            "dry_run": decision.is_dry,
+            "decision": decision.to_string(),
+        })).collect::<Vec<_>>(),
+        "metaserver": overview.own.as_ref().map(|own| json!({
+            "space": space_json(&own.space),
+            "directory": own.directory,
+            "waits_for_room": own.waits,
+            "etcd_full": own.waits && is_in_etcd(overview),
+            "certificate": certificates.map(CertificateExpiry::metaserver),
+        })),
+        "metaservers": overview.metaservers.iter().map(metaserver).collect::<Vec<Value>>(),
+        "data": data_size(overview),
+        "sets": sets,
+        "shortages": overview.shortages.iter().map(shortage).collect::<Vec<Value>>(),
+        "failures": causes.map(|it| it.failures),
+        "planned_work": causes.map(planned_work).unwrap_or_default(),
+        "recoveries": status.recoveries.iter().map(recovery).collect::<Vec<Value>>(),
+    })
+}
+
+/// The sections that the web page shows. The other sections would make the page redraw for every
+/// change of a load or a countdown.
+#[must_use]
+pub fn page(all: Overview) -> Value {
+    let Overview { status, spaces, losses, causes, .. } = all;
+    overview(&Overview { status, spaces, losses, causes, ..Overview::default() })
+}
+
+fn space_json(space: &Space) -> Value {
+    json!({
+        "level": level(space.level),
+        "of": resource(space.of),
+        "used": space.used,
+        "capacity": space.capacity,
+    })
+}
+
+fn level(it: Level) -> &'static str {
+    match it {
+        Level::Ok => "ok",
+        Level::Soft => "soft",
+        Level::High => "high",
+        Level::Hard => "hard",
+    }
+}
+
+fn recovery(it: &Recovery) -> Value {
+    json!({
+        "recovery": it.id.0,
+        "failed": member(it.failed),
+        "primary_of": it.primary_of.iter().map(|set| set.0).collect::<Vec<u16>>(),
+        "secondary_of": it.secondary_of.iter().map(|set| set.0).collect::<Vec<u16>>(),
+        "step": step(it.step),
+        "took_ms": {
+            "invalidate": it.took_ms[0],
+            "copy_primary": it.took_ms[1],
+            "copy_secondary": it.took_ms[2],
+            "resume": it.took_ms[3],
+        },
+        "dropped": it.dropped,
+    })
+}
+
+pub fn member(member: Member) -> Value {
+    json!({ "server": member.server.0, "incarnation": member.incarnation.0 })
+}
+
+fn configuration(configuration: &Configuration) -> Value {
+    let secondaries: Vec<Value> = configuration.secondaries.iter().map(|&it| member(it)).collect();
+    json!({
+        "loss_epoch": configuration.loss_epoch.0,
+        "epoch": configuration.epoch.0,
+        "primary": member(configuration.primary),
+        "secondaries": secondaries,
+    })
+}
+
+/// The loss of one key set.
+pub fn loss(loss: &SetLoss) -> Value {
+    let copy = |(server, it): &(ServerId, OldCopy)| {
+        json!({
+            "server": server.0,
+            "epoch": it.end.epoch.0,
+            "op": it.end.op.0,
+            "written": it.written,
+        })
+    };
+    json!({
+        "committed": (loss.committed > Op(0)).then_some(loss.committed.0),
+        "old_copies": loss.copies.iter().map(copy).collect::<Vec<Value>>(),
+        "gone": loss.gone.map(|it| json!({ "after": it.after.0, "through": it.through.0 })),
+    })
+}
+
+/// The missing replicas of one server.
+pub fn shortage(shortage: &Shortage) -> Value {
+    let (next, within) = match shortage.next {
+        Next::Copied => ("copied", None),
+        Next::Replaced { within } => ("replaced", Some(within.as_millis())),
+        Next::NoRoom => ("no-room", None),
+        Next::Waited => ("waited-for", None),
+    };
+    json!({
+        "server": shortage.server.0,
+        "sets": shortage.sets.iter().map(|set| set.0).collect::<Vec<u16>>(),
+        "next": next,
+        "within_ms": within,
+    })
+}
+
+fn metaserver(it: &MetaserverStatus) -> Value {
+    json!({
+        "metaserver": it.id,
+        "state": it.state.name(),
+        "process": it.process,
+        "address": it.address,
+    })
+}
+
+fn planned_work(report: &CausesReport) -> Vec<Value> {
+    let one = |it: &PlannedWork| {
+        json!({
+            "cause": it.cause.name(),
+            "server": it.server.0,
+            "replicas": it.replicas,
+            "done": it.is_done,
+        })
+    };
+    report.planned.iter().map(one).collect()
+}
+
+fn settings(status: &SettingsStatus) -> Value {
+    json!({ "version": status.version, "metaserver_file": settings_file(status) })
+}
+
+/// The state of the active metaserver's `cluster.toml`.
+pub fn settings_file(status: &SettingsStatus) -> Value {
+    json!({ "differences": status.file_differences, "error": status.file_error })
+}
+
+pub fn data_size(overview: &Overview) -> Option<Value> {
+    let (DataSize { keys, bytes }, unknown) = total_size(overview)?;
+    Some(json!({ "keys": keys, "bytes": bytes, "key_sets_unknown": unknown }))
+}
+
+pub fn key_set_size(overview: &Overview, set: KeySet) -> Option<Value> {
+    let index = overview.sizes.binary_search_by_key(&set, |it| it.0).ok()?;
+    let DataSize { keys, bytes } = overview.sizes[index].1;
+    Some(json!({ "keys": keys, "bytes": bytes }))
+}

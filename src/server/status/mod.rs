@@ -1,0 +1,92 @@
+//! The parts of the cluster status that the metaserver's web page and `tandem status` share: the
+//! JSON form, and the names of states.
+
+mod certificates;
+pub mod json;
+
+use tandem_protocol::message::Overview;
+use tandem_protocol::records::Step;
+use tandem_protocol::space::{DataSize, Resource};
+use tandem_protocol::status::{ServerState, SetStatus, Status};
+use tandem_protocol::types::ServerId;
+use tandem_protocol::view::SetState;
+use time::OffsetDateTime;
+
+pub use self::certificates::{CertificateExpiry, expiry_warning};
+
+/// Whether every key set is available and fully replicated.
+pub fn is_ready(status: &Status) -> bool {
+    let ready = |it: &SetStatus| it.state == SetState::Available && it.open && it.redundant;
+    !status.sets.is_empty() && status.sets.iter().all(ready)
+}
+
+/// The entry of `server` in a section that lists servers.
+pub fn of_server<T: Copy>(section: &[(ServerId, T)], server: ServerId) -> Option<T> {
+    section.iter().find(|(id, _)| *id == server).map(|(_, it)| *it)
+}
+
+/// Only a metaserver whose state is in etcd lists the metaservers.
+pub fn is_in_etcd(overview: &Overview) -> bool {
+    !overview.metaservers.is_empty()
+}
+
+/// The sum of the known sizes of key sets, and the number of unknown sizes. None if none is known.
+pub fn total_size(overview: &Overview) -> Option<(DataSize, usize)> {
+    let unknown = overview.status.sets.len().saturating_sub(overview.sizes.len());
+    (!overview.sizes.is_empty()).then(|| (overview.sizes.iter().map(|it| it.1).sum(), unknown))
+}
+
+/// Formats a UTC time as RFC 3339, to the second.
+pub fn timestamp(at: OffsetDateTime) -> String {
+    let (date, hour, minute, second) = (at.date(), at.hour(), at.minute(), at.second());
+    format!("{date}T{hour:02}:{minute:02}:{second:02}Z")
+}
+
+pub fn server_state(state: ServerState) -> &'static str {
+    match state {
+        ServerState::Expected => "expected",
+        ServerState::Up => "up",
+        ServerState::Suspected => "suspected",
+        ServerState::Leaving => "leaving",
+        ServerState::Dead => "dead",
+    }
+}
+
+pub fn set_state(state: SetState) -> &'static str {
+    match state {
+        SetState::Unborn => "unborn",
+        SetState::Available => "available",
+        SetState::Unavailable => "unavailable",
+        SetState::Lost => "lost",
+    }
+}
+
+pub fn step(step: Step) -> &'static str {
+    match step {
+        Step::Invalidate => "invalidate",
+        Step::CopyPrimary => "copy-primary",
+        Step::CopySecondary => "copy-secondary",
+        Step::Resume => "resume",
+        Step::Done => "done",
+    }
+}
+
+pub fn resource(it: Resource) -> &'static str {
+    match it {
+        Resource::Disk => "disk",
+        Resource::Memory => "memory",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: timestamps have a fixed width.
+    //! Method: format a time whose fields are all small.
+
+    use super::*;
+
+    #[test]
+    fn timestamps_are_padded_with_zeros() {
+        assert_eq!(timestamp(OffsetDateTime::UNIX_EPOCH), "1970-01-01T00:00:00Z");
+    }
+}
