@@ -1,4 +1,4 @@
-//! Goal: an idle cluster does almost nothing, responds immediately, and still repairs every failure.
+//! Goal: an idle cluster does almost no work, responds immediately, and still repairs failures.
 //! Method: count steps and measure virtual time in simulated worlds without random faults.
 
 use tandem_protocol::message::{Answer, Operation};

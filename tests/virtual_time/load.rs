@@ -180,8 +180,8 @@ impl Actor {
     async fn call<T>(&mut self, call: impl Future<Output = Result<T, Error>>) -> CallOutcome<T> {
         let begun = clock::now();
         let dropped = self.rng.chance(self.shared.load_settings.get().drop_ppm);
-        let patience = self.rng.span(Span::ZERO, CANCEL_AFTER_MAX);
-        let limit = if dropped { patience } else { TIMEOUT + LATE_MAX };
+        let cancel_after = self.rng.span(Span::ZERO, CANCEL_AFTER_MAX);
+        let limit = if dropped { cancel_after } else { TIMEOUT + LATE_MAX };
         let ended = match tokio::time::timeout(limit.into(), call).await {
             Ok(ended) => ended,
             Err(_) if dropped => {

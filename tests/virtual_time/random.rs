@@ -171,8 +171,8 @@ fn random_world(seed: u64) -> (RunResult, Vec<Fault>, RequestTally) {
             restart_the_dead(&world);
             let request = tandem_local::status::ask(&clients[0]).await;
             let status = request.map_err(|error| format!("{error:#}"))?;
-            let whole = tandem_local::status::is_whole(&status);
-            if whole { Ok(()) } else { Err(format!("{:?}", status.sets)) }
+            let healthy = tandem_local::status::is_whole(&status);
+            if healthy { Ok(()) } else { Err(format!("{:?}", status.sets)) }
         })
         .await;
         load.until_progress(20).await;

@@ -141,9 +141,9 @@ impl World {
     fn new(net: Arc<Net>, settings: Settings, directory: &Path) -> World {
         let binary = Path::new(env!("CARGO_BIN_EXE_tandem"));
         // This cluster starts no process: only its files and certificates are used.
-        let made =
+        let files =
             Cluster::create(binary, directory, &plan(settings.workers)).expect("a directory");
-        let config = made.config().clone();
+        let config = files.config().clone();
         let mut rng = Rng::new(settings.seed ^ 0x7461_6e64_656d);
         let mut cluster = ClusterId::default();
         cluster.0[..8].copy_from_slice(&rng.next_u64().to_le_bytes());

@@ -67,8 +67,8 @@ fn held(status: &Status) -> Configurations {
 
 /// The logs of all processes.
 fn logs(cluster: &TestCluster) -> String {
-    let folders = cluster.logs().into_iter();
-    let files = folders.flat_map(|it| std::fs::read_dir(it).into_iter().flatten().flatten());
+    let directories = cluster.logs().into_iter();
+    let files = directories.flat_map(|it| std::fs::read_dir(it).into_iter().flatten().flatten());
     let logs = files.map(|it| it.path()).filter(|it| it.extension().is_some_and(|it| it == "log"));
     logs.filter_map(|it| std::fs::read_to_string(it).ok()).collect()
 }

@@ -35,12 +35,12 @@ fn the_status_is_watched_until_an_interrupt() {
     let mut until = |what: &str, wanted: fn(&serde_json::Value) -> bool| {
         lines.by_ref().take(LINES_MAX).find(wanted).unwrap_or_else(|| panic!("{what}"));
     };
-    until("a whole cluster", |it| it["ready"] == true);
+    until("a healthy cluster", |it| it["ready"] == true);
     until("another picture", |it| it["ready"] == true);
     cluster.kill(Role::Meta).expect("a running metaserver");
     until("words about the metaserver's absence", |it| it["error"].is_string());
     cluster.start_meta().expect("the binary starts");
-    until("a whole cluster again", |it| it["ready"] == true);
+    until("a healthy cluster again", |it| it["ready"] == true);
     let pid = Pid::from_raw(i32::try_from(watch.id()).expect("a PID"));
     kill_process(pid.expect("a PID"), Signal::INT).expect("the process runs");
     assert!(watch.wait().expect("a child").success(), "Ctrl-C is the way to end it");

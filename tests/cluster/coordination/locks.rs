@@ -108,7 +108,7 @@ fn a_lock_has_one_holder_despite_partitions_and_clock_jumps() {
         let hosts = (1..=4).map(|it| network.address(it)).collect();
         let plan = Plan { spawn: false, hosts: Hosts::Each(hosts), ..Plan::default() };
         let mut cluster = TestCluster::create(&plan);
-        let wall_clock = cluster.directory().join("calendar");
+        let wall_clock = cluster.directory().join("wall-clock");
         let set_clocks =
             |ahead: &str| std::fs::write(&wall_clock, ahead).expect("the write succeeds");
         set_clocks("0 0");

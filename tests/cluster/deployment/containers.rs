@@ -102,8 +102,8 @@ fn a_metaserver_with_an_empty_proc_adopts_its_servers() {
 #[test]
 fn a_metaserver_without_the_state_directories_declares_no_server_dead() {
     let (mut cluster, client) = start();
-    let folders = cluster.config().servers().iter().map(|it| it.state.display().to_string());
-    let hide: Vec<String> = folders.map(|it| format!("mount -t tmpfs none '{it}'")).collect();
+    let directories = cluster.config().servers().iter().map(|it| it.state.display().to_string());
+    let hide: Vec<String> = directories.map(|it| format!("mount -t tmpfs none '{it}'")).collect();
     restart_in_namespaces(&mut cluster, &format!("{PID_NAMESPACE} --mount-proc"), &hide.join("\n"));
     until_settled(&cluster, "neither declares it dead");
     wait::until("the servers' heartbeats", RECOVERY_TIMEOUT, || {

@@ -28,8 +28,8 @@ struct HostsFile {
 }
 
 impl HostsFile {
-    fn new(folder: &Path) -> HostsFile {
-        let directory = HostsFile { file: folder.join("hosts"), addresses: [1, 2, 3, 4] };
+    fn new(parent: &Path) -> HostsFile {
+        let directory = HostsFile { file: parent.join("hosts"), addresses: [1, 2, 3, 4] };
         directory.write();
         run("mount", &format!("--bind {} /etc/hosts", directory.file.display()));
         directory

@@ -267,5 +267,5 @@ fn a_flipped_bit_is_never_served() {
         round.corrupt(what, last(part), FilePart::Middle);
     }
     let identity = round.corrupt("identity", last("server-1/identity"), FilePart::Begin);
-    assert_eq!(identity, Recovery::ResyncedAtStartup, "whose memory it is cannot be told");
+    assert_eq!(identity, Recovery::ResyncedAtStartup, "the directory's owner is unknown");
 }

@@ -102,7 +102,7 @@ fn filled(size: &str) -> (TestCluster, Disk, Client, Session) {
     let session = client.session().with_timeout(SOON);
     for number in 0..KEYS {
         let stored = block_on(session.put(key(number), value(number, VALUE_BYTES)));
-        stored.unwrap_or_else(|error| panic!("while there is room: {error}"));
+        stored.unwrap_or_else(|error| panic!("while there is space: {error}"));
     }
     (cluster, disk, client, session)
 }
@@ -159,7 +159,7 @@ fn above_the_highest_threshold_only_growing_writes_are_rejected() {
             printed.contains("disk, FULL").then_some(()).ok_or(printed)
         });
         disk.give(u64::MAX);
-        wait::until("room, without an administrator", RECOVERY_TIMEOUT, || {
+        wait::until("free space, without intervention", RECOVERY_TIMEOUT, || {
             let refused = is_refused(&session, "there is room again");
             (!refused).then_some(()).ok_or_else(|| "it is refused".to_owned())
         });
@@ -206,7 +206,7 @@ fn a_completely_full_disk_loses_no_write() {
         cluster.start_server(SMALL).expect("the binary starts");
         until_healthy(&client);
         disk.give(u64::MAX);
-        wait::until("room, without an administrator", RECOVERY_TIMEOUT, || {
+        wait::until("free space, without intervention", RECOVERY_TIMEOUT, || {
             let stored = block_on(session.put(key(KEYS), value(KEYS, VALUE_BYTES)));
             stored.map_err(|error| error.to_string())
         });
@@ -278,7 +278,7 @@ fn deletes_alone_free_enough_space() {
         let deleted = block_on(session.delete(key(number))).expect("deletes continue");
         assert!(deleted.existed);
     }
-    wait::until("room, without an administrator", RECOVERY_TIMEOUT, || {
+    wait::until("free space, without intervention", RECOVERY_TIMEOUT, || {
         let refused = (0..16).any(|it| is_refused(&session, &format!("new-{it}")));
         (!refused).then_some(()).ok_or_else(|| format!("{:?}", space(&client)))
     });

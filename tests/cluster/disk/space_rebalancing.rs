@@ -89,14 +89,14 @@ fn fill(durable: bool, keys: u32, small: &str, large: &str) {
     wait::until("free space on the small server, and all replicas", MOVE_TIMEOUT, || {
         let status = block_on(status::ask(&client)).map_err(|error| format!("{error:#}"))?;
         let spaces = spaces(&client);
-        let roomy = spaces.len() == 4 && spaces.iter().all(|it| it.1.level < Level::High);
+        let has_space = spaces.len() == 4 && spaces.iter().all(|it| it.1.level < Level::High);
         let two = |it: &tandem_protocol::status::SetStatus| {
             it.configuration.as_ref().is_some_and(|it| it.copies() == 2)
         };
-        let whole = status::is_whole(&status) && status.sets.iter().all(two);
+        let healthy = status::is_whole(&status) && status.sets.iter().all(two);
         let fewer = held(&status, SMALL).len() < before.len();
         let report = || format!("{spaces:?}, holds {:?}", held(&status, SMALL));
-        if roomy && whole && fewer { Ok(()) } else { Err(report()) }
+        if has_space && healthy && fewer { Ok(()) } else { Err(report()) }
     });
     for number in 0..keys {
         let read = block_on(session.get(key(number))).expect("a read");

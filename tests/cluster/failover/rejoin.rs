@@ -60,7 +60,7 @@ fn copied(cluster: &TestCluster) -> (u32, u32, u64) {
                 let word = line.split_whitespace().find_map(|word| word.strip_prefix(name))?;
                 word.parse::<u64>().ok()
             };
-            // The learner logs its copies too, without these numbers.
+            // The learner logs its transfers too, without these numbers.
             let (keys, bytes) = (number("keys="), number("bytes="));
             let by_difference = number("since=").is_some();
             if by_difference {
@@ -118,8 +118,8 @@ fn a_returning_server_gets_only_what_it_missed() {
         write(&client, &mut held, keys.map(|it| put(it, "first")).collect());
     }
     let all: u64 = held.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
-    let (differing, whole, bytes) = miss_writes(&mut cluster, &client, &mut held, false);
-    assert!(differing > 0 && whole == 0, "{differing} by difference, {whole} whole");
+    let (incremental, full, bytes) = miss_writes(&mut cluster, &client, &mut held, false);
+    assert!(incremental > 0 && full == 0, "{incremental} incremental, {full} full");
     // The commits of the last batch are not in the server's log, so those records are sent too.
     assert!(bytes * 10 < all, "{bytes} bytes copied, {all} held");
     assert_eq!(read_all(&client), held);
@@ -140,7 +140,7 @@ fn a_server_without_data_gets_a_full_resync() {
     until_healthy(&client);
     let mut held = Expected::new();
     write(&client, &mut held, (0..500).map(|it| put(it, "first")).collect());
-    let (differing, whole, _) = miss_writes(&mut cluster, &client, &mut held, true);
-    assert!(differing == 0 && whole > 0, "{differing} by difference, {whole} whole");
+    let (incremental, full, _) = miss_writes(&mut cluster, &client, &mut held, true);
+    assert!(incremental == 0 && full > 0, "{incremental} incremental, {full} full");
     assert_eq!(read_all(&client), held);
 }

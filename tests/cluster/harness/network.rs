@@ -14,20 +14,13 @@
 //! `a` gets a hardware address for `b` that no node has: its packets vanish without an error, as on
 //! a broken line, while those of `b` still arrive.
 
-use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr};
-use std::os::fd::AsFd;
 use std::process::Command;
 
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use tandem_local::netns::{self, REMEDY};
 
 /// Set in the process that runs inside the namespaces.
 const INSIDE: &str = "TANDEM_TEST_NETWORK";
-
-/// The remedy if namespaces are not permitted.
-const REMEDY: &str = "cut-link tests need `ip` (apt install iproute2), `unshare` (apt install \
-    util-linux) and user namespaces: run as root, or sysctl kernel.unprivileged_userns_clone=1 \
-    and kernel.apparmor_restrict_unprivileged_userns=0";
 
 /// A node's number, from 1.
 pub type Node = u8;
@@ -75,9 +68,7 @@ impl Network {
     /// # Panics
     /// If `ip` fails, with the remedy.
     pub fn new(nodes: Node) -> Network {
-        // `ip netns` keeps its namespaces below /run, which belongs to the host.
-        run("mount", "-t tmpfs tmpfs /run");
-        ip("link set lo up");
+        netns::prepare().unwrap_or_else(|error| panic!("{error:#}"));
         ip("link add bridge type bridge");
         ip("link set bridge up");
         let network = Network { nodes };
@@ -148,16 +139,7 @@ impl Network {
     /// If `work` panics.
     pub fn on<T: Send>(&self, node: Node, work: impl FnOnce() -> T + Send) -> T {
         assert!((1..=self.nodes).contains(&node), "there is no node {node}");
-        std::thread::scope(|scope| {
-            let entered = scope.spawn(|| {
-                let namespace = File::open(format!("/run/netns/n{node}"))
-                    .expect("the node's namespace was made by `new`");
-                move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))
-                    .expect("the test is root inside its namespaces");
-                work()
-            });
-            entered.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-        })
+        netns::within(&format!("n{node}"), work).unwrap_or_else(|error| panic!("{error:#}"))
     }
 }
 
@@ -170,13 +152,9 @@ fn ip(arguments: &str) {
     run("ip", arguments);
 }
 
+/// Runs `program` with space-separated arguments, and panics if it fails.
 pub fn run(program: &str, arguments: &str) {
-    let run = Command::new(program)
-        .args(arguments.split(' '))
-        .output()
-        .unwrap_or_else(|error| panic!("{program} cannot be run ({error}): {REMEDY}"));
-    let printed = String::from_utf8_lossy(&run.stderr);
-    assert!(run.status.success(), "{program} {arguments}: {printed}; {REMEDY}");
+    netns::run(program, arguments).unwrap_or_else(|error| panic!("{error:#}"));
 }
 
 #[cfg(test)]

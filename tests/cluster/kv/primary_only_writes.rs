@@ -80,7 +80,7 @@ fn a_prefix_has_its_own_rule_and_status_counts_lost_writes() {
         let fate = block_on(session.fate("cache/a", lost));
         let status = cluster.client(CLIENT).arg("status").output().expect("the process runs");
         let status = String::from_utf8_lossy(&status.stdout);
-        let is_told = status.contains("at least 1 acknowledged write lost");
-        if is_told { Ok(()) } else { Err(format!("{fate:?}: {status}")) }
+        let is_reported = status.contains("at least 1 acknowledged write lost");
+        if is_reported { Ok(()) } else { Err(format!("{fate:?}: {status}")) }
     });
 }

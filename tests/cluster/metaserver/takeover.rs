@@ -73,7 +73,7 @@ fn until_responsive(client: &Client) -> Duration {
     clock::now().since(begun).into()
 }
 
-fn tell(what: &str, mut waits: Vec<Duration>) {
+fn print_waits(what: &str, mut waits: Vec<Duration>) {
     waits.sort_unstable();
     if let (Some(median), Some(worst)) = (waits.get(waits.len() / 2), waits.last()) {
         println!("{what}: {} times, median {median:.1?}, worst {worst:.1?}", waits.len());
@@ -115,7 +115,7 @@ fn a_standby_completes_an_interrupted_recovery() {
     let (terms, batches) = etcd.check_history("local");
     assert!(terms > waits.len() && batches > terms, "{terms} terms, {batches} batches");
     println!("{batches} batches in {terms} terms, each by the metaserver that was active");
-    tell("another metaserver answers after a kill", waits);
+    print_waits("another metaserver answers after a kill", waits);
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn a_paused_metaserver_changes_nothing_when_it_resumes() {
     let config = cluster.config().path().to_owned();
     paused.pause(&config).expect("the process runs");
     let begun = clock::now();
-    tell("another metaserver answers after a pause", vec![until_responsive(&client)]);
+    print_waits("another metaserver answers after a pause", vec![until_responsive(&client)]);
     let status = until_healthy(&client);
     let server = busiest(&status);
     cluster.kill(Role::Server(server)).expect("a running server");

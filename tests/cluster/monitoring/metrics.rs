@@ -60,7 +60,7 @@ fn processes_report_metrics_and_readiness() {
 
 #[test]
 fn the_status_page_streams_updates_to_a_limited_number_of_viewers() {
-    let (_made, meta) = start(Plan { servers: 1, replicas: 1, ..Plan::default() });
+    let (_cluster, meta) = start(Plan { servers: 1, replicas: 1, ..Plan::default() });
     until_ready(meta);
     let (status, page) = http(meta, "GET", "/").expect("a response");
     assert_eq!(status, 200, "{page}");
@@ -70,7 +70,7 @@ fn the_status_page_streams_updates_to_a_limited_number_of_viewers() {
     let (_, refusal) = events(meta, "too many status pages are open");
     assert!(refusal.starts_with("HTTP/1.1 503"), "{refusal}");
     drop(viewers);
-    wait::until("room for a page", RECOVERY_TIMEOUT, || {
+    wait::until("a free viewer slot", RECOVERY_TIMEOUT, || {
         let (_, text) = events(meta, "\r\n\r\n");
         if text.starts_with("HTTP/1.1 200") { Ok(()) } else { Err(text) }
     });
@@ -78,7 +78,7 @@ fn the_status_page_streams_updates_to_a_limited_number_of_viewers() {
 
 #[test]
 fn other_paths_and_methods_are_refused() {
-    let (_made, meta) = start(Plan { servers: 1, replicas: 1, ..Plan::default() });
+    let (_cluster, meta) = start(Plan { servers: 1, replicas: 1, ..Plan::default() });
     until_ready(meta);
     until_ready(meta + 1);
     assert_eq!(http(meta + 1, "GET", "/").expect("a response").0, 404, "a server has no page");
@@ -87,7 +87,7 @@ fn other_paths_and_methods_are_refused() {
 
 #[test]
 fn idle_connections_do_not_block_probes() {
-    let (_made, meta) = start(Plan { servers: 1, replicas: 1, ..Plan::default() });
+    let (_cluster, meta) = start(Plan { servers: 1, replicas: 1, ..Plan::default() });
     until_ready(meta);
     let connect = || {
         let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, meta)).expect("it listens");

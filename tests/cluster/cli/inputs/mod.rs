@@ -47,14 +47,18 @@ fn shell(cluster: &Cluster, line: &str) -> (i32, String) {
     (output.status.code().unwrap_or(-1), text)
 }
 
-fn wrong(cluster: &Cluster, &(line, exit, printed): &Case) -> Option<String> {
+fn mismatch(cluster: &Cluster, &(line, exit, printed): &Case) -> Option<String> {
     let (code, text) = shell(cluster, line);
-    let is_said = match (printed.strip_prefix('='), printed.strip_prefix('!')) {
-        (Some(all), _) => text == all,
+    let matches = match (printed.strip_prefix('='), printed.strip_prefix('!')) {
+        (Some(all), _) => {
+            // On a busy machine, any command may warn that it is still waiting.
+            let lines = text.split_inclusive('\n');
+            lines.filter(|it| !it.starts_with("tandem: no response yet")).collect::<String>() == all
+        }
         (None, Some(secret)) => !text.contains(secret),
         (None, None) => text.contains(printed),
     };
-    (code != exit || !is_said).then(|| format!("{line}\n  {code} instead of {exit}: {text:?}"))
+    (code != exit || !matches).then(|| format!("{line}\n  {code} instead of {exit}: {text:?}"))
 }
 
 #[test]
@@ -65,7 +69,7 @@ fn ordinary_input_is_accepted_or_rejected_with_a_reason() {
     let count: usize = tables.iter().map(|it| it.len()).sum();
     assert!(count >= CASES_MIN, "{count} cases");
     let cases = tables.into_iter().flatten();
-    let wrong: Vec<String> = cases.filter_map(|case| wrong(&cluster, case)).collect();
+    let wrong: Vec<String> = cases.filter_map(|case| mismatch(&cluster, case)).collect();
     assert!(wrong.is_empty(), "{} of {count}:\n{}", wrong.len(), wrong.join("\n"));
 }
 

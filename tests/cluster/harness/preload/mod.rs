@@ -10,6 +10,6 @@ pub fn library(directory: &Path, name: &str) -> PathBuf {
         .join(format!("tests/cluster/harness/preload/{name}.c"));
     let mut compile = Command::new("cc");
     compile.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source);
-    assert!(compile.status().expect("a C compiler").success(), "the library was not made");
+    assert!(compile.status().expect("a C compiler").success(), "the library failed to compile");
     library
 }

@@ -17,23 +17,16 @@
 //! local, so that all packets end in the relay's sockets.
 
 use std::convert::Infallible;
-use std::fs::File;
-use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use anyhow::{Context, Result, bail};
+use tandem_local::netns::{self, REMEDY, ip, within};
 
 use crate::nodes::Node;
 
 /// Set in the process that runs inside the namespaces.
 const INSIDE: &str = "TANDEM_CHAOS_INSIDE";
-
-/// The remedy where namespaces are refused.
-const REMEDY: &str = "tools/chaos needs `ip` (apt install iproute2), `unshare` (apt install \
-    util-linux) and user namespaces: run as root, or sysctl kernel.unprivileged_userns_clone=1 \
-    and kernel.apparmor_restrict_unprivileged_userns=0";
 
 /// The namespace where the relay runs.
 const HUB: &str = "hub";
@@ -85,9 +78,7 @@ impl Topology {
     /// # Errors
     /// `ip` fails; the message says what to do.
     pub fn new(nodes: &[Node]) -> Result<Topology> {
-        // `ip netns` keeps its namespaces below /run, which belongs to the host.
-        run("mount", "-t tmpfs tmpfs /run")?;
-        ip("link set lo up")?;
+        netns::prepare()?;
         ip(&format!("netns add {HUB}"))?;
         ip(&format!("-n {HUB} link set lo up"))?;
         ip(&format!("-n {HUB} route add local 10.77.0.0/16 dev lo table {TABLE}"))?;
@@ -115,19 +106,6 @@ impl Topology {
     }
 }
 
-fn within<T: Send>(namespace: &str, work: impl FnOnce() -> T + Send) -> Result<T> {
-    std::thread::scope(|scope| {
-        let entered = scope.spawn(|| -> Result<T> {
-            let path = format!("/run/netns/{namespace}");
-            let file = File::open(&path).with_context(|| format!("opening {path}"))?;
-            move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network))
-                .with_context(|| format!("entering {path}"))?;
-            Ok(work())
-        });
-        entered.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-    })
-}
-
 /// Gives `node` a namespace and a link to the hub.
 fn join(node: Node, number: u8) -> Result<()> {
     let (tag, address) = (node.tag(), node.address());
@@ -144,18 +122,4 @@ fn join(node: Node, number: u8) -> Result<()> {
     ip(&format!("-n {HUB} neighbour add {address} lladdr {near} nud permanent dev {tag}"))?;
     ip(&format!("-n {HUB} route add {address}/32 dev {tag}"))?;
     ip(&format!("-n {HUB} rule add iif {tag} lookup {TABLE}"))
-}
-
-fn ip(arguments: &str) -> Result<()> {
-    run("ip", arguments)
-}
-
-fn run(program: &str, arguments: &str) -> Result<()> {
-    let run = Command::new(program)
-        .args(arguments.split(' '))
-        .output()
-        .with_context(|| format!("{program} cannot be run: {REMEDY}"))?;
-    let stderr = String::from_utf8_lossy(&run.stderr);
-    ensure!(run.status.success(), "{program} {arguments}: {stderr}; {REMEDY}");
-    Ok(())
 }

@@ -18,6 +18,7 @@ mod keys;
 mod kill;
 pub mod ledger;
 mod load;
+pub mod netns;
 mod output;
 mod plan;
 pub mod ports;
