@@ -111,7 +111,7 @@ struct Screen {
 }
 
 impl Screen {
-    /// Prints a frame at each interval, until a write fails.
+    /// Prints a frame at each interval, until the reader closes the pipe.
     async fn refresh(&self, context: &Context) -> Result<(), Failure> {
         let mut ticks = interval(self.every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -122,7 +122,11 @@ impl Screen {
                 Err(Failure { exit: Exit::Unavailable | Exit::Refused, message }) => Err(message),
                 Err(failure) => return Err(failure),
             };
-            output::flushed(self.frame(&overview, &timestamp(clock::wall_clock())).as_bytes())?;
+            let frame = self.frame(&overview, &timestamp(clock::wall_clock()));
+            match output::flushed(frame.as_bytes()) {
+                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
+                written => written?,
+            }
         }
     }
 

@@ -110,6 +110,7 @@ fn global_options_may_follow_the_command() {
         role: Role::Client,
         id: None,
         overrides: Overrides::default(),
+        loaded_config: None,
     };
     assert_eq!(parse_line(line).expect(line).globals, expected);
     assert_eq!(task(line), get("a"));
@@ -270,7 +271,7 @@ fn etcdctl_and_redis_spellings_are_equivalent() {
         ("lease grant web", "lease grant web --ttl 30s"),
     ];
     for (familiar, original) in table {
-        let parsed = |line| format!("{:?}", parse_line(line).expect(line));
+        let parsed = |line| (task(line), parse_line(line).expect(line).globals);
         assert_eq!(parsed(familiar), parsed(original), "{familiar}");
     }
     assert_eq!(task("get -- --prefix"), get("--prefix"));

@@ -81,6 +81,8 @@ pub struct Globals {
     pub id: Option<u16>,
     /// The values of `--advertise` and `--state`, which override `cluster.toml`.
     pub overrides: Overrides,
+    /// The file as the interactive shell loaded it at startup, which its commands keep using.
+    pub loaded_config: Option<ClusterConfig>,
 }
 
 impl From<Args> for Globals {
@@ -95,12 +97,16 @@ impl From<Args> for Globals {
             role: args.role,
             id: args.id.and_then(|it| it.0),
             overrides: Overrides { advertise, state: args.state.and_then(path) },
+            loaded_config: None,
         }
     }
 }
 
 impl Globals {
     pub fn load_config(&self) -> Result<ClusterConfig, Failure> {
+        if let Some(config) = &self.loaded_config {
+            return Ok(config.clone());
+        }
         ClusterConfig::load(&self.config).map_err(|error| Failure::usage(error.to_string()))
     }
 }

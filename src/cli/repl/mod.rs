@@ -36,7 +36,9 @@ pub struct Repl;
 
 impl LocalTask for Repl {
     fn run(&self, globals: &Globals) -> Result<Exit, Failure> {
-        Ok(read_eval_print(&globals.load_config()?, globals))
+        let config = globals.load_config()?;
+        let defaults = Globals { loaded_config: Some(config.clone()), ..globals.clone() };
+        Ok(read_eval_print(&config, &defaults))
     }
 }
 
@@ -128,6 +130,7 @@ fn evaluate(connections: &Connections<'_>, defaults: &Globals, words: Vec<OsStri
         };
     globals.timeout = globals.timeout.or(defaults.timeout);
     globals.identity = globals.identity.or_else(|| defaults.identity.clone());
+    globals.loaded_config.clone_from(&defaults.loaded_config);
     let started = clock::now();
     let exit = match task {
         Task::Print(text) => return print!("{text}"),

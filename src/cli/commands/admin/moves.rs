@@ -35,7 +35,7 @@ pub fn profile(waits: bool) -> Profile {
 }
 
 /// Prints the moves that `command` would cause.
-pub(super) fn dry_run(context: &Context, command: MoveCommand) -> Result<Exit, Failure> {
+pub fn dry_run(context: &Context, command: MoveCommand) -> Result<Exit, Failure> {
     let request = ClusterRequest::Elastic(ElasticRequest::Plan(command));
     let ClusterAnswer::Plan(moves) = metaserver::request(context, request, context.timeout)? else {
         return metaserver::unexpected_response();
@@ -112,7 +112,7 @@ pub fn submit(
 
 // The arguments of `remove`, `servers forbid` and `servers allow`.
 #[derive(Debug, clap::Args)]
-pub(super) struct MembershipArgs {
+pub struct MembershipArgs {
     /// Server ID, such as 3.
     #[arg(value_name = "SERVER", value_parser = values::server)]
     server: ServerId,
