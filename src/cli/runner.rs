@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tandem_client::{Client, ClientOptions, ConnectError, block_on};
+use tandem_client::{Client, ConnectError, block_on};
 use tandem_config::ClusterConfig;
 use tandem_server::process::{inherited, memory, open_files};
 use tandem_server::{Exit, say, start_wanted_logs};
@@ -101,15 +101,15 @@ pub fn connect(
     globals: &Globals,
     workload: Workload,
 ) -> Result<Client, ConnectError> {
-    let mut options = ClientOptions::from_config(config, identity)?;
+    let mut builder = Client::builder(config, identity)?;
     if let Some(timeout) = globals.timeout {
-        options.timeout = timeout;
+        builder = builder.timeout(timeout);
     }
     if workload == Workload::Brief {
         memory::stay_small();
-        return Client::connect_briefly(options);
+        builder = builder.short_lived();
     }
-    Client::connect(options)
+    builder.connect()
 }
 
 /// Prints `failure`, with its root cause if the client knows one.

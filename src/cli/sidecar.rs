@@ -4,7 +4,7 @@ use std::net::ToSocketAddrs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
-use tandem_client::{Client, ClientOptions};
+use tandem_client::Client;
 use tandem_config::ClusterConfig;
 use tandem_net as net;
 use tandem_redis::{Listen, Options, Port, Socket};
@@ -121,11 +121,10 @@ impl Sidecar {
     fn serve(&self, config: &ClusterConfig, globals: &Globals) -> anyhow::Result<()> {
         open_files::raise();
         let first = config.clients().first().map(String::as_str);
-        let mut options = ClientOptions::from_config(
-            config,
-            globals.identity.as_deref().or(first).unwrap_or("(any client)"),
-        )?;
-        options.timeout = globals.timeout.unwrap_or(options.timeout);
+        let identity = globals.identity.as_deref().or(first).unwrap_or("(any client)");
+        let timeout = globals.timeout.unwrap_or(tandem_client::TIMEOUT);
+        let builder =
+            Client::builder(config, identity)?.timeout(timeout).weaken_updates_for_old_servers();
         let password = self.password_file.as_deref().map(read_password).transpose()?;
         if password.is_none() {
             require_loopback(&self.listen)?;
@@ -136,15 +135,15 @@ impl Sidecar {
             may_split: self.may_split,
             is_unordered: self.is_unordered,
             reply_bytes_max: self.reply_bytes_max,
-            key_bytes_max: options.limits.key_bytes_max as usize,
+            key_bytes_max: config.limits().key_bytes_max as usize,
             clients_max: self.clients_max,
-            timeout: options.timeout,
-            value_bytes_max: options.limits.value_bytes_max as usize,
+            timeout,
+            value_bytes_max: config.limits().value_bytes_max as usize,
         };
         let listen = self.listen.clone();
         inherited::leave_signals_to_role();
         net::run_on_thread(async move {
-            let (client, running) = Client::connect_local(options)?;
+            let (client, running) = builder.connect_local()?;
             spawn_local(running);
             let mut signals = [signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?];
             let socket = Socket::open(&listen)

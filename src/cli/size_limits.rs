@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use tandem_client as client;
 use tandem_config::{ClusterConfig, loopback_example};
 use tandem_protocol::limits::{COPIES_MAX, KEY_BYTES_MAX, LARGE_BYTES, Limits};
-use tandem_protocol::message::{Answer, Expect, LeaseAsk, Operation, PeerMessage, Request};
+use tandem_protocol::message::{Command, Expect, LeaseAsk, PeerMessage, Reply, Request};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{
     Change, Entry, Epoch, Key, KeySet, Op, Position, Record, Revision, RunId, Value, Written,
@@ -71,15 +71,15 @@ fn every_limit_fits_the_others() {
         let (prepare, chunk) = (limits.prepare_bytes_max, limits.chunk_bytes_max as usize);
         at_least("a message of writes", body(Kind::Peer), prepare + write + OVERHEAD);
         at_least("a copy chunk", body(Kind::Peer), chunk + write + OVERHEAD);
-        at_least("a page", body(Kind::Answer), limits.page_bytes_max as usize + write + OVERHEAD);
+        at_least("a page", body(Kind::Reply), limits.page_bytes_max as usize + write + OVERHEAD);
         let changes = TRANSACTION_BYTES_MAX as usize + write + key + 64 * OVERHEAD;
-        at_least("a transaction's changes", body(Kind::Answer).min(body(Kind::Peer)), changes);
-        at_least("a cas", body(Kind::Request), cas);
+        at_least("a transaction's changes", body(Kind::Reply).min(body(Kind::Peer)), changes);
+        at_least("a cas", body(Kind::Command), cas);
         // Queues: the item that crosses a limit is still queued when the next item is rejected.
         let link = limits.link_bytes_max();
         at_least("a link's queue", link, 2 * limits.worker_window_bytes_max + 2 * write);
         at_least("a link's queue", link, limits.learner_lag_bytes_max + write);
-        at_least("a client's answers", link, ANSWERS_BYTES_MAX + body(Kind::Answer));
+        at_least("a client's answers", link, ANSWERS_BYTES_MAX + body(Kind::Reply));
         at_least("requests of a worker", limits.worker_queue_bytes_max, cas);
         at_least("requests of a key set", limits.queue_bytes_max, LARGE_BYTES);
         at_least("a learner's lag", limits.learner_lag_bytes(), 2 * write);
@@ -121,8 +121,8 @@ fn the_largest_messages_are_sent() {
     let mut buffer = BytesMut::new();
 
     let (expect, new) = (Expect::Value(value.clone()), Some(value.clone()));
-    let request = Request::read(Operation::Cas { key: key.clone(), expect, value: new });
-    wire::encode_request(&mut buffer, &wire, 1, &request).expect("a cas");
+    let request = Request::new(Command::Cas { key: key.clone(), expect, value: new });
+    wire::encode_command(&mut buffer, &wire, 1, &request).expect("a cas");
     buffer.clear();
 
     let small = entry(&Key::from("k"), &Bytes::from(vec![0; limits.prepare_bytes_max - 1]));
@@ -141,8 +141,8 @@ fn the_largest_messages_are_sent() {
     wire::encode_peer(&mut buffer, &wire, &message).expect("a copy chunk");
     buffer.clear();
 
-    let answer = Answer::Page { position: Position::default(), records, more: true };
-    wire::encode_answer(&mut buffer, &wire, 1, &answer).expect("a page");
+    let answer = Reply::Page { position: Position::default(), records, more: true };
+    wire::encode_reply(&mut buffer, &wire, 1, &answer).expect("a page");
 }
 
 fn entry(key: &Key, value: &Value) -> Entry {

@@ -1,6 +1,6 @@
 //! The Rust client for a Tandem cluster.
 //!
-//! Create one [`Client`] per process with [`Client::connect`], then run operations on a
+//! Create one [`Client`] per process with [`Client::builder`], then run operations on a
 //! [`Session`]. The [crate documentation](crate) has a complete example.
 //!
 //! | Task | Start with |
@@ -36,37 +36,82 @@ mod runtime;
 mod tests;
 
 pub use api::answers::{CasAnswer, Count, Deleted, Item, Read, Write};
-pub use api::error::{Error, Result};
+pub use api::builder::ClientBuilder;
+pub use api::error::{Error, ErrorKind, Result};
 pub use api::handle::{Client, ReadFrom, Session, WriteTo, block_on};
 pub use api::lease::Lease;
 pub use api::lock::Lock;
 #[doc(hidden)]
 pub use api::lock::vacancy;
-pub use api::options::{CONNECTIONS_MAX, ClientOptions, ConnectError};
-pub use api::pipeline::{Ended, Pipeline};
+pub use api::options::{CONNECTIONS_MAX, ClientOptions, ConnectError, TIMEOUT};
+#[doc(hidden)]
+pub use api::pipeline::{CommandPipeline, Completion};
 #[doc(hidden)]
 pub use api::scan::HELD_BYTES_MAX;
 pub use api::scan::{Scan, ScanOptions};
 pub use api::snapshot::{Piece, Snapshot};
 pub use api::transaction::{Commit, CommitError, Transaction};
 #[doc(hidden)]
+pub use api::update::update_answer;
+#[doc(hidden)]
 pub use api::update::{ReadWithTtl as Look, Stat as Measure};
 pub use api::update::{ReadWithTtl, Stat, UpdateAnswer};
-#[doc(hidden)]
-pub use api::update::{measure, update_answer};
 pub use api::watch::{Watch, WatchEvent, WatchFrom};
+#[doc(inline)]
+pub use compat::{
+    Answer, Ended, MetaAnswer, MetaRefusal, MetaRequest, NotDone, Operation, Pipeline, ReadLevel,
+    Refusal, Request, Unknown,
+};
 pub use connect::transport::{Endpoint, Event, Events, Transport};
 pub use runtime::cluster_requests::AskError;
 
 #[doc(inline)]
+pub use tandem_protocol::identity::{Identity, PartyRole};
+#[doc(inline)]
 pub use tandem_protocol::message::{
-    Action, Answer, Expect, Only, Operation, Refusal, Rejection, Ttl, Update, When, WriteStatus,
+    AckLevel, Action, CertificateId, ClusterAnswer, ClusterRefusal, ClusterRequest, Expect, Only,
+    Rejection, Ttl, Update, When, WriteStatus,
 };
 #[doc(hidden)]
 pub use tandem_protocol::message::{Fate, Lifetime};
 #[doc(inline)]
-pub use tandem_protocol::session::{NotDone, Unknown, Waiting};
+pub use tandem_protocol::session::Waiting;
 #[doc(inline)]
-pub use tandem_protocol::types::{Key, KeySet, Position, Record, Revision, Value, Written};
+pub use tandem_protocol::types::{
+    ClusterId, Configuration, Epoch, Incarnation, Key, KeySet, LinkId, LossEpoch, Member, Op,
+    Origin, Position, Record, RequestNumber, Revision, ServerId, SessionId, Value, ViewVersion,
+    Written,
+};
+#[doc(inline)]
+pub use tandem_protocol::view::View;
+#[doc(inline)]
+pub use tandem_protocol::wire::Limits;
+#[doc(no_inline)]
+pub use {
+    bytes::Bytes,
+    tandem_config::{self as config, ClusterConfig, ConfigError},
+};
+
+/// The types inside a [`View`] and inside the responses to administrative requests.
+pub mod cluster {
+    #[doc(inline)]
+    pub use tandem_protocol::message::{
+        Choice, CredentialFacts, CredentialsReport, Decision, ElasticReport, ElasticRequest,
+        Ending, Lifetimes, LostWrites, Membership, Move, MoveCommand, Next, OldCopy, Overview,
+        OwnSpace, Pressure, SetLoss, SettingsReport, SettingsRequest, Shortage, StopPhase,
+        StopReport, StopState,
+    };
+    #[doc(inline)]
+    pub use tandem_protocol::{
+        placement::Spread,
+        records::Gone,
+        settings::SettingsError,
+        space::{Level, Resource, Space},
+        status::{ServerState, ServerStatus, SetStatus, Status},
+        time::Span,
+        view::{ServerEntry, SetEntry, SetState},
+    };
+}
+
 #[doc(inline)]
 pub use tandem_protocol::watch::{RestartReason, WatchPosition};

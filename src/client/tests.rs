@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tandem_protocol::identity::{Identity, META_ID, PartyRole};
-use tandem_protocol::message::{MetaAnswer, MetaRequest, Refusal, Rejection, Request};
+use tandem_protocol::message::Rejection;
 use tandem_protocol::types::{
     Configuration, Epoch, Incarnation, KeySet, LinkId, LossEpoch, Member, Op, Origin, Position,
     Record, Revision, ServerId, SessionId, ViewVersion, Written,

@@ -46,7 +46,7 @@ mod tests {
     //! Goal: the longest matching prefix applies, and errors are specific.
     //! Method: a minimal file with different entries.
 
-    use tandem_protocol::message::{Operation, Request};
+    use tandem_protocol::message::Command;
 
     use super::*;
     use crate::ClusterConfig;
@@ -70,11 +70,10 @@ mod tests {
             "prefix = 'abc'\nack = 'primary'\non_pending = 'refuse'",
         ]);
         let rules = rules.expect("the file is valid");
-        let of =
-            |key: &'static str| rules.early(&Request::read(Operation::Delete { key: key.into() }));
+        let of = |key: &'static str| rules.early(&Command::Delete { key: key.into() });
         let expected = [None, Some(OnPending::Wait), None, Some(OnPending::Refuse)];
         assert_eq!(["b", "ax", "abx", "abcx"].map(of), expected);
-        assert_eq!(rules.early(&Request::read(Operation::Get { key: "a".into() })), None);
+        assert_eq!(rules.early(&Command::Get { key: "a".into() }), None);
     }
 
     #[test]

@@ -11,9 +11,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use tandem_protocol::Machine;
 use tandem_protocol::limits::COPIES_MAX;
 use tandem_protocol::message::{
-    Activity, ChangeId, ChangeKind, ChangeRefusal, ClusterAnswer, ClusterRequest, ElasticRequest,
-    Membership, ProbeReport, Registration, ReplicaStateReport, SetReport, StateReport, ToMeta,
-    ToServer,
+    Activity, ChangeId, ChangeKind, ChangeRefusal, ClusterAnswer, ClusterRequest, Membership,
+    ProbeReport, Registration, ReplicaStateReport, SetReport, StateReport, ToMeta, ToServer,
 };
 use tandem_protocol::records::{MetaRecord, Recovery, Step};
 use tandem_protocol::settings::Elastic;
@@ -346,7 +345,7 @@ impl Cluster {
 
     /// An administrator allows, removes or forbids a server.
     pub fn wish(&mut self, server: u16, wish: Membership) -> ClusterAnswer {
-        self.ask(ClusterRequest::Elastic(ElasticRequest::Membership(ServerId(server), wish)))
+        self.ask(ClusterRequest::SetMembership { server: ServerId(server), membership: wish })
     }
 
     pub fn status(&mut self) -> Status {

@@ -4,7 +4,7 @@ use std::io;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use tandem_client::{Pipeline, Session};
+use tandem_client::{CommandPipeline, Session};
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -29,7 +29,7 @@ pub struct Connection {
     pub port: Rc<Port>,
     pub id: u64,
     pub session: Session,
-    pub pipeline: Pipeline,
+    pub pipeline: CommandPipeline,
     pub version: Version,
     pub name: Bytes,
     /// The client has not authenticated.
@@ -61,7 +61,7 @@ impl Connection {
         let is_stranger = port.options.password.is_some();
         Connection {
             id,
-            pipeline: session.pipeline(),
+            pipeline: session.command_pipeline(),
             session,
             version: Version::Two,
             name: Bytes::new(),

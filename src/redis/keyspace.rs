@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use std::hash::{BuildHasher, RandomState};
 
 use bytes::Bytes;
-use tandem_client::{Answer, Error, Operation, ScanOptions, Session};
-use tandem_protocol::message::KEYS_ALONE;
+use tandem_client::{Error, Operation, ScanOptions, Session};
+use tandem_protocol::message::{Command, Reply as ServerReply};
 use tandem_protocol::types::{Key, KeySet};
 
 use super::cursors::{Cursors, Place};
@@ -87,15 +87,16 @@ async fn page(
     let mut found = Vec::new();
     while set < sets {
         let last = sets.min(set + SETS_AT_ONCE);
-        let pages = (set..last).map(|number| Operation::Scan {
+        let pages = (set..last).map(|number| Command::Scan {
             set: KeySet(number as u16),
             prefix: prefix.clone(),
             after: if number == set { after.take() } else { None },
             items_max: count,
-            bytes_max: KEYS_ALONE,
+            bytes_max: u32::MAX,
+            keys_only: true,
         });
-        for answer in session.batch(pages.collect()).await {
-            let Answer::Page { records, more, .. } = answer? else { continue };
+        for answer in session.execute_all(pages.collect()).await {
+            let ServerReply::Page { records, more, .. } = answer? else { continue };
             found.extend(records.into_iter().map(|it| it.key));
             if more {
                 let after = found.last().cloned();

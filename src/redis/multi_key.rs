@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tandem_client::{Action, Answer, Commit, Error, Lifetime, Only, Session, Update};
+use tandem_client::{Action, Commit, Error, Lifetime, Only, Session, Update};
 use tandem_os::clock;
+use tandem_protocol::message::Reply as ServerReply;
 use tandem_protocol::message::{KeyUpdate, TRANSACTION_KEYS_MAX};
 use tandem_protocol::placement::Spread;
 use tandem_protocol::time::{Span, Time};
@@ -211,8 +212,8 @@ async fn read(session: &Session, steps: &[&Step]) -> Result<Option<Vec<Outcome>>
 pub async fn submit_all<'a>(
     session: &Session,
     deeds: impl IntoIterator<Item = (&'a Bytes, &'a Deed)>,
-) -> Vec<Result<Answer, Error>> {
-    let mut pipeline = session.pipeline();
+) -> Vec<Result<ServerReply, Error>> {
+    let mut pipeline = session.command_pipeline();
     (0..).zip(deeds).for_each(|(tag, (key, deed))| deed.submit(key, &mut pipeline, tag));
     let mut ended = Vec::new();
     while pipeline.in_flight() > 0 {
@@ -233,13 +234,11 @@ pub struct Observation {
 impl Observation {
     /// # Errors
     /// The read failed.
-    pub fn of(answer: &Result<Answer, Error>) -> Result<Observation, Reply> {
+    pub fn of(answer: &Result<ServerReply, Error>) -> Result<Observation, Reply> {
         let (position, revision) = match answer.as_ref().map_err(failed)? {
-            Answer::Found { position, revision, .. } => (position, Some(*revision)),
-            Answer::Page { position, records, .. } => {
-                (position, records.first().map(|it| it.revision))
-            }
-            Answer::Absent { position } => (position, None),
+            ServerReply::Found { position, revision, .. } => (position, Some(*revision)),
+            ServerReply::Stat { position, revision, .. } => (position, Some(*revision)),
+            ServerReply::Absent { position } => (position, None),
             _ => return Err(Reply::error("ERR the server's response does not match the request")),
         };
         Ok(Observation { position: *position, revision })

@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tandem_client::{
-    Action, Answer, Error, Lifetime, Only, Operation, Pipeline, Update, measure, update_answer,
+    Action, CommandPipeline, Error, ErrorKind, Lifetime, Only, Update, update_answer,
 };
-use tandem_client::{CommitError, NotDone, UpdateAnswer};
-use tandem_protocol::message::{Refusal, Rejection, TRANSACTION_KEYS_MAX};
+use tandem_client::{CommitError, UpdateAnswer};
+use tandem_protocol::message::Reply as ServerReply;
+use tandem_protocol::message::{Command, Rejection, TRANSACTION_KEYS_MAX};
 use tandem_protocol::types::Written;
 
 use super::reply::Reply;
@@ -112,51 +113,47 @@ impl Step {
 
 impl Deed {
     /// Submits it. `outcome` reads its result.
-    pub fn submit(&self, key: &Bytes, pipeline: &mut Pipeline, tag: u64) {
+    pub fn submit(&self, key: &Bytes, pipeline: &mut CommandPipeline, tag: u64) {
         let key = key.clone();
-        match self {
-            Deed::Get => pipeline.submit(Operation::Get { key }, tag),
-            Deed::Measure => pipeline.submit_measure(key, tag),
-            Deed::Put(value, None) => {
-                pipeline.submit(Operation::Put { key, value: value.clone() }, tag);
+        let command = match self {
+            Deed::Get => Command::Get { key },
+            Deed::Measure => Command::Stat { key },
+            Deed::Put(value, None) => Command::Put { key, value: value.clone() },
+            &Deed::Put(ref value, Some(ttl_ms)) => {
+                Command::PutWithTtl { key, value: value.clone(), ttl_ms }
             }
-            Deed::Put(value, Some(lifetime_ms)) => {
-                let (value, lifetime_ms) = (value.clone(), *lifetime_ms);
-                pipeline.submit(Operation::PutFor { key, value, lifetime_ms }, tag);
-            }
-            Deed::Delete => pipeline.submit(Operation::Delete { key }, tag),
+            Deed::Delete => Command::Delete { key },
             Deed::Add(by) => {
                 let update = Update { only: Only::Always, action: Action::Increment(*by) };
-                pipeline.submit_update(key, &update, Bytes::new(), tag);
+                Command::update(key, update, Bytes::new())
             }
-            Deed::Update(update, operand) => {
-                pipeline.submit_update(key, update, operand.clone(), tag);
-            }
-        }
+            Deed::Update(update, operand) => Command::update(key, update.clone(), operand.clone()),
+        };
+        pipeline.submit(command, tag);
     }
 
     /// What the answer to this deed means.
-    pub fn outcome(&self, answer: Result<Answer, Error>) -> Result<Outcome, Reply> {
-        let answer = answer.map_err(|mut error| {
-            // An update travels as a `cas`, which the user has not sent.
-            if let Error::NotDone { what, .. } | Error::Unknown { what, .. } = &mut error
-                && let Some(key) = what.strip_prefix("cas ")
-            {
-                *what = format!("update {key}");
-            }
-            failed(&error)
-        })?;
+    pub fn outcome(&self, answer: Result<ServerReply, Error>) -> Result<Outcome, Reply> {
+        let answer = answer.map_err(|error| failed(&error))?;
         let outcome = match self {
             Deed::Get => match answer {
-                Answer::Found { value, .. } => Some(Outcome::Value(Some(value))),
-                Answer::Absent { .. } => Some(Outcome::Value(None)),
+                ServerReply::Found { value, .. } => Some(Outcome::Value(Some(value))),
+                ServerReply::Absent { .. } => Some(Outcome::Value(None)),
                 _ => None,
             },
-            Deed::Measure => measure(answer).map(|it| Outcome::Measure(it.length, it.expires_in)),
+            Deed::Measure => match answer {
+                ServerReply::Stat { length, ttl_ms, .. } => {
+                    Some(Outcome::Measure(Some(length), ttl_ms.map(Duration::from_millis)))
+                }
+                ServerReply::Absent { .. } => Some(Outcome::Measure(None, None)),
+                _ => None,
+            },
             Deed::Put(..) | Deed::Delete | Deed::Add(_) => match answer {
-                Answer::Written { written: Written::Counter(sum), .. } => Some(Outcome::Done(sum)),
-                Answer::Written { .. } => Some(Outcome::Done(1)),
-                Answer::Absent { .. } => Some(Outcome::Unmet),
+                ServerReply::Written { written: Written::Counter(sum), .. } => {
+                    Some(Outcome::Done(sum))
+                }
+                ServerReply::Written { .. } => Some(Outcome::Done(1)),
+                ServerReply::Absent { .. } => Some(Outcome::Unmet),
                 _ => None,
             },
             Deed::Update(..) => update_answer(answer).map(|it| match it {
@@ -178,25 +175,21 @@ impl Deed {
 /// `TRYAGAIN` was surely not done, `UNCERTAIN` may have been.
 #[must_use]
 pub fn failed(error: &Error) -> Reply {
-    let kind = match error {
-        error if error.is_forbidden() => "NOPERM",
-        Error::Rejected { why, .. } => return rejected(*why),
-        Error::NotDone { why: NotDone::Refused(refusal), .. } => match refusal {
-            Refusal::Full { .. } => "OOM",
-            _ if error.is_over_quota() => "OOM",
-            Refusal::ValueTooLarge { bytes_max } => {
-                let words = "ERR string exceeds maximum allowed size";
-                return Reply::Error(format!("{words}: the limit is {bytes_max} bytes"));
-            }
-            Refusal::KeyTooLarge { .. }
-            | Refusal::EmptyKey
-            | Refusal::TooManyExpire { .. }
-            | Refusal::Malformed
-            | Refusal::Unsupported => "ERR",
-            _ => "TRYAGAIN",
-        },
-        error if error.is_surely_not_done() => "TRYAGAIN",
-        _ => "UNCERTAIN",
+    let kind = match error.kind() {
+        ErrorKind::PermissionDenied => "NOPERM",
+        _ if !error.is_surely_not_done() => "UNCERTAIN",
+        _ if let Error::Rejected { why, .. } = error => return rejected(*why),
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "OOM",
+        ErrorKind::ValueTooLarge if let Some(bytes_max) = error.size_limit() => {
+            let words = "ERR string exceeds maximum allowed size";
+            return Reply::Error(format!("{words}: the limit is {bytes_max} bytes"));
+        }
+        ErrorKind::KeyTooLarge
+        | ErrorKind::EmptyKey
+        | ErrorKind::TooManyTtls
+        | ErrorKind::InvalidRequest
+        | ErrorKind::Unsupported => "ERR",
+        _ => "TRYAGAIN",
     };
     Reply::Error(format!("{kind} {error}"))
 }
@@ -213,13 +206,16 @@ pub fn rejected(reason: Rejection) -> Reply {
 #[must_use]
 pub fn commit_failed(error: &CommitError) -> Reply {
     match error {
-        CommitError::Failed(Error::NotDone {
-            why: NotDone::Refused(Refusal::ValueTooLarge { bytes_max: bytes_max @ 1.. }),
-            ..
-        }) => Reply::Error(format!(
-            "ERR the transaction was not applied: it exceeds the limit of {TRANSACTION_KEYS_MAX} \
+        CommitError::Failed(error)
+            if error.kind() == ErrorKind::ValueTooLarge
+                && error.is_surely_not_done()
+                && let Some(bytes_max) = error.size_limit() =>
+        {
+            Reply::Error(format!(
+                "ERR the transaction was not applied: it exceeds the limit of {TRANSACTION_KEYS_MAX} \
              keys, or of {bytes_max} bytes for its keys and new values together"
-        )),
+            ))
+        }
         CommitError::Failed(error) => failed(error),
         CommitError::Apart { .. } => Reply::Error(format!(
             "CROSSSLOT Keys in request don't hash to the same slot: {error}. Use the same \

@@ -10,8 +10,9 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use hashbrown::HashTable;
-use tandem_client::{Answer, Ended, Error, Pipeline};
+use tandem_client::{CommandPipeline, Completion, Error};
 use tandem_protocol::message::Rejection;
+use tandem_protocol::message::Reply as ServerReply;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::reply::Reply;
@@ -31,7 +32,7 @@ pub struct Wave {
     /// The operations that return a value.
     reads: usize,
     steps: VecDeque<Pending>,
-    ended: Vec<Ended>,
+    ended: Vec<Completion>,
 }
 
 /// The operation on one key.
@@ -39,7 +40,7 @@ struct Merged {
     key: Bytes,
     deed: Deed,
     steps: usize,
-    answer: Option<Result<Answer, Error>>,
+    answer: Option<Result<ServerReply, Error>>,
 }
 
 /// A command that waits for its reply.
@@ -119,7 +120,7 @@ impl Wave {
     }
 
     /// Runs all steps. `next_reply` returns their replies.
-    pub async fn run(&mut self, pipeline: &mut Pipeline) {
+    pub async fn run(&mut self, pipeline: &mut CommandPipeline) {
         self.run_from(0, pipeline).await;
         // Only an overflow proves that nothing was applied and that some steps can succeed. After
         // any other error, and above all an unknown outcome, nothing may be sent again.
@@ -134,7 +135,7 @@ impl Wave {
     }
 
     /// Runs the operations from `first` on concurrently.
-    async fn run_from(&mut self, first: usize, pipeline: &mut Pipeline) {
+    async fn run_from(&mut self, first: usize, pipeline: &mut CommandPipeline) {
         for (tag, it) in self.operations.iter().enumerate().skip(first) {
             it.deed.submit(&it.key, pipeline, tag as u64);
         }
@@ -147,7 +148,7 @@ impl Wave {
     }
 
     /// Runs the increments of a merged operation one after the other.
-    async fn run_separately(&mut self, merged: usize, pipeline: &mut Pipeline) {
+    async fn run_separately(&mut self, merged: usize, pipeline: &mut CommandPipeline) {
         let (mut before, mut failure) = (0, None);
         for index in 0..self.steps.len() {
             let step = &mut self.steps[index];

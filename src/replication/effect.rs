@@ -7,7 +7,7 @@
 use std::rc::Rc;
 
 use tandem_protocol::message::{
-    Answer, DedupSnapshot, Delay, PeerMessage, RegistrationRefusal, Request, ToMeta, ToServer,
+    DedupSnapshot, Delay, PeerMessage, RegistrationRefusal, Reply, Request, ToMeta, ToServer,
 };
 use tandem_protocol::space::{DataSize, Space};
 use tandem_protocol::time::Span;
@@ -215,7 +215,7 @@ pub enum WorkerEffect {
     },
     Reply {
         ticket: Ticket,
-        answer: Answer,
+        answer: Reply,
     },
     Read(StoreRead),
     Store(StoreEffect),

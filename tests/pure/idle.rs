@@ -1,7 +1,7 @@
 //! Goal: an idle cluster does almost no work, responds immediately, and still repairs failures.
 //! Method: count steps and measure virtual time in simulated worlds without random faults.
 
-use tandem_protocol::message::{Answer, Operation};
+use tandem_protocol::message::{Command, Reply};
 use tandem_protocol::session::Outcome;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Configuration, ServerId};
@@ -31,7 +31,7 @@ fn configurations(world: &World) -> Vec<Configuration> {
 }
 
 /// Runs an operation from a new client. The response must arrive before any timer fires.
-fn execute(world: &mut World, operation: Operation) -> Answer {
+fn execute(world: &mut World, operation: Command) -> Reply {
     let client = world.add_client(None, None);
     let operation = world.submit(client, operation, LONG);
     world.run(Span::from_millis(10));
@@ -48,8 +48,8 @@ fn an_idle_cluster_takes_few_steps_and_responds_immediately() {
     world.run(LONG);
     let steps = world.trace.steps() - steps;
     assert!(steps < 20 * 20, "{steps} steps in 20 s");
-    let answer = execute(&mut world, Operation::Get { key: "k".into() });
-    assert!(matches!(answer, Answer::Absent { .. }), "{answer:?}");
+    let answer = execute(&mut world, Command::Get { key: "k".into() });
+    assert!(matches!(answer, Reply::Absent { .. }), "{answer:?}");
     assert!(!is_idle(&world) && world.run_until(LONG, is_idle));
     assert_eq!(configurations(&world), before);
 }
@@ -57,10 +57,7 @@ fn an_idle_cluster_takes_few_steps_and_responds_immediately() {
 #[test]
 fn a_key_expires_in_an_idle_cluster() {
     let mut world = idle_world();
-    execute(
-        &mut world,
-        Operation::PutFor { key: "k".into(), value: "v".into(), lifetime_ms: 9_000 },
-    );
+    execute(&mut world, Command::PutWithTtl { key: "k".into(), value: "v".into(), ttl_ms: 9_000 });
     world.run(Span::from_millis(6_000));
     assert!(is_idle(&world));
     world.run(Span::from_millis(3_100));

@@ -4,7 +4,7 @@
 //! A client writes sequentially to one key set while its primary stops gracefully.
 //! The world's virtual clock measures each write.
 
-use tandem_protocol::message::Operation;
+use tandem_protocol::message::Command;
 use tandem_protocol::session::Outcome;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, ServerId, Value};
@@ -25,7 +25,7 @@ const TIMEOUT: Span = Span::from_millis(10_000);
 fn write(world: &mut World, client: ClientId, set: KeySet) -> Span {
     let key = key_in(set, SETS, "written");
     let started = world.now();
-    let put = Operation::Put { key, value: Value::from_static(b"value") };
+    let put = Command::Put { key, value: Value::from_static(b"value") };
     let operation = world.submit(client, put, TIMEOUT);
     let known = |world: &World| {
         let running = &world.clients.get(&client).expect("a client").running;

@@ -24,9 +24,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use tandem_protocol::message::{Answer, Expect, Operation};
+use tandem_protocol::message::{Command, Expect, Reply};
 use tandem_protocol::records::Step;
-use tandem_protocol::session::{NotDone, Outcome};
+use tandem_protocol::session::{Failure, Outcome};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Configuration, Key, KeySet, ServerId, Value, Written};
 use tandem_sim::faults::Fault;
@@ -80,17 +80,17 @@ fn notation(set: KeySet, configuration: &Configuration) -> String {
 fn outcome(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Done(answer) => match answer {
-            Answer::Found { value, .. } => String::from_utf8_lossy(value).into_owned(),
-            Answer::Absent { .. } => "absent".to_owned(),
-            Answer::Written { written, .. } => match written {
+            Reply::Found { value, .. } => String::from_utf8_lossy(value).into_owned(),
+            Reply::Absent { .. } => "absent".to_owned(),
+            Reply::Written { written, .. } => match written {
                 Written::Stored => "stored".to_owned(),
                 Written::Deleted => "deleted".to_owned(),
                 Written::Counter(number) => number.to_string(),
             },
-            Answer::Mismatch { .. } => "mismatch".to_owned(),
+            Reply::Mismatch { .. } => "mismatch".to_owned(),
             other => format!("{other:?}"),
         },
-        Outcome::NotDone(NotDone::Refused(refusal)) => {
+        Outcome::NotDone(Failure::Refused(refusal)) => {
             let words = format!("{refusal:?}");
             let name = words.split([' ', '{']).next().unwrap_or_default();
             format!("refused {name}")
@@ -270,14 +270,14 @@ impl Script {
         };
         let value = |text: &str| Value::copy_from_slice(text.as_bytes());
         let operation = match words {
-            ["put", name, text] => Operation::Put { key: key(name)?, value: value(text) },
-            ["get", name] => Operation::Get { key: key(name)? },
-            ["delete", name] => Operation::Delete { key: key(name)? },
+            ["put", name, text] => Command::Put { key: key(name)?, value: value(text) },
+            ["get", name] => Command::Get { key: key(name)? },
+            ["delete", name] => Command::Delete { key: key(name)? },
             ["incr", name, by] => {
                 let by = by.parse().map_err(|error| format!("{by}: {error}"))?;
-                Operation::Incr { key: key(name)?, by }
+                Command::Incr { key: key(name)?, by }
             }
-            ["cas", name, old, new] => Operation::Cas {
+            ["cas", name, old, new] => Command::Cas {
                 key: key(name)?,
                 expect: Expect::Value(value(old)),
                 value: Some(value(new)),

@@ -26,6 +26,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("src/server/", "protocol replication metaserver store os config net disk"),
     ("src/cli/", "protocol replication metaserver store os config net disk client redis server"),
     ("tools/crates/sim/", "protocol replication metaserver store"),
+    ("tests/application/", "client"),
     ("tests/pure/", "protocol replication metaserver store sim"),
     ("tests/tidy/", ""),
 ];

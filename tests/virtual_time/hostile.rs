@@ -24,7 +24,7 @@ use tandem_local::CLIENT;
 use tandem_net::ALPN;
 use tandem_net::memory::{LocalRuntime, Network};
 use tandem_protocol::identity::{Identity, NODE_NAME};
-use tandem_protocol::message::{Answer, HelloAck, Refusal};
+use tandem_protocol::message::{HelloAck, Refusal, Reply};
 use tandem_protocol::types::ServerId;
 use tandem_protocol::wire::{self, Limits};
 use tandem_sim::{ClientId, Node};
@@ -186,8 +186,8 @@ async fn hostile_server(world: Rc<World>, id: ServerId, broken: Rc<Cell<usize>>)
             let mut frame = BytesMut::new();
             wire::encode_hello_ack(&mut frame, &Limits::default(), &ack).expect("small");
             let half = truncated_frame(|out, limits| {
-                let refused = Answer::Refused(Refusal::Busy);
-                wire::encode_answer(out, limits, 1, &refused).expect("a small message");
+                let refused = Reply::Refused(Refusal::Busy);
+                wire::encode_reply(out, limits, 1, &refused).expect("a small message");
             });
             frame.extend_from_slice(&half);
             if send.write_all(&frame).await.is_err() {

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::{Value as Json, json};
-use tandem_client::{Error, NotDone, RestartReason, Watch, WatchEvent, WatchFrom, WatchPosition};
-use tandem_protocol::message::Refusal;
+use tandem_client::{Error, ErrorKind, RestartReason, Watch, WatchEvent, WatchFrom, WatchPosition};
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Revision, Value};
 use tandem_server::{Exit, say};
@@ -126,7 +125,7 @@ async fn next(watch: &mut Watch) -> Result<WatchEvent, Error> {
     let mut is_reported = false;
     loop {
         match watch.next().await {
-            Err(error @ Error::NotDone { why: NotDone::Refused(Refusal::Lost), .. }) => {
+            Err(error) if error.kind() == ErrorKind::DataLost => {
                 if !std::mem::replace(&mut is_reported, true) {
                     say(format_args!("tandem: {error}; retrying"));
                 }

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tandem_client::{Client, ClientOptions, ConnectError, ScanOptions, block_on};
+use tandem_client::{Client, ConnectError, ScanOptions, block_on};
 use tandem_config::ClusterConfig;
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_server::Exit;
@@ -41,7 +41,7 @@ impl<'a> Connections<'a> {
         if let Some(client) = self.clients.borrow().get(identity) {
             return Ok(client.clone());
         }
-        let client = Client::connect(ClientOptions::from_config(self.config, identity)?)?;
+        let client = Client::builder(self.config, identity)?.connect()?;
         self.clients.borrow_mut().insert(identity.to_owned(), client.clone());
         Ok(client)
     }

@@ -38,7 +38,7 @@ async fn overview(
 /// first, in case the metaserver stops answering.
 const PARTS: [(&str, ClusterRequest); 9] = [
     ("losses", ClusterRequest::Losses),
-    ("lost_early_writes", ClusterRequest::Elastic(ElasticRequest::LostWrites)),
+    ("lost_early_writes", ClusterRequest::LostWrites),
     ("shortages", ClusterRequest::Shortages),
     ("space", ClusterRequest::Space),
     ("metaserver", ClusterRequest::OwnSpace),
@@ -89,7 +89,7 @@ fn store(overview: &mut Overview, request: &ClusterRequest, answer: ClusterAnswe
         (ClusterRequest::Elastic(ElasticRequest::Report), ClusterAnswer::Elastic(it)) => {
             overview.elastic = it
         }
-        (ClusterRequest::Elastic(ElasticRequest::LostWrites), ClusterAnswer::LostWrites(it)) => {
+        (ClusterRequest::LostWrites, ClusterAnswer::LostWrites(it)) => {
             overview.lost_writes = it;
         }
         (ClusterRequest::Credentials, ClusterAnswer::Credentials(it)) => {

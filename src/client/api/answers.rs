@@ -1,11 +1,12 @@
 //! What operations return. Every answer has the position at which it was computed, and every value
 //! the revision of the write that stored it.
 
-use tandem_protocol::message::{Answer, Operation};
-use tandem_protocol::session::{NotDone, Outcome, Unknown};
+use tandem_protocol::message::{Command, Reply};
+use tandem_protocol::session::Outcome;
 use tandem_protocol::types::{Position, Revision, Value, Written};
 
 use super::error::{Error, Result, describe};
+use crate::compat::{NotDone, Unknown};
 
 /// A stored value and its revision.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -71,10 +72,10 @@ pub struct Count {
 
 /// The result of an operation, for callers that want the raw answer. An outcome of `None` means
 /// that the client was closed.
-pub(crate) fn result_of(operation: &Operation, outcome: Option<Outcome>) -> Result<Answer> {
+pub(crate) fn result_of(command: &Command, outcome: Option<Outcome>) -> Result<Reply> {
     match outcome {
-        Some(Outcome::Done(answer)) if !matches!(answer, Answer::Rejected { .. }) => Ok(answer),
-        other => Subject::of(operation).answer(other),
+        Some(Outcome::Done(answer)) if !matches!(answer, Reply::Rejected { .. }) => Ok(answer),
+        other => Subject::of(command).answer(other),
     }
 }
 
@@ -90,17 +91,22 @@ pub(crate) struct Subject {
 }
 
 impl Subject {
-    pub(crate) fn of(operation: &Operation) -> Subject {
-        let (verb, name) = match operation {
-            Operation::Get { key } => ("get", key),
-            Operation::Put { key, .. } | Operation::PutFor { key, .. } => ("put", key),
-            Operation::Delete { key } => ("delete", key),
-            Operation::Cas { key, .. } | Operation::CasFor { key, .. } => ("cas", key),
-            Operation::Incr { key, .. } => ("incr", key),
-            Operation::Scan { prefix, .. } => ("scan", prefix),
-            Operation::Changes { .. } => ("read changes under prefix", &EVERY_KEY),
+    pub(crate) fn of(command: &Command) -> Subject {
+        let (verb, name) = match command {
+            Command::Get { key } | Command::GetWithTtl { key } | Command::Stat { key } => {
+                ("get", key)
+            }
+            Command::Put { key, .. } | Command::PutWithTtl { key, .. } => ("put", key),
+            Command::Delete { key } => ("delete", key),
+            Command::Cas { key, .. } | Command::CasWithTtl { key, .. } => ("cas", key),
+            Command::Incr { key, .. } => ("incr", key),
+            Command::Update(it) => ("update", &it.key),
+            Command::Transaction { .. } => ("transaction on", command.key().unwrap_or(&EVERY_KEY)),
+            Command::Watch { prefix, .. } => ("watch", prefix),
+            Command::Scan { prefix, .. } => ("scan", prefix),
+            Command::Changes { .. } => ("read changes under prefix", &EVERY_KEY),
         };
-        Subject { verb, name: name.clone(), is_write: operation.is_write() }
+        Subject { verb, name: name.clone(), is_write: command.is_write() }
     }
 
     pub(crate) fn what(&self) -> String {
@@ -109,21 +115,21 @@ impl Subject {
 
     /// The answer of an operation that was done. An outcome of `None` means that the client was
     /// closed.
-    pub(crate) fn answer(&self, outcome: Option<Outcome>) -> Result<Answer> {
+    pub(crate) fn answer(&self, outcome: Option<Outcome>) -> Result<Reply> {
         let what = || self.what();
         match outcome {
-            Some(Outcome::Done(Answer::Rejected { position, reason })) => {
+            Some(Outcome::Done(Reply::Rejected { position, reason })) => {
                 Err(Error::Rejected { what: what(), position, why: reason })
             }
             Some(Outcome::Done(answer)) => Ok(answer),
-            Some(Outcome::NotDone(why)) => Err(Error::NotDone { what: what(), why }),
-            Some(Outcome::Unknown(why)) => Err(Error::Unknown { what: what(), why }),
+            Some(Outcome::NotDone(why)) => Err(Error::NotDone { what: what(), why: why.into() }),
+            Some(Outcome::Unknown(why)) => Err(Error::Unknown { what: what(), why: why.into() }),
             None => Err(Error::Closed { what: what(), sent: self.is_write }),
         }
     }
 
     /// Reached only if the session let an answer of the wrong type through.
-    fn misfit<T>(&self) -> Result<T> {
+    pub(crate) fn misfit<T>(&self) -> Result<T> {
         let what = self.what();
         if self.is_write {
             Err(Error::Unknown { what, why: Unknown::Misfit })
@@ -134,40 +140,40 @@ impl Subject {
 
     pub(crate) fn read(&self, outcome: Option<Outcome>) -> Result<Read> {
         match self.answer(outcome)? {
-            Answer::Found { position, revision, value } => {
+            Reply::Found { position, revision, value } => {
                 Ok(Read { position, item: Some(Item { value, revision }) })
             }
-            Answer::Absent { position } => Ok(Read { position, item: None }),
+            Reply::Absent { position } => Ok(Read { position, item: None }),
             _ => self.misfit(),
         }
     }
 
     pub(crate) fn write(&self, outcome: Option<Outcome>) -> Result<Write> {
         match self.answer(outcome)? {
-            Answer::Written { position, .. } => Ok(Write { position }),
+            Reply::Written { position, .. } => Ok(Write { position }),
             _ => self.misfit(),
         }
     }
 
     pub(crate) fn deleted(&self, outcome: Option<Outcome>) -> Result<Deleted> {
         match self.answer(outcome)? {
-            Answer::Written { position, .. } => Ok(Deleted { position, existed: true }),
-            Answer::Absent { position } => Ok(Deleted { position, existed: false }),
+            Reply::Written { position, .. } => Ok(Deleted { position, existed: true }),
+            Reply::Absent { position } => Ok(Deleted { position, existed: false }),
             _ => self.misfit(),
         }
     }
 
     pub(crate) fn cas(&self, outcome: Option<Outcome>) -> Result<CasAnswer> {
         match self.answer(outcome)? {
-            Answer::Written { position, .. } => Ok(CasAnswer::Swapped { position }),
-            Answer::Mismatch { position, found } => Ok(CasAnswer::Mismatch { position, found }),
+            Reply::Written { position, .. } => Ok(CasAnswer::Swapped { position }),
+            Reply::Mismatch { position, found } => Ok(CasAnswer::Mismatch { position, found }),
             _ => self.misfit(),
         }
     }
 
     pub(crate) fn count(&self, outcome: Option<Outcome>) -> Result<Count> {
         match self.answer(outcome)? {
-            Answer::Written { position, written: Written::Counter(value) } => {
+            Reply::Written { position, written: Written::Counter(value), .. } => {
                 Ok(Count { position, value })
             }
             _ => self.misfit(),

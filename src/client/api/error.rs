@@ -3,15 +3,18 @@
 use std::fmt;
 
 use tandem_protocol::message::{Refusal, Rejection};
-use tandem_protocol::session::{NotDone, Unknown, Waiting};
+use tandem_protocol::session::Waiting;
 use tandem_protocol::text;
 use tandem_protocol::types::Position;
+
+use crate::compat::{NotDone, Unknown};
 
 /// The error of an operation.
 ///
 /// An operation either failed with no effect and is safe to retry, or has an unknown outcome: the
 /// write may have been applied, or may still be applied later. [`Error::is_surely_not_done`]
-/// distinguishes the two. In every variant, `what` names the operation and its key for display.
+/// distinguishes the two, and [`Error::kind`] returns the cause. In every variant, `what` names the
+/// operation and its key for display.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Error {
     /// The operation failed with no effect.
@@ -26,10 +29,123 @@ pub enum Error {
     Closed { what: String, sent: bool },
 }
 
+/// The cause of an [`Error`]. Later versions add kinds, so a `match` needs a wildcard arm.
+///
+/// The kind does not say whether a write was applied: for example, a retry can be refused after an
+/// earlier attempt got no response. Check [`Error::is_surely_not_done`] before you retry a write.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// The operation did not complete within its timeout.
+    TimedOut,
+    /// The key set cannot serve the operation at the moment.
+    Unavailable,
+    /// The session has reached its limit of operations in flight.
+    TooManyInFlight,
+    /// An attempt got no response, and a retry could not determine its outcome.
+    ResponseLost,
+    /// The `[access]` rules do not allow the operation, or the client's certificate is revoked (see
+    /// [`Client::revocation`](crate::Client::revocation)).
+    PermissionDenied,
+    /// The client has reached its storage quota (`stored` under `[access]`).
+    QuotaExceeded,
+    /// A server is full, and refuses writes that add data.
+    StorageFull,
+    /// The key's previous write is not replicated yet (`on_pending` under `[[keys]]`).
+    PreviousWriteUnreplicated,
+    /// The key is empty.
+    EmptyKey,
+    /// The key is longer than [`Error::size_limit`].
+    KeyTooLarge,
+    /// The value or the transaction is larger than [`Error::size_limit`].
+    ValueTooLarge,
+    /// The key set has too many keys with a TTL.
+    TooManyTtls,
+    /// The value to increment is not a 64-bit decimal integer.
+    NotANumber,
+    /// The result of an increment would overflow a 64-bit integer.
+    Overflow,
+    /// The change history no longer reaches back to the requested position.
+    HistoryCompacted,
+    /// All replicas of the key set are lost.
+    DataLost,
+    /// The request is malformed, or names a key set that does not exist.
+    InvalidRequest,
+    /// The server's version does not support the operation.
+    Unsupported,
+    /// The server sent an unexpected type of response.
+    UnexpectedResponse,
+    /// The client was closed.
+    Closed,
+}
+
+impl ErrorKind {
+    fn of(refusal: &Refusal) -> ErrorKind {
+        match refusal {
+            Refusal::NotPrimary { .. }
+            | Refusal::Busy
+            | Refusal::BaseNeeded { .. }
+            | Refusal::BelowWriteFloor { .. }
+            | Refusal::Unborn => ErrorKind::Unavailable,
+            Refusal::PermissionDenied | Refusal::CertificateRevoked => ErrorKind::PermissionDenied,
+            Refusal::QuotaExceeded => ErrorKind::QuotaExceeded,
+            Refusal::Full { .. } => ErrorKind::StorageFull,
+            Refusal::PreviousWriteUnreplicated => ErrorKind::PreviousWriteUnreplicated,
+            Refusal::EmptyKey => ErrorKind::EmptyKey,
+            Refusal::KeyTooLarge { .. } => ErrorKind::KeyTooLarge,
+            Refusal::ValueTooLarge { .. } | Refusal::TransactionTooLarge { .. } => {
+                ErrorKind::ValueTooLarge
+            }
+            Refusal::TooManyExpire { .. } => ErrorKind::TooManyTtls,
+            Refusal::Lost => ErrorKind::DataLost,
+            Refusal::Malformed | Refusal::UnknownSet => ErrorKind::InvalidRequest,
+            Refusal::Unsupported => ErrorKind::Unsupported,
+        }
+    }
+}
+
 /// The result of an operation.
 pub type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
+    /// Returns the cause of the error.
+    #[must_use]
+    pub fn kind(&self) -> ErrorKind {
+        let refused = || self.refusal().as_ref().map_or(ErrorKind::Unavailable, ErrorKind::of);
+        match self {
+            Error::NotDone { why, .. } => match why {
+                NotDone::Refused(_) => refused(),
+                NotDone::Deadline { .. } => ErrorKind::TimedOut,
+                NotDone::TooMany { .. } => ErrorKind::TooManyInFlight,
+                NotDone::Misfit => ErrorKind::UnexpectedResponse,
+            },
+            Error::Unknown { why, .. } => match why {
+                Unknown::Refused(_) => refused(),
+                Unknown::Deadline { .. } => ErrorKind::TimedOut,
+                Unknown::Forgotten | Unknown::Earlier(_) => ErrorKind::ResponseLost,
+                Unknown::Misfit => ErrorKind::UnexpectedResponse,
+            },
+            Error::Rejected { why, .. } => match why {
+                Rejection::NotANumber => ErrorKind::NotANumber,
+                Rejection::Overflow => ErrorKind::Overflow,
+                Rejection::ChangesForgotten => ErrorKind::HistoryCompacted,
+            },
+            Error::Closed { .. } => ErrorKind::Closed,
+        }
+    }
+
+    /// Returns the exceeded limit in bytes, for [`ErrorKind::KeyTooLarge`] and
+    /// [`ErrorKind::ValueTooLarge`].
+    #[must_use]
+    pub fn size_limit(&self) -> Option<u32> {
+        match self.refusal()? {
+            Refusal::KeyTooLarge { bytes_max } | Refusal::ValueTooLarge { bytes_max } => {
+                Some(bytes_max)
+            }
+            _ => None,
+        }
+    }
+
     /// Whether the last attempt found its condition unmet, while an earlier one has no answer.
     pub(crate) fn is_unmet_at_last(&self) -> bool {
         matches!(self, Error::Unknown { why: Unknown::Earlier(_), .. })
@@ -46,31 +162,30 @@ impl Error {
         }
     }
 
-    /// Returns true if permission was denied: the `[access]` rules do not allow the operation, or
-    /// the client is revoked (see [`Client::revocation`](crate::Client::revocation)).
+    /// Returns true if the kind is [`ErrorKind::PermissionDenied`].
     #[must_use]
     pub fn is_forbidden(&self) -> bool {
-        self.refusal() == Some(&Refusal::FORBIDDEN)
+        self.kind() == ErrorKind::PermissionDenied
     }
 
-    /// Returns true if the client has exceeded its storage quota (`stored` under `[access]`).
+    /// Returns true if the kind is [`ErrorKind::QuotaExceeded`].
     #[must_use]
     pub fn is_over_quota(&self) -> bool {
-        self.refusal() == Some(&Refusal::OVER_QUOTA)
+        self.kind() == ErrorKind::QuotaExceeded
     }
 
-    /// Returns true if the write was refused because the previous write to the key is not
-    /// replicated yet. This depends on the `on_pending` setting in `cluster.toml`.
+    /// Returns true if the kind is [`ErrorKind::PreviousWriteUnreplicated`].
     #[must_use]
     pub fn is_pending(&self) -> bool {
-        self.refusal() == Some(&Refusal::PENDING)
+        self.kind() == ErrorKind::PreviousWriteUnreplicated
     }
 
-    fn refusal(&self) -> Option<&Refusal> {
+    /// Returns the server's last refusal, if there was one.
+    fn refusal(&self) -> Option<Refusal> {
         match self {
-            Error::NotDone { why: NotDone::Refused(refusal), .. }
-            | Error::Unknown { why: Unknown::Refused(refusal), .. } => Some(refusal),
-            _ => None,
+            Error::NotDone { why, .. } => why.refusal(),
+            Error::Unknown { why, .. } => why.refusal(),
+            Error::Rejected { .. } | Error::Closed { .. } => None,
         }
     }
 }
@@ -114,12 +229,12 @@ const UNEXPECTED_RESPONSE: &str = "the server sent an unexpected type of respons
 
 fn not_done(f: &mut fmt::Formatter<'_>, why: &NotDone) -> fmt::Result {
     match why {
-        NotDone::Refused(refusal) => refused(f, refusal),
-        NotDone::Deadline { waiting, refusal } => {
+        NotDone::Refused(_) => why.refusal().map_or(Ok(()), |it| refused(f, &it)),
+        NotDone::Deadline { waiting, .. } => {
             f.write_str(timed_out(*waiting))?;
-            if let Some(refusal) = refusal {
+            if let Some(refusal) = why.refusal() {
                 f.write_str("; last error: ")?;
-                refused(f, refusal)?;
+                refused(f, &refusal)?;
             }
             Ok(())
         }
@@ -141,9 +256,9 @@ fn unknown(f: &mut fmt::Formatter<'_>, why: &Unknown) -> fmt::Result {
             "the request got no response, and the servers no longer have the record needed to \
              deduplicate a retry",
         ),
-        Unknown::Refused(refusal) => {
+        Unknown::Refused(_) => {
             f.write_str("the request got no response, and a retry was refused: ")?;
-            refused(f, refusal)
+            why.refusal().map_or(Ok(()), |it| refused(f, &it))
         }
         Unknown::Earlier(_) => f.write_str(
             "a retry had no effect, but an earlier attempt got no response and may still be \
@@ -164,15 +279,15 @@ fn timed_out(waiting: Waiting) -> &'static str {
 
 fn refused(f: &mut fmt::Formatter<'_>, refusal: &Refusal) -> fmt::Result {
     match refusal {
-        refusal if refusal.is_forbidden() => f.write_str(
+        Refusal::PermissionDenied | Refusal::CertificateRevoked => f.write_str(
             "permission denied; an administrator can grant this client access under [access] in \
              cluster.toml, unless the client is revoked",
         ),
-        refusal if *refusal == Refusal::OVER_QUOTA => f.write_str(
+        Refusal::QuotaExceeded => f.write_str(
             "storage quota exceeded; delete keys, or ask an administrator to raise this client's \
              `stored` quota under [access] in cluster.toml",
         ),
-        refusal if *refusal == Refusal::PENDING => f.write_str(
+        Refusal::PreviousWriteUnreplicated => f.write_str(
             "the previous write to the key is not replicated yet (see `on_pending` in \
              cluster.toml); retry the write",
         ),
@@ -184,7 +299,7 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &Refusal) -> fmt::Result {
         Refusal::KeyTooLarge { bytes_max } => {
             write!(f, "the key is too large (the limit is {bytes_max} bytes)")
         }
-        Refusal::ValueTooLarge { bytes_max } => {
+        Refusal::ValueTooLarge { bytes_max } | Refusal::TransactionTooLarge { bytes_max } => {
             write!(f, "the value is too large (the limit is {bytes_max} bytes)")
         }
         Refusal::EmptyKey => f.write_str("the key is empty; keys must be at least 1 byte long"),

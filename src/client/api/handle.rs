@@ -12,11 +12,11 @@ use bytes::Bytes;
 use tandem_os::clock;
 use tandem_protocol::limits::KEY_SETS_MAX;
 use tandem_protocol::message::{
-    Answer, CertificateId, ClusterAnswer, ClusterRefusal, ClusterRequest, Expect, MetaAnswer,
-    MetaRequest, Operation, Refusal, WriteStatus,
+    CertificateId, ClusterAnswer, ClusterRefusal, ClusterRequest, Command, Expect, Refusal, Reply,
+    Target, WriteStatus,
 };
 use tandem_protocol::placement::Spread;
-use tandem_protocol::session::{NotDone, Outcome, SessionSettings};
+use tandem_protocol::session::{Failure, Outcome, SessionSettings};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, KeySet, Position, SessionId, Value};
 use tandem_protocol::view::View;
@@ -24,13 +24,14 @@ use tokio::sync::{Semaphore, oneshot};
 
 use super::answers::{CasAnswer, Count, Deleted, Read, Subject, Write};
 use super::error::Result;
-use super::pipeline::{Batch, Pipeline};
+use super::pipeline::{Batch, CommandPipeline};
 use super::scan::{Scan, ScanOptions};
 use super::snapshot::Snapshot;
+use crate::compat::{MetaAnswer, MetaRequest, NotDone};
 use crate::connect::pool::SessionSlot;
 use crate::runtime::cluster_requests::AskError;
 use crate::runtime::event_loop::SLOTS_MAX;
-use crate::runtime::mailbox::{Command, Mailbox, SessionUse, Terms};
+use crate::runtime::mailbox::{self, Mailbox, SessionUse, Terms};
 
 /// A handle to a cluster. Run operations on a [`Session`] from [`Client::session`].
 ///
@@ -54,7 +55,7 @@ pub(crate) struct Shared {
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        self.mailbox.post(Command::Stop { done: None });
+        self.mailbox.post(mailbox::Command::Stop { done: None });
     }
 }
 
@@ -78,7 +79,7 @@ impl Client {
             SessionUse::Watch => KEY_SETS_MAX.into(),
         };
         let slot = SessionSlot(slot);
-        self.shared.mailbox.post(Command::Open { slot, settings, used_for });
+        self.shared.mailbox.post(mailbox::Command::Open { slot, settings, used_for });
         let room = Semaphore::new((self.shared.outstanding_max / 2).max(1));
         let open = Arc::new(Open { client: self.clone(), slot, room });
         Session { open, timeout: self.shared.timeout, terms: Terms::default() }
@@ -90,7 +91,7 @@ impl Client {
     /// No endpoint responded within `timeout`. The message describes the last failure.
     pub async fn view(&self, timeout: Duration) -> std::result::Result<View, String> {
         let (reply, answer) = oneshot::channel();
-        self.shared.mailbox.post(Command::View { by: by(timeout.into()), reply });
+        self.shared.mailbox.post(mailbox::Command::View { by: by(timeout.into()), reply });
         answer.await.unwrap_or_else(|_| Err("the client was closed".to_owned()))
     }
 
@@ -118,7 +119,16 @@ impl Client {
         request: ClusterRequest,
         timeout: Duration,
     ) -> std::result::Result<ClusterAnswer, AskError> {
-        self.ask_somebody(request, None, timeout).await
+        let set = if let Target::Primary(set) = request.target() { Some(set) } else { None };
+        let (reply, answer) = oneshot::channel();
+        self.shared.mailbox.post(mailbox::Command::Ask {
+            request,
+            set,
+            by: by(timeout.into()),
+            reply,
+        });
+        let closed = || Err(AskError::Unknown { reason: "the client was closed".to_owned() });
+        answer.await.unwrap_or_else(|_| closed())
     }
 
     /// Which keys of a key set expire, and when.
@@ -128,20 +138,7 @@ impl Client {
         set: KeySet,
         timeout: Duration,
     ) -> std::result::Result<ClusterAnswer, AskError> {
-        self.ask_somebody(ClusterRequest::Lifetimes { set }, Some(set), timeout).await
-    }
-
-    /// Asks the primary of `set`, or the metaserver.
-    async fn ask_somebody(
-        &self,
-        request: ClusterRequest,
-        set: Option<KeySet>,
-        timeout: Duration,
-    ) -> std::result::Result<ClusterAnswer, AskError> {
-        let (reply, answer) = oneshot::channel();
-        self.shared.mailbox.post(Command::Ask { request, set, by: by(timeout.into()), reply });
-        let closed = || Err(AskError::Unknown { reason: "the client was closed".to_owned() });
-        answer.await.unwrap_or_else(|_| closed())
+        self.request(ClusterRequest::Lifetimes { set }, timeout).await
     }
 
     /// Returns the most recent connection error, if any. Use it to diagnose an operation that timed
@@ -186,7 +183,7 @@ impl Client {
     /// [`Error::Closed`](crate::Error::Closed).
     pub async fn close(self) {
         let (done, closed) = oneshot::channel();
-        self.shared.mailbox.post(Command::Stop { done: Some(done) });
+        self.shared.mailbox.post(mailbox::Command::Stop { done: Some(done) });
         // An error means the same: the loop has ended.
         let _ = closed.await;
     }
@@ -213,7 +210,7 @@ struct Open {
 
 impl Drop for Open {
     fn drop(&mut self) {
-        self.client.shared.mailbox.post(Command::Close { slot: self.slot });
+        self.client.shared.mailbox.post(mailbox::Command::Close { slot: self.slot });
     }
 }
 
@@ -295,7 +292,11 @@ impl Session {
     /// Waits for `duration`, or until the client is closed. Needs no runtime.
     pub(crate) async fn sleep(&self, duration: Duration) {
         let (ring, rung) = oneshot::channel();
-        self.open.client.shared.mailbox.post(Command::Alarm { at: by(duration.into()), ring });
+        self.open
+            .client
+            .shared
+            .mailbox
+            .post(mailbox::Command::Alarm { at: by(duration.into()), ring });
         // The loop rings by dropping the sender.
         let _ = rung.await;
     }
@@ -314,8 +315,7 @@ impl Session {
     /// Returns a handle to the same session with a different acknowledgement mode for writes.
     #[must_use]
     pub fn with_writes(&self, to: WriteTo) -> Session {
-        let early = to == WriteTo::Primary;
-        Session { terms: Terms { early, ..self.terms }, ..self.clone() }
+        Session { terms: Terms { writes: to, ..self.terms }, ..self.clone() }
     }
 
     /// Reports whether a write to `key` that was acknowledged under [`WriteTo::Primary`] has been
@@ -337,7 +337,7 @@ impl Session {
             let session = self.with_reads(ReadFrom::Primary).with_timeout(left);
             session.get(key.clone()).await.map_err(|error| unanswered(error.to_string()))?;
             let set = client.view(left).await.map_err(unanswered)?.spread().key_set(&key);
-            match client.ask_somebody(ClusterRequest::Fate { set, write }, Some(set), left).await? {
+            match client.request(ClusterRequest::Fate { set, write }, left).await? {
                 ClusterAnswer::Fate(fate) => return Ok(fate),
                 ClusterAnswer::Refused(ClusterRefusal::Busy) => {}
                 _ => {
@@ -349,24 +349,18 @@ impl Session {
         }
     }
 
-    /// Submits the operation at once. The future waits for the outcome, none if the client was
-    /// closed.
-    fn submit(&self, operation: Operation) -> impl Future<Output = Option<Outcome>> + use<> {
-        self.submit_marked(operation, None)
-    }
-
-    /// The same, for an operation that may mean something else than it says: see
-    /// `Request::expiry_ms`.
-    pub(crate) fn submit_marked(
-        &self,
-        operation: Operation,
-        mark: Option<u64>,
-    ) -> impl Future<Output = Option<Outcome>> + use<> {
+    /// Submits the command immediately. The future returns `None` if the client was closed.
+    pub(crate) fn submit(&self, command: Command) -> impl Future<Output = Option<Outcome>> + use<> {
         let (reply, outcome) = oneshot::channel();
         let by = by(self.timeout);
-        let (slot, terms) = (self.open.slot, Terms { mark, ..self.terms });
-        let command = Command::Submit { slot, operation, terms, by, reply };
-        self.open.client.shared.mailbox.post(command);
+        let (slot, terms) = (self.open.slot, self.terms);
+        self.open.client.shared.mailbox.post(mailbox::Command::Submit {
+            slot,
+            command,
+            terms,
+            by,
+            reply,
+        });
         async { outcome.await.ok() }
     }
 
@@ -375,9 +369,9 @@ impl Session {
     /// # Errors
     /// See [`Error`](crate::Error). A failed read has no effect and is safe to retry.
     pub async fn get(&self, key: impl Into<Key>) -> Result<Read> {
-        let operation = Operation::Get { key: key.into() };
-        let subject = Subject::of(&operation);
-        subject.read(self.submit(operation).await)
+        let command = Command::Get { key: key.into() };
+        let subject = Subject::of(&command);
+        subject.read(self.submit(command).await)
     }
 
     /// Sets the value of a key, and removes any TTL.
@@ -385,9 +379,9 @@ impl Session {
     /// # Errors
     /// See [`Error`](crate::Error).
     pub async fn put(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<Write> {
-        let operation = Operation::Put { key: key.into(), value: value.into() };
-        let subject = Subject::of(&operation);
-        subject.write(self.submit(operation).await)
+        let command = Command::Put { key: key.into(), value: value.into() };
+        let subject = Subject::of(&command);
+        subject.write(self.submit(command).await)
     }
 
     /// Sets the value of a key that expires after `ttl`, as measured by the primary's clock. The
@@ -402,10 +396,10 @@ impl Session {
         value: impl Into<Value>,
         ttl: Duration,
     ) -> Result<Write> {
-        let (key, value, lifetime_ms) = (key.into(), value.into(), milliseconds(ttl));
-        let operation = Operation::PutFor { key, value, lifetime_ms };
-        let subject = Subject::of(&operation);
-        subject.write(self.submit(operation).await)
+        let (key, value, ttl_ms) = (key.into(), value.into(), milliseconds(ttl));
+        let command = Command::PutWithTtl { key, value, ttl_ms };
+        let subject = Subject::of(&command);
+        subject.write(self.submit(command).await)
     }
 
     /// Deletes a key. A missing key is not an error.
@@ -413,9 +407,9 @@ impl Session {
     /// # Errors
     /// See [`Error`](crate::Error).
     pub async fn delete(&self, key: impl Into<Key>) -> Result<Deleted> {
-        let operation = Operation::Delete { key: key.into() };
-        let subject = Subject::of(&operation);
-        subject.deleted(self.submit(operation).await)
+        let command = Command::Delete { key: key.into() };
+        let subject = Subject::of(&command);
+        subject.deleted(self.submit(command).await)
     }
 
     /// Compare-and-swap: if the key matches `expect`, atomically sets it to `value`, or deletes it
@@ -430,9 +424,9 @@ impl Session {
         expect: Expect,
         value: Option<Value>,
     ) -> Result<CasAnswer> {
-        let operation = Operation::Cas { key: key.into(), expect, value };
-        let subject = Subject::of(&operation);
-        subject.cas(self.submit(operation).await)
+        let command = Command::Cas { key: key.into(), expect, value };
+        let subject = Subject::of(&command);
+        subject.cas(self.submit(command).await)
     }
 
     /// Like [`Session::cas`], but the new value expires after `ttl`.
@@ -447,10 +441,10 @@ impl Session {
         value: impl Into<Value>,
         ttl: Duration,
     ) -> Result<CasAnswer> {
-        let (key, value, lifetime_ms) = (key.into(), value.into(), milliseconds(ttl));
-        let operation = Operation::CasFor { key, expect, value, lifetime_ms };
-        let subject = Subject::of(&operation);
-        subject.cas(self.submit(operation).await)
+        let (key, value, ttl_ms) = (key.into(), value.into(), milliseconds(ttl));
+        let command = Command::CasWithTtl { key, expect, value, ttl_ms };
+        let subject = Subject::of(&command);
+        subject.cas(self.submit(command).await)
     }
 
     /// Atomically adds `by` to a value that is a decimal integer. A missing key counts as 0. The
@@ -460,21 +454,18 @@ impl Session {
     /// [`Error::Rejected`](crate::Error::Rejected) if the value is not a 64-bit integer or the
     /// result would overflow. See also [`Error`](crate::Error).
     pub async fn incr(&self, key: impl Into<Key>, by: i64) -> Result<Count> {
-        let operation = Operation::Incr { key: key.into(), by };
-        let subject = Subject::of(&operation);
-        subject.count(self.submit(operation).await)
+        let command = Command::Incr { key: key.into(), by };
+        let subject = Subject::of(&command);
+        subject.count(self.submit(command).await)
     }
 
-    /// Runs operations concurrently, and returns their results in the order of `operations`.
-    ///
-    /// A batch is not atomic, and its operations may be applied in any order. It can have any size:
-    /// operations beyond the session's in-flight limit wait for earlier operations, including those
-    /// of other batches in the same session.
-    pub async fn batch(&self, operations: Vec<Operation>) -> Vec<Result<Answer>> {
+    /// The implementation of [`Session::batch`], on typed commands and replies.
+    #[doc(hidden)]
+    pub async fn execute_all(&self, commands: Vec<Command>) -> Vec<Result<Reply>> {
         let room = &self.open.room;
-        let mut results: Vec<Option<Result<Answer>>> = operations.iter().map(|_| None).collect();
-        let mut rest = (0..).zip(operations).peekable();
-        let mut pipeline = self.pipeline();
+        let mut results: Vec<Option<Result<Reply>>> = commands.iter().map(|_| None).collect();
+        let mut rest = (0..).zip(commands).peekable();
+        let mut pipeline = self.command_pipeline();
         let mut ended = Vec::new();
         // The permits for what this batch has in flight. They are returned even if the future is
         // dropped.
@@ -487,9 +478,9 @@ impl Session {
                 rest.next().into_iter().for_each(|(tag, it)| pipeline.submit(it, tag));
             }
             if pipeline.in_flight() == 0 {
-                let Some((tag, operation)) = rest.next() else { break };
+                let Some((tag, command)) = rest.next() else { break };
                 held.merge(room.acquire().await.expect("it is never closed"));
-                pipeline.submit(operation, tag);
+                pipeline.submit(command, tag);
             }
             pipeline.next_batch(&mut ended).await;
             drop(held.split(ended.len()));
@@ -500,24 +491,23 @@ impl Session {
         results.into_iter().map(|result| result.expect("every operation ends")).collect()
     }
 
-    /// Creates a [`Pipeline`], the most efficient way to keep many operations in flight from one
-    /// task.
+    /// Creates a pipeline of typed commands.
+    #[doc(hidden)]
     #[must_use]
-    pub fn pipeline(&self) -> Pipeline {
-        Pipeline::new(self.clone())
+    pub fn command_pipeline(&self) -> CommandPipeline {
+        CommandPipeline::new(self.clone())
     }
 
     /// Submits a pipeline's operations.
     pub(crate) fn begin_all(&self, batch: Batch) {
         let (slot, terms, by) = (self.open.slot, self.terms, by(self.timeout));
-        self.open.client.shared.mailbox.post(Command::Begin { slot, batch, terms, by });
+        self.open.client.shared.mailbox.post(mailbox::Command::Begin { slot, batch, terms, by });
     }
 
-    /// Starts an operation immediately, without waiting for the returned future to be polled. This
-    /// lets an application keep many operations in flight without spawning tasks.
-    pub fn begin(&self, operation: Operation) -> impl Future<Output = Result<Answer>> + use<> {
-        let subject = Subject::of(&operation);
-        let outcome = self.submit(operation);
+    /// The implementation of [`Session::begin`], on a typed command and reply.
+    pub(crate) fn execute(&self, command: Command) -> impl Future<Output = Result<Reply>> + use<> {
+        let subject = Subject::of(&command);
+        let outcome = self.submit(command);
         async move { subject.answer(outcome.await) }
     }
 
@@ -564,7 +554,10 @@ impl Session {
                 return crate::Error::Closed { what, sent: false };
             }
             if client.revocation().is_some() {
-                return crate::Error::NotDone { what, why: NotDone::Refused(Refusal::FORBIDDEN) };
+                return crate::Error::NotDone {
+                    what,
+                    why: Failure::Refused(Refusal::CertificateRevoked).into(),
+                };
             }
             let waiting = tandem_protocol::session::Waiting::Primary;
             crate::Error::NotDone { what, why: NotDone::Deadline { waiting, refusal: None } }

@@ -2,6 +2,7 @@
 //! to the event loop in `runtime`.
 
 pub(crate) mod answers;
+pub(crate) mod builder;
 pub(crate) mod error;
 pub(crate) mod handle;
 pub(crate) mod lease;

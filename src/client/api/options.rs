@@ -2,22 +2,26 @@
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
-use tandem_config::{AddressBook, ClusterConfig, Party};
+use tandem_config::ClusterConfig;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::wire;
 
-use crate::connect::addresses as places;
+use crate::connect::addresses::listed_endpoints;
 use crate::connect::transport::Endpoint;
 
 /// The upper limit for [`ClientOptions::connections`].
 pub const CONNECTIONS_MAX: u16 = 1_024;
 
+/// The default timeout of an operation.
+pub const TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Addresses, credentials and limits for a [`Client`](crate::Client).
 ///
-/// Create the options with [`ClientOptions::from_config`], then change fields as needed.
+/// New applications should use [`Client::builder`](crate::Client::builder), because this struct
+/// cannot gain fields. Create the options with [`ClientOptions::from_config`], then change fields as
+/// needed.
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
     /// The cluster name. It must match the name in the certificates.
@@ -89,30 +93,24 @@ impl fmt::Display for ConnectError {
 }
 
 impl ClientOptions {
-    /// Builds the options for the client or admin named `name` in `config`.
-    ///
-    /// # Errors
-    /// [`ConnectError::UnknownName`] if the configuration does not define `name`.
-    pub fn from_config(config: &ClusterConfig, name: &str) -> Result<ClientOptions, ConnectError> {
+    /// Returns the default options for `name`. An endpoint with a host name has the IP address
+    /// `0.0.0.0`, which a `Resolver` replaces when it is dialled.
+    pub(crate) fn listed(
+        config: &ClusterConfig,
+        name: &str,
+    ) -> Result<ClientOptions, ConnectError> {
         let identity: Identity = config.client_or_admin(name).ok_or_else(|| {
             let known = config.clients().iter().chain(config.admins()).cloned().collect();
             ConnectError::UnknownName { name: name.to_owned(), known }
         })?;
         let files = config.credential_files(&identity);
-        let book = Arc::new(AddressBook::new(config));
-        let metaserver =
-            Endpoint { identity: config.meta_identity(), address: config.meta().client_advertise };
-        places::note(&metaserver, Party::MetaForClients, &book);
-        let servers = config.servers().iter().filter_map(|server| {
-            let &address = server.advertise.first()?;
-            let endpoint = Endpoint { identity: config.server_identity(server.id), address };
-            places::note(&endpoint, Party::Server(server.id), &book);
-            Some(endpoint)
-        });
+        let endpoints: Vec<Endpoint> =
+            listed_endpoints(config).map(|(endpoint, _)| endpoint).collect();
+        let metaserver = endpoints.last().expect("the metaserver is listed last").clone();
         let limits = config.limits();
         Ok(ClientOptions {
             cluster: config.name().to_owned(),
-            endpoints: servers.chain([metaserver.clone()]).collect(),
+            endpoints,
             metaserver,
             authority: config.ca_file(),
             certificate: files.certificate,
@@ -121,7 +119,7 @@ impl ClientOptions {
                 key_bytes_max: limits.key_bytes_max,
                 value_bytes_max: limits.value_bytes_max,
             },
-            timeout: Duration::from_secs(5),
+            timeout: TIMEOUT,
             outstanding_max: 4_096,
             connections: 1,
         })

@@ -15,66 +15,38 @@ use std::task::{Context, Poll, Waker};
 
 use slab::Slab;
 use tandem_os::clock;
-use tandem_protocol::message::{Answer, Operation, UPDATE, Update, WATCH, WITHOUT_VALUE};
+use tandem_protocol::message::{Command, Reply};
 use tandem_protocol::time::Time;
-use tandem_protocol::types::{Key, Value};
 
 use super::answers::result_of;
 use super::error::Result;
 use super::handle::Session;
 
-/// A completed [`Pipeline`] operation: its tag and its result.
-pub type Ended = (u64, Result<Answer>);
+/// A completed command of a `CommandPipeline`: its tag and its result.
+pub type Completion = (u64, Result<Reply>);
 
-/// Keeps many operations in flight from one task, with less overhead than one future each.
-///
-/// The caller identifies each operation by a tag, because operations complete in any order.
-/// Submitted operations are sent by the next call to [`Pipeline::next_batch`] or
-/// [`Pipeline::poll_done`], which also starts their timeout. Operations beyond the session's
-/// in-flight limit fail with [`NotDone::TooMany`](crate::NotDone::TooMany).
-///
-/// Dropping a pipeline discards its unsent operations. Operations that were already sent may still
-/// be applied.
-///
-/// ```no_run
-/// # use tandem::client::{Operation, Session};
-/// # async fn example(session: Session) -> Result<(), crate::Error> {
-/// let mut pipeline = session.pipeline();
-/// for number in 0..100 {
-///     let key = format!("user/{number}").into();
-///     pipeline.submit(Operation::Incr { key, by: 1 }, number);
-/// }
-/// let mut ended = Vec::new();
-/// while pipeline.in_flight() > 0 {
-///     pipeline.next_batch(&mut ended).await;
-///     for (number, result) in ended.drain(..) {
-///         println!("user {number}: {:?}", result?);
-///     }
-/// }
-/// # Ok(())
-/// # }
-/// ```
-pub struct Pipeline {
+/// The implementation of [`Pipeline`](crate::Pipeline), on typed commands and replies.
+pub struct CommandPipeline {
     session: Session,
     landing: Arc<Landing>,
     gathered: Vec<Submitted>,
     in_flight: usize,
 }
 
-impl Pipeline {
-    pub(crate) fn new(session: Session) -> Pipeline {
-        Pipeline { session, landing: Arc::default(), gathered: Vec::new(), in_flight: 0 }
+impl CommandPipeline {
+    pub(crate) fn new(session: Session) -> CommandPipeline {
+        CommandPipeline { session, landing: Arc::default(), gathered: Vec::new(), in_flight: 0 }
     }
 
     /// Records when each result arrives, for `next_timed_batch`.
-    pub(crate) fn with_times(self) -> Pipeline {
+    pub(crate) fn with_times(self) -> CommandPipeline {
         self.landing.lock().times = Some(VecDeque::new());
         self
     }
 
     /// Like `next_batch`, with the time at which the client's loop received each result. That time
     /// does not depend on when the caller asks. The pipeline must be `with_times`.
-    pub(crate) async fn next_timed_batch(&mut self) -> Vec<(Time, Ended)> {
+    pub(crate) async fn next_timed_batch(&mut self) -> Vec<(Time, Completion)> {
         let mut ended = Vec::new();
         self.next_batch(&mut ended).await;
         let mut landed = self.landing.lock();
@@ -82,38 +54,10 @@ impl Pipeline {
         times.drain(..ended.len()).zip(ended).collect()
     }
 
-    /// Queues an operation. Its result is returned with `tag`.
-    pub fn submit(&mut self, operation: Operation, tag: u64) {
-        self.push(Submitted { tag, operation, mark: None });
-    }
-
-    /// Queues an update (see [`Session::update`]). The result is [`Answer::Written`], or
-    /// [`Answer::Mismatch`] if the condition is not met.
-    pub fn submit_update(
-        &mut self,
-        key: impl Into<Key>,
-        update: &Update,
-        operand: impl Into<Value>,
-        tag: u64,
-    ) {
-        let operation = update.operation(key.into(), operand.into());
-        self.push(Submitted { tag, operation, mark: Some(UPDATE) });
-    }
-
-    /// Adds a read as `Session::stat` does it. `update::measure` reads its result.
-    #[doc(hidden)]
-    pub fn submit_measure(&mut self, key: impl Into<Key>, tag: u64) {
-        let operation = Operation::Get { key: key.into() };
-        self.push(Submitted { tag, operation, mark: Some(WITHOUT_VALUE) });
-    }
-
-    /// Adds a question that `watch` has made. It may be unanswered for long.
-    pub(crate) fn submit_watch(&mut self, operation: Operation, tag: u64) {
-        self.push(Submitted { tag, operation, mark: Some(WATCH) });
-    }
-
-    fn push(&mut self, submitted: Submitted) {
-        self.gathered.push(submitted);
+    /// Queues a command. Its result is returned with `tag`.
+    #[inline]
+    pub fn submit(&mut self, command: Command, tag: u64) {
+        self.gathered.push(Submitted { tag, command });
         self.in_flight += 1;
     }
 
@@ -126,12 +70,12 @@ impl Pipeline {
     /// Sends the queued operations, waits until at least one operation completes, and appends all
     /// available results to `into`. Returns immediately if nothing is in flight. This method is
     /// cancel safe.
-    pub async fn next_batch(&mut self, into: &mut Vec<Ended>) {
+    pub async fn next_batch(&mut self, into: &mut Vec<Completion>) {
         std::future::poll_fn(|context| self.poll_done(context, into)).await;
     }
 
-    /// The polling form of [`Pipeline::next_batch`].
-    pub fn poll_done(&mut self, context: &mut Context<'_>, into: &mut Vec<Ended>) -> Poll<()> {
+    /// The polling form of [`CommandPipeline::next_batch`].
+    pub fn poll_done(&mut self, context: &mut Context<'_>, into: &mut Vec<Completion>) -> Poll<()> {
         self.flush();
         if self.in_flight == 0 {
             return Poll::Ready(());
@@ -163,7 +107,7 @@ impl Pipeline {
     }
 }
 
-impl Drop for Pipeline {
+impl Drop for CommandPipeline {
     fn drop(&mut self) {
         self.landing.is_left.store(true, Ordering::Relaxed);
     }
@@ -181,7 +125,7 @@ pub(crate) struct Landing {
 
 #[derive(Debug, Default)]
 struct Landed {
-    ended: Vec<Ended>,
+    ended: Vec<Completion>,
     /// When each result arrived, if the pipeline asks for that.
     times: Option<VecDeque<Time>>,
     waker: Option<Waker>,
@@ -193,7 +137,7 @@ impl Landing {
     }
 
     /// Moves the results out of `ended`, and wakes the pipeline.
-    fn land(&self, ended: &mut Vec<Ended>) {
+    fn land(&self, ended: &mut Vec<Completion>) {
         let mut landed = self.lock();
         if let Some(times) = &mut landed.times {
             times.extend(std::iter::repeat_n(clock::now(), ended.len()));
@@ -214,9 +158,7 @@ impl Landing {
 /// An operation of a pipeline.
 pub(crate) struct Submitted {
     pub(crate) tag: u64,
-    pub(crate) operation: Operation,
-    /// What it means, if not what it says: see `Request::expiry_ms`.
-    pub(crate) mark: Option<u64>,
+    pub(crate) command: Command,
 }
 
 /// Operations on their way to the loop. If they never arrive, they end as closed.
@@ -239,7 +181,7 @@ impl Drop for Batch {
     fn drop(&mut self) {
         if !self.operations.is_empty() {
             let unread = self.operations.drain(..);
-            let mut ended = unread.map(|it| (it.tag, result_of(&it.operation, None))).collect();
+            let mut ended = unread.map(|it| (it.tag, result_of(&it.command, None))).collect();
             self.landing.land(&mut ended);
         }
     }
@@ -261,7 +203,7 @@ pub(crate) struct Pipes {
 struct Pipe {
     landing: Arc<Landing>,
     in_flight: usize,
-    ended: Vec<Ended>,
+    ended: Vec<Completion>,
 }
 
 impl Pipes {
@@ -287,7 +229,7 @@ impl Pipes {
     }
 
     /// Adds the result of an operation. The pipeline receives it with the next `land`.
-    pub(crate) fn end(&mut self, place: PipePlace, tag: u64, result: Result<Answer>) {
+    pub(crate) fn end(&mut self, place: PipePlace, tag: u64, result: Result<Reply>) {
         let pipe = self.pipes.get_mut(place.0).expect("a pipe stays while it has operations");
         if pipe.ended.is_empty() {
             self.touched.push(place.0);

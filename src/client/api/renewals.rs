@@ -7,14 +7,15 @@
 
 use std::time::Duration;
 
-use tandem_protocol::message::{Action, Only, Ttl, Update, When};
-use tandem_protocol::session::{Unknown, Waiting};
+use tandem_protocol::message::{Action, Command, Only, Ttl, Update, When};
+use tandem_protocol::session::Waiting;
 use tandem_protocol::types::{Key, Revision, Value};
 
 use super::error::{Error, Result, describe};
 use super::handle::Session;
-use super::pipeline::Pipeline;
+use super::pipeline::CommandPipeline;
 use super::update::{UpdateAnswer, update_answer};
+use crate::compat::Unknown;
 
 /// A renewal is retried for this many TTLs. It can be applied for one TTL and extends the key by
 /// another, so that the key has expired by then at any allowed clock rate.
@@ -25,18 +26,18 @@ pub(crate) type Renewed = Result<Option<Revision>>;
 
 /// The renewals that one lock or lease has in flight.
 pub(crate) struct Renewals {
-    pipeline: Pipeline,
+    pipeline: CommandPipeline,
 }
 
 impl Renewals {
     pub(crate) fn new(session: &Session, ttl: Duration) -> Renewals {
         let timeout = session.timeout().max(ttl.saturating_mul(RETRY_TTLS));
-        Renewals { pipeline: session.with_timeout(timeout).pipeline() }
+        Renewals { pipeline: session.with_timeout(timeout).command_pipeline() }
     }
 
     /// Adds an update of `key`, which the next call of `collect` sends.
     pub(crate) fn submit(&mut self, key: Key, update: &Update, tag: u64) {
-        self.pipeline.submit_update(key, update, Value::new(), tag);
+        self.pipeline.submit(Command::update(key, update.clone(), Value::new()), tag);
     }
 
     /// Waits for at least one result. Returns none after the timeout of `session`; the renewals

@@ -12,12 +12,12 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
 use bytes::Bytes;
-use tandem_protocol::message::{Answer, KEYS_ALONE, Operation};
-use tandem_protocol::session::NotDone;
-use tandem_protocol::types::{Key, KeySet, Record, Value};
+use tandem_protocol::message::{Command, Reply};
+use tandem_protocol::types::{Key, KeySet, Record};
 
 use super::error::{Error, Result};
 use super::handle::Session;
+use crate::compat::NotDone;
 
 /// Bytes of a page. One more record may exceed them.
 const PAGE_BYTES_MAX: u32 = 64 << 10;
@@ -55,7 +55,7 @@ pub struct Scan {
     session: Session,
     prefix: Bytes,
     options: ScanOptions,
-    keys_alone: bool,
+    keys_only: bool,
     /// By key set; none until the number of key sets is known.
     parts: Vec<Part>,
     /// The next key of each part that knows it, the smallest first.
@@ -71,10 +71,10 @@ impl Scan {
         session: Session,
         prefix: Bytes,
         options: ScanOptions,
-        keys_alone: bool,
+        keys_only: bool,
     ) -> Scan {
         let (parts, firsts, unknown) = Default::default();
-        Scan { session, prefix, options, keys_alone, parts, firsts, unknown, held: 0 }
+        Scan { session, prefix, options, keys_only, parts, firsts, unknown, held: 0 }
     }
 
     /// Returns the next record in key order, or `None` when the scan is complete.
@@ -121,22 +121,19 @@ impl Scan {
         let page_bytes = self.session.value_bytes_max() + PAGE_BYTES_MAX as usize;
         let at_a_time = (HELD_BYTES_MAX / page_bytes).max(1);
         let sets: Vec<KeySet> = self.unknown.iter().copied().take(at_a_time).collect();
-        let pages = sets.iter().map(|&set| Operation::Scan {
+        let pages = sets.iter().map(|&set| Command::Scan {
             set,
             prefix: self.prefix.clone(),
             after: self.parts[usize::from(set.0)].after.clone(),
             items_max: self.options.page_items_max,
-            bytes_max: if self.keys_alone { KEYS_ALONE } else { PAGE_BYTES_MAX },
+            bytes_max: PAGE_BYTES_MAX,
+            keys_only: self.keys_only,
         });
-        let pages = self.session.batch(pages.collect()).await;
+        let pages = self.session.execute_all(pages.collect()).await;
         for (set, page) in sets.into_iter().zip(pages) {
             let part = &mut self.parts[usize::from(set.0)];
             let before = part.after.clone();
             part.take(page?, &self.prefix)?;
-            if self.keys_alone {
-                // An older server sends the values too.
-                part.records.iter_mut().for_each(|record| record.value = Value::new());
-            }
             let taken: usize = part.records.iter().map(bytes).sum();
             if self.held + taken > held_max && taken > PAGE_BYTES_MAX as usize {
                 part.remove_surplus(before);
@@ -169,8 +166,8 @@ impl Part {
         (self.after, self.more) = (before, true);
     }
 
-    fn take(&mut self, page: Answer, prefix: &[u8]) -> Result<()> {
-        let Answer::Page { records, more, .. } = page else {
+    fn take(&mut self, page: Reply, prefix: &[u8]) -> Result<()> {
+        let Reply::Page { records, more, .. } = page else {
             let what = super::error::describe("scan", prefix);
             return Err(Error::NotDone { what, why: NotDone::Misfit });
         };

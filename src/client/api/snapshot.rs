@@ -8,8 +8,8 @@ mod tests;
 
 use std::ops::ControlFlow;
 
-use tandem_protocol::message::{Answer, Operation, watch};
-use tandem_protocol::types::{Key, KeySet, Position, Record, Revision};
+use tandem_protocol::message::{Command, Reply};
+use tandem_protocol::types::{Key, KeySet, Record, Revision};
 
 use self::progress::{Progress, Read};
 use super::error::Result;
@@ -69,30 +69,24 @@ impl Snapshot {
         self.progress.advance_to(revision);
     }
 
-    async fn read(&self, read: Read) -> Result<Answer> {
+    async fn read(&self, read: Read) -> Result<Reply> {
         let (set, items_max, bytes_max) = (self.set, ITEMS_MAX, BYTES_MAX);
-        let scan = |after, items_max| Operation::Scan {
+        let scan = |after, items_max| Command::Scan {
             set,
             prefix: Key::new(),
             after,
             items_max,
             bytes_max,
+            keys_only: false,
         };
-        let operation = match read {
+        let watch = |after| Command::Watch { set, prefix: Key::new(), after, bytes_max };
+        let command = match read {
             Read::Page { after } => scan(after, items_max),
             Read::Position { after } => scan(after, 1),
-            Read::Trail { after } => Operation::Changes { set, after, items_max, bytes_max },
-            Read::OpenLog => return self.read_log(None).await,
-            Read::Log { after } => return self.read_log(Some(after)).await,
+            Read::Trail { after } => Command::Changes { set, after, items_max, bytes_max },
+            Read::OpenLog => watch(None),
+            Read::Log { after } => watch(Some(after)),
         };
-        self.session.begin(operation).await
-    }
-
-    async fn read_log(&self, after: Option<Position>) -> Result<Answer> {
-        let mut pipeline = self.session.pipeline();
-        pipeline.submit_watch(watch(self.set, Key::new(), after, BYTES_MAX), 0);
-        let mut results = Vec::new();
-        pipeline.next_batch(&mut results).await;
-        results.pop().expect("a batch has at least one result").1
+        self.session.execute(command).await
     }
 }

@@ -6,80 +6,16 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 
 use rustix::rand::{GetRandomFlags, getrandom};
-use tandem_net::{self as net, LiveCredentials};
+use tandem_net::{self as net};
 use tandem_os::clock;
 
 use super::handle::{Client, Shared};
 use super::options::{CONNECTIONS_MAX, ClientOptions, ConnectError};
-use crate::connect::quic::QuicTransport;
 use crate::connect::transport::{Events, Transport};
 use crate::runtime::event_loop::Shell;
 use crate::runtime::mailbox::{Mailbox, Reader};
 
 impl Client {
-    /// Creates a client and starts its I/O thread. Connections are opened on first use, so this
-    /// succeeds even if the cluster is unreachable.
-    ///
-    /// # Errors
-    /// The options or credentials are invalid, or a thread or socket cannot be created.
-    pub fn connect(options: ClientOptions) -> Result<Client, ConnectError> {
-        let transport = quic(&options, false, draw()?)?;
-        Client::start(&options, transport)
-    }
-
-    /// Like `connect`, for a program that asks little and ends: its connections cost less, and have
-    /// less throughput.
-    ///
-    /// # Errors
-    /// As for `connect`.
-    #[doc(hidden)]
-    pub fn connect_briefly(options: ClientOptions) -> Result<Client, ConnectError> {
-        let transport = quic(&options, true, draw()?)?;
-        Client::start(&options, transport)
-    }
-
-    /// Creates a client without an I/O thread. The returned future performs the I/O: spawn it on
-    /// the Tokio `LocalRuntime` or `LocalSet` that runs the tasks using the client.
-    ///
-    /// This avoids two thread handoffs per operation, which account for most of the latency outside
-    /// the network, and suits thread-per-core applications. A task that blocks the thread also
-    /// blocks the client. The future completes when the client is closed. Dropping the future fails
-    /// the operations in flight with [`Error::Closed`](crate::Error::Closed).
-    ///
-    /// ```no_run
-    /// # use tandem::client::{Client, ClientOptions, ConnectError};
-    /// # async fn example(options: ClientOptions) -> Result<(), Box<dyn std::error::Error>> {
-    /// let (client, running) = Client::connect_local(options)?;
-    /// tokio::task::spawn_local(running);
-    /// client.session().put("greeting", "hello").await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// The options or credentials are invalid.
-    pub fn connect_local(
-        options: ClientOptions,
-    ) -> Result<(Client, impl Future<Output = ()>), ConnectError> {
-        let random = draw()?;
-        let transport = quic(&options, false, random)?;
-        Client::start_local(&options, random, transport)
-    }
-
-    /// Like [`Client::connect_local`], but uses `random` instead of a random seed. Available only
-    /// in test builds.
-    ///
-    /// # Errors
-    /// The options or credentials are invalid.
-    #[cfg(feature = "hooks")]
-    pub fn connect_here(
-        options: ClientOptions,
-        random: u128,
-    ) -> Result<(Client, impl Future<Output = ()>), ConnectError> {
-        let transport = quic(&options, false, random)?;
-        Client::start_local(&options, random, transport)
-    }
-
     /// Creates a client with a custom [`Transport`]. `transport` is called on the new I/O thread.
     ///
     /// # Errors
@@ -162,19 +98,6 @@ impl Client {
     }
 }
 
-/// Loads the credentials, and returns a function that makes the transport over QUIC.
-fn quic(
-    options: &ClientOptions,
-    brief: bool,
-    random: u128,
-) -> Result<impl FnOnce(Events) -> Result<QuicTransport, String> + Send + use<>, ConnectError> {
-    let ClientOptions { authority, certificate, key, limits, .. } = options;
-    let credentials = LiveCredentials::load(authority, certificate, key)
-        .map_err(|error| ConnectError::NotStarted { reason: error.to_string() })?;
-    let limits = *limits;
-    Ok(move |events| Ok(QuicTransport::new(credentials, limits, brief, random as u64, events)))
-}
-
 /// Runs a client's loop until the client is closed.
 async fn serve<T: Transport>(
     options: &ClientOptions,
@@ -188,7 +111,7 @@ async fn serve<T: Transport>(
 }
 
 /// A random number, which no other client has.
-fn draw() -> Result<u128, ConnectError> {
+pub(super) fn draw() -> Result<u128, ConnectError> {
     let mut random = [0; 16];
     getrandom(&mut random, GetRandomFlags::empty()).map_err(|error| ConnectError::NotStarted {
         reason: format!("cannot get random bytes from the kernel: {error}"),

@@ -14,17 +14,17 @@ use std::fmt;
 use futures_util::future::join_all;
 use tandem_os::clock;
 use tandem_protocol::message::{
-    Action, Answer, KeyUpdate, Only, Present, Refusal, TRANSACTION, TRANSACTION_KEYS_MAX, Ttl,
-    UPDATE, Update, Updated, transaction_operation,
+    Action, Command, KeyUpdate, Only, Present, Reply, TRANSACTION_KEYS_MAX, Ttl, Update, Updated,
 };
-use tandem_protocol::session::{NotDone, Outcome, Unknown};
+use tandem_protocol::session::{Ambiguity, Failure, Outcome};
 use tandem_protocol::text;
 use tandem_protocol::types::{Change, Expiry, Key, Position, Revision, Value};
 
 use super::answers::Subject;
-use super::error::{Error, Result};
+use super::error::{Error, ErrorKind, Result};
 use super::handle::Session;
 use super::update::ReadWithTtl;
+use crate::compat::{NotDone, Refusal, Unknown};
 
 /// The most keys that `prefetch` reads concurrently.
 const PREFETCH_KEYS_MAX: usize = 256;
@@ -104,10 +104,12 @@ fn now() -> Expiry {
 /// The outcome of a transaction that changes nothing, whatever became of an unanswered attempt.
 fn as_read(outcome: Outcome) -> Outcome {
     match outcome {
-        Outcome::Unknown(Unknown::Earlier(answer)) => Outcome::Done(answer),
-        Outcome::Unknown(Unknown::Refused(refusal)) => Outcome::NotDone(NotDone::Refused(refusal)),
-        Outcome::Unknown(Unknown::Deadline { waiting }) => {
-            Outcome::NotDone(NotDone::Deadline { waiting, refusal: None })
+        Outcome::Unknown(Ambiguity::Earlier(answer)) => Outcome::Done(answer),
+        Outcome::Unknown(Ambiguity::Refused(refusal)) => {
+            Outcome::NotDone(Failure::Refused(refusal))
+        }
+        Outcome::Unknown(Ambiguity::Deadline { waiting }) => {
+            Outcome::NotDone(Failure::Deadline { waiting, refusal: None })
         }
         outcome => outcome,
     }
@@ -173,11 +175,11 @@ impl Session {
             update: update.clone(),
             operand: Value::new(),
         };
-        let operation = transaction_operation(keys.map(get).collect());
-        let subject = Subject { verb: "get", is_write: false, ..Subject::of(&operation) };
-        let outcome = self.submit_marked(operation, Some(TRANSACTION)).await;
+        let command = Command::Transaction { updates: keys.map(get).collect() };
+        let subject = Subject { verb: "get", is_write: false, ..Subject::of(&command) };
+        let outcome = self.submit(command).await;
         match subject.answer(outcome.map(as_read)) {
-            Ok(Answer::Page { records, .. }) => {
+            Ok(Reply::Records { records, .. }) => {
                 Ok(Some(records.into_iter().map(|it| (it.key, it.value)).collect()))
             }
             Ok(_) | Err(Error::NotDone { why: NotDone::Refused(_), .. }) => Ok(None),
@@ -197,22 +199,22 @@ impl Session {
         let Some(first) = updates.first() else { return Ok(Commit::Done { position: None }) };
         let is_write = updates.iter().any(|it| it.update.action != Action::Check);
         let subject = Subject { verb: "transaction on", name: first.key.clone(), is_write };
-        let outcome = match <[KeyUpdate; 1]>::try_from(updates) {
-            Ok([KeyUpdate { key, update, operand }]) => {
-                self.submit_marked(update.operation(key, operand), Some(UPDATE)).await
-            }
-            Err(all) => self.submit_marked(transaction_operation(all), Some(TRANSACTION)).await,
+        let command = match <[KeyUpdate; 1]>::try_from(updates) {
+            Ok([update]) => Command::Update(Box::new(update)),
+            Err(updates) => Command::Transaction { updates },
         };
+        let outcome = self.submit(command).await;
         let outcome = if is_write { outcome } else { outcome.map(as_read) };
         match subject.answer(outcome) {
-            Ok(Answer::Written { position, .. }) => Ok(Commit::Done { position: Some(position) }),
-            Ok(Answer::Absent { .. }) => Ok(Commit::Done { position: None }),
-            Ok(Answer::Mismatch { .. }) => Ok(Commit::Conflict),
+            Ok(Reply::Written { position, .. }) => Ok(Commit::Done { position: Some(position) }),
+            Ok(Reply::Unchanged { .. }) => Ok(Commit::Done { position: None }),
+            Ok(Reply::Mismatch { .. }) => Ok(Commit::Conflict),
             Ok(_) => Err(Error::Unknown { what: subject.what(), why: Unknown::Misfit }.into()),
-            Err(Error::NotDone {
-                why: NotDone::Refused(Refusal::ValueTooLarge { bytes_max: 1.. }),
-                ..
-            }) => Err(self.transaction_too_large().into()),
+            Err(error)
+                if error.kind() == ErrorKind::ValueTooLarge && error.is_surely_not_done() =>
+            {
+                Err(self.transaction_too_large().into())
+            }
             Err(error) => Err(error.into()),
         }
     }

@@ -2,14 +2,11 @@
 
 use std::time::Duration;
 
-use tandem_protocol::message::{
-    Answer, Operation, UPDATE, Update, WITH_LIFETIME, WITHOUT_VALUE, lifetime_of,
-};
-use tandem_protocol::session::{NotDone, Unknown};
+use tandem_protocol::message::{Command, Reply, Update};
 use tandem_protocol::types::{Key, Position, Revision, Value, Written};
 
 use super::answers::{Item, Subject};
-use super::error::{Error, Result};
+use super::error::Result;
 use super::handle::Session;
 
 /// The result of [`Session::update`].
@@ -62,86 +59,70 @@ impl Session {
     /// ```
     ///
     /// # Errors
-    /// See [`Error`]. An unmet condition returns [`UpdateAnswer::Unmet`], not an error.
+    /// See [`Error`](crate::Error). An unmet condition returns [`UpdateAnswer::Unmet`], not an error.
     pub async fn update(
         &self,
         key: impl Into<Key>,
         update: &Update,
         operand: impl Into<Value>,
     ) -> Result<UpdateAnswer> {
-        let key = key.into();
-        let subject = Subject { verb: "update", name: key.clone(), is_write: true };
-        let operation = update.operation(key, operand.into());
-        let outcome = self.submit_marked(operation, Some(UPDATE)).await;
-        update_answer(subject.answer(outcome)?)
-            .ok_or_else(|| Error::Unknown { what: subject.what(), why: Unknown::Misfit })
+        let command = Command::update(key.into(), update.clone(), operand.into());
+        let subject = Subject::of(&command);
+        update_answer(subject.answer(self.submit(command).await)?)
+            .map_or_else(|| subject.misfit(), Ok)
     }
 
     /// Reads the value of a key and its remaining TTL.
     ///
     /// # Errors
-    /// See [`Error`]. A failed read has no effect and is safe to retry.
+    /// See [`Error`](crate::Error). A failed read has no effect and is safe to retry.
     pub async fn get_with_ttl(&self, key: impl Into<Key>) -> Result<ReadWithTtl> {
-        let operation = Operation::Get { key: key.into() };
-        let subject = Subject::of(&operation);
-        let outcome = self.submit_marked(operation, Some(WITH_LIFETIME)).await;
-        look(subject.answer(outcome)?)
-            .ok_or_else(|| Error::NotDone { what: subject.what(), why: NotDone::Misfit })
+        let command = Command::GetWithTtl { key: key.into() };
+        let subject = Subject::of(&command);
+        match subject.answer(self.submit(command).await)? {
+            Reply::FoundWithTtl { position, revision, value, ttl_ms } => {
+                let (item, expires_in) =
+                    (Some(Item { value, revision }), ttl_ms.map(Duration::from_millis));
+                Ok(ReadWithTtl { position, item, expires_in })
+            }
+            Reply::Absent { position } => {
+                Ok(ReadWithTtl { position, item: None, expires_in: None })
+            }
+            _ => subject.misfit(),
+        }
     }
 
     /// Reads the size of a key's value and its remaining TTL, without transferring the value.
     ///
     /// # Errors
-    /// See [`Error`]. A failed read has no effect and is safe to retry.
+    /// See [`Error`](crate::Error). A failed read has no effect and is safe to retry.
     pub async fn stat(&self, key: impl Into<Key>) -> Result<Stat> {
-        let operation = Operation::Get { key: key.into() };
-        let subject = Subject::of(&operation);
-        let outcome = self.submit_marked(operation, Some(WITHOUT_VALUE)).await;
-        measure(subject.answer(outcome)?)
-            .ok_or_else(|| Error::NotDone { what: subject.what(), why: NotDone::Misfit })
+        let command = Command::Stat { key: key.into() };
+        let subject = Subject::of(&command);
+        match subject.answer(self.submit(command).await)? {
+            Reply::Stat { length, ttl_ms, .. } => {
+                Ok(Stat { length: Some(length), expires_in: ttl_ms.map(Duration::from_millis) })
+            }
+            Reply::Absent { .. } => Ok(Stat { length: None, expires_in: None }),
+            _ => subject.misfit(),
+        }
     }
 }
 
 /// What the answer to an update means; none if it is the answer to something else.
 #[must_use]
 #[doc(hidden)]
-pub fn update_answer(answer: Answer) -> Option<UpdateAnswer> {
+pub fn update_answer(answer: Reply) -> Option<UpdateAnswer> {
     Some(match answer {
-        Answer::Written { position, written } => {
+        Reply::Written { position, written, .. } => {
             let result = match written {
                 Written::Counter(result) => result,
                 Written::Stored | Written::Deleted => 0,
             };
             UpdateAnswer::Done { position, result }
         }
-        // The condition holds, and there was nothing to change.
-        Answer::Absent { position } => UpdateAnswer::Done { position, result: 0 },
-        Answer::Mismatch { position, found } => UpdateAnswer::Unmet { position, found },
+        Reply::Unchanged { position } => UpdateAnswer::Done { position, result: 0 },
+        Reply::Mismatch { position, found } => UpdateAnswer::Unmet { position, found },
         _ => return None,
     })
-}
-
-fn look(answer: Answer) -> Option<ReadWithTtl> {
-    match answer {
-        Answer::Absent { position } => Some(ReadWithTtl { position, item: None, expires_in: None }),
-        Answer::Page { position, mut records, .. } => {
-            let record = records.pop()?;
-            let item = Some(Item { value: record.value, revision: record.revision });
-            let expires_in = lifetime_of(&record.key)?.map(Duration::from_millis);
-            Some(ReadWithTtl { position, item, expires_in })
-        }
-        _ => None,
-    }
-}
-
-/// What the answer to a pipeline's `submit_measure` means.
-#[must_use]
-#[doc(hidden)]
-pub fn measure(answer: Answer) -> Option<Stat> {
-    let ReadWithTtl { item, expires_in, .. } = look(answer)?;
-    let length = match item {
-        Some(item) => Some(u64::from_le_bytes(item.value.as_ref().try_into().ok()?)),
-        None => None,
-    };
-    Some(Stat { length, expires_in })
 }

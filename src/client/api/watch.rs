@@ -7,8 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use tandem_os::clock;
-use tandem_protocol::message::{Answer, Operation, ToldChange};
-use tandem_protocol::session::NotDone;
+use tandem_protocol::message::{ChangeEvent, Command, Reply};
 use tandem_protocol::types::{Key, Record, Revision, Value};
 use tandem_protocol::watch::{
     Event, Query, QueryId, RestartReason, Scope, Start, WatchPosition, Watcher,
@@ -16,8 +15,9 @@ use tandem_protocol::watch::{
 
 use super::error::{Error, Result, describe};
 use super::handle::Session;
-use super::pipeline::Pipeline;
+use super::pipeline::CommandPipeline;
 use super::scan::{Scan, ScanOptions};
+use crate::compat::NotDone;
 
 /// The timeout of a query. Servers answer sooner, even if nothing has changed.
 const TIMEOUT: Duration = Duration::from_secs(70);
@@ -72,7 +72,7 @@ pub struct Watch {
     session: Session,
     scan: Option<Scan>,
     /// Carries the queries.
-    queries: Pipeline,
+    queries: CommandPipeline,
     queries_max: usize,
     restart_reason: Option<RestartReason>,
 }
@@ -117,15 +117,15 @@ impl Session {
     /// See [`Watch::next`].
     pub async fn watch_position(&self) -> Result<WatchPosition> {
         let watcher = Watcher::new(Scope::Prefix(Key::new()), Start::Now);
-        let queries = self.with_timeout(TIMEOUT).pipeline().with_times();
+        let queries = self.with_timeout(TIMEOUT).command_pipeline().with_times();
         let mut watch = Watch::with(watcher, self, queries, POSITION_QUERIES_MAX);
         watch.ready().await?;
         Ok(watch.position().clone())
     }
 
     /// A pipeline in a session of its own, because a watch has a query in flight for every key set.
-    fn watch_queries(&self) -> Pipeline {
-        self.for_watch().with_timeout(TIMEOUT).pipeline().with_times()
+    fn watch_queries(&self) -> CommandPipeline {
+        self.for_watch().with_timeout(TIMEOUT).command_pipeline().with_times()
     }
 }
 
@@ -139,7 +139,12 @@ impl Watch {
         Watch::with(Watcher::new(scope, start), session, session.watch_queries(), usize::MAX)
     }
 
-    fn with(watcher: Watcher, session: &Session, queries: Pipeline, queries_max: usize) -> Watch {
+    fn with(
+        watcher: Watcher,
+        session: &Session,
+        queries: CommandPipeline,
+        queries_max: usize,
+    ) -> Watch {
         let session = session.clone();
         Watch { watcher, session, scan: None, queries, queries_max, restart_reason: None }
     }
@@ -205,11 +210,11 @@ impl Watch {
     fn convert(&mut self, event: Event) -> WatchEvent {
         match event {
             Event::Changed { change, served_at } => {
-                let ToldChange { key, value, revision, age_ms, left_ms } = change;
+                let ChangeEvent { key, value, revision, age_ms, ttl_ms } = change;
                 let age = Duration::from_millis(age_ms.into());
                 let since_served = Duration::from(clock::now().since(served_at));
                 let at = SystemTime::from(clock::wall_clock()) - since_served - age;
-                let lifetime = left_ms.map(|left| Duration::from_millis(left) + age);
+                let lifetime = ttl_ms.map(|left| Duration::from_millis(left) + age);
                 WatchEvent::Changed { key, value, revision, at, lifetime }
             }
             Event::Restarted(reason) => {
@@ -249,9 +254,10 @@ impl Watch {
             return scan.next().await;
         }
         let set = self.session.spread().await?.key_set(&prefix);
-        let scan = Operation::Scan { set, prefix, after, items_max: 1, bytes_max: 1 };
-        match self.session.begin(scan).await? {
-            Answer::Page { records, .. } => Ok(records.into_iter().next()),
+        let scan =
+            Command::Scan { set, prefix, after, items_max: 1, bytes_max: 1, keys_only: false };
+        match self.session.execute(scan).await? {
+            Reply::Page { records, .. } => Ok(records.into_iter().next()),
             _ => Err(self.malformed()),
         }
     }
@@ -260,16 +266,16 @@ impl Watch {
     async fn query(&mut self) -> Result<()> {
         let now = clock::now();
         while self.queries.in_flight() < self.queries_max
-            && let Some(Query { id, operation }) = self.watcher.next_query(now)
+            && let Some(Query { id, command }) = self.watcher.next_query(now)
         {
-            self.queries.submit_watch(operation, id.0);
+            self.queries.submit(command, id.0);
         }
         let (restarts, mut first_error) = (self.watcher.restarts(), None);
         for (received_at, (tag, result)) in self.queries.next_timed_batch().await {
             let answer = match result {
                 Ok(answer) => answer,
                 Err(Error::Rejected { position, why, .. }) => {
-                    Answer::Rejected { position, reason: why }
+                    Reply::Rejected { position, reason: why }
                 }
                 Err(error) => {
                     self.watcher.on_failure(QueryId(tag));

@@ -1,52 +1,68 @@
-//! The current addresses of a configuration's endpoints.
+//! Maps an endpoint to the addresses to dial.
 //!
-//! `ClientOptions` names each endpoint by a socket address, which a program may set itself. For
-//! endpoints that come from a `cluster.toml`, this module keeps their entry in that file. The names
-//! in the file are looked up at every dial, and the file is read again once it has changed.
+//! An `Endpoint` has one socket address, but its entry in `cluster.toml` may be a host name, may have
+//! standbys, and may change while the client runs. Each client has its own `Resolver`, which knows
+//! the entry behind each of its initial endpoints.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
-use tandem_config::{Address, AddressBook, Party};
+use tandem_config::{Address, AddressBook, ClusterConfig, Party};
 
 use super::transport::Endpoint;
 
-/// One entry for each endpoint of every configuration that this process has used.
-static KNOWN: Mutex<Vec<Place>> = Mutex::new(Vec::new());
-
-struct Place {
-    endpoint: Endpoint,
-    party: Party,
-    book: Arc<AddressBook>,
+/// Finds the current addresses of a client's endpoints.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Resolver {
+    /// The configuration file, which is reloaded when it changes.
+    pub(crate) book: Option<Arc<AddressBook>>,
+    /// The endpoints that stand for an entry of `book`.
+    pub(crate) listed: Vec<(Endpoint, Party)>,
+    /// All metaservers, for a client without `book`. Only the active one responds.
+    pub(crate) metaservers: Vec<Endpoint>,
 }
 
-/// Records that `endpoint` is `party` of this configuration.
-pub(crate) fn note(endpoint: &Endpoint, party: Party, book: &Arc<AddressBook>) {
-    let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
-    known.retain(|it| it.endpoint != *endpoint);
-    known.push(Place { endpoint: endpoint.clone(), party, book: book.clone() });
-}
-
-/// The current address of `endpoint`; several if it is one of several metaservers.
-pub(crate) fn find(endpoint: &Endpoint) -> Vec<Address> {
-    let known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
-    let place = known.iter().find(|it| it.endpoint == *endpoint);
-    let found = place.map(|it| it.book.find_all(it.party)).unwrap_or_default();
-    if !found.is_empty() {
-        return found;
-    }
-    // The endpoint comes from a view, or from the program.
-    let mut listed = known.iter().rev().filter(|it| it.endpoint.identity == endpoint.identity);
-    let name = listed.find_map(|it| match it.party {
-        Party::Server(id) => it.book.name_for_loopback(id, endpoint.address),
-        Party::Meta | Party::MetaForClients => None,
+/// Returns the first worker of each server of `config`, followed by the metaserver.
+pub(crate) fn listed_endpoints(config: &ClusterConfig) -> impl Iterator<Item = (Endpoint, Party)> {
+    let servers = config.servers().iter().filter_map(|server| {
+        let (identity, &address) = (config.server_identity(server.id), server.advertise.first()?);
+        Some((Endpoint { identity, address }, Party::Server(server.id)))
     });
-    vec![name.unwrap_or_else(|| endpoint.address.into())]
+    let metaserver =
+        Endpoint { identity: config.meta_identity(), address: config.meta().client_advertise };
+    servers.chain([(metaserver, Party::MetaForClients)])
 }
 
-/// Whether a new dial of `endpoint` would go to the same place as one to `dialled`. That is not
-/// known of a name.
-pub(crate) fn is_still_at(endpoint: &Endpoint, dialled: &[Address]) -> bool {
-    dialled.iter().all(|it| it.ip().is_some()) && find(endpoint) == dialled
+impl Resolver {
+    /// Returns a resolver for `listed_endpoints(config)`.
+    pub(crate) fn of(config: &ClusterConfig) -> Resolver {
+        let book = Some(Arc::new(AddressBook::new(config)));
+        Resolver { book, listed: listed_endpoints(config).collect(), metaservers: Vec::new() }
+    }
+
+    /// Returns the current address of `endpoint`, or those of all metaservers if it is one.
+    pub(crate) fn find(&self, endpoint: &Endpoint) -> Vec<Address> {
+        let entry = self.listed.iter().find(|(it, _)| it == endpoint).zip(self.book.as_ref());
+        let found = entry.map(|(&(_, party), book)| book.find_all(party)).unwrap_or_default();
+        if !found.is_empty() {
+            return found;
+        }
+        if self.metaservers.contains(endpoint) {
+            return self.metaservers.iter().map(|it| it.address.into()).collect();
+        }
+        // The endpoint comes from a view, or from the application.
+        let mut same_peer = self.listed.iter().filter(|(it, _)| it.identity == endpoint.identity);
+        let name = same_peer.find_map(|&(_, party)| match party {
+            Party::Server(id) => self.book.as_ref()?.name_for_loopback(id, endpoint.address),
+            Party::Meta | Party::MetaForClients => None,
+        });
+        vec![name.unwrap_or_else(|| endpoint.address.into())]
+    }
+
+    /// Returns true if dialling `endpoint` now would reach the addresses in `dialled`. For a host
+    /// name that is never certain.
+    pub(crate) fn is_still_at(&self, endpoint: &Endpoint, dialled: &[Address]) -> bool {
+        dialled.iter().all(|it| it.ip().is_some()) && self.find(endpoint) == dialled
+    }
 }
 
 #[cfg(test)]
@@ -54,7 +70,6 @@ mod tests {
     //! Goal: a link is kept only for a server that the file still lists at the same IP address.
     //! Method: one file, in which a server moves.
 
-    use tandem_config::ClusterConfig;
     use tandem_protocol::types::ServerId;
 
     use super::*;
@@ -71,14 +86,17 @@ mod tests {
             std::fs::write(&path, text).expect("it can be written");
         };
         list("127.0.0.1:6");
-        let book = Arc::new(AddressBook::new(&ClusterConfig::load(&path).expect("it is right")));
+        let resolver = Resolver::of(&ClusterConfig::load(&path).expect("it is right"));
         let endpoint = Endpoint::server("moves", ServerId(1), ([127, 0, 0, 1], 6).into());
-        note(&endpoint, Party::Server(ServerId(1)), &book);
-        let dialled = find(&endpoint);
-        assert!(is_still_at(&endpoint, &dialled));
+
+        let dialled = resolver.find(&endpoint);
+        assert!(resolver.is_still_at(&endpoint, &dialled));
         list("127.0.0.22:6");
-        assert!(!is_still_at(&endpoint, &dialled));
+        assert!(!resolver.is_still_at(&endpoint, &dialled));
         list("server-1.example.org:6");
-        assert!(!is_still_at(&endpoint, &find(&endpoint)), "a name may lead elsewhere by now");
+        assert!(
+            !resolver.is_still_at(&endpoint, &resolver.find(&endpoint)),
+            "a name may lead elsewhere by now"
+        );
     }
 }

@@ -223,10 +223,10 @@ pub(crate) mod tests {
     //! Goal: a dial that reaches a server that was started again is not lost.
     //! Method: a transport that only counts dials.
 
-    use tandem_protocol::message::{MetaRequest, Request};
     use tandem_protocol::types::{Incarnation, ServerId};
 
     use super::*;
+    use crate::{MetaRequest, Request};
 
     /// Counts dials, and questions about the cluster.
     #[derive(Default)]

@@ -17,15 +17,18 @@ use tandem_net::{
 use tandem_os::clock;
 use tandem_protocol::identity::PartyRole;
 use tandem_protocol::message::{
-    Answer, ClusterAnswer, ClusterRefusal, ClusterRequest, HelloAck, MetaRequest, Refusal, Request,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, FEATURE_COMMANDS, Hello, HelloAck, Refusal,
+    Reply, Request,
 };
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{ClusterId, LinkId, Member};
+use tandem_protocol::wire::compat::Fallback;
 use tandem_protocol::wire::{self, Frame, HelloRefusal, Kind, Limits};
 
 use super::sockets::Sockets;
-use super::transport::{Endpoint, Event, Events, Transport};
-use crate::connect::addresses as places;
+use super::transport::{Endpoint, Event, Events, Report, Transport};
+use crate::compat::{self, MetaRequest};
+use crate::connect::addresses::Resolver;
 use crate::connect::dialer::Dials;
 use crate::connect::keepalive::{PROBE, Traffic};
 use crate::runtime::failover_polls::FAILOVER_POLL;
@@ -51,8 +54,20 @@ struct OpenLink {
 /// Since when a question waits on a link.
 type Questions = Rc<RefCell<BTreeMap<LinkId, Time>>>;
 
+/// The options of a `ClientBuilder` that only this transport uses.
+#[derive(Clone, Debug)]
+pub(crate) struct QuicOptions {
+    pub(crate) resolver: Resolver,
+    /// Uses small packets, which makes connections cheaper and slower.
+    pub(crate) is_brief: bool,
+    /// The features to announce in the handshake.
+    pub(crate) features: u64,
+    pub(crate) fallback: Fallback,
+}
+
 /// Connections over QUIC.
 pub(crate) struct QuicTransport {
+    options: Rc<QuicOptions>,
     sockets: Rc<Sockets>,
     limits: Limits,
     events: Events,
@@ -65,7 +80,7 @@ impl QuicTransport {
     pub(crate) fn new(
         credentials: LiveCredentials,
         limits: Limits,
-        brief: bool,
+        quic: QuicOptions,
         random: u64,
         events: Events,
     ) -> QuicTransport {
@@ -74,14 +89,14 @@ impl QuicTransport {
         // connection for being slow.
         let usual = EndpointOptions::default();
         let options = EndpointOptions {
-            packet_bytes_max: if brief { usual.mtu } else { usual.packet_bytes_max },
+            packet_bytes_max: if quic.is_brief { usual.mtu } else { usual.packet_bytes_max },
             limits,
             queue_bytes_max: 2 * QUEUE_BYTES_MAX + limits.body_bytes_max(Kind::Request),
             ..usual
         };
         let sockets = Rc::new(Sockets::new(credentials, options));
         let (links, questions) = (Links::default(), Questions::default());
-        QuicTransport { sockets, limits, events, dials, links, questions }
+        QuicTransport { options: Rc::new(quic), sockets, limits, events, dials, links, questions }
     }
 }
 
@@ -97,7 +112,8 @@ fn note(links: &mut Vec<(LinkId, OpenLink)>, link: LinkId, open: OpenLink) {
 
 impl Transport for QuicTransport {
     fn dial(&mut self, link: LinkId, endpoint: &Endpoint, peer: Option<Member>) {
-        let addresses = places::find(endpoint);
+        let options = self.options.clone();
+        let addresses = options.resolver.find(endpoint);
         let sockets = self.sockets.clone();
         let (events, links, endpoint) = (self.events.clone(), self.links.clone(), endpoint.clone());
         let (dials, questions) = (self.dials.clone(), self.questions.clone());
@@ -107,7 +123,7 @@ impl Transport for QuicTransport {
             let dial = async |patience| {
                 let dial_address = async |to| {
                     // The hello names no incarnation. The answer names the one that was reached.
-                    let hello = wire::client_hello(None);
+                    let hello = Hello { features: options.features, ..wire::client_hello(None) };
                     sockets.towards(to)?.dial_with(to, identity, hello, patience).await
                 };
                 match addresses.as_slice() {
@@ -158,7 +174,7 @@ impl Transport for QuicTransport {
                     // all clients a handshake after it.
                     let on_silence = || {
                         events.on_silence();
-                        from.is_some() && places::is_still_at(&endpoint, &addresses)
+                        from.is_some() && options.resolver.is_still_at(&endpoint, &addresses)
                     };
                     let reason = tokio::select! {
                         biased;
@@ -187,32 +203,43 @@ impl Transport for QuicTransport {
         });
     }
 
-    fn send(&mut self, link: LinkId, id: u64, request: &Request) {
+    fn send(&mut self, _: LinkId, _: u64, _: &compat::Request) {
+        unreachable!("the client calls `send_command`, which this transport overrides");
+    }
+
+    fn send_command(&mut self, link: LinkId, id: u64, request: &Request) -> Result<(), Refusal> {
         let links = self.links.borrow();
-        let Some(OpenLink { connection, traffic }) = find(&links, link) else { return };
-        let refused = |refusal| Event::Answer { link, id, answer: Answer::Refused(refusal) };
+        let Some(OpenLink { connection, traffic }) = find(&links, link) else { return Ok(()) };
+        let refused = |refusal| Report::Reply { link, id, reply: Reply::Refused(refusal) };
         tracing::debug!(request = connection.request_name(id),
-            operation = request.operation.name(), to = %connection.party(), "sent");
+            operation = request.command.name(), to = %connection.party(), "sent");
         if connection.queued_bytes() > QUEUE_BYTES_MAX {
-            self.events.push(refused(Refusal::Busy));
-            return;
+            self.events.report(refused(Refusal::Busy));
+            return Ok(());
         }
-        let request = &*wire::update_for(connection.ack().features, request);
-        let sent = if wire::is_large_request(request) {
-            let encode = |limits: &Limits| wire::request_pieces(limits, id, request);
-            connection.send_pieces(Lane::Control, encode)
+        let features = connection.ack().features;
+        let sent = if features & FEATURE_COMMANDS == 0 {
+            send_legacy(
+                connection,
+                id,
+                &wire::compat::downgrade_request(request, features, self.options.fallback)?,
+            )
+        } else if wire::is_large_command(request) {
+            connection
+                .send_pieces(Lane::Control, |limits| wire::command_pieces(limits, id, request))
         } else {
             connection.send(Lane::Control, |buffer, limits| {
-                wire::encode_request(buffer, limits, id, request)
+                wire::encode_command(buffer, limits, id, request)
             })
         };
         match sent {
             // The task of a closed connection reports its end.
             Ok(()) | Err(SendError::Closed(_)) => traffic.on_sent(),
             Err(SendError::Frame(_) | SendError::DatagramTooLarge { .. }) => {
-                self.events.push(refused(too_large(request, &self.limits)));
+                self.events.report(refused(too_large(request, &self.limits)));
             }
         }
+        Ok(())
     }
 
     fn ask(&mut self, link: LinkId, id: u64, request: &MetaRequest) {
@@ -223,7 +250,7 @@ impl Transport for QuicTransport {
         let links = self.links.borrow();
         let Some(OpenLink { connection, traffic }) = find(&links, link) else { return };
         let refused = |refusal| self.events.answer(link, id, ClusterAnswer::Refused(refusal));
-        let Some(request) = wire::request_for(connection.ack().features, request) else {
+        let Some(request) = wire::compat::request_for(connection.ack().features, request) else {
             return refused(ClusterRefusal::Older);
         };
         // A long poll is not expected to be answered soon.
@@ -257,10 +284,24 @@ fn is_of_other_cluster(ack: &HelloAck, known: Option<ClusterId>) -> bool {
     ack.from.is_some() && known.is_some_and(|known| known != ack.cluster)
 }
 
+/// Sends a request to a server without `FEATURE_COMMANDS`.
+fn send_legacy(
+    connection: &Connection,
+    id: u64,
+    request: &compat::Request,
+) -> Result<(), SendError> {
+    use wire::compat::{encode_request, is_large_request, request_pieces};
+    if is_large_request(request) {
+        connection.send_pieces(Lane::Control, |limits| request_pieces(limits, id, request))
+    } else {
+        connection.send(Lane::Control, |buffer, limits| encode_request(buffer, limits, id, request))
+    }
+}
+
 /// The refusal that a server would give to a request that does not fit into a frame.
 fn too_large(request: &Request, limits: &Limits) -> Refusal {
     let bytes_max = limits.key_bytes_max;
-    match request.operation.key() {
+    match request.command.key() {
         Some(key) if key.len() > bytes_max as usize => Refusal::KeyTooLarge { bytes_max },
         Some(_) => Refusal::ValueTooLarge { bytes_max: limits.value_bytes_max },
         None => Refusal::KeyTooLarge { bytes_max },
@@ -297,8 +338,17 @@ impl FrameHandler for Handler {
             self.traffic.on_answer();
         }
         match frame.kind {
+            Kind::Reply => {
+                let reply = wire::decode_reply(frame).map_err(CloseReason::Wire)?;
+                tracing::debug!(
+                    request = self.connection.request_name(id),
+                    outcome = reply.name(),
+                    "answered"
+                );
+                self.events.report(Report::Reply { link, id, reply });
+            }
             Kind::Answer => {
-                let answer = wire::decode_answer(frame).map_err(CloseReason::Wire)?;
+                let answer = wire::compat::decode_answer(frame).map_err(CloseReason::Wire)?;
                 tracing::debug!(
                     request = self.connection.request_name(id),
                     outcome = answer.name(),
@@ -319,6 +369,7 @@ impl FrameHandler for Handler {
             | Kind::ToMeta
             | Kind::ToServer
             | Kind::Request
+            | Kind::Command
             | Kind::ClusterRequest => {
                 return Err(CloseReason::Misbehaved(
                     "the server sent a message that is not a response",

@@ -8,12 +8,11 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use tandem_protocol::identity::{Identity, PartyRole};
-use tandem_protocol::message::{
-    Answer, CertificateId, ClusterAnswer, ClusterRequest, MetaAnswer, MetaRequest, Request,
-};
+use tandem_protocol::message::{self, CertificateId, ClusterAnswer, ClusterRequest, Reply};
 use tandem_protocol::types::{ClusterId, KeySet, LinkId, Member, Revision, ServerId};
 use tokio::sync::Notify;
 
+use crate::compat::{self, Answer, MetaAnswer, MetaRequest, Request};
 use crate::overload::detector::Restraint;
 
 /// A network address, and the identity that the peer at that address must present.
@@ -48,6 +47,20 @@ pub trait Transport {
     /// nothing, and [`Event::Down`] reports the failure.
     fn send(&mut self, link: LinkId, id: u64, request: &Request);
 
+    /// Like [`Transport::send`], for a typed request. The client calls only this method.
+    ///
+    /// # Errors
+    /// The server cannot execute the request, and nothing was sent.
+    #[doc(hidden)]
+    fn send_command(
+        &mut self,
+        link: LinkId,
+        id: u64,
+        request: &message::Request,
+    ) -> Result<(), message::Refusal> {
+        compat::transport::downgrade(request).map(|request| self.send(link, id, &request))
+    }
+
     /// Like [`Transport::send`], for a request to the metaserver or a topology request to any
     /// server.
     fn ask(&mut self, link: LinkId, id: u64, request: &MetaRequest);
@@ -79,10 +92,23 @@ pub enum Event {
     MetaAnswer { link: LinkId, id: u64, answer: MetaAnswer },
 }
 
+/// An entry in `Events`. Replies and events share one queue, so that a link's replies precede its
+/// `Event::Down`.
+#[derive(Debug)]
+pub(crate) enum Report {
+    Event(Event),
+    /// The response to `Transport::send_command` from a server with `FEATURE_COMMANDS`.
+    Reply {
+        link: LinkId,
+        id: u64,
+        reply: Reply,
+    },
+}
+
 /// The queue through which a [`Transport`] reports events to the client's event loop.
 #[derive(Clone, Debug, Default)]
 pub struct Events {
-    queue: Rc<(RefCell<Vec<Event>>, Notify)>,
+    queue: Rc<(RefCell<Vec<Report>>, Notify)>,
     delay: Rc<RefCell<Option<String>>>,
     answers: Rc<RefCell<Vec<(LinkId, u64, ClusterAnswer)>>>,
     silence: Rc<Cell<bool>>,
@@ -97,12 +123,17 @@ pub struct Events {
 impl Events {
     /// Queues an event and wakes the event loop.
     pub fn push(&self, event: Event) {
+        self.report(Report::Event(event));
+    }
+
+    #[inline]
+    pub(crate) fn report(&self, report: Report) {
         let (queue, notify) = &*self.queue;
         let mut queue = queue.borrow_mut();
         if queue.is_empty() {
             notify.notify_one();
         }
-        queue.push(event);
+        queue.push(report);
     }
 
     /// Queues the response to [`Transport::request`] and wakes the event loop.
@@ -145,7 +176,7 @@ impl Events {
     }
 
     /// Takes all events, oldest first, into an empty `into`.
-    pub(crate) fn take(&self, into: &mut Vec<Event>) {
+    pub(crate) fn take(&self, into: &mut Vec<Report>) {
         std::mem::swap(&mut *self.queue.0.borrow_mut(), into);
     }
 

@@ -15,7 +15,7 @@
 
 use std::collections::VecDeque;
 
-use tandem_protocol::message::Operation;
+use tandem_protocol::message;
 use tandem_protocol::time::{Span, Time};
 
 use crate::connect::pool::SessionSlot;
@@ -75,13 +75,13 @@ impl Batches {
     }
 
     /// A session begins an operation.
-    pub(crate) fn on_begin(&mut self, slot: SessionSlot, operation: &Operation) {
+    pub(crate) fn on_begin(&mut self, slot: SessionSlot, operation: &message::Command) {
         let index = self.index(slot);
         self.groups[index].awaited += usize::from(operation.key().is_some());
     }
 
     /// An operation that has begun ends.
-    pub(crate) fn on_end(&mut self, slot: SessionSlot, operation: &Operation) {
+    pub(crate) fn on_end(&mut self, slot: SessionSlot, operation: &message::Command) {
         let index = self.index(slot);
         self.groups[index].awaited -= usize::from(operation.key().is_some());
     }
@@ -170,13 +170,13 @@ mod tests {
     const SLOT: SessionSlot = SessionSlot(0);
     const CONGESTED: Span = Span::from_millis(4);
 
-    fn get() -> Operation {
-        Operation::Get { key: "key".into() }
+    fn get() -> message::Command {
+        message::Command::Get { key: "key".into() }
     }
 
     fn submit(slot: SessionSlot) -> Command {
         let (terms, by, reply) = (Terms::default(), at(1_000_000), oneshot::channel().0);
-        Command::Submit { slot, operation: get(), terms, by, reply }
+        Command::Submit { slot, command: get(), terms, by, reply }
     }
 
     fn at(us: u64) -> Time {
@@ -240,7 +240,14 @@ mod tests {
     fn other_groups_and_pages_hold_nothing_up() {
         let (mut batches, mut ready) = (awaiting(11), VecDeque::new());
         let (set, prefix) = (KeySet(0), "".into());
-        let page = Operation::Scan { set, prefix, after: None, items_max: 1, bytes_max: 1 };
+        let page = message::Command::Scan {
+            set,
+            prefix,
+            after: None,
+            items_max: 1,
+            bytes_max: 1,
+            keys_only: false,
+        };
         (0..100).for_each(|_| batches.on_begin(SessionSlot(1), &page));
         batches.pass((at(0), CONGESTED), [submit(SessionSlot(1))].into_iter(), &mut ready);
         assert_eq!(ready.len(), 1);

@@ -118,7 +118,7 @@ impl Asks {
                 continue;
             }
             match pool.want_any(transport, &ask.whom) {
-                Wish::Up(link) if ask.changes_the_cluster() => {
+                Wish::Up(link) if !ask.request.is_idempotent() => {
                     ask.state = State::Testing(link);
                     transport.request(link, id, &ClusterRequest::View);
                 }
@@ -181,46 +181,13 @@ impl Asks {
 }
 
 impl Ask {
-    fn changes_the_cluster(&self) -> bool {
-        match self.request {
-            ClusterRequest::View | ClusterRequest::Status | ClusterRequest::Space => false,
-            // Repeating these has no further effect.
-            ClusterRequest::StopCluster { .. }
-            | ClusterRequest::Overview
-            | ClusterRequest::OwnSpace
-            | ClusterRequest::Credentials
-            | ClusterRequest::Losses
-            | ClusterRequest::TakeBack { .. }
-            | ClusterRequest::AcceptLoss { .. }
-            | ClusterRequest::Shortages
-            | ClusterRequest::Replace { .. }
-            | ClusterRequest::Drain { .. }
-            | ClusterRequest::SetCopies { .. }
-            | ClusterRequest::ChoosePrimary { .. }
-            | ClusterRequest::RaiseRevisions { .. }
-            | ClusterRequest::Endings
-            | ClusterRequest::BackedUp { .. }
-            | ClusterRequest::Restart { .. }
-            | ClusterRequest::Elastic(_)
-            | ClusterRequest::Settings(_)
-            | ClusterRequest::RestartSelf { .. }
-            | ClusterRequest::Lifetimes { .. }
-            | ClusterRequest::AwaitFailover { .. }
-            | ClusterRequest::Fate { .. }
-            | ClusterRequest::Patience => false,
-            ClusterRequest::Revive { .. }
-            | ClusterRequest::Fence { .. }
-            | ClusterRequest::FenceAlive { .. } => true,
-        }
-    }
-
     fn is_sent_once(&self) -> bool {
         // A metaserver that does not know this question closes the link each time.
-        self.changes_the_cluster() || self.request == ClusterRequest::Credentials
+        !self.request.is_idempotent() || self.request == ClusterRequest::Credentials
     }
 
     fn fail(self, reason: String) {
-        let unknown = self.changes_the_cluster() && matches!(self.state, State::Sent(_));
+        let unknown = !self.request.is_idempotent() && matches!(self.state, State::Sent(_));
         let error =
             if unknown { AskError::Unknown { reason } } else { AskError::Unanswered { reason } };
         let _ = self.reply.send(Err(error));

@@ -17,9 +17,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tandem_protocol::Machine;
-use tandem_protocol::message::{ClusterAnswer, EARLY_BY_RULE, Operation, Request};
+use tandem_protocol::message::{self, ClusterAnswer, Reply, Request};
 use tandem_protocol::session::{
-    AttemptId, CallId, NotDone, Outcome, SessionHost, SessionInput, SessionMachine,
+    AttemptId, CallId, Failure, Outcome, SessionHost, SessionInput, SessionMachine,
     SessionSettings, Waits,
 };
 use tandem_protocol::time::Time;
@@ -28,21 +28,21 @@ use tandem_protocol::view::View;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::mailbox::{Command, Mailbox, SessionUse, Terms, ViewReply};
+use super::mailbox::{Command, Mailbox, SessionUse, ViewReply};
 use super::pending_replies::{PendingReplies, ReplyTo};
 use crate::api::answers::result_of;
 use crate::api::options::ClientOptions;
 use crate::api::pipeline::{Pipes, Submitted};
+use crate::compat::transport::{ATTEMPTS_MAX, upgrade};
 use crate::connect::pool::{Asker, Pool, SessionSlot, Wish};
-use crate::connect::transport::{Endpoint, Event, Events, Transport};
+use crate::connect::transport::{Endpoint, Event, Events, Report, Transport};
 use crate::overload::batching::Batches;
 use crate::overload::detector::Restraint;
 use crate::runtime::cluster_requests::{AskError, Asks};
 use crate::runtime::failover_polls::{FAILOVER_POLL, FailoverPolls};
 use crate::runtime::view_discovery::{Finder, VIEW_QUESTION};
 
-/// Bits of a request's id that hold the attempt and `EARLY_BY_RULE`. The rest is the session's
-/// slot.
+/// The low bits of a request's ID are the attempt, and the other bits are the session's slot.
 const ATTEMPT_BITS: u32 = 40;
 
 /// The most sessions that a client opens in its life.
@@ -158,9 +158,21 @@ impl<T: Transport> Shell<T> {
             for (link, id, answer) in events.take_answers() {
                 self.on_answer(turn, link, id, answer);
             }
-            for event in reported.drain(..) {
-                self.note_failure(mailbox, &event);
-                self.on_event(turn, event);
+            for report in reported.drain(..) {
+                match report {
+                    Report::Reply { link, id, reply } => {
+                        let (slot, attempt) = split_id(id);
+                        self.feed(
+                            turn,
+                            slot,
+                            SessionInput::Answer { link, attempt, answer: reply },
+                        );
+                    }
+                    Report::Event(event) => {
+                        self.note_failure(mailbox, &event);
+                        self.on_event(turn, event);
+                    }
+                }
             }
             if let Some(reason) = events.take_revocation() {
                 mailbox.set_revocation(Some(reason.clone()));
@@ -246,15 +258,15 @@ impl<T: Transport> Shell<T> {
     fn on_command(&mut self, now: Time, command: Command) {
         match command {
             Command::Open { slot, settings, used_for } => self.open(now, slot, settings, used_for),
-            Command::Submit { slot, operation, terms, by, reply } => {
-                self.submit(now, slot, (operation, terms), by, ReplyTo::One(reply));
+            Command::Submit { slot, command, terms, by, reply } => {
+                self.submit(now, slot, terms.request(command), by, ReplyTo::One(reply));
             }
             Command::Begin { slot, batch, terms, by } => {
                 let (landing, operations) = batch.open();
                 let pipe = self.pipes.join(landing, operations.len());
-                for Submitted { tag, operation, mark } in operations {
-                    let (reply_to, terms) = (ReplyTo::Piped { pipe, tag }, Terms { mark, ..terms });
-                    self.submit(now, slot, (operation, terms), by, reply_to);
+                for Submitted { tag, command } in operations {
+                    let reply_to = ReplyTo::Piped { pipe, tag };
+                    self.submit(now, slot, terms.request(command), by, reply_to);
                 }
             }
             Command::Close { slot } => {
@@ -317,7 +329,7 @@ impl<T: Transport> Shell<T> {
             self.failovers.on_watch_closed();
         }
         for (call, reply_to) in hosted.pending_replies.into_all() {
-            let Some(operation) = hosted.machine.operation(call) else { continue };
+            let Some(operation) = hosted.machine.command(call) else { continue };
             self.batches.on_end(slot, operation);
             // A dropped reply tells its receiver the same.
             if let ReplyTo::Piped { pipe, tag } = reply_to {
@@ -330,7 +342,7 @@ impl<T: Transport> Shell<T> {
         &mut self,
         now: Time,
         slot: SessionSlot,
-        (operation, terms): (Operation, Terms),
+        request: Request,
         by: Time,
         reply_to: ReplyTo,
     ) {
@@ -338,13 +350,13 @@ impl<T: Transport> Shell<T> {
         match (hosted, reply_to) {
             (Some(hosted), reply_to) => {
                 let call = hosted.pending_replies.register(reply_to);
-                self.batches.on_begin(slot, &operation);
-                self.feed(now, slot, terms.submit(call, operation, by));
+                self.batches.on_begin(slot, &request.command);
+                self.feed(now, slot, SessionInput::Submit { call, request, deadline: by });
             }
             // The session is closed, and has no handles. A dropped reply tells its receiver that.
             (None, ReplyTo::One(_)) => {}
             (None, ReplyTo::Piped { pipe, tag }) => {
-                self.pipes.end(pipe, tag, result_of(&operation, None));
+                self.pipes.end(pipe, tag, result_of(&request.command, None));
             }
         }
     }
@@ -385,8 +397,10 @@ impl<T: Transport> Shell<T> {
                 self.asks.on_down(now, link, &reason);
             }
             Event::Answer { link, id, answer } => {
-                let slot = SessionSlot((id >> ATTEMPT_BITS) as u32);
-                let attempt = AttemptId(id & ((1 << ATTEMPT_BITS) - 1));
+                let (slot, attempt) = split_id(id);
+                let hosted = self.sessions.get_mut(slot.0 as usize).and_then(Option::as_mut);
+                let Some(hosted) = hosted else { return };
+                let (attempt, answer) = upgrade(&mut hosted.machine, attempt, answer);
                 self.feed(now, slot, SessionInput::Answer { link, attempt, answer });
             }
             Event::MetaAnswer { link, id, answer } => self.on_answer(now, link, id, answer.into()),
@@ -525,6 +539,11 @@ impl<T: Transport> Shell<T> {
     }
 }
 
+/// Returns the session and the attempt that a request's ID names.
+fn split_id(id: u64) -> (SessionSlot, AttemptId) {
+    (SessionSlot((id >> ATTEMPT_BITS) as u32), AttemptId(id & ((1 << ATTEMPT_BITS) - 1)))
+}
+
 /// The worker that is primary of a key set.
 fn primary(view: &View, cluster: &str, set: KeySet) -> Option<Endpoint> {
     let primary = view.configuration(set)?.primary;
@@ -544,7 +563,7 @@ struct Host<'a, T> {
     batches: &'a mut Batches,
     pipes: &'a mut Pipes,
     pending_replies: &'a mut PendingReplies,
-    /// Links that dials found already up.
+    /// Inputs that effects produce immediately: a link that is already up, or a local refusal.
     found: &'a mut Vec<SessionInput>,
 }
 
@@ -565,18 +584,24 @@ impl<T: Transport> SessionHost for Host<'_, T> {
     }
 
     fn send(&mut self, link: LinkId, attempt: AttemptId, request: &Request) {
-        assert!(attempt.0 < EARLY_BY_RULE, "a session has fewer attempts");
+        assert!(attempt.0 < ATTEMPTS_MAX, "a session has fewer attempts");
         let id = u64::from(self.slot.0) << ATTEMPT_BITS | attempt.0;
-        self.transport.send(link, id, request);
+        if let Err(refusal) = self.transport.send_command(link, id, request) {
+            self.found.push(SessionInput::Answer {
+                link,
+                attempt,
+                answer: Reply::Refused(refusal),
+            });
+        }
     }
 
     fn fetch_view(&mut self) {
         self.finder.want(self.now);
     }
 
-    fn complete(&mut self, call: CallId, operation: &Operation, outcome: Outcome) {
+    fn complete(&mut self, call: CallId, operation: &message::Command, outcome: Outcome) {
         // A call that has timed out keeps its client's place in the servers' lines.
-        if let Outcome::Done(_) | Outcome::NotDone(NotDone::Refused(_)) = outcome {
+        if let Outcome::Done(_) | Outcome::NotDone(Failure::Refused(_)) = outcome {
             self.restraint.on_answer();
         }
         self.batches.on_end(self.slot, operation);

@@ -2,48 +2,41 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use tandem_protocol::message::{CertificateId, ClusterRequest, Operation};
-use tandem_protocol::session::{CallId, Outcome, SessionInput, SessionSettings};
+use tandem_protocol::message::{
+    self, AckLevel, CertificateId, ClusterRequest, Consistency, Request,
+};
+use tandem_protocol::session::{Outcome, SessionSettings};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::KeySet;
 use tandem_protocol::view::View;
 use tokio::sync::{Notify, oneshot};
 
-use crate::api::handle::ReadFrom;
+use crate::api::handle::{ReadFrom, WriteTo};
 use crate::api::pipeline::Batch;
 use crate::connect::pool::SessionSlot;
 use crate::runtime::cluster_requests::AskReply;
 
-/// On what terms a handle's operations are done.
+/// The consistency options of a session handle.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Terms {
     pub(crate) reads: ReadFrom,
-    /// A write is done once its primary has it.
-    pub(crate) early: bool,
-    /// What the operation means, if not what it says: see `Request::expiry_ms`.
-    pub(crate) mark: Option<u64>,
+    pub(crate) writes: WriteTo,
 }
 
 impl Terms {
-    /// The input for a session that submits `operation`.
-    pub(crate) fn submit(self, call: CallId, operation: Operation, deadline: Time) -> SessionInput {
-        match self {
-            Terms { mark: Some(mark), early, .. } => {
-                SessionInput::SubmitMarked { call, operation, mark, early, deadline }
-            }
-            Terms { early: true, .. } if operation.is_write() => {
-                SessionInput::SubmitEarly { call, operation, deadline }
-            }
-            Terms { reads: ReadFrom::Any { age_max }, .. } => {
-                SessionInput::SubmitNear { call, operation, age_max: age_max.into(), deadline }
-            }
-            Terms { reads: ReadFrom::Confirmed, .. } => {
-                SessionInput::SubmitConfirmed { call, operation, deadline }
-            }
-            Terms { reads: ReadFrom::Primary, .. } => {
-                SessionInput::Submit { call, operation, deadline }
-            }
-        }
+    /// Returns the request for `command`, with the options that apply to it.
+    #[inline]
+    pub(crate) fn request(self, command: message::Command) -> Request {
+        let consistency = match self.reads {
+            ReadFrom::Primary => Consistency::Linearizable,
+            ReadFrom::Any { age_max } => Consistency::follower(age_max.into()),
+            ReadFrom::Confirmed => Consistency::Confirmed,
+        };
+        let ack_level = match self.writes {
+            WriteTo::Every => AckLevel::Every,
+            WriteTo::Primary => AckLevel::Primary,
+        };
+        Request::with_levels(command, consistency, ack_level)
     }
 }
 
@@ -63,7 +56,7 @@ pub(crate) enum Command {
     },
     Submit {
         slot: SessionSlot,
-        operation: Operation,
+        command: message::Command,
         terms: Terms,
         by: Time,
         reply: oneshot::Sender<Outcome>,

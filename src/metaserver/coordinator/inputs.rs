@@ -191,6 +191,8 @@ impl MetaServer {
                 self.repair.on_lost_write(cx, set, write);
                 false
             }
+            // Only a rebuild asks for this report.
+            ToMeta::OldCopyKept(_) => false,
             ToMeta::Sealed { seal, committed } => {
                 let Some(loss_epoch) = self.raise.on_sealed(cx, member, seal, committed) else {
                     return false;

@@ -5,7 +5,7 @@
 //! and every other request is refused without effect.
 
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, SettingsRequest,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, Membership, SettingsRequest,
 };
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Incarnation, Member, ServerId, Ticket};
@@ -89,9 +89,12 @@ impl MetaServer {
             | ClusterRequest::Losses
             | ClusterRequest::Shortages
             | ClusterRequest::Patience => unreachable!("the reporter answers queries"),
-            ClusterRequest::Elastic(
-                request @ (ElasticRequest::Report | ElasticRequest::LostWrites),
-            ) => (self.on_elastic(now, request), false),
+            ClusterRequest::Elastic(request @ ElasticRequest::Report) => {
+                (self.on_elastic(now, request), false)
+            }
+            ClusterRequest::LostWrites => {
+                (ClusterAnswer::LostWrites(self.repair.lost_writes()), false)
+            }
             // The driver knows its disk, its certificates and its child processes. Servers know their
             // keys.
             ClusterRequest::OwnSpace
@@ -103,7 +106,7 @@ impl MetaServer {
             | ClusterRequest::AwaitFailover { .. }
             | ClusterRequest::Fate { .. } => refuse(ClusterRefusal::NotMetaserver),
 
-            _ if !is_admin => refuse(ClusterRefusal::NotAdministrator),
+            _ if request.needs_admin() && !is_admin => refuse(ClusterRefusal::NotAdministrator),
             ClusterRequest::StopCluster { .. } => unreachable!("`on_request` handles a stop"),
             ClusterRequest::BackedUp { at } => {
                 cx.ledger.record_backup(at);
@@ -121,6 +124,9 @@ impl MetaServer {
             ClusterRequest::AcceptLoss { sets } => (repair::accept_loss(cx.ledger, &sets), false),
             ClusterRequest::RaiseRevisions { floor } => (self.raise.on_request(cx, floor), false),
             ClusterRequest::Elastic(request) => (self.on_elastic(now, request), true),
+            ClusterRequest::SetMembership { server, membership } => {
+                (self.set_membership(server, membership), true)
+            }
             ClusterRequest::Drain { server, drained } => {
                 (placement::drain(cx, server, drained), true)
             }
@@ -147,7 +153,6 @@ impl MetaServer {
             ElasticRequest::Report => {
                 ClusterAnswer::Elastic(self.placement.elastic_report(cx.state()))
             }
-            ElasticRequest::LostWrites => ClusterAnswer::LostWrites(self.repair.lost_writes()),
             ElasticRequest::Plan(command) => {
                 self.placement.dry_run(cx.state(), &self.repair, command)
             }
@@ -156,20 +161,20 @@ impl MetaServer {
                 self.placement.cancel_rebalance();
                 ClusterAnswer::Noted
             }
-            ElasticRequest::Membership(server, membership) => {
-                match self.registry.set_membership(
-                    &self.options,
-                    &mut self.ledger,
-                    server,
-                    membership,
-                ) {
-                    Ok(left) => {
-                        self.on_server_list_changed();
-                        ClusterAnswer::Moving { left }
-                    }
-                    Err(refusal) => ClusterAnswer::Refused(refusal),
-                }
+            // `wire::compat` upgrades these old encodings before they arrive here.
+            ElasticRequest::LostWrites | ElasticRequest::Membership(..) => {
+                ClusterAnswer::Refused(ClusterRefusal::Older)
             }
+        }
+    }
+
+    fn set_membership(&mut self, server: ServerId, membership: Membership) -> ClusterAnswer {
+        match self.registry.set_membership(&self.options, &mut self.ledger, server, membership) {
+            Ok(left) => {
+                self.on_server_list_changed();
+                ClusterAnswer::Moving { left }
+            }
+            Err(refusal) => ClusterAnswer::Refused(refusal),
         }
     }
 

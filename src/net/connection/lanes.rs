@@ -250,13 +250,13 @@ fn deliver_frames<H: FrameHandler>(
             Err(WireError::TooLong { kind, length, length_max }) => {
                 let too_long = CloseReason::Wire(WireError::TooLong { kind, length, length_max });
                 let request = wire::request_of(received);
-                match request.filter(|_| kind == Kind::Request) {
+                match request.filter(|_| kind.is_data_request()) {
                     Some(request) if handler.on_too_long(request) => {
                         *skip_bytes = wire::frame_bytes(length);
                         return Ok(true);
                     }
                     // The request ID has not arrived yet.
-                    None if kind == Kind::Request => break,
+                    None if kind.is_data_request() => break,
                     Some(_) | None => return Err(too_long),
                 }
             }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Action, Operation, Refusal, Request, UPDATE, Update, transaction_of};
+use super::{Command, Footprint, KeyUpdate};
 use crate::types::Key;
 
 /// Stands for all clients that have no entry of their own.
@@ -54,30 +54,6 @@ impl Access {
     }
 }
 
-impl Request {
-    /// Whether it may store a value. Reads, deletes and changes of a lifetime do not.
-    #[must_use]
-    pub fn stores(&self) -> bool {
-        let stores = |update: &Update| {
-            !matches!(
-                update.action,
-                Action::Check | Action::Get | Action::Delete | Action::Expire(..)
-            )
-        };
-        match &self.operation {
-            Operation::Cas { .. } if self.expiry_ms == Some(UPDATE) => {
-                Update::of(self).is_some_and(|update| stores(&update))
-            }
-            Operation::Cas { value, .. } => match transaction_of(self) {
-                Some(all) => all.iter().any(|it| stores(&it.update)),
-                None => value.is_some(),
-            },
-            Operation::Delete { .. } => false,
-            operation => operation.is_write(),
-        }
-    }
-}
-
 impl Grant {
     /// Whether it may read the keys that start with `prefix`.
     #[must_use]
@@ -91,30 +67,17 @@ impl Grant {
         self.write.iter().any(|it| prefix.starts_with(it))
     }
 
-    /// Whether it allows a request.
+    /// Returns true if the grant covers every key of `command`.
     #[must_use]
-    pub fn allows(&self, request: &Request) -> bool {
-        let updates = |key: &[u8], update: &Update| match update.action {
-            Action::Check | Action::Get => self.reads(key),
-            _ => self.writes(key),
+    pub fn allows(&self, command: &Command) -> bool {
+        let allows_update = |KeyUpdate { key, update, .. }: &KeyUpdate| {
+            if update.action.is_read_only() { self.reads(key) } else { self.writes(key) }
         };
-        match &request.operation {
-            Operation::Get { key } => self.reads(key),
-            Operation::Scan { prefix, .. } => self.reads(prefix),
-            Operation::Changes { .. } => self.reads(b""),
-            Operation::Cas { key, .. } if request.expiry_ms == Some(UPDATE) => {
-                // A malformed one is refused as such.
-                Update::of(request).is_none_or(|update| updates(key, &update))
-            }
-            Operation::Cas { key, .. } => match transaction_of(request) {
-                Some(all) => all.iter().all(|it| updates(&it.key, &it.update)),
-                None => self.writes(key),
-            },
-            Operation::Put { key, .. }
-            | Operation::Delete { key }
-            | Operation::PutFor { key, .. }
-            | Operation::CasFor { key, .. }
-            | Operation::Incr { key, .. } => self.writes(key),
+        match command.footprint() {
+            Footprint::Read(key) => self.reads(key),
+            Footprint::Write { key, .. } => self.writes(key),
+            Footprint::Updates(updates) => updates.iter().all(allows_update),
+            Footprint::Range { prefix, .. } => self.reads(prefix),
         }
     }
 
@@ -132,30 +95,13 @@ impl Grant {
     }
 }
 
-impl Refusal {
-    /// The client may not do that. Programs match all variants of this released type, so there is
-    /// no new one for it: no key is short enough for this client.
-    pub const FORBIDDEN: Refusal = Refusal::KeyTooLarge { bytes_max: 0 };
-
-    /// The client has stored all that it may: no value is short enough.
-    pub const OVER_QUOTA: Refusal = Refusal::ValueTooLarge { bytes_max: 0 };
-
-    /// Whether the rules of the cluster do not allow the operation to this client.
-    #[must_use]
-    pub fn is_forbidden(&self) -> bool {
-        *self == Refusal::FORBIDDEN
-    }
-}
-
 #[cfg(test)]
 mod tests {
     //! Goal: a client does what its entry says, and nothing else. Method: one entry, and requests
     //! of each kind on both sides of its border.
 
     use super::*;
-    use crate::message::{
-        Expect, KeyUpdate, Lifetime, Only, TRANSACTION, transaction_operation, watch,
-    };
+    use crate::message::{Action, Expect, Lifetime, Only, Update};
     use crate::types::{KeySet, Revision, Value};
 
     fn grant() -> Grant {
@@ -164,8 +110,8 @@ mod tests {
         Grant { read, write, ..Grant::default() }
     }
 
-    fn allows(operation: Operation) -> bool {
-        grant().allows(&Request::read(operation))
+    fn allows(operation: Command) -> bool {
+        grant().allows(&operation)
     }
 
     #[test]
@@ -175,28 +121,31 @@ mod tests {
         for (key, reads, writes) in
             [(read, true, false), (write, true, true), (other, false, false)]
         {
-            let scan = |prefix: Key| Operation::Scan {
+            let scan = |prefix: Key| Command::Scan {
                 set: KeySet(0),
                 prefix,
                 after: None,
                 items_max: 1,
                 bytes_max: 1,
+                keys_only: false,
             };
-            assert_eq!(allows(Operation::Get { key: key.clone() }), reads, "{key:?}");
+            assert_eq!(allows(Command::Get { key: key.clone() }), reads, "{key:?}");
             assert_eq!(allows(scan(key.clone())), reads, "{key:?}");
-            assert_eq!(allows(watch(KeySet(0), key.clone(), None, 1)), reads, "{key:?}");
+            let watch =
+                Command::Watch { set: KeySet(0), prefix: key.clone(), after: None, bytes_max: 1 };
+            assert_eq!(allows(watch), reads, "{key:?}");
             let expect = Expect::Absent;
             for operation in [
-                Operation::Put { key: key.clone(), value: value.clone() },
-                Operation::Delete { key: key.clone() },
-                Operation::Incr { key: key.clone(), by: 1 },
-                Operation::Cas { key: key.clone(), expect, value: Some(value.clone()) },
+                Command::Put { key: key.clone(), value: value.clone() },
+                Command::Delete { key: key.clone() },
+                Command::Incr { key: key.clone(), by: 1 },
+                Command::Cas { key: key.clone(), expect, value: Some(value.clone()) },
             ] {
                 assert_eq!(allows(operation.clone()), writes, "{operation:?}");
             }
         }
         let (after, items_max, bytes_max) = (Revision::default(), 1, 1);
-        assert!(!allows(Operation::Changes { set: KeySet(0), after, items_max, bytes_max }));
+        assert!(!allows(Command::Changes { set: KeySet(0), after, items_max, bytes_max }));
     }
 
     #[test]
@@ -212,9 +161,8 @@ mod tests {
             (vec![update("app/a", put()), update("shared/a", put())], false),
             (vec![update("app/a", put()), update("other", Action::Check)], false),
         ] {
-            let request = Request::read(transaction_operation(updates));
-            let request = Request { expiry_ms: Some(TRANSACTION), ..request };
-            assert_eq!(grant().allows(&request), expected, "{request:?}");
+            let command = Command::Transaction { updates };
+            assert_eq!(grant().allows(&command), expected, "{command:?}");
         }
     }
 

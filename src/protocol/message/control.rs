@@ -223,6 +223,9 @@ pub enum ToMeta {
     /// The sizes of this worker's replicas that have changed, or all of them on a new link (rule
     /// 36). Requires `FEATURE_SET_SIZES`.
     SetSizes(Vec<(KeySet, DataSize)>),
+    /// Precedes a `StateReport`: `TakeBack` has moved an old replica of a lost key set to this loss
+    /// epoch, which the rebuilt state must not reuse. Requires `FEATURE_COMMANDS`.
+    OldCopyKept(Seal),
 }
 
 /// A member serves nothing more in `epoch`, and keeps its data in `loss_epoch` (rule 31).

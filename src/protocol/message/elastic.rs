@@ -36,9 +36,9 @@ pub enum ElasticRequest {
     Rebalance,
     /// Begins no further move for `Rebalance`. Administrators only.
     Cancel,
-    /// Early writes that failovers have lost.
+    /// The old encoding of `ClusterRequest::LostWrites`; see `wire::compat`.
     LostWrites,
-    /// Asked again, it tells how many key sets have yet to leave the server. Administrators only.
+    /// The old encoding of `ClusterRequest::SetMembership`; see `wire::compat`.
     Membership(ServerId, Membership),
 }
 

@@ -81,7 +81,7 @@ pub const FEATURE_ELASTIC: u64 = 131_072;
 /// A metaserver that takes `ToMeta::Idle`.
 pub const FEATURE_IDLE: u64 = 262_144;
 
-/// A server that takes `ToServer::Keys`, a client that knows `EARLY_BY_RULE`, a metaserver that
+/// A server that takes `ToServer::Keys`, a client that accepts a primary-only acknowledgement, a metaserver that
 /// counts lost writes.
 pub const FEATURE_KEYS: u64 = 524_288;
 
@@ -110,6 +110,42 @@ pub const FEATURE_OVERVIEW: u64 = 1 << 26;
 
 /// A metaserver that accepts `ToMeta::SetSizes`.
 pub const FEATURE_SET_SIZES: u64 = 1 << 27;
+
+/// A client and a server that exchange typed commands and replies; a server that accepts
+/// `PeerMessage::Backfill`; a metaserver that accepts `ToMeta::OldCopyKept`,
+/// `ClusterRequest::LostWrites` and `ClusterRequest::SetMembership`.
+pub const FEATURE_COMMANDS: u64 = 1 << 28;
+
+/// The features that this build has beyond the oldest version.
+pub const FEATURES: u64 = FEATURE_CREDENTIALS
+    | FEATURE_DISKS
+    | FEATURE_HISTORIES
+    | FEATURE_LOSSES
+    | FEATURE_SHORTAGES
+    | FEATURE_CLOCK
+    | FEATURE_STORED_SETS
+    | FEATURE_SIZES
+    | FEATURE_OVERVIEW
+    | FEATURE_PATIENCE
+    | FEATURE_LIFETIMES
+    | FEATURE_DRAIN
+    | FEATURE_POINTS
+    | FEATURE_EARLY
+    | FEATURE_TRANSACTIONS
+    | FEATURE_WATCHES
+    | FEATURE_ACCESS
+    | FEATURE_RESTART
+    | FEATURE_ELASTIC
+    | FEATURE_FAILOVER_POLL
+    | FEATURE_IDLE
+    | FEATURE_KEYS
+    | FEATURE_MEMBERSHIP
+    | FEATURE_CLOCK_RELAY
+    | FEATURE_RAISE
+    | FEATURE_SETTINGS
+    | FEATURE_SET_SIZES
+    | FEATURE_STRICT_UPDATES
+    | FEATURE_COMMANDS;
 
 /// The first frame on every connection, from the side that dialled. The other side answers with
 /// `HelloAck`; before that the link does not count as up.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ElasticReport, ElasticRequest, LostWrites, Move, OldCopy, Overview};
+use super::{ElasticReport, ElasticRequest, LostWrites, Membership, Move, OldCopy, Overview};
 use super::{SettingsReport, SettingsRequest};
 use crate::records::Gone;
 use crate::settings::SettingsError;
@@ -81,6 +81,97 @@ pub enum ClusterRequest {
     Overview,
     /// Administrators only.
     Settings(SettingsRequest),
+    /// The primary-only writes that failovers have lost. Metaserver only.
+    LostWrites,
+    /// Removes, forbids or allows a server. Repeat the request until the answer is
+    /// `Moving { left: 0 }`. Administrators only.
+    SetMembership { server: ServerId, membership: Membership },
+}
+
+/// The process that serves a `ClusterRequest`.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Target {
+    /// The metaserver or any server.
+    Any,
+    Metaserver,
+    /// Any server.
+    Server,
+    /// The primary of this key set.
+    Primary(KeySet),
+}
+
+impl ClusterRequest {
+    /// Returns the process that serves the request. Other processes refuse it.
+    #[must_use]
+    pub fn target(&self) -> Target {
+        match *self {
+            ClusterRequest::View => Target::Any,
+            ClusterRequest::AwaitFailover { .. } => Target::Server,
+            ClusterRequest::Lifetimes { set } | ClusterRequest::Fate { set, .. } => {
+                Target::Primary(set)
+            }
+            _ => Target::Metaserver,
+        }
+    }
+
+    /// Returns true if the request requires an administrator's certificate.
+    #[must_use]
+    pub fn needs_admin(&self) -> bool {
+        self.class() != Class::Query
+    }
+
+    /// Returns true if a client may resend the request after an attempt with an unknown outcome.
+    #[must_use]
+    pub fn is_idempotent(&self) -> bool {
+        self.class() != Class::AdminOnce
+    }
+
+    fn class(&self) -> Class {
+        match self {
+            ClusterRequest::View
+            | ClusterRequest::Status
+            | ClusterRequest::Overview
+            | ClusterRequest::Space
+            | ClusterRequest::OwnSpace
+            | ClusterRequest::Credentials
+            | ClusterRequest::Losses
+            | ClusterRequest::LostWrites
+            | ClusterRequest::Shortages
+            | ClusterRequest::Endings
+            | ClusterRequest::Patience
+            | ClusterRequest::Lifetimes { .. }
+            | ClusterRequest::Fate { .. }
+            | ClusterRequest::AwaitFailover { .. }
+            | ClusterRequest::Elastic(ElasticRequest::Report) => Class::Query,
+            ClusterRequest::StopCluster { .. }
+            | ClusterRequest::TakeBack { .. }
+            | ClusterRequest::AcceptLoss { .. }
+            | ClusterRequest::Replace { .. }
+            | ClusterRequest::Drain { .. }
+            | ClusterRequest::SetCopies { .. }
+            | ClusterRequest::SetMembership { .. }
+            | ClusterRequest::ChoosePrimary { .. }
+            | ClusterRequest::RaiseRevisions { .. }
+            | ClusterRequest::BackedUp { .. }
+            | ClusterRequest::Restart { .. }
+            | ClusterRequest::RestartSelf { .. }
+            | ClusterRequest::Elastic(_)
+            | ClusterRequest::Settings(_) => Class::Admin,
+            ClusterRequest::Revive { .. }
+            | ClusterRequest::Fence { .. }
+            | ClusterRequest::FenceAlive { .. } => Class::AdminOnce,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Class {
+    /// Read-only, and open to every client.
+    Query,
+    /// For administrators. A repetition has no further effect.
+    Admin,
+    /// For administrators. A repetition may have another effect or result.
+    AdminOnce,
 }
 
 /// The answer to a `ClusterRequest`.

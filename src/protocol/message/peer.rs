@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::ChangeEvent;
 use crate::space::Level;
 use crate::time::{Span, Time};
 use crate::types::{
@@ -134,9 +135,10 @@ pub enum PeerMessage {
     History { set: KeySet, epoch: Epoch, starts: Vec<LogId> },
     /// The primary has watches: the receiver keeps the last changes for this long.
     Watched { set: KeySet, keep: Span },
-    /// To a learner after `Watched`: the changes after `after`, up to `through`, as watches are
-    /// told of them.
-    Told { set: KeySet, after: Op, through: Op, changes: Vec<Record> },
+    /// The old encoding of `Backfill`. Only `wire::compat` creates and interprets it.
+    LegacyBackfill { set: KeySet, after: Op, through: Op, changes: Vec<Record> },
+    /// Follows `Watched`: the primary's watch history after op `after`, up to op `through`.
+    Backfill { set: KeySet, after: Op, through: Op, changes: Vec<ChangeEvent> },
 }
 
 impl PeerMessage {
@@ -161,7 +163,8 @@ impl PeerMessage {
             | PeerMessage::RunHolds { set, .. }
             | PeerMessage::History { set, .. }
             | PeerMessage::Watched { set, .. }
-            | PeerMessage::Told { set, .. } => Some(*set),
+            | PeerMessage::LegacyBackfill { set, .. }
+            | PeerMessage::Backfill { set, .. } => Some(*set),
             PeerMessage::Beacon { .. }
             | PeerMessage::Grant { .. }
             | PeerMessage::Clock { .. }
@@ -193,7 +196,8 @@ impl PeerMessage {
             | PeerMessage::RunHolds { .. }
             | PeerMessage::History { .. }
             | PeerMessage::Watched { .. }
-            | PeerMessage::Told { .. }
+            | PeerMessage::LegacyBackfill { .. }
+            | PeerMessage::Backfill { .. }
             | PeerMessage::Clock { .. }
             | PeerMessage::AskPoint { .. }
             | PeerMessage::Point { .. } => None,

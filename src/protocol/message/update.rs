@@ -1,30 +1,13 @@
-//! Updates: what a key becomes, where that depends on its value and is more than a `Cas` (rule 21).
+//! Updates: conditional read-modify-write operations on one key (rule 21).
 //!
-//! An update travels as a `Cas` whose expected value is the encoded update, and whose new value is
-//! the update's operand. `UPDATE` marks the request. So a session routes and repeats it like any
-//! write, and a server that does not know the mark refuses the request as `Unsupported`.
-
-use std::collections::BTreeSet;
+//! `Update::apply` is the only definition of their semantics. The primary, the client's transaction
+//! buffer and the simulator's specification all call it.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Expect, Operation, Rejection, Request};
+use super::Rejection;
 use crate::types::{Change, Expiry, Key, Revision, Value, Written};
-
-/// In a write's `expiry_ms`: its condition is an encoded `Update`.
-pub const UPDATE: u64 = 1;
-
-/// In the `expiry_ms` of a read at the primary: the answer also says when the key expires. It is a
-/// page of one record, whose key is `lifetime_bytes`.
-pub const WITH_LIFETIME: u64 = 2;
-
-/// The same without the value: the record's value is its length, in 8 bytes.
-pub const WITHOUT_VALUE: u64 = 3;
-
-/// In a write's `expiry_ms`: its value is an encoded list of `KeyUpdate`s, which happen together
-/// (rule 22).
-pub const TRANSACTION: u64 = 4;
 
 /// The most keys of a transaction.
 pub const TRANSACTION_KEYS_MAX: usize = 1_024;
@@ -54,7 +37,8 @@ pub enum Only {
     /// The key has this revision.
     Revision(Revision),
     /// The key does not exist, and has not existed since this revision of its key set. The
-    /// condition also fails if the primary no longer has enough history to check it.
+    /// condition also fails if the primary no longer has enough history to check it. Servers
+    /// of version 0.1.1 and earlier do not support this condition.
     AbsentSince(Revision),
 }
 
@@ -79,7 +63,7 @@ pub enum Action {
     Expire(Ttl, When),
     /// Evaluates the condition without writing.
     Check,
-    /// Adds to an integer and returns the sum. Unlike [`Operation::Incr`], this rejects a stored
+    /// Adds to an integer and returns the sum. Unlike `Session::incr`, this rejects a stored
     /// value with a leading zero or plus sign.
     Increment(i64),
     /// Like [`Action::Check`]. A read-only transaction also returns the records of these keys.
@@ -99,6 +83,18 @@ impl KeyUpdate {
     #[must_use]
     pub fn check(key: Key, only: Only) -> KeyUpdate {
         KeyUpdate { key, update: Update { only, action: Action::Check }, operand: Value::new() }
+    }
+
+    /// Returns the operand, and the value that the condition compares with.
+    pub fn values(&self) -> impl Iterator<Item = &Value> {
+        let expected = if let Only::Value(value) = &self.update.only { Some(value) } else { None };
+        std::iter::once(&self.operand).chain(expected)
+    }
+
+    /// Returns the total size of the key and the values.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.key.len() + self.values().map(Value::len).sum::<usize>()
     }
 }
 
@@ -157,26 +153,6 @@ pub enum Updated {
 }
 
 impl Update {
-    /// Encodes this update of `key` as an [`Operation`], for internal use. Applications call
-    /// `Session::update` or `Pipeline::submit_update`.
-    #[must_use]
-    pub fn operation(&self, key: Key, operand: Value) -> Operation {
-        let encoded = postcard::to_allocvec(self).expect("an update has an encoding");
-        Operation::Cas { key, expect: Expect::Value(encoded.into()), value: Some(operand) }
-    }
-
-    /// Decodes the update in a request. Returns `None` if there is no valid update.
-    #[must_use]
-    pub fn of(request: &Request) -> Option<Update> {
-        match (&request.operation, request.expiry_ms) {
-            (
-                Operation::Cas { expect: Expect::Value(encoded), value: Some(_), .. },
-                Some(UPDATE),
-            ) => postcard::from_bytes(encoded).ok(),
-            _ => None,
-        }
-    }
-
     /// Evaluates the update at time `now`, with values limited to `bytes_max` bytes.
     #[must_use]
     pub fn apply(
@@ -252,19 +228,6 @@ impl Update {
     }
 }
 
-impl Request {
-    /// The index of the request's name in `Operation::NAMES`. Both kinds of increment are `incr`.
-    #[must_use]
-    pub fn name_index(&self) -> usize {
-        match Update::of(self) {
-            Some(Update { action: Action::Increment(by), .. }) => {
-                Operation::Incr { key: Key::new(), by }.name_index()
-            }
-            _ => self.operation.name_index(),
-        }
-    }
-}
-
 /// Parses a decimal integer without a plus sign, spaces or leading zeros.
 #[must_use]
 pub fn canonical_integer(text: &[u8]) -> Option<i64> {
@@ -272,37 +235,17 @@ pub fn canonical_integer(text: &[u8]) -> Option<i64> {
     std::str::from_utf8(text).ok().filter(|_| is_canonical)?.parse().ok()
 }
 
-/// The operation that carries a transaction, whose updates are at least one.
-#[must_use]
-pub fn transaction_operation(updates: Vec<KeyUpdate>) -> Operation {
-    let key = updates.first().map(|it| it.key.clone()).unwrap_or_default();
-    let encoded = postcard::to_allocvec(&updates).expect("a transaction has an encoding");
-    Operation::Cas { key, expect: Expect::Absent, value: Some(encoded.into()) }
-}
+impl Action {
+    /// Returns true if the action never changes its key, and so needs only read permission.
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        matches!(self, Action::Check | Action::Get)
+    }
 
-/// The transaction that a request carries; none if it is malformed, or carries none. Each key is
-/// named once.
-#[must_use]
-pub fn transaction_of(request: &Request) -> Option<Vec<KeyUpdate>> {
-    let (Operation::Cas { key, value: Some(encoded), .. }, Some(TRANSACTION)) =
-        (&request.operation, request.expiry_ms)
-    else {
-        return None;
-    };
-    let updates: Vec<KeyUpdate> = postcard::from_bytes(encoded).ok()?;
-    let keys: BTreeSet<&Key> = updates.iter().map(|it| &it.key).collect();
-    let is_whole = keys.len() == updates.len()
-        && (1..=TRANSACTION_KEYS_MAX).contains(&updates.len())
-        && updates[0].key == *key
-        && updates.iter().all(|it| !it.key.is_empty());
-    is_whole.then_some(updates)
-}
-
-/// The transaction in an operation of which only a checker knows that it may carry one.
-#[must_use]
-pub fn transaction_in(operation: &Operation) -> Option<Vec<KeyUpdate>> {
-    let request = Request::read(operation.clone());
-    transaction_of(&Request { expiry_ms: Some(TRANSACTION), ..request })
+    /// Returns true if the action may store a value. Deletes and TTL changes do not.
+    pub(super) fn stores(&self) -> bool {
+        !self.is_read_only() && !matches!(self, Action::Delete | Action::Expire(..))
+    }
 }
 
 impl Only {
@@ -351,22 +294,6 @@ impl When {
             When::ExpiringSooner => known.is_some() && time(new) < time(known),
         }
     }
-}
-
-/// The milliseconds that a key has left, as `WITH_LIFETIME` answers them; empty if it does not
-/// expire.
-#[must_use]
-pub fn lifetime_bytes(left_ms: Option<u64>) -> Bytes {
-    left_ms.map(|left| Bytes::copy_from_slice(&left.to_le_bytes())).unwrap_or_default()
-}
-
-/// The milliseconds that `lifetime_bytes` wrote; none if they are something else.
-#[must_use]
-pub fn lifetime_of(bytes: &[u8]) -> Option<Option<u64>> {
-    if bytes.is_empty() {
-        return Some(None);
-    }
-    Some(Some(u64::from_le_bytes(bytes.try_into().ok()?)))
 }
 
 #[cfg(test)]

@@ -1,13 +1,10 @@
 //! What a session makes of answers and of passed deadlines: retries, and the three outcomes.
 
 use super::call::{Attempt, Call, Phase};
-use super::{AttemptId, CallId, NotDone, Outcome, SessionHost, SessionMachine, Unknown};
-use crate::message::{
-    AckLevel, Answer, EARLY_BY_RULE, Operation, ReadLevel, Refusal, Request, TRANSACTION, UPDATE,
-    WATCH, WITH_LIFETIME, WITHOUT_VALUE,
-};
+use super::{Ambiguity, AttemptId, CallId, Failure, Outcome, SessionHost, SessionMachine};
+use crate::message::{AckLevel, Refusal, Reply};
 use crate::time::Time;
-use crate::types::{Configuration, KeySet, LinkId, Member, RequestNumber, Revision, Written};
+use crate::types::{Configuration, KeySet, LinkId, Member, RequestNumber, Revision};
 
 /// What a refusal means for its call.
 enum Verdict {
@@ -27,11 +24,9 @@ impl SessionMachine {
         now: Time,
         link: LinkId,
         attempt: AttemptId,
-        answer: Answer,
+        answer: Reply,
         host: &mut impl SessionHost,
     ) {
-        let is_early_by_rule = attempt.0 & EARLY_BY_RULE != 0;
-        let attempt = AttemptId(attempt.0 & !EARLY_BY_RULE);
         if self.strays.contains_key(&attempt) {
             self.drop_strays(|id, on| id == attempt && on == link);
             return;
@@ -42,21 +37,21 @@ impl SessionMachine {
         if call.open_on(link) != Some(attempt) {
             return;
         }
-        if let Answer::Moved { configuration } = &answer {
+        if let Reply::Moved { configuration } = &answer {
             return self.on_moved(now, link, id, configuration.as_ref(), host);
         }
         let Some(Attempt { member, .. }) = call.close(attempt) else { return };
         self.attempts.remove(attempt.0);
         let was_current = call.phase == Phase::Sent { attempt };
         let set = call.key_set(self.routes.spread()).expect("a call that was sent is placed");
-        // An early answer may name an op that is lost, and given to another write.
-        let is_early =
-            (call.is_early() || is_early_by_rule) && matches!(answer, Answer::Written { .. });
+        // A primary-only write may be lost, and its op given to another write. Older servers do not
+        // report the level if the call asked for it.
+        let is_early = matches!(answer, Reply::Written { ack_level, .. } if call.is_early() || ack_level == AckLevel::Primary);
         if let Some(position) = answer.position().filter(|_| !is_early) {
             self.learn_base(set, position.revision());
         }
         match answer {
-            Answer::Refused(refusal) => {
+            Reply::Refused(refusal) => {
                 let mut news = false;
                 if let Refusal::NotPrimary { configuration: Some(configuration) } = &refusal {
                     news = self.routes.learn_configuration(set, configuration);
@@ -71,7 +66,7 @@ impl SessionMachine {
             }
             // Not executed for its old base; nor was any other attempt, so that it is a first
             // attempt again.
-            Answer::Forgotten { position } if was_current && !self.calls[id].may_be_done() => {
+            Reply::Forgotten { position } if was_current && !self.calls[id].may_be_done() => {
                 self.rebase(now, id, set, position.revision(), host);
             }
             answer => {
@@ -141,7 +136,7 @@ impl SessionMachine {
                 // An older attempt may have been done under the old base, and its record may
                 // be gone: the new base would have it done twice.
                 self.learn_base(set, base);
-                self.complete(id, Outcome::Unknown(Unknown::Forgotten), host);
+                self.complete(id, Outcome::Unknown(Ambiguity::Forgotten), host);
             }
             Verdict::Base(base) => {
                 call.refusal = Some(Box::new(refusal));
@@ -187,9 +182,9 @@ impl SessionMachine {
     pub(super) fn refuse(&mut self, id: CallId, refusal: Refusal, host: &mut impl SessionHost) {
         let call = self.calls.get(id).expect("a refused call is in flight");
         let outcome = if call.may_be_done() {
-            Outcome::Unknown(Unknown::Refused(refusal))
+            Outcome::Unknown(Ambiguity::Refused(refusal))
         } else {
-            Outcome::NotDone(NotDone::Refused(refusal))
+            Outcome::NotDone(Failure::Refused(refusal))
         };
         self.complete(id, outcome, host);
     }
@@ -198,10 +193,10 @@ impl SessionMachine {
         let call = self.calls.change(id).expect("a deadline belongs to a call in flight");
         let waiting = call.phase.waiting();
         let outcome = if call.may_be_done() {
-            Outcome::Unknown(Unknown::Deadline { waiting })
+            Outcome::Unknown(Ambiguity::Deadline { waiting })
         } else {
             let refusal = call.refusal.take().map(|refusal| *refusal);
-            Outcome::NotDone(NotDone::Deadline { waiting, refusal })
+            Outcome::NotDone(Failure::Deadline { waiting, refusal })
         };
         self.complete(id, outcome, host);
     }
@@ -225,7 +220,7 @@ impl SessionMachine {
         {
             self.unanswered.remove(origin.number);
         }
-        host.complete(id, &call.request.operation, outcome);
+        host.complete(id, &call.request.command, outcome);
         self.calls.remove(id);
     }
 
@@ -260,95 +255,33 @@ fn verdict_of(refusal: &Refusal) -> Verdict {
         | Refusal::Unsupported
         | Refusal::Malformed
         | Refusal::TooManyExpire { .. }
-        | Refusal::Full { .. } => Verdict::Final,
+        | Refusal::Full { .. }
+        | Refusal::PermissionDenied
+        | Refusal::CertificateRevoked
+        | Refusal::QuotaExceeded
+        | Refusal::PreviousWriteUnreplicated
+        | Refusal::TransactionTooLarge { .. } => Verdict::Final,
     }
 }
 
 /// The outcome of an answer that is no refusal, after its attempt was closed.
-fn outcome_of(call: &Call, attempt: AttemptId, answer: Answer) -> Outcome {
+fn outcome_of(call: &Call, attempt: AttemptId, answer: Reply) -> Outcome {
     let is_write = call.is_write();
-    if let Answer::Forgotten { .. } = answer
+    if let Reply::Forgotten { .. } = answer
         && is_write
     {
-        return Outcome::Unknown(Unknown::Forgotten);
+        return Outcome::Unknown(Ambiguity::Forgotten);
     }
-    if !fits_request(&call.request, &answer) {
+    if !call.request.command.accepts(&answer) {
         return if is_write {
-            Outcome::Unknown(Unknown::Misfit)
+            Outcome::Unknown(Ambiguity::UnexpectedReply)
         } else {
-            Outcome::NotDone(NotDone::Misfit)
+            Outcome::NotDone(Failure::UnexpectedReply)
         };
     }
-    let wrote_nothing = !matches!(answer, Answer::Written { .. });
+    let wrote_nothing = !matches!(answer, Reply::Written { .. });
     if is_write && wrote_nothing && !call.is_last_word(attempt) {
-        return Outcome::Unknown(Unknown::Earlier(answer));
+        return Outcome::Unknown(Ambiguity::Earlier(answer));
     }
     Outcome::Done(answer)
-}
-
-/// Whether `answer` can be the answer to `request`, whose mark may change what it asks.
-fn fits_request(request: &Request, answer: &Answer) -> bool {
-    match (request.read_level, request.expiry_ms) {
-        // `Absent` answers one that had nothing to change.
-        (ReadLevel::Linearizable, Some(UPDATE | TRANSACTION)) => matches!(
-            answer,
-            Answer::Written { .. }
-                | Answer::Absent { .. }
-                | Answer::Mismatch { .. }
-                | Answer::Rejected { .. }
-                | Answer::Page { .. }
-        ),
-        (ReadLevel::Linearizable, Some(WATCH)) if !request.operation.is_write() => {
-            matches!(answer, Answer::Page { .. } | Answer::Rejected { .. })
-        }
-        (ReadLevel::Linearizable, Some(WITH_LIFETIME | WITHOUT_VALUE)) => {
-            matches!(answer, Answer::Page { .. } | Answer::Absent { .. })
-        }
-        _ => fits(&request.operation, answer),
-    }
-}
-
-/// Whether `answer` can be the answer to `operation`.
-fn fits(operation: &Operation, answer: &Answer) -> bool {
-    match (operation, answer) {
-        (Operation::Get { .. }, Answer::Found { .. } | Answer::Absent { .. })
-        | (Operation::Scan { .. }, Answer::Page { .. })
-        | (Operation::Changes { .. }, Answer::Changes { .. } | Answer::Rejected { .. })
-        | (Operation::Delete { .. }, Answer::Absent { .. })
-        | (Operation::Cas { .. } | Operation::CasFor { .. }, Answer::Mismatch { .. })
-        | (Operation::Incr { .. }, Answer::Rejected { .. }) => true,
-        (
-            Operation::Put { .. } | Operation::PutFor { .. } | Operation::CasFor { .. },
-            Answer::Written { written, .. },
-        ) => *written == Written::Stored,
-        (Operation::Delete { .. }, Answer::Written { written, .. }) => *written == Written::Deleted,
-        // A cas without a value deletes.
-        (Operation::Cas { .. }, Answer::Written { written, .. }) => {
-            matches!(written, Written::Stored | Written::Deleted)
-        }
-        (Operation::Incr { .. }, Answer::Written { written, .. }) => {
-            matches!(written, Written::Counter(_))
-        }
-        (
-            Operation::Get { .. }
-            | Operation::Put { .. }
-            | Operation::Delete { .. }
-            | Operation::Cas { .. }
-            | Operation::Incr { .. }
-            | Operation::Scan { .. }
-            | Operation::Changes { .. }
-            | Operation::PutFor { .. }
-            | Operation::CasFor { .. },
-            Answer::Found { .. }
-            | Answer::Absent { .. }
-            | Answer::Written { .. }
-            | Answer::Mismatch { .. }
-            | Answer::Rejected { .. }
-            | Answer::Page { .. }
-            | Answer::Changes { .. }
-            | Answer::Refused(_)
-            | Answer::Forgotten { .. }
-            | Answer::Moved { .. },
-        ) => false,
-    }
 }

@@ -4,9 +4,9 @@
 //! attempts into lost ones, which stay open for ever.
 
 use super::{AttemptId, Waiting};
-use crate::message::{AckLevel, Operation, ReadLevel, Refusal, Request, WATCH};
+use crate::message::{AckLevel, Command, Consistency, Refusal, Request};
 use crate::placement::Spread;
-use crate::time::{Span, Time};
+use crate::time::Time;
 use crate::types::{KeySet, LinkId, Member, WorkerId};
 
 /// Where a call stands.
@@ -111,15 +111,9 @@ pub(super) struct Call {
 }
 
 impl Call {
-    pub(super) fn new(operation: Operation, deadline: Time) -> Call {
+    pub(super) fn new(request: Request, deadline: Time) -> Call {
         Call {
-            request: Request {
-                operation,
-                origin: None,
-                read_level: ReadLevel::Linearizable,
-                ack_level: AckLevel::Every,
-                expiry_ms: None,
-            },
+            request,
             set: None,
             deadline,
             timer: deadline,
@@ -130,32 +124,9 @@ impl Call {
         }
     }
 
-    /// A read that any copy may answer. Other operations stay as they are.
-    pub(super) fn near(mut self, age_max: Span) -> Call {
-        if let Operation::Get { .. } = self.request.operation {
-            self.request.read_level = ReadLevel::Any;
-            self.request.expiry_ms = Some(age_max.0 / 1_000_000);
-        }
-        self
-    }
-
-    /// An operation whose meaning the mark changes.
-    pub(super) fn marked(mut self, mark: u64) -> Call {
-        self.request.expiry_ms = Some(mark);
-        self
-    }
-
-    /// A write that is answered once its primary has it. Other operations stay as they are.
-    pub(super) fn early(mut self) -> Call {
-        if self.is_write() {
-            self.request.ack_level = AckLevel::Primary;
-        }
-        self
-    }
-
     /// Whether it waits for changes, and so may be unanswered for long.
     pub(super) fn is_watch(&self) -> bool {
-        self.request.expiry_ms == Some(WATCH) && !self.is_near() && !self.is_write()
+        matches!(self.request.command, Command::Watch { .. })
     }
 
     pub(super) fn is_early(&self) -> bool {
@@ -163,29 +134,19 @@ impl Call {
     }
 
     pub(super) fn is_near(&self) -> bool {
-        self.request.read_level == ReadLevel::Any
-    }
-
-    /// Has all copies confirm a `Get`.
-    pub(super) fn confirmed(mut self) -> Call {
-        if matches!(self.request.operation, Operation::Get { .. }) {
-            self.request.read_level = ReadLevel::Confirmed;
-        }
-        self
+        self.request.consistency.is_follower()
     }
 
     /// From now on only the primary may answer.
     pub(super) fn leave_to_primary(&mut self) {
-        self.request.read_level = ReadLevel::Linearizable;
-        self.request.expiry_ms = None;
-        self.request.origin = None;
+        self.request.consistency = Consistency::Linearizable;
     }
 
     /// The key set it belongs to; none while there are none.
     #[inline]
     pub(super) fn key_set(&self, spread: Spread) -> Option<KeySet> {
         let known = self.set;
-        known.or_else(|| (spread.count > 0).then(|| self.request.operation.set_in(spread)))
+        known.or_else(|| (spread.count > 0).then(|| self.request.command.set_in(spread)))
     }
 
     /// The same, and remembers it.
@@ -205,7 +166,7 @@ impl Call {
     }
 
     pub(super) fn is_write(&self) -> bool {
-        self.request.operation.is_write()
+        self.request.command.is_write()
     }
 
     /// The unanswered attempt on `link`, if any.

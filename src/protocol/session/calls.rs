@@ -157,12 +157,12 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::message::Operation;
+    use crate::message::Command;
     use crate::time::Time;
 
     fn call(number: u64) -> Call {
         let key = Bytes::from(number.to_string());
-        Call::new(Operation::Get { key }, Time(number))
+        Call::new(crate::message::Request::new(Command::Get { key }), Time(number))
     }
 
     #[test]

@@ -9,7 +9,7 @@ use super::call::Phase;
 use super::calls::Slot;
 use super::routes::{Dial, Target};
 use super::{AttemptId, CallId, SessionHost, SessionMachine, rest_end};
-use crate::message::Refusal;
+use crate::message::{Consistency, Refusal};
 use crate::time::Time;
 use crate::types::{KeySet, LinkId, Member, Origin, RequestNumber, Revision, WorkerId};
 use crate::view::{SetState, View};
@@ -72,11 +72,10 @@ impl SessionMachine {
         match self.routes.dial(target.peer, target.worker) {
             Some(Dial::Up { link }) => {
                 let base = self.bases.get(usize::from(set.0)).copied().unwrap_or_default();
-                let (session, none) = (self.settings.session, RequestNumber(0));
                 let call = self.calls.change(id).expect("a call in flight is sent");
-                // It names no write, only the newest state that this session has seen.
-                call.request.origin =
-                    Some(Origin { session, number: none, answered_below: none, base });
+                if let Consistency::Follower { seen, .. } = &mut call.request.consistency {
+                    *seen = base;
+                }
                 self.send(now, (id, slot), set, (target.peer, link), host);
             }
             None | Some(Dial::Dialling { .. }) => self.dial(now, id, target, host),
@@ -210,7 +209,7 @@ impl SessionMachine {
     /// A call that was sent waits for its answer, or for the end of its link.
     pub(super) fn on_revoked(&mut self, host: &mut impl SessionHost) {
         for id in self.calls_where(|phase| !matches!(phase, Phase::Sent { .. })) {
-            self.refuse(id, Refusal::FORBIDDEN, host);
+            self.refuse(id, Refusal::CertificateRevoked, host);
         }
     }
 

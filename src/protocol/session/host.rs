@@ -6,7 +6,7 @@
 use std::net::SocketAddr;
 
 use super::{AttemptId, CallId, Outcome};
-use crate::message::{Operation, Request};
+use crate::message::{Command, Request};
 use crate::types::{LinkId, Member, WorkerId};
 
 /// What a session wants done.
@@ -36,8 +36,8 @@ pub trait SessionHost {
     /// `SessionEffect::FetchView`.
     fn fetch_view(&mut self);
 
-    /// `SessionEffect::Complete`, of `operation`.
-    fn complete(&mut self, call: CallId, operation: &Operation, outcome: Outcome);
+    /// `SessionEffect::Complete`, of `command`.
+    fn complete(&mut self, call: CallId, command: &Command, outcome: Outcome);
 
     /// Whether the program still waits for the outcome. If not, the call ends before its next
     /// attempt.
@@ -60,7 +60,7 @@ impl SessionHost for Vec<SessionEffect> {
         self.push(SessionEffect::FetchView);
     }
 
-    fn complete(&mut self, call: CallId, _: &Operation, outcome: Outcome) {
+    fn complete(&mut self, call: CallId, _: &Command, outcome: Outcome) {
         self.push(SessionEffect::Complete { call, outcome });
     }
 }

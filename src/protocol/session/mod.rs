@@ -22,7 +22,7 @@ use std::hash::{Hash, Hasher};
 use std::rc::Rc;
 
 use super::Machine;
-use super::message::{Answer, Operation, Refusal};
+use super::message::{Command, Refusal, Reply, Request};
 use super::time::{self, Span, Time};
 use super::types::{KeySet, LinkId, Member, RequestNumber, Revision, SessionId, WorkerId};
 use super::view::View;
@@ -66,7 +66,7 @@ pub struct SessionSettings {
     pub session: SessionId,
     /// Spreads the retries of many sessions.
     pub seed: u64,
-    /// Operations in flight; more are refused as `NotDone::TooMany`.
+    /// Operations in flight; more are refused as `Failure::TooMany`.
     pub outstanding_max: usize,
     /// An attempt, a dial or a search for a primary that lasts longer makes the session ask for
     /// a newer view.
@@ -103,27 +103,18 @@ pub struct Waits {
 pub enum SessionInput {
     /// Its `deadline` came.
     Tick,
-    /// Do `operation`; it completes by `deadline`.
-    Submit { call: CallId, operation: Operation, deadline: Time },
-    /// The same; a `Get` may be answered by any copy whose state was current at most `age_max`
-    /// before it came there.
-    SubmitNear { call: CallId, operation: Operation, age_max: Span, deadline: Time },
-    /// The same; all copies confirm the answer to a `Get`.
-    SubmitConfirmed { call: CallId, operation: Operation, deadline: Time },
-    /// The same; a write is done once its primary has it.
-    SubmitEarly { call: CallId, operation: Operation, deadline: Time },
-    /// The same, for an operation that its request marks: see `Request::expiry_ms`.
-    SubmitMarked { call: CallId, operation: Operation, mark: u64, early: bool, deadline: Time },
+    /// Executes a request by `deadline`. The session fills in the request's origin.
+    Submit { call: CallId, request: Request, deadline: Time },
     /// The dial that `Connect` asked for succeeded. `bases` are those of the `HelloAck`.
     LinkUp { peer: Member, worker: WorkerId, link: LinkId, bases: Vec<(KeySet, Revision)> },
     /// The dial that `Connect` asked for failed.
     ConnectFailed { peer: Member, worker: WorkerId },
-    /// A dial was refused because this client is revoked. Calls that have no link end as forbidden.
+    /// A dial was refused because this client is revoked. Calls without a link fail.
     Revoked,
     /// That link is gone; no answer comes from it any more.
     LinkDown { link: LinkId },
     /// The answer to the attempt `Send` named.
-    Answer { link: LinkId, attempt: AttemptId, answer: Answer },
+    Answer { link: LinkId, attempt: AttemptId, answer: Reply },
     /// A view, asked for or not.
     ViewLearned(Rc<View>),
 }
@@ -132,16 +123,16 @@ pub enum SessionInput {
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum Outcome {
     /// It was executed; never a refusal, nor `Forgotten`.
-    Done(Answer),
+    Done(Reply),
     /// Surely not done: it was never sent, or every attempt was refused before admission.
-    NotDone(NotDone),
+    NotDone(Failure),
     /// It may or may not have been done, or may still be.
-    Unknown(Unknown),
+    Unknown(Ambiguity),
 }
 
 /// The reason that an operation failed with no effect.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-pub enum NotDone {
+pub enum Failure {
     /// The server refused the request, and the client does not retry this kind of refusal.
     Refused(Refusal),
     /// The operation timed out. `refusal` is the last temporary error, if there was one.
@@ -149,7 +140,7 @@ pub enum NotDone {
     /// The session has reached its limit of operations in flight.
     TooMany { outstanding_max: usize },
     /// A read received an unexpected type of response, which indicates a server bug.
-    Misfit,
+    UnexpectedReply,
 }
 
 /// The stage that an operation had reached when it timed out.
@@ -167,7 +158,7 @@ pub enum Waiting {
 
 /// The reason that the outcome of a write is unknown.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-pub enum Unknown {
+pub enum Ambiguity {
     /// The write timed out, and at least one attempt got no response.
     Deadline { waiting: Waiting },
     /// The servers no longer have the record needed to deduplicate a retry.
@@ -176,9 +167,9 @@ pub enum Unknown {
     Refused(Refusal),
     /// A retry wrote nothing and returned this response, but an earlier attempt got no response and
     /// may still be applied.
-    Earlier(Answer),
+    Earlier(Reply),
     /// The write received an unexpected type of response, which indicates a server bug.
-    Misfit,
+    UnexpectedReply,
 }
 
 /// A client session; see the module's page.
@@ -250,10 +241,17 @@ impl SessionMachine {
         self.calls.get(call).map(|it| it.phase.waiting())
     }
 
-    /// The operation of a call in flight.
+    /// Returns the command of a call in flight.
     #[must_use]
-    pub fn operation(&self, call: CallId) -> Option<&Operation> {
-        self.calls.get(call).map(|it| &it.request.operation)
+    pub fn command(&self, call: CallId) -> Option<&Command> {
+        self.calls.get(call).map(|it| &it.request.command)
+    }
+
+    /// Returns the command that `attempt` carried, while its call waits for the reply.
+    #[must_use]
+    pub fn command_of_attempt(&mut self, attempt: AttemptId) -> Option<&Command> {
+        let (_, call) = self.calls.at(self.attempts.get(attempt.0)?)?;
+        Some(&call.request.command)
     }
 
     /// Sets how long calls that begin to wait from now on do so, before they want a newer view.
@@ -266,23 +264,8 @@ impl SessionMachine {
     pub fn feed(&mut self, now: Time, input: SessionInput, host: &mut impl SessionHost) {
         match input {
             SessionInput::Tick => {}
-            SessionInput::Submit { call, operation, deadline } => {
-                self.on_submit(now, call, Call::new(operation, deadline), host);
-            }
-            SessionInput::SubmitNear { call, operation, age_max, deadline } => {
-                let new = Call::new(operation, deadline).near(age_max);
-                self.on_submit(now, call, new, host);
-            }
-            SessionInput::SubmitConfirmed { call, operation, deadline } => {
-                self.on_submit(now, call, Call::new(operation, deadline).confirmed(), host);
-            }
-            SessionInput::SubmitEarly { call, operation, deadline } => {
-                self.on_submit(now, call, Call::new(operation, deadline).early(), host);
-            }
-            SessionInput::SubmitMarked { call, operation, mark, early, deadline } => {
-                let new = Call::new(operation, deadline).marked(mark);
-                let new = if early { new.early() } else { new };
-                self.on_submit(now, call, new, host);
+            SessionInput::Submit { call, request, deadline } => {
+                self.on_submit(now, call, Call::new(request, deadline), host);
             }
             SessionInput::LinkUp { peer, worker, link, bases } => {
                 self.on_link_up(now, peer, worker, link, &bases, host);
@@ -304,8 +287,8 @@ impl SessionMachine {
     fn on_submit(&mut self, now: Time, id: CallId, call: Call, host: &mut impl SessionHost) {
         let outstanding_max = self.settings.outstanding_max;
         if self.calls.len() + self.strays.len() >= outstanding_max {
-            let outcome = Outcome::NotDone(NotDone::TooMany { outstanding_max });
-            host.complete(id, &call.request.operation, outcome);
+            let outcome = Outcome::NotDone(Failure::TooMany { outstanding_max });
+            host.complete(id, &call.request.command, outcome);
             return;
         }
         let deadline = call.deadline;

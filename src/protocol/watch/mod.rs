@@ -9,7 +9,7 @@
 //!
 //! The watcher keeps one query in flight for each key set, which asks the primary for the changes
 //! after a position. So a broken connection or a failover loses nothing. The host submits queries
-//! through a session, marked with `WATCH`, and scans the existing keys while `listing` asks for
+//! through a session, and scans the existing keys while `listing` asks for
 //! them.
 //!
 //! Invariant: `position` describes exactly the events that `next_event` has returned. A watcher
@@ -22,7 +22,7 @@ mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::message::{Answer, Operation, ToldChange, watch};
+use super::message::{ChangeEvent, Command, Reply};
 use super::placement::Spread;
 use super::time::{Span, Time};
 use super::types::{ClusterId, KeySet, Position, Record};
@@ -54,7 +54,7 @@ pub enum Start {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Event {
     /// A committed change. Its age and its remaining TTL are as of `served_at`, or slightly before.
-    Changed { change: ToldChange, served_at: Time },
+    Changed { change: ChangeEvent, served_at: Time },
     /// Changes were missed. The existing keys follow.
     Restarted(RestartReason),
     /// An existing key. A key that changes during the listing is delivered as a change instead.
@@ -69,7 +69,7 @@ pub struct QueryId(pub u64);
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Query {
     pub id: QueryId,
-    pub operation: Operation,
+    pub command: Command,
 }
 
 /// An answer that is not a page of changes.
@@ -109,7 +109,7 @@ enum Ask {
 
 #[derive(Clone, Debug)]
 struct Page {
-    changes: Vec<ToldChange>,
+    changes: Vec<ChangeEvent>,
     end: Position,
     /// When the primary read the page: an upper bound, until probes correct it.
     served_at: Time,
@@ -125,7 +125,7 @@ struct InFlight {
 /// An event that was not delivered yet, or a step of the position between events.
 #[derive(Clone, Debug)]
 enum Step {
-    Change { set: KeySet, change: ToldChange, served_at: Time },
+    Change { set: KeySet, change: ChangeEvent, served_at: Time },
     Advance(KeySet, Position),
     Present(Record),
     EndOfListing,
@@ -303,8 +303,9 @@ impl Watcher {
         };
         self.last_query.0 += 1;
         self.in_flight.insert(self.last_query, InFlight { set, ask, sent_at: now });
-        let operation = watch(set, self.scope.prefix().clone(), from, bytes_max);
-        Some(Query { id: self.last_query, operation })
+        let prefix = self.scope.prefix().clone();
+        let command = Command::Watch { set, prefix, after: from, bytes_max };
+        Some(Query { id: self.last_query, command })
     }
 
     /// A query timed out or was refused. `next_query` returns it again.
@@ -320,14 +321,13 @@ impl Watcher {
         &mut self,
         now: Time,
         id: QueryId,
-        answer: Answer,
+        answer: Reply,
     ) -> Result<(), MalformedAnswer> {
         let page = match answer {
-            Answer::Page { position, records, .. } => {
-                let changes: Option<_> = records.into_iter().map(ToldChange::of).collect();
-                changes.map(|changes| Some(Page { changes, end: position, served_at: now }))
+            Reply::Events { position, events } => {
+                Some(Some(Page { changes: events, end: position, served_at: now }))
             }
-            Answer::Rejected { .. } => Some(None),
+            Reply::Rejected { .. } => Some(None),
             _ => None,
         };
         let Some(page) = page else {

@@ -3,7 +3,7 @@
 //! Method: a model of a cluster that answers queries from a list of all changes.
 
 use super::*;
-use crate::message::{Rejection, watched_from};
+use crate::message::Rejection;
 use crate::types::{Key, Op, Revision, Value};
 
 const CLUSTER: ClusterId = ClusterId([1; 16]);
@@ -12,7 +12,7 @@ const SETS: u16 = 3;
 #[derive(Default)]
 struct Cluster {
     /// All changes, with their key sets.
-    log: Vec<(KeySet, ToldChange)>,
+    log: Vec<(KeySet, ChangeEvent)>,
     /// Changes up to this op are evicted in every key set.
     evicted: Op,
 }
@@ -29,24 +29,24 @@ impl Cluster {
         let revision = Revision { op: self.last(set).op.next(), ..Revision::default() };
         for key in keys.iter().cloned() {
             let value = Some(Value::from("v"));
-            self.log.push((set, ToldChange { key, value, revision, age_ms: 0, left_ms: None }));
+            self.log.push((set, ChangeEvent { key, value, revision, age_ms: 0, ttl_ms: None }));
         }
     }
 
     /// None while the query would wait.
-    fn answer(&self, operation: &Operation) -> Option<Answer> {
-        let Operation::Scan { set, prefix, after, .. } = operation else { panic!("a watch") };
+    fn answer(&self, operation: &Command) -> Option<Reply> {
+        let Command::Watch { set, prefix, after, .. } = operation else { panic!("a watch") };
         let position = self.last(*set);
-        let Some(from) = watched_from(after.as_ref()).expect("a position") else {
-            return Some(Answer::Page { position, records: Vec::new(), more: false });
+        let Some(from) = after else {
+            return Some(Reply::Events { position, events: Vec::new() });
         };
         if from.op < self.evicted {
-            return Some(Answer::Rejected { position, reason: Rejection::ChangesForgotten });
+            return Some(Reply::Rejected { position, reason: Rejection::ChangesForgotten });
         }
         let own = self.log.iter().filter(|it| it.0 == *set).map(|it| it.1.clone());
         let newer = own.filter(|it| it.revision.op > from.op && it.key.starts_with(prefix));
-        let records: Vec<_> = newer.map(ToldChange::record).collect();
-        (!records.is_empty()).then_some(Answer::Page { position, records, more: false })
+        let events: Vec<_> = newer.collect();
+        (!events.is_empty()).then_some(Reply::Events { position, events })
     }
 
     /// The first key after `after`, with its newest revision.
@@ -75,7 +75,7 @@ impl Cluster {
             }
             let queries: Vec<_> = std::iter::from_fn(|| watcher.next_query(Time(0))).collect();
             let mut is_answered = false;
-            for Query { id, operation } in queries {
+            for Query { id, command: operation } in queries {
                 let Some(answer) = self.answer(&operation) else {
                     watcher.on_failure(id);
                     continue;
@@ -195,9 +195,9 @@ fn a_malformed_page_is_an_error_and_is_asked_for_again() {
     let query = watcher.next_query(Time(0)).expect("it follows");
     let records =
         vec![Record { key: Key::new(), value: Value::new(), revision: Revision::default() }];
-    let answer = Answer::Page { position: Position::default(), records, more: false };
+    let answer = Reply::Page { position: Position::default(), records, more: false };
     assert_eq!(watcher.on_answer(Time(0), query.id, answer), Err(MalformedAnswer));
-    assert_eq!(watcher.next_query(Time(0)).map(|it| it.operation), Some(query.operation));
+    assert_eq!(watcher.next_query(Time(0)).map(|it| it.command), Some(query.command));
 }
 
 /// The time of a change that is committed at 1 s, after queries with these times of sending and
@@ -212,7 +212,7 @@ fn precise_time(queries: &[(u64, u64, u32)]) -> u64 {
     for &(sent, received, age_ms) in queries {
         assert_eq!(watcher.next_event(), None);
         cluster.log[0].1.age_ms = age_ms;
-        let Query { id, operation } = watcher.next_query(at(sent)).expect("a query");
+        let Query { id, command: operation } = watcher.next_query(at(sent)).expect("a query");
         let answer = cluster.answer(&operation).expect("there is a change");
         watcher.on_answer(at(received), id, answer).expect("the answer fits");
     }

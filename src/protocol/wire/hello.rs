@@ -8,9 +8,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::versions::FEATURES;
 use crate::identity::{Identity, PartyRole};
-use crate::message::{Hello, HelloAck, Purpose};
+use crate::message::{FEATURES, Hello, HelloAck, Purpose};
 use crate::types::{ClusterId, Member, ServerId, WorkerId};
 
 /// The oldest minor version of the protocol that this build speaks.

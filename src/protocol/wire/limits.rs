@@ -19,14 +19,18 @@ pub enum Kind {
     Peer = 5,
     ToMeta = 6,
     ToServer = 7,
+    /// The old encoding of `Command`; see `compat`.
     Request = 8,
+    /// The old encoding of `Reply`.
     Answer = 9,
     ClusterRequest = 10,
     ClusterAnswer = 11,
+    Command = 12,
+    Reply = 13,
 }
 
 impl Kind {
-    pub const ALL: [Kind; 11] = [
+    pub const ALL: [Kind; 13] = [
         Kind::Hello,
         Kind::HelloAck,
         Kind::HelloRefused,
@@ -38,7 +42,15 @@ impl Kind {
         Kind::Answer,
         Kind::ClusterRequest,
         Kind::ClusterAnswer,
+        Kind::Command,
+        Kind::Reply,
     ];
+
+    /// Returns true for a client's request to a key set, in either encoding.
+    #[must_use]
+    pub fn is_data_request(self) -> bool {
+        matches!(self, Kind::Command | Kind::Request)
+    }
 
     /// The kind with this number on the wire.
     ///
@@ -66,6 +78,8 @@ impl Kind {
             Kind::Answer => "Answer",
             Kind::ClusterRequest => "ClusterRequest",
             Kind::ClusterAnswer => "ClusterAnswer",
+            Kind::Command => "Command",
+            Kind::Reply => "Reply",
         }
     }
 }
@@ -119,8 +133,8 @@ impl Limits {
             Kind::Peer => key + value + BATCH_SLACK_BYTES,
             Kind::ToMeta | Kind::ToServer | Kind::ClusterAnswer => 16 * MIB,
             // A `cas` has two values.
-            Kind::Request => key + 2 * value + HEADER_SLACK_BYTES,
-            Kind::Answer => key + value + BATCH_SLACK_BYTES,
+            Kind::Command | Kind::Request => key + 2 * value + HEADER_SLACK_BYTES,
+            Kind::Reply | Kind::Answer => key + value + BATCH_SLACK_BYTES,
             Kind::ClusterRequest => 256 * KIB,
         }
     }

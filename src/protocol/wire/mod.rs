@@ -3,12 +3,14 @@
 //! Every message has a frame of its own (`frame`), whose length is limited by its kind (`limits`).
 //! No received bytes can cause a panic, or an allocation beyond their kind's limit. A frame must
 //! decode completely: extra bytes are an error, so that versions cannot diverge unnoticed. The
-//! major version is in the ALPN, the minor one in `Hello` (`hello`).
+//! major version is in the ALPN, the minor one in `Hello` (`hello`). `compat` converts messages
+//! for peers of older versions.
 //!
 //! ```text
 //!   message --encode_*--> BytesMut ~~~~> BytesMut --Decoder::batch--> Frame --decode_*--> message
 //! ```
 
+pub mod compat;
 mod frame;
 mod hello;
 mod limits;
@@ -16,10 +18,10 @@ mod message;
 mod peer;
 mod pieces;
 mod raw;
+mod reply;
 mod request;
 #[cfg(test)]
 mod tests;
-mod versions;
 
 pub use frame::{Decoder, Frame, FrameBuf, Frames, HEAD_BYTES, WireError, frame_bytes, request_of};
 pub use hello::{HelloRefusal, Local, VERSION_MAX, VERSION_MIN, check_party, client_hello};
@@ -32,10 +34,5 @@ pub use message::{
 };
 pub use peer::{decode_peer, encode_peer, is_large_peer, peer_pieces};
 pub use pieces::{Pieces, find};
-pub use request::{
-    answer_pieces, decode_answer, decode_request, encode_answer, encode_request, is_large_answer,
-    is_large_request, request_pieces,
-};
-pub use versions::{
-    FEATURES, answer_for, for_metaserver, is_for_peer, is_for_server, request_for, update_for,
-};
+pub use reply::{decode_reply, encode_reply, is_large_reply, reply_pieces};
+pub use request::{command_pieces, decode_command, encode_command, is_large_command};

@@ -9,9 +9,9 @@ use super::frame::{Frame, HEADER_BYTES_USUAL, WireError, decode, encode, in_piec
 use super::limits::{Kind, Limits};
 use super::pieces::{Pieces, find};
 use super::raw::Raw;
-use super::request::records_of;
+use super::reply::records_of;
 use crate::limits::LARGE_BYTES;
-use crate::message::PeerMessage;
+use crate::message::{ChangeEvent, PeerMessage};
 use crate::types::{Change, Entry, Epoch, Expiry, Op, Origin, Part, Record, Value, Written};
 
 /// The numbers of `PeerMessage`'s variants that carry values.
@@ -66,7 +66,8 @@ pub fn peer_pieces(limits: &Limits, message: &PeerMessage) -> Result<Vec<Bytes>,
     let (entries, records) = contents(message);
     let value = |part: &[u8]| {
         let written = entries.iter().flat_map(|it| it.changes()).filter_map(|it| it.value);
-        find(written.chain(records.iter().map(|it| &it.value)), part)
+        let backfilled = events(message).iter().filter_map(|it| it.value.as_ref());
+        find(written.chain(backfilled).chain(records.iter().map(|it| &it.value)), part)
     };
     let mut body = Pieces::default();
     body.append(message, value).map_err(|_| WireError::Malformed { kind: Kind::Peer })?;
@@ -191,7 +192,17 @@ fn peer_bytes(message: &PeerMessage) -> usize {
     };
     let deleted = deleted.iter().map(|key| key.len() + LENGTH_BYTES_MAX);
     let entries = entries.iter().map(|it| entry_bytes(it));
-    entries.chain(records.iter().map(record_bytes)).chain(deleted).sum()
+    let events = events(message).iter().map(event_bytes);
+    entries.chain(records.iter().map(record_bytes)).chain(deleted).chain(events).sum()
+}
+
+fn events(message: &PeerMessage) -> &[ChangeEvent] {
+    if let PeerMessage::Backfill { changes, .. } = message { changes } else { &[] }
+}
+
+fn event_bytes(event: &ChangeEvent) -> usize {
+    let fixed = RECORD_BYTES_MAX + LENGTH_BYTES_MAX + NUMBER_BYTES_MAX + 2;
+    fixed + event.key.len() + event.value.as_ref().map_or(0, Value::len)
 }
 
 /// The parts of a message that have values.
@@ -201,8 +212,9 @@ fn contents(message: &PeerMessage) -> (&[Rc<Entry>], &[Record]) {
         PeerMessage::CopyChunk { records, .. } | PeerMessage::CopyChanges { records, .. } => {
             (&[], records)
         }
-        PeerMessage::Told { changes, .. } => (&[], changes),
-        PeerMessage::NewEpoch { .. }
+        PeerMessage::LegacyBackfill { changes, .. } => (&[], changes),
+        PeerMessage::Backfill { .. }
+        | PeerMessage::NewEpoch { .. }
         | PeerMessage::Ack { .. }
         | PeerMessage::Fenced { .. }
         | PeerMessage::Resigned { .. }

@@ -1,10 +1,15 @@
-//! Requests and answers, the frames of the data path. Decoding them copies no keys and values.
+//! The frame of a request (`Kind::Command`).
 //!
-//! Keys are in the header and values in the tail. Both are returned as slices that share the
-//! frame's memory. The headers have the same fields as the messages, with borrowed bytes.
+//! A header has the same fields as its message, but borrows the bytes. The main value follows the
+//! header as the frame's tail. Decoded keys and values share the frame's memory, except those of a
+//! transaction. `CommandHeader` is append-only, because postcard encodes a variant by its index.
+
+use std::borrow::Cow;
+use std::fmt;
 
 use bytes::{Bytes, BytesMut};
-use serde::{Deserialize, Serialize};
+use serde::de::{Error, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::frame::{
     Frame, HEADER_BYTES_USUAL, WireError, decode_header, encode, in_pieces, no_tail,
@@ -13,56 +18,71 @@ use super::limits::{Kind, Limits};
 use super::pieces::{Pieces, find};
 use super::raw::Raw;
 use crate::limits::LARGE_BYTES;
-use crate::message::{AckLevel, Answer, Expect, Operation, ReadLevel, Refusal, Rejection, Request};
-use crate::types::{Configuration, KeySet, Op, Origin, Position, Record, Revision, Value, Written};
+use crate::message::{
+    AckLevel, Command, Consistency, Expect, Footprint, KeyUpdate, Request, TRANSACTION_KEYS_MAX,
+    Update,
+};
+use crate::types::{KeySet, Origin, Position, Revision, Value};
 
-/// A `Request` without the value that is in the tail.
 #[derive(Serialize, Deserialize)]
 struct RequestHeader<'a> {
     #[serde(borrow)]
-    operation: OperationHeader<'a>,
+    command: CommandHeader<'a>,
     origin: Option<Origin>,
-    read_level: ReadLevel,
+    consistency: Consistency,
     ack_level: AckLevel,
-    expiry_ms: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize)]
-enum OperationHeader<'a> {
+#[serde(bound(deserialize = "'de: 'a"))]
+enum CommandHeader<'a> {
     Get {
-        #[serde(borrow)]
         key: Raw<'a>,
     },
-    /// The value is the tail.
-    Put {
-        #[serde(borrow)]
+    GetWithTtl {
         key: Raw<'a>,
+    },
+    Stat {
+        key: Raw<'a>,
+    },
+    Put {
+        key: Raw<'a>,
+    },
+    PutWithTtl {
+        key: Raw<'a>,
+        ttl_ms: u64,
     },
     Delete {
-        #[serde(borrow)]
         key: Raw<'a>,
     },
-    /// The new value, if there is one, is the tail.
     Cas {
-        #[serde(borrow)]
         key: Raw<'a>,
-        #[serde(borrow)]
         expect: ExpectHeader<'a>,
-        stores: bool,
+        has_value: bool,
+    },
+    CasWithTtl {
+        key: Raw<'a>,
+        expect: ExpectHeader<'a>,
+        ttl_ms: u64,
     },
     Incr {
-        #[serde(borrow)]
         key: Raw<'a>,
         by: i64,
     },
+    Update {
+        key: Raw<'a>,
+        update: Cow<'a, Update>,
+    },
+    Transaction {
+        updates: UpdateList<'a>,
+    },
     Scan {
         set: KeySet,
-        #[serde(borrow)]
         prefix: Raw<'a>,
-        #[serde(borrow)]
         after: Option<Raw<'a>>,
         items_max: u32,
         bytes_max: u32,
+        keys_only: bool,
     },
     Changes {
         set: KeySet,
@@ -70,358 +90,200 @@ enum OperationHeader<'a> {
         items_max: u32,
         bytes_max: u32,
     },
-    /// The value is the tail.
-    PutFor {
-        #[serde(borrow)]
-        key: Raw<'a>,
-        lifetime_ms: u64,
-    },
-    /// The value is the tail.
-    CasFor {
-        #[serde(borrow)]
-        key: Raw<'a>,
-        #[serde(borrow)]
-        expect: ExpectHeader<'a>,
-        lifetime_ms: u64,
+    Watch {
+        set: KeySet,
+        prefix: Raw<'a>,
+        after: Option<Position>,
+        bytes_max: u32,
     },
 }
 
+/// Appends the frame of a request. `id` matches the reply to the request.
+///
+/// # Errors
+/// The frame is larger than the limits allow; the buffer is unchanged.
+pub fn encode_command(
+    buffer: &mut BytesMut,
+    limits: &Limits,
+    id: u64,
+    request: &Request,
+) -> Result<(), WireError> {
+    let (header, tail) = split(request);
+    let tail = tail.map_or(&[][..], |value| value);
+    encode(buffer, limits, (Kind::Command, id), (&header, HEADER_BYTES_USUAL), tail)
+}
+
+/// Returns true if the request is too large to copy, and should be sent with `command_pieces`.
+#[must_use]
+pub fn is_large_command(request: &Request) -> bool {
+    request.command.bytes() > LARGE_BYTES
+}
+
+/// Returns the frame of `encode_command` in pieces, without copying large values.
+///
+/// # Errors
+/// As for `encode_command`.
+pub fn command_pieces(
+    limits: &Limits,
+    id: u64,
+    request: &Request,
+) -> Result<Vec<Bytes>, WireError> {
+    let (header, tail) = split(request);
+    let shared = |part: &[u8]| match request.command.footprint() {
+        Footprint::Write { expect, .. } => find(expect.and_then(Expect::value), part),
+        Footprint::Updates(updates) => find(updates.iter().flat_map(KeyUpdate::values), part),
+        Footprint::Read(_) | Footprint::Range { .. } => None,
+    };
+    let mut body = Pieces::default();
+    body.append(&header, shared).map_err(|_| WireError::Malformed { kind: Kind::Command })?;
+    tail.into_iter().for_each(|value| body.push(value.clone()));
+    in_pieces(limits, (Kind::Command, id), body)
+}
+
+/// Splits a request into its header and its tail.
+#[inline]
+fn split(request: &Request) -> (RequestHeader<'_>, Option<&Value>) {
+    use CommandHeader as Header;
+    let (command, tail) = match request.command {
+        Command::Get { ref key } => (Header::Get { key: Raw(key) }, None),
+        Command::GetWithTtl { ref key } => (Header::GetWithTtl { key: Raw(key) }, None),
+        Command::Stat { ref key } => (Header::Stat { key: Raw(key) }, None),
+        Command::Put { ref key, ref value } => (Header::Put { key: Raw(key) }, Some(value)),
+        Command::PutWithTtl { ref key, ref value, ttl_ms } => {
+            (Header::PutWithTtl { key: Raw(key), ttl_ms }, Some(value))
+        }
+        Command::Delete { ref key } => (Header::Delete { key: Raw(key) }, None),
+        Command::Cas { ref key, ref expect, ref value } => {
+            let (key, expect) = (Raw(key), ExpectHeader::of(expect));
+            (Header::Cas { key, expect, has_value: value.is_some() }, value.as_ref())
+        }
+        Command::CasWithTtl { ref key, ref expect, ref value, ttl_ms } => {
+            let (key, expect) = (Raw(key), ExpectHeader::of(expect));
+            (Header::CasWithTtl { key, expect, ttl_ms }, Some(value))
+        }
+        Command::Incr { ref key, by } => (Header::Incr { key: Raw(key), by }, None),
+        Command::Update(ref it) => {
+            let (key, update) = (Raw(&it.key), Cow::Borrowed(&it.update));
+            (Header::Update { key, update }, Some(&it.operand))
+        }
+        Command::Transaction { ref updates } => {
+            (Header::Transaction { updates: UpdateList(Cow::Borrowed(updates)) }, None)
+        }
+        Command::Scan { set, ref prefix, ref after, items_max, bytes_max, keys_only } => {
+            let (prefix, after) = (Raw(prefix), after.as_deref().map(Raw));
+            (Header::Scan { set, prefix, after, items_max, bytes_max, keys_only }, None)
+        }
+        Command::Changes { set, after, items_max, bytes_max } => {
+            (Header::Changes { set, after, items_max, bytes_max }, None)
+        }
+        Command::Watch { set, ref prefix, after, bytes_max } => {
+            (Header::Watch { set, prefix: Raw(prefix), after, bytes_max }, None)
+        }
+    };
+    let Request { origin, consistency, ack_level, .. } = *request;
+    (RequestHeader { command, origin, consistency, ack_level }, tail)
+}
+
+/// Decodes the request in `frame`.
+///
+/// # Errors
+/// The frame is not exactly one request.
+pub fn decode_command<'a>(frame: impl Into<Frame<'a>>) -> Result<Request, WireError> {
+    use CommandHeader as Header;
+    let frame = frame.into();
+    let (header, mut tail) = decode_header::<RequestHeader<'_>>(frame, Kind::Command)?;
+    let RequestHeader { command, origin, consistency, ack_level } = header;
+    let share = |bytes: Raw<'_>| bytes.share(frame);
+    let mut value = || frame.share(std::mem::take(&mut tail));
+    let command = match command {
+        Header::Get { key } => Command::Get { key: share(key) },
+        Header::GetWithTtl { key } => Command::GetWithTtl { key: share(key) },
+        Header::Stat { key } => Command::Stat { key: share(key) },
+        Header::Put { key } => Command::Put { key: share(key), value: value() },
+        Header::PutWithTtl { key, ttl_ms } => {
+            Command::PutWithTtl { key: share(key), value: value(), ttl_ms }
+        }
+        Header::Delete { key } => Command::Delete { key: share(key) },
+        Header::Cas { key, expect, has_value } => {
+            let (key, expect) = (share(key), expect.share(frame));
+            Command::Cas { key, expect, value: has_value.then(value) }
+        }
+        Header::CasWithTtl { key, expect, ttl_ms } => {
+            let (key, expect) = (share(key), expect.share(frame));
+            Command::CasWithTtl { key, expect, value: value(), ttl_ms }
+        }
+        Header::Incr { key, by } => Command::Incr { key: share(key), by },
+        Header::Update { key, update } => Command::update(share(key), update.into_owned(), value()),
+        Header::Transaction { updates } => Command::Transaction { updates: updates.0.into_owned() },
+        Header::Scan { set, prefix, after, items_max, bytes_max, keys_only } => {
+            let (prefix, after) = (share(prefix), after.map(share));
+            Command::Scan { set, prefix, after, items_max, bytes_max, keys_only }
+        }
+        Header::Changes { set, after, items_max, bytes_max } => {
+            Command::Changes { set, after, items_max, bytes_max }
+        }
+        Header::Watch { set, prefix, after, bytes_max } => {
+            Command::Watch { set, prefix: share(prefix), after, bytes_max }
+        }
+    };
+    no_tail(frame.kind, tail)?;
+    Ok(Request { command, origin, consistency, ack_level })
+}
+
 #[derive(Serialize, Deserialize)]
-enum ExpectHeader<'a> {
+pub(super) enum ExpectHeader<'a> {
     Absent,
     Value(#[serde(borrow)] Raw<'a>),
     Revision(Revision),
 }
 
-/// An `Answer` without the value that is in the tail.
-#[derive(Serialize, Deserialize)]
-enum AnswerHeader<'a> {
-    /// The value is the tail.
-    Found {
-        position: Position,
-        revision: Revision,
-    },
-    Absent {
-        position: Position,
-    },
-    Written {
-        position: Position,
-        written: Written,
-    },
-    Mismatch {
-        position: Position,
-        found: Option<Revision>,
-    },
-    Rejected {
-        position: Position,
-        reason: Rejection,
-    },
-    Page {
-        position: Position,
-        #[serde(borrow)]
-        records: Vec<RecordHeader<'a>>,
-        more: bool,
-    },
-    Refused(Refusal),
-    Forgotten {
-        position: Position,
-    },
-    Moved {
-        configuration: Option<Configuration>,
-    },
-    Changes {
-        position: Position,
-        ends: Op,
-        #[serde(borrow)]
-        records: Vec<RecordHeader<'a>>,
-        #[serde(borrow)]
-        deleted: Vec<Raw<'a>>,
-    },
-}
-
-#[derive(Serialize, Deserialize)]
-pub(super) struct RecordHeader<'a> {
-    #[serde(borrow)]
-    key: Raw<'a>,
-    #[serde(borrow)]
-    value: Raw<'a>,
-    revision: Revision,
-}
-
-/// Appends a request, which has the number `id` on its connection.
-///
-/// # Errors
-/// The frame is larger than the limits allow; the buffer is unchanged.
-pub fn encode_request(
-    buffer: &mut BytesMut,
-    limits: &Limits,
-    id: u64,
-    request: &Request,
-) -> Result<(), WireError> {
-    let (header, tail) = request_header(request);
-    encode(buffer, limits, (Kind::Request, id), (&header, HEADER_BYTES_USUAL), tail)
-}
-
-/// Whether the request should be sent with `request_pieces`, because it is too large to be copied
-/// at once.
-#[must_use]
-pub fn is_large_request(request: &Request) -> bool {
-    request.operation.bytes() > LARGE_BYTES
-}
-
-/// The frame of `encode_request` in pieces; large values are not copied.
-///
-/// # Errors
-/// As for `encode_request`.
-pub fn request_pieces(
-    limits: &Limits,
-    id: u64,
-    request: &Request,
-) -> Result<Vec<Bytes>, WireError> {
-    let (header, _) = request_header(request);
-    let mut body = Pieces::default();
-    let encoded = body.append(&header, |part| find(request.operation.expected(), part));
-    encoded.map_err(|_| WireError::Malformed { kind: Kind::Request })?;
-    request.operation.value().into_iter().for_each(|value| body.push(value.clone()));
-    in_pieces(limits, (Kind::Request, id), body)
-}
-
-fn request_header(request: &Request) -> (RequestHeader<'_>, &[u8]) {
-    let (operation, tail) = operation_header(&request.operation);
-    let header = RequestHeader {
-        operation,
-        origin: request.origin,
-        read_level: request.read_level,
-        ack_level: request.ack_level,
-        expiry_ms: request.expiry_ms,
-    };
-    (header, tail)
-}
-
-fn operation_header(operation: &Operation) -> (OperationHeader<'_>, &[u8]) {
-    match operation {
-        Operation::Get { key } => (OperationHeader::Get { key: Raw(key) }, &[]),
-        Operation::Put { key, value } => (OperationHeader::Put { key: Raw(key) }, value),
-        Operation::Delete { key } => (OperationHeader::Delete { key: Raw(key) }, &[]),
-        Operation::Cas { key, expect, value } => {
-            let (key, expect) = (Raw(key), expect_header(expect));
-            let header = OperationHeader::Cas { key, expect, stores: value.is_some() };
-            (header, value.as_deref().unwrap_or_default())
+impl ExpectHeader<'_> {
+    pub(super) fn of(expect: &Expect) -> ExpectHeader<'_> {
+        match expect {
+            Expect::Absent => ExpectHeader::Absent,
+            Expect::Value(value) => ExpectHeader::Value(Raw(value)),
+            Expect::Revision(revision) => ExpectHeader::Revision(*revision),
         }
-        Operation::Incr { key, by } => (OperationHeader::Incr { key: Raw(key), by: *by }, &[]),
-        Operation::Scan { set, prefix, after, items_max, bytes_max } => {
-            let header = OperationHeader::Scan {
-                set: *set,
-                prefix: Raw(prefix),
-                after: after.as_deref().map(Raw),
-                items_max: *items_max,
-                bytes_max: *bytes_max,
-            };
-            (header, &[])
-        }
-        &Operation::Changes { set, after, items_max, bytes_max } => {
-            (OperationHeader::Changes { set, after, items_max, bytes_max }, &[])
-        }
-        Operation::PutFor { key, value, lifetime_ms } => {
-            (OperationHeader::PutFor { key: Raw(key), lifetime_ms: *lifetime_ms }, value)
-        }
-        Operation::CasFor { key, expect, value, lifetime_ms } => {
-            let (key, expect, lifetime_ms) = (Raw(key), expect_header(expect), *lifetime_ms);
-            (OperationHeader::CasFor { key, expect, lifetime_ms }, value)
+    }
+
+    pub(super) fn share(self, frame: Frame<'_>) -> Expect {
+        match self {
+            ExpectHeader::Absent => Expect::Absent,
+            ExpectHeader::Value(value) => Expect::Value(value.share(frame)),
+            ExpectHeader::Revision(revision) => Expect::Revision(revision),
         }
     }
 }
 
-fn expect_header(expect: &Expect) -> ExpectHeader<'_> {
-    match expect {
-        Expect::Absent => ExpectHeader::Absent,
-        Expect::Value(value) => ExpectHeader::Value(Raw(value)),
-        Expect::Revision(revision) => ExpectHeader::Revision(*revision),
+/// The updates of a transaction. An update is up to 30 times larger in memory than on the wire, so
+/// decoding fails after `TRANSACTION_KEYS_MAX` of them.
+#[derive(Serialize)]
+pub(super) struct UpdateList<'a>(pub(super) Cow<'a, [KeyUpdate]>);
+
+impl<'de> Deserialize<'de> for UpdateList<'_> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_seq(UpdateListVisitor).map(|it| UpdateList(Cow::Owned(it)))
     }
 }
 
-fn expect_of(header: ExpectHeader<'_>, frame: Frame<'_>) -> Expect {
-    match header {
-        ExpectHeader::Absent => Expect::Absent,
-        ExpectHeader::Value(value) => Expect::Value(value.share(frame)),
-        ExpectHeader::Revision(revision) => Expect::Revision(revision),
+struct UpdateListVisitor;
+
+impl<'de> Visitor<'de> for UpdateListVisitor {
+    type Value = Vec<KeyUpdate>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "at most {TRANSACTION_KEYS_MAX} updates")
     }
-}
 
-/// Decodes the request in `frame`. Its key and value share the frame's memory.
-///
-/// # Errors
-/// The frame is not exactly one request.
-pub fn decode_request<'a>(frame: impl Into<Frame<'a>>) -> Result<Request, WireError> {
-    let frame = frame.into();
-    let (header, tail) = decode_header::<RequestHeader<'_>>(frame, Kind::Request)?;
-    let (operation, tail_used) = operation_of(header.operation, frame, tail);
-    if !tail_used {
-        no_tail(frame.kind, tail)?;
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Vec<KeyUpdate>, A::Error> {
+        let claimed = list.size_hint().unwrap_or_default();
+        let mut updates = Vec::with_capacity(claimed.min(TRANSACTION_KEYS_MAX));
+        while let Some(update) = list.next_element()? {
+            if updates.len() == TRANSACTION_KEYS_MAX {
+                return Err(A::Error::invalid_length(claimed, &self));
+            }
+            updates.push(update);
+        }
+        Ok(updates)
     }
-    Ok(Request {
-        operation,
-        origin: header.origin,
-        read_level: header.read_level,
-        ack_level: header.ack_level,
-        expiry_ms: header.expiry_ms,
-    })
-}
-
-/// The operation, and whether it uses the tail.
-fn operation_of(header: OperationHeader<'_>, frame: Frame<'_>, tail: &[u8]) -> (Operation, bool) {
-    let key_of = |key: Raw<'_>| key.share(frame);
-    match header {
-        OperationHeader::Get { key } => (Operation::Get { key: key_of(key) }, false),
-        OperationHeader::Put { key } => {
-            (Operation::Put { key: key_of(key), value: Raw(tail).share(frame) }, true)
-        }
-        OperationHeader::Delete { key } => (Operation::Delete { key: key_of(key) }, false),
-        OperationHeader::Cas { key, expect, stores } => {
-            let expect = expect_of(expect, frame);
-            let value: Option<Value> = stores.then(|| Raw(tail).share(frame));
-            (Operation::Cas { key: key_of(key), expect, value }, stores)
-        }
-        OperationHeader::Incr { key, by } => (Operation::Incr { key: key_of(key), by }, false),
-        OperationHeader::Scan { set, prefix, after, items_max, bytes_max } => {
-            let (prefix, after) = (key_of(prefix), after.map(key_of));
-            (Operation::Scan { set, prefix, after, items_max, bytes_max }, false)
-        }
-        OperationHeader::Changes { set, after, items_max, bytes_max } => {
-            (Operation::Changes { set, after, items_max, bytes_max }, false)
-        }
-        OperationHeader::PutFor { key, lifetime_ms } => {
-            let value = Raw(tail).share(frame);
-            (Operation::PutFor { key: key_of(key), value, lifetime_ms }, true)
-        }
-        OperationHeader::CasFor { key, expect, lifetime_ms } => {
-            let (expect, value) = (expect_of(expect, frame), Raw(tail).share(frame));
-            (Operation::CasFor { key: key_of(key), expect, value, lifetime_ms }, true)
-        }
-    }
-}
-
-/// Appends the answer to request `id`.
-///
-/// # Errors
-/// The frame is larger than the limits allow; the buffer is unchanged.
-pub fn encode_answer(
-    buffer: &mut BytesMut,
-    limits: &Limits,
-    id: u64,
-    answer: &Answer,
-) -> Result<(), WireError> {
-    let (header, tail) = answer_header(answer);
-    encode(buffer, limits, (Kind::Answer, id), (&header, HEADER_BYTES_USUAL), tail)
-}
-
-/// Whether the answer should be sent with `answer_pieces`, because it is too large to be copied at
-/// once.
-#[must_use]
-pub fn is_large_answer(answer: &Answer) -> bool {
-    let (value, records) = contents(answer);
-    let values = value.into_iter().chain(records.iter().map(|it| &it.value));
-    values.map(Value::len).sum::<usize>() > LARGE_BYTES
-}
-
-/// The frame of `encode_answer` in pieces; large values are not copied.
-///
-/// # Errors
-/// As for `encode_answer`.
-pub fn answer_pieces(limits: &Limits, id: u64, answer: &Answer) -> Result<Vec<Bytes>, WireError> {
-    let (value, records) = contents(answer);
-    let (header, _) = answer_header(answer);
-    let mut body = Pieces::default();
-    let encoded = body.append(&header, |part| find(records.iter().map(|it| &it.value), part));
-    encoded.map_err(|_| WireError::Malformed { kind: Kind::Answer })?;
-    value.into_iter().for_each(|value| body.push(value.clone()));
-    in_pieces(limits, (Kind::Answer, id), body)
-}
-
-/// The parts of an answer that have values; the first is the tail.
-fn contents(answer: &Answer) -> (Option<&Value>, &[Record]) {
-    match answer {
-        Answer::Found { value, .. } => (Some(value), &[]),
-        Answer::Page { records, .. } | Answer::Changes { records, .. } => (None, records),
-        Answer::Absent { .. }
-        | Answer::Written { .. }
-        | Answer::Mismatch { .. }
-        | Answer::Rejected { .. }
-        | Answer::Refused(_)
-        | Answer::Forgotten { .. }
-        | Answer::Moved { .. } => (None, &[]),
-    }
-}
-
-fn answer_header(answer: &Answer) -> (AnswerHeader<'_>, &[u8]) {
-    let header = match *answer {
-        Answer::Found { position, revision, ref value } => {
-            return (AnswerHeader::Found { position, revision }, value);
-        }
-        Answer::Absent { position } => AnswerHeader::Absent { position },
-        Answer::Written { position, written } => AnswerHeader::Written { position, written },
-        Answer::Mismatch { position, found } => AnswerHeader::Mismatch { position, found },
-        Answer::Rejected { position, reason } => AnswerHeader::Rejected { position, reason },
-        Answer::Page { position, ref records, more } => {
-            AnswerHeader::Page { position, records: record_headers(records), more }
-        }
-        Answer::Refused(ref refusal) => AnswerHeader::Refused(refusal.clone()),
-        Answer::Forgotten { position } => AnswerHeader::Forgotten { position },
-        Answer::Moved { ref configuration } => {
-            AnswerHeader::Moved { configuration: configuration.clone() }
-        }
-        Answer::Changes { position, ends, ref records, ref deleted } => {
-            let deleted = deleted.iter().map(|key| Raw(key)).collect();
-            AnswerHeader::Changes { position, ends, records: record_headers(records), deleted }
-        }
-    };
-    (header, &[])
-}
-
-fn record_headers(records: &[Record]) -> Vec<RecordHeader<'_>> {
-    let headers = records.iter().map(|record| RecordHeader {
-        key: Raw(&record.key),
-        value: Raw(&record.value),
-        revision: record.revision,
-    });
-    headers.collect()
-}
-
-pub(super) fn records_of(headers: Vec<RecordHeader<'_>>, frame: Frame<'_>) -> Vec<Record> {
-    let record = |header: RecordHeader<'_>| Record {
-        key: header.key.share(frame),
-        value: header.value.share(frame),
-        revision: header.revision,
-    };
-    headers.into_iter().map(record).collect()
-}
-
-/// Decodes the answer in `frame`. Its keys and values share the frame's memory.
-///
-/// # Errors
-/// The frame is not exactly one answer.
-pub fn decode_answer<'a>(frame: impl Into<Frame<'a>>) -> Result<Answer, WireError> {
-    let frame = frame.into();
-    let (header, tail) = decode_header::<AnswerHeader<'_>>(frame, Kind::Answer)?;
-    let answer = match header {
-        AnswerHeader::Found { position, revision } => {
-            return Ok(Answer::Found { position, revision, value: Raw(tail).share(frame) });
-        }
-        AnswerHeader::Absent { position } => Answer::Absent { position },
-        AnswerHeader::Written { position, written } => Answer::Written { position, written },
-        AnswerHeader::Mismatch { position, found } => Answer::Mismatch { position, found },
-        AnswerHeader::Rejected { position, reason } => Answer::Rejected { position, reason },
-        AnswerHeader::Page { position, records, more } => {
-            Answer::Page { position, records: records_of(records, frame), more }
-        }
-        AnswerHeader::Refused(refusal) => Answer::Refused(refusal),
-        AnswerHeader::Forgotten { position } => Answer::Forgotten { position },
-        AnswerHeader::Moved { configuration } => Answer::Moved { configuration },
-        AnswerHeader::Changes { position, ends, records, deleted } => {
-            let deleted = deleted.into_iter().map(|key| key.share(frame)).collect();
-            Answer::Changes { position, ends, records: records_of(records, frame), deleted }
-        }
-    };
-    no_tail(frame.kind, tail)?;
-    Ok(answer)
 }

@@ -2,14 +2,13 @@
 //!
 //! A request is queued only before it is admitted, so a request that is refused from the queue is
 //! surely not done. A write that has its op is never refused: it is answered when it commits, or
-//! with `Answer::Moved` if this primary's role ends first.
+//! with `Reply::Moved` if this primary's role ends first.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use tandem_protocol::limits::LARGE_BYTES;
 use tandem_protocol::message::{
-    Answer, KEYS_ALONE, Operation, ReadLevel, Refusal, Rejection, Request, WATCH, WITHOUT_VALUE,
-    lifetime_bytes,
+    Command, Consistency, Footprint, Refusal, Rejection, Reply, Request,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::Time;
@@ -20,7 +19,7 @@ use tandem_protocol::types::{
 };
 
 use super::early::{Asker, EarlyWrites};
-use super::evaluate::Verdict;
+use super::evaluate::{Found, Verdict};
 use super::places::Places;
 use super::primary::{Phase, Primary};
 use super::transaction::Gathering;
@@ -41,20 +40,58 @@ pub struct Waiting {
 
 impl Waiting {
     fn bytes(&self) -> usize {
-        64 + self.request.operation.bytes()
+        64 + self.request.command.bytes()
     }
 
     /// The key set of which it reads a page; none if it does something else.
     fn page_of(&self) -> Option<KeySet> {
-        match self.request.operation {
-            Operation::Scan { set, .. } | Operation::Changes { set, .. } => Some(set),
-            Operation::Get { .. }
-            | Operation::Put { .. }
-            | Operation::Delete { .. }
-            | Operation::Cas { .. }
-            | Operation::PutFor { .. }
-            | Operation::CasFor { .. }
-            | Operation::Incr { .. } => None,
+        match self.request.command.footprint() {
+            Footprint::Range { set, .. } => Some(set),
+            Footprint::Read(_) | Footprint::Write { .. } | Footprint::Updates(_) => None,
+        }
+    }
+}
+
+/// What a point read returns about its key.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
+pub enum Projection {
+    Value,
+    ValueAndTtl,
+    LengthAndTtl,
+}
+
+impl Projection {
+    /// Returns the command that asks for this projection of `key`.
+    fn command(self, key: Key) -> Command {
+        match self {
+            Projection::Value => Command::Get { key },
+            Projection::ValueAndTtl => Command::GetWithTtl { key },
+            Projection::LengthAndTtl => Command::Stat { key },
+        }
+    }
+
+    /// Builds the reply to a point read. `expiry` is called only if the reply includes the TTL.
+    #[inline]
+    fn reply(
+        self,
+        ctx: &Context<'_>,
+        position: Position,
+        found: Found,
+        expiry: impl FnOnce() -> Option<Expiry>,
+    ) -> Reply {
+        let Some((value, revision)) = found else { return Reply::Absent { position } };
+        let ttl_ms = || {
+            let now = ctx.clock.map_or(Expiry(0), |(now, _)| now);
+            expiry().map(|it| it.0.saturating_sub(now.0).max(1))
+        };
+        match self {
+            Projection::Value => Reply::Found { position, revision, value },
+            Projection::ValueAndTtl => {
+                Reply::FoundWithTtl { position, revision, value, ttl_ms: ttl_ms() }
+            }
+            Projection::LengthAndTtl => {
+                Reply::Stat { position, revision, length: value.len() as u64, ttl_ms: ttl_ms() }
+            }
         }
     }
 }
@@ -71,8 +108,8 @@ pub enum Waiter {
 /// What a read of the store is for. It is small, because every `get` moves it several times.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum Read {
-    /// A client's `get`; `at` is the committed point when the read began, `mark` the request's.
-    Get { ticket: Ticket, until: Time, at: Op, mark: Option<u64> },
+    /// A client's `get`; `at` is the committed point when the read began.
+    Get { ticket: Ticket, until: Time, at: Op, projection: Projection },
     /// A client's `scan`, or its request for changes.
     Scan { waiting: Box<Waiting>, at: Op },
     /// To evaluate a write.
@@ -145,8 +182,8 @@ impl Requests {
                 self.pages_waiting.push_back(waiting);
                 self.tell_of_pages(ctx, set);
             }
-            None if waiting.request.operation.is_write() => self.writes_waiting.push_back(waiting),
-            None if waiting.request.read_level == ReadLevel::Confirmed => {
+            None if waiting.request.command.is_write() => self.writes_waiting.push_back(waiting),
+            None if waiting.request.consistency == Consistency::Confirmed => {
                 self.unconfirmed.push_back(waiting);
             }
             None => self.reads_waiting.push_back(waiting),
@@ -175,7 +212,7 @@ impl Requests {
     pub fn confirm_first(&mut self) -> Option<Waiting> {
         let mut waiting = self.unconfirmed.pop_front()?;
         self.bytes_waiting -= waiting.bytes();
-        waiting.request.read_level = ReadLevel::Linearizable;
+        waiting.request.consistency = Consistency::Linearizable;
         Some(waiting)
     }
 
@@ -324,13 +361,13 @@ fn fits_beside(ctx: &Context<'_>, waiting: &Waiting) -> bool {
 }
 
 pub(super) fn refuse(ctx: &mut Context<'_>, ticket: Ticket, refusal: Refusal) {
-    ctx.effect(WorkerEffect::Reply { ticket, answer: Answer::Refused(refusal) });
+    ctx.effect(WorkerEffect::Reply { ticket, answer: Reply::Refused(refusal) });
 }
 
 impl Replica {
     /// A client's request, already checked against the limits.
     pub fn on_request(&mut self, ctx: &mut Context<'_>, ticket: Ticket, request: Request) {
-        if request.read_level == ReadLevel::Any && !self.is_primary() {
+        if request.consistency.is_follower() && !self.is_primary() {
             return self.on_near_read(ctx, ticket, request);
         }
         let resigned = match &self.role {
@@ -341,14 +378,14 @@ impl Replica {
             let configuration = self.configuration.clone();
             return refuse(ctx, ticket, Refusal::NotPrimary { configuration });
         }
-        if request.expiry_ms == Some(WATCH) && !request.operation.is_write() {
+        if let Command::Watch { .. } = request.command {
             return self.on_watch(ctx, ticket, request);
         }
         let until = ctx.now + ctx.timing.queue;
         let waiting = Waiting { ticket, request, until, begun: None };
-        match waiting.request.read_level {
-            ReadLevel::Confirmed => self.on_confirmed_read(ctx, waiting),
-            ReadLevel::Linearizable | ReadLevel::Any => self.admit(ctx, waiting),
+        match waiting.request.consistency {
+            Consistency::Confirmed => self.on_confirmed_read(ctx, waiting),
+            Consistency::Linearizable | Consistency::Follower { .. } => self.admit(ctx, waiting),
         }
     }
 
@@ -359,7 +396,7 @@ impl Replica {
             ctx.pending_work.pages.other_came();
         }
         let has_turn = !is_page || ctx.pending_work.pages.may_begin(ctx.now);
-        if waiting.request.operation.is_write() {
+        if waiting.request.command.is_write() {
             if self.may_write(ctx) && fits_beside(ctx, &waiting) {
                 self.admit_write(ctx, waiting);
             } else if let Role::Primary(primary) = &mut self.role {
@@ -385,68 +422,71 @@ impl Replica {
             && ctx.has_room
     }
 
+    /// Starts a read. This replica is the primary, and holds its leases.
     fn read_for_client(&mut self, ctx: &mut Context<'_>, waiting: Waiting) {
-        if waiting.page_of().is_some() && waiting.request.expiry_ms == Some(WATCH) {
-            return self.answer_position(ctx, waiting.ticket);
+        let Waiting { ticket, until, .. } = waiting;
+        let (set, at, position) = (self.set, self.log.committed(), self.position());
+        let (key, projection) = match waiting.request.command {
+            Command::Get { key } => (key, Projection::Value),
+            Command::GetWithTtl { key } => (key, Projection::ValueAndTtl),
+            Command::Stat { key } => (key, Projection::LengthAndTtl),
+            Command::Scan { ref prefix, ref after, items_max, bytes_max, keys_only, .. } => {
+                let page_bytes_max = ctx.pending_work.pages.bytes_max(ctx.limits.page_bytes_max);
+                let size = PageSize {
+                    items_max: items_max.clamp(1, ctx.limits.page_items_max),
+                    bytes_max: bytes_max.clamp(1, page_bytes_max),
+                    keys_alone: keys_only,
+                };
+                let (prefix, after) = (prefix.clone(), after.clone());
+                let read = |token| StoreRead::Range { set, token, prefix, after, size };
+                return self.read_page(ctx, waiting, read);
+            }
+            Command::Changes { after, items_max, bytes_max, .. } => {
+                if after.loss_epoch != position.loss_epoch || after.op > at {
+                    return reject_changes(ctx, ticket, position);
+                }
+                let span = (after.op, at);
+                let items_max = items_max.clamp(1, ctx.limits.changes_items_max);
+                let bytes_max = bytes_max.clamp(1, ctx.limits.page_bytes_max);
+                let read = |token| StoreRead::Changes { set, token, span, items_max, bytes_max };
+                return self.read_page(ctx, waiting, read);
+            }
+            // `on_watch` queues only a watch that asks for the current position.
+            Command::Watch { .. } => return self.answer_position(ctx, ticket),
+            Command::Put { .. }
+            | Command::PutWithTtl { .. }
+            | Command::Delete { .. }
+            | Command::Cas { .. }
+            | Command::CasWithTtl { .. }
+            | Command::Incr { .. }
+            | Command::Update(_)
+            | Command::Transaction { .. } => unreachable!("writes go to `admit_write`"),
+        };
+        if let Some(found) = self.read_early(&key) {
+            let answer = projection.reply(ctx, position, found, || self.expiry_of(&key));
+            return ctx.effect(WorkerEffect::Reply { ticket, answer });
         }
-        let at = self.log.committed();
-        let (set, position) = (self.set, self.position());
         let Role::Primary(primary) = &mut self.role else { return };
         ctx.numbers.token += 1;
         let token = ReadToken(ctx.numbers.token);
-        if let Operation::Get { key } = waiting.request.operation {
-            let Waiting { ticket, until, request: Request { read_level, expiry_ms, .. }, .. } =
-                waiting;
-            // Where any copy may answer, it is an age.
-            let mark = expiry_ms.filter(|_| read_level == ReadLevel::Linearizable);
-            if let Some(answer) = self.read_early(&key) {
-                let answer = match mark {
-                    None => answer,
-                    Some(mark) => self.marked(ctx, answer, mark, self.expiry_of(&key)),
-                };
-                return ctx.effect(WorkerEffect::Reply { ticket, answer });
-            }
-            let Role::Primary(primary) = &mut self.role else { return };
-            primary.requests.begin_read(token, Read::Get { ticket, until, at, mark });
-            return ctx.effect(StoreRead::Get { set, token, key });
-        }
-        let page_bytes_max = ctx.pending_work.pages.bytes_max(ctx.limits.page_bytes_max);
-        let effect = match &waiting.request.operation {
-            Operation::Scan { prefix, after, items_max, bytes_max, .. } => StoreRead::Range {
-                set,
-                token,
-                prefix: prefix.clone(),
-                after: after.clone(),
-                size: PageSize {
-                    items_max: (*items_max).clamp(1, ctx.limits.page_items_max),
-                    bytes_max: (*bytes_max).clamp(1, page_bytes_max),
-                    keys_alone: *bytes_max == KEYS_ALONE,
-                },
-            },
-            Operation::Changes { after, items_max, bytes_max, .. } => {
-                if after.loss_epoch != position.loss_epoch || after.op > at {
-                    return reject_changes(ctx, waiting.ticket, position);
-                }
-                StoreRead::Changes {
-                    set,
-                    token,
-                    span: (after.op, at),
-                    items_max: (*items_max).clamp(1, ctx.limits.changes_items_max),
-                    bytes_max: (*bytes_max).clamp(1, ctx.limits.page_bytes_max),
-                }
-            }
-            Operation::Get { .. }
-            | Operation::Put { .. }
-            | Operation::Delete { .. }
-            | Operation::Cas { .. }
-            | Operation::PutFor { .. }
-            | Operation::CasFor { .. }
-            | Operation::Incr { .. } => return,
-        };
+        primary.requests.begin_read(token, Read::Get { ticket, until, at, projection });
+        ctx.effect(StoreRead::Get { set, token, key });
+    }
+
+    /// Starts the store read for one page of a scan or of changes.
+    fn read_page(
+        &mut self,
+        ctx: &mut Context<'_>,
+        waiting: Waiting,
+        read: impl FnOnce(ReadToken) -> StoreRead,
+    ) {
+        let at = waiting.begun.unwrap_or(self.log.committed());
+        let Role::Primary(primary) = &mut self.role else { return };
+        ctx.numbers.token += 1;
+        let token = ReadToken(ctx.numbers.token);
         ctx.pending_work.pages.begin(ctx.now);
-        let at = waiting.begun.unwrap_or(at);
         primary.requests.begin_read(token, Read::Scan { waiting: Box::new(waiting), at });
-        ctx.effect(effect);
+        ctx.effect(read(token));
     }
 
     /// A point read is done. Role and leases are checked now, after the value was read (rule 2).
@@ -463,51 +503,19 @@ impl Replica {
             return self.on_near_read_done(ctx, token, found);
         };
         match primary.requests.end_read(token) {
-            Some(Read::Get { ticket, at, mark, .. }) if serves => {
+            Some(Read::Get { ticket, at, projection, .. }) if serves => {
                 position.op = at;
-                let answer = match found {
-                    Some((value, revision)) => Answer::Found { position, revision, value },
-                    None => Answer::Absent { position },
-                };
-                let answer = match mark {
-                    None => answer,
-                    Some(mark) => self.marked(ctx, answer, mark, self.expiries.of(&key)),
-                };
+                let answer = projection.reply(ctx, position, found, || self.expiries.of(&key));
                 ctx.effect(WorkerEffect::Reply { ticket, answer });
             }
-            Some(Read::Get { ticket, until, mark, .. }) => {
-                let request = Request::read(Operation::Get { key });
-                let request = Request { expiry_ms: mark, ..request };
+            Some(Read::Get { ticket, until, projection, .. }) => {
+                let request = Request::new(projection.command(key));
                 let waiting = Waiting { ticket, request, until, begun: None };
                 primary.requests.enqueue(ctx, waiting);
             }
             Some(Read::Evaluate { waiting, at }) => self.evaluate_read(ctx, *waiting, at, found),
             Some(Read::Gather { number, index }) => self.gather(ctx, (number, index), found),
             Some(Read::Scan { .. } | Read::Copy { .. } | Read::Changes { .. }) | None => {}
-        }
-    }
-
-    /// The answer to a `get` in the form that its mark asks for. `expiry` is that of the key.
-    fn marked(
-        &self,
-        ctx: &Context<'_>,
-        answer: Answer,
-        mark: u64,
-        expiry: Option<Expiry>,
-    ) -> Answer {
-        match answer {
-            Answer::Found { position, revision, value } => {
-                let length = value.len() as u64;
-                let value = match mark {
-                    WITHOUT_VALUE => Value::copy_from_slice(&length.to_le_bytes()),
-                    _ => value,
-                };
-                let now = ctx.clock.map_or(Expiry(0), |(now, _)| now);
-                let left = expiry.map(|it| it.0.saturating_sub(now.0).max(1));
-                let record = Record { key: lifetime_bytes(left), value, revision };
-                Answer::Page { position, records: vec![record], more: false }
-            }
-            answer => answer,
         }
     }
 
@@ -532,7 +540,7 @@ impl Replica {
                     position.op = at;
                     let bytes = records.iter().map(|it| it.key.len() + it.value.len());
                     ctx.pending_work.pages.sent(bytes.sum());
-                    let answer = Answer::Page { position, records, more: through.is_some() };
+                    let answer = Reply::Page { position, records, more: through.is_some() };
                     ctx.effect(WorkerEffect::Reply { ticket: waiting.ticket, answer });
                 }
             },
@@ -556,7 +564,7 @@ impl Replica {
     fn scan_on(&mut self, ctx: &mut Context<'_>, scan: Waiting, begun: Op, looked_at: Key) {
         let Role::Primary(primary) = &mut self.role else { return };
         let Waiting { ticket, mut request, .. } = scan;
-        if let Operation::Scan { after, .. } = &mut request.operation {
+        if let Command::Scan { after, .. } = &mut request.command {
             *after = Some(looked_at);
         }
         let until = ctx.now + ctx.timing.queue;
@@ -585,7 +593,7 @@ impl Replica {
                 };
                 // See `Entry::no_op`.
                 deleted.retain(|key| !key.is_empty());
-                let answer = Answer::Changes { position, ends, records, deleted };
+                let answer = Reply::Changes { position, ends, records, deleted };
                 ctx.effect(WorkerEffect::Reply { ticket, answer });
             }
             Some(Read::Scan { waiting, .. }) => primary.requests.enqueue(ctx, *waiting),
@@ -726,7 +734,7 @@ impl Replica {
             let configuration = configuration.clone();
             match waiter {
                 Waiter::Write(ticket) => {
-                    let answer = Answer::Moved { configuration };
+                    let answer = Reply::Moved { configuration };
                     ctx.effect(WorkerEffect::Reply { ticket, answer });
                 }
                 Waiter::Judged(waiting, _) => {
@@ -739,6 +747,6 @@ impl Replica {
 
 /// Rejects a request for changes that are not all known.
 fn reject_changes(ctx: &mut Context<'_>, ticket: Ticket, position: Position) {
-    let answer = Answer::Rejected { position, reason: Rejection::ChangesForgotten };
+    let answer = Reply::Rejected { position, reason: Rejection::ChangesForgotten };
     ctx.effect(WorkerEffect::Reply { ticket, answer });
 }

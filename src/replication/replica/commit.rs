@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use tandem_protocol::message::{Answer, PeerMessage};
+use tandem_protocol::message::{PeerMessage, Reply};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Entry, Epoch, KeySet, Op, Position, Revision};
@@ -179,13 +179,13 @@ impl Replica {
         let position = Position { loss_epoch, epoch: entry.born, op: entry.op };
         primary.requests.committed(entry);
         if let Some(ticket) = primary.requests.early.committed(entry) {
-            let answer = Answer::Written { position, written: entry.written };
+            let answer = Reply::committed(position, entry.written);
             ctx.effect(WorkerEffect::Reply { ticket, answer });
         }
         while let Some(waiter) = primary.requests.next_waiter(entry.op) {
             match waiter {
                 Waiter::Write(ticket) => {
-                    let answer = Answer::Written { position, written: entry.written };
+                    let answer = Reply::committed(position, entry.written);
                     ctx.effect(WorkerEffect::Reply { ticket, answer });
                 }
                 Waiter::Judged(waiting, verdict) => {

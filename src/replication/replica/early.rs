@@ -15,13 +15,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-use tandem_protocol::message::{AckLevel, Answer, Fate, OnPending, Refusal, Request};
+use tandem_protocol::message::{AckLevel, Fate, OnPending, Refusal, Reply, Request};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::Time;
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::Ticket;
 use tandem_protocol::types::{Entry, Key, KeyChange, LinkId, Op, Origin, Position, Revision};
 
+use super::evaluate::Found;
 use super::primary::{Follower, Phase};
 use super::{Context, Replica, Role};
 use crate::effect::WorkerEffect;
@@ -110,15 +111,15 @@ impl Replica {
         request: &mut Request,
     ) -> Result<(), Refusal> {
         let Role::Primary(primary) = &self.role else { return Ok(()) };
-        let Some(on_pending) = ctx.key_rules.early(request) else { return Ok(()) };
-        let last = request.operation.key().and_then(|key| self.latest(key));
+        let Some(on_pending) = ctx.key_rules.early(&request.command) else { return Ok(()) };
+        let last = request.command.key().and_then(|key| self.latest(key));
         let shared = primary.needed().map(|it| it.accepted).max();
         if last.zip(shared).is_some_and(|((op, _), shared)| op > shared)
             && !planted(Mutant::PendingIgnored)
         {
             match on_pending {
                 OnPending::Wait => request.ack_level = AckLevel::Every,
-                OnPending::Refuse => return Err(Refusal::PENDING),
+                OnPending::Refuse => return Err(Refusal::PreviousWriteUnreplicated),
             }
         }
         Ok(())
@@ -145,22 +146,19 @@ impl Replica {
             for KeyChange { key, .. } in entry.changes() {
                 primary.requests.early.visible.insert(key.clone(), op);
             }
-            let answer = Answer::Written { position, written: entry.written };
+            let answer =
+                Reply::Written { position, written: entry.written, ack_level: AckLevel::Primary };
             ctx.effect(WorkerEffect::Reply { ticket, answer });
         }
     }
 
-    /// The answer to a read of a key whose newest answered write is not committed yet.
-    pub(super) fn read_early(&self, key: &Key) -> Option<Answer> {
+    /// Returns the state of `key` if its newest acknowledged write is not committed yet.
+    pub(super) fn read_early(&self, key: &Key) -> Option<Found> {
         let Role::Primary(primary) = &self.role else { return None };
         let op = *primary.requests.early.visible.get(key)?;
         let entry = self.log.window_after(Op(op.0 - 1)).next()?;
-        let position = self.position();
-        let revision = Revision { loss_epoch: position.loss_epoch, op };
-        Some(match entry.change_of(key)?.value {
-            Some(value) => Answer::Found { position, revision, value: value.clone() },
-            None => Answer::Absent { position },
-        })
+        let revision = Revision { loss_epoch: self.position().loss_epoch, op };
+        Some(entry.change_of(key)?.value.map(|value| (value.clone(), revision)))
     }
 
     /// What became of a write that was answered with this position; none if this replica would

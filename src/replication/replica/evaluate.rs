@@ -8,8 +8,8 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use tandem_protocol::message::{
-    AckLevel, Action, Answer, Expect, Operation, Present, Refusal, Rejection, Request, TRANSACTION,
-    Update, Updated,
+    AckLevel, Action, Command, Expect, KeyUpdate, Present, Refusal, Rejection, Reply, Request,
+    Updated,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{
@@ -25,7 +25,10 @@ use crate::effect::{ReadToken, StoreRead, WorkerEffect};
 /// The answer to a write that changes nothing.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum Verdict {
+    /// The key to delete does not exist.
     Absent,
+    /// The conditions hold, and there is nothing to write.
+    Unchanged,
     Mismatch(Option<Revision>),
     Rejected(Rejection),
     /// What a transaction has read.
@@ -33,12 +36,13 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    pub fn answer(self, position: Position) -> Answer {
+    pub fn answer(self, position: Position) -> Reply {
         match self {
-            Verdict::Absent => Answer::Absent { position },
-            Verdict::Mismatch(found) => Answer::Mismatch { position, found },
-            Verdict::Rejected(reason) => Answer::Rejected { position, reason },
-            Verdict::Records(records) => Answer::Page { position, records, more: false },
+            Verdict::Absent => Reply::Absent { position },
+            Verdict::Mismatch(found) => Reply::Mismatch { position, found },
+            Verdict::Rejected(reason) => Reply::Rejected { position, reason },
+            Verdict::Records(records) => Reply::Records { position, records },
+            Verdict::Unchanged => Reply::Unchanged { position },
         }
     }
 
@@ -49,6 +53,15 @@ impl Verdict {
     }
 }
 
+/// The reason that an update or a transaction is not applied.
+pub(super) enum Abort {
+    /// The stored data does not allow it. The reply counts as a read.
+    Failed(Verdict),
+    /// It exceeds a limit.
+    Refused(Refusal),
+}
+
+/// The value and revision of a key, or `None` if the key does not exist.
 pub(super) type Found = Option<(Value, Revision)>;
 
 impl Replica {
@@ -72,11 +85,11 @@ impl Replica {
         match self.dedup.look_up(&origin, position.loss_epoch) {
             Known::New => self.place_or_evaluate(ctx, waiting),
             Known::Done(position, written) => {
-                let answer = Answer::Written { position, written };
+                let answer = Reply::committed(position, written);
                 ctx.effect(WorkerEffect::Reply { ticket, answer });
             }
             Known::Forgotten => {
-                ctx.effect(WorkerEffect::Reply { ticket, answer: Answer::Forgotten { position } });
+                ctx.effect(WorkerEffect::Reply { ticket, answer: Reply::Forgotten { position } });
             }
             Known::NoBase => refuse(ctx, ticket, Refusal::BaseNeeded { base: position.revision() }),
         }
@@ -89,14 +102,14 @@ impl Replica {
             return refuse(ctx, waiting.ticket, refusal);
         }
         let Role::Primary(primary) = &mut self.role else { return };
-        if waiting.request.expiry_ms == Some(TRANSACTION) {
+        if let Command::Transaction { .. } = waiting.request.command {
             return self.begin_transaction(ctx, waiting);
         }
-        let Some(key) = waiting.request.operation.key() else { return };
+        let Some(key) = waiting.request.command.key() else { return };
         if let Some(held) = primary.requests.holds.get_mut(key) {
             return hold(ctx, held, waiting);
         }
-        let lifetime = waiting.request.operation.lifetime_ms();
+        let lifetime = waiting.request.command.ttl_ms();
         let full = primary.full(ctx.me, ctx.level).is_some();
         if lifetime.is_some()
             && let Err(refusal) = self.judge_lifetime(ctx, key)
@@ -109,8 +122,8 @@ impl Replica {
                 ticket,
                 request:
                     Request {
-                        operation:
-                            Operation::Put { key, value } | Operation::PutFor { key, value, .. },
+                        command:
+                            Command::Put { key, value } | Command::PutWithTtl { key, value, .. },
                         origin,
                         ack_level,
                         ..
@@ -123,7 +136,7 @@ impl Replica {
             }
             waiting => waiting,
         };
-        let Some(key) = waiting.request.operation.key().cloned() else { return };
+        let Some(key) = waiting.request.command.key().cloned() else { return };
         if let Some((op, found)) = self.latest(&key) {
             return self.judge(ctx, waiting, found, op);
         }
@@ -154,7 +167,7 @@ impl Replica {
         at: Op,
         found: Found,
     ) {
-        let Some(key) = waiting.request.operation.key().cloned() else { return };
+        let Some(key) = waiting.request.command.key().cloned() else { return };
         let Role::Primary(primary) = &mut self.role else { return };
         let held = primary.requests.holds.remove(&key).unwrap_or_default();
         self.judge(ctx, waiting, found, at);
@@ -166,17 +179,17 @@ impl Replica {
 
     /// Evaluates a conditional write on the value that was found, as of op `seen`.
     fn judge(&mut self, ctx: &mut Context<'_>, waiting: Waiting, found: Found, seen: Op) {
-        if let Some(update) = Update::of(&waiting.request) {
-            return self.judge_update(ctx, waiting, &update, found, seen);
+        if let Command::Update(_) = waiting.request.command {
+            return self.judge_update(ctx, waiting, found, seen);
         }
         let length = found.as_ref().map(|(value, _)| value.len());
-        match verdict(&waiting.request.operation, found) {
+        match verdict(&waiting.request.command, found) {
             Ok((change, written)) => {
                 let full = self.full(ctx).filter(|_| grows(&change, written, length));
                 if let Some(server) = full {
                     return refuse(ctx, waiting.ticket, Refusal::Full { server });
                 }
-                let Some(key) = waiting.request.operation.key().cloned() else { return };
+                let Some(key) = waiting.request.command.key().cloned() else { return };
                 let change = match change {
                     // A counter keeps its expiry.
                     Change::Put(value) if matches!(written, Written::Counter(_)) => {
@@ -185,9 +198,7 @@ impl Replica {
                             None => Change::Put(value),
                         }
                     }
-                    Change::Put(value) => {
-                        self.stored(ctx, value, waiting.request.operation.lifetime_ms())
-                    }
+                    Change::Put(value) => self.stored(ctx, value, waiting.request.command.ttl_ms()),
                     Change::Delete | Change::Expiring(..) | Change::Several(_) => change,
                 };
                 let Request { origin, ack_level, .. } = waiting.request;
@@ -198,54 +209,68 @@ impl Replica {
         }
     }
 
-    /// Evaluates an update in the same way (rule 21).
-    fn judge_update(
-        &mut self,
-        ctx: &mut Context<'_>,
-        waiting: Waiting,
-        update: &Update,
-        found: Found,
-        seen: Op,
-    ) {
-        let Operation::Cas { key, value: Some(operand), .. } = &waiting.request.operation else {
-            return;
+    /// Evaluates `Command::Update` on the state that was found, as of op `seen` (rule 21).
+    fn judge_update(&mut self, ctx: &mut Context<'_>, waiting: Waiting, found: Found, seen: Op) {
+        let Command::Update(update) = &waiting.request.command else { return };
+        let (change, written) = match self.evaluate_update(ctx, update, &found) {
+            Ok(Some(result)) => result,
+            Ok(None) => return self.answer_failed(ctx, waiting, Verdict::Unchanged, seen),
+            Err(abort) => return self.abort(ctx, waiting, abort, seen),
         };
-        let (ticket, expiry) = (waiting.ticket, self.expiry_of(key));
-        let present =
-            found.as_ref().map(|(value, revision)| Present { value, revision: *revision, expiry });
-        let now = ctx.clock.map_or(Expiry(0), |(now, _)| now);
-        let bytes_max = ctx.value_bytes_max;
-        let updated = match self.history_permits(key, &update.only) {
-            true => update.apply(present, operand, now, bytes_max as usize),
-            false => Updated::Unmet,
-        };
-        let (change, written) = match updated {
-            Updated::Changed(change, written) => (change, written),
-            Updated::Same => return self.answer_failed(ctx, waiting, Verdict::Absent, seen),
-            Updated::Unmet => {
-                let verdict = Verdict::Mismatch(found.map(|(_, revision)| revision));
-                return self.answer_failed(ctx, waiting, verdict, seen);
-            }
-            Updated::TooLong => return refuse(ctx, ticket, Refusal::ValueTooLarge { bytes_max }),
-            Updated::Rejected(reason) => {
-                return self.answer_failed(ctx, waiting, Verdict::Rejected(reason), seen);
-            }
-        };
-        if change.expiry().is_some()
-            && let Err(refusal) = self.judge_lifetime(ctx, key)
-        {
-            return refuse(ctx, ticket, refusal);
-        }
         let length = found.as_ref().map(|(value, _)| value.len());
-        let full = self.full(ctx).filter(|_| match update.action {
+        let full = self.full(ctx).filter(|_| match update.update.action {
             Action::Increment(_) => grows(&change, written, length),
             _ => is_longer(&change, length),
         });
         if let Some(server) = full {
-            return refuse(ctx, ticket, Refusal::Full { server });
+            return refuse(ctx, waiting.ticket, Refusal::Full { server });
         }
         let Request { origin, ack_level, .. } = waiting.request;
-        self.place(ctx, &Asker { ticket, origin, ack_level }, key.clone(), change, written);
+        let asker = Asker { ticket: waiting.ticket, origin, ack_level };
+        self.place(ctx, &asker, update.key.clone(), change, written);
+    }
+
+    /// Returns the change that an update makes to its key, or `None` if it changes nothing.
+    pub(super) fn evaluate_update(
+        &self,
+        ctx: &Context<'_>,
+        KeyUpdate { key, update, operand }: &KeyUpdate,
+        found: &Found,
+    ) -> Result<Option<(Change, Written)>, Abort> {
+        let (expiry, bytes_max) = (self.expiry_of(key), ctx.value_bytes_max);
+        let present =
+            found.as_ref().map(|&(ref value, revision)| Present { value, revision, expiry });
+        let now = ctx.clock.map_or(Expiry(0), |(now, _)| now);
+        let updated = match self.history_permits(key, &update.only) {
+            true => update.apply(present, operand, now, bytes_max as usize),
+            false => Updated::Unmet,
+        };
+        match updated {
+            Updated::Changed(change, written) => {
+                if change.expiry().is_some() {
+                    self.judge_lifetime(ctx, key).map_err(Abort::Refused)?;
+                }
+                Ok(Some((change, written)))
+            }
+            Updated::Same => Ok(None),
+            Updated::Unmet => Err(Abort::Failed(Verdict::Mismatch(present.map(|it| it.revision)))),
+            Updated::Rejected(reason) => Err(Abort::Failed(Verdict::Rejected(reason))),
+            Updated::TooLong => Err(Abort::Refused(Refusal::ValueTooLarge { bytes_max })),
+        }
+    }
+
+    /// Replies to an update or a transaction that is not applied.
+    pub(super) fn abort(
+        &mut self,
+        ctx: &mut Context<'_>,
+        waiting: Waiting,
+        abort: Abort,
+        seen: Op,
+    ) {
+        match abort {
+            Abort::Failed(verdict) => self.answer_failed(ctx, waiting, verdict, seen),
+            Abort::Refused(refusal) => refuse(ctx, waiting.ticket, refusal),
+        }
     }
 
     /// A failed condition is a read: it is answered once the write that it saw has committed, after
@@ -317,14 +342,14 @@ pub(super) fn is_longer(change: &Change, length: Option<usize>) -> bool {
 }
 
 /// The result of a conditional write: a change and its answer, or the reason why nothing changes.
-fn verdict(operation: &Operation, found: Found) -> Result<(Change, Written), Verdict> {
+fn verdict(command: &Command, found: Found) -> Result<(Change, Written), Verdict> {
     let revision = found.as_ref().map(|(_, revision)| *revision);
-    match operation {
-        Operation::Delete { .. } => match found {
+    match command {
+        Command::Delete { .. } => match found {
             Some(_) => Ok((Change::Delete, Written::Deleted)),
             None => Err(Verdict::Absent),
         },
-        Operation::Cas { expect, .. } | Operation::CasFor { expect, .. } => {
+        Command::Cas { expect, .. } | Command::CasWithTtl { expect, .. } => {
             let holds = match (expect, &found) {
                 (Expect::Absent, None) => true,
                 (Expect::Value(expected), Some((value, _))) => expected == value,
@@ -334,12 +359,12 @@ fn verdict(operation: &Operation, found: Found) -> Result<(Change, Written), Ver
             if !holds {
                 return Err(Verdict::Mismatch(revision));
             }
-            Ok(match operation.value() {
+            Ok(match command.value() {
                 Some(value) => (Change::Put(value.clone()), Written::Stored),
                 None => (Change::Delete, Written::Deleted),
             })
         }
-        Operation::Incr { by, .. } => {
+        Command::Incr { by, .. } => {
             let old = match &found {
                 None => 0,
                 Some((value, _)) => std::str::from_utf8(value)
@@ -350,11 +375,15 @@ fn verdict(operation: &Operation, found: Found) -> Result<(Change, Written), Ver
             let new = old.checked_add(*by).ok_or(Verdict::Rejected(Rejection::Overflow))?;
             Ok((Change::Put(Bytes::from(new.to_string())), Written::Counter(new)))
         }
-        Operation::Put { value, .. } | Operation::PutFor { value, .. } => {
+        Command::Put { value, .. } | Command::PutWithTtl { value, .. } => {
             Ok((Change::Put(value.clone()), Written::Stored))
         }
-        Operation::Get { .. } | Operation::Scan { .. } | Operation::Changes { .. } => {
-            Err(Verdict::Absent)
-        }
+        Command::Update(_) | Command::Transaction { .. } => unreachable!("see `evaluate_update`"),
+        Command::Get { .. }
+        | Command::GetWithTtl { .. }
+        | Command::Stat { .. }
+        | Command::Scan { .. }
+        | Command::Changes { .. }
+        | Command::Watch { .. } => unreachable!("reads go to `read_for_client`"),
     }
 }

@@ -28,13 +28,8 @@ impl Replica {
     }
 
     /// A change that stores `value`, for `lifetime_ms` from now on if that is given.
-    pub(super) fn stored(
-        &self,
-        ctx: &Context<'_>,
-        value: Value,
-        lifetime_ms: Option<u64>,
-    ) -> Change {
-        match (lifetime_ms, ctx.clock) {
+    pub(super) fn stored(&self, ctx: &Context<'_>, value: Value, ttl_ms: Option<u64>) -> Change {
+        match (ttl_ms, ctx.clock) {
             (Some(lifetime), Some((now, _))) => {
                 Change::Expiring(value, Expiry(now.0.saturating_add(lifetime)))
             }

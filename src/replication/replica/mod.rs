@@ -513,7 +513,9 @@ impl Replica {
                 self.on_behind(ctx, peer, epoch, committed);
             }
             PeerMessage::Watched { keep, .. } => self.on_watched(ctx, keep),
-            PeerMessage::Told { after, through, changes, .. } => {
+            // `wire::compat` upgrades this message, unless it is malformed.
+            PeerMessage::LegacyBackfill { .. } => {}
+            PeerMessage::Backfill { after, through, changes, .. } => {
                 self.on_backfill(ctx, after, through, changes);
             }
             PeerMessage::Space { level, .. } => self.on_level(ctx, sender, level),

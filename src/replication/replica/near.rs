@@ -12,9 +12,9 @@
 
 use std::collections::VecDeque;
 
-use tandem_protocol::message::{Answer, Operation, Refusal, Request};
+use tandem_protocol::message::{Command, Consistency, Refusal, Reply, Request};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::time::{Span, Time};
+use tandem_protocol::time::Time;
 use tandem_protocol::types::Ticket;
 use tandem_protocol::types::{Epoch, Key, KeySet, LinkId, Op, Revision, Value};
 
@@ -108,9 +108,9 @@ impl Replica {
     pub(super) fn on_near_read(&mut self, ctx: &mut Context<'_>, ticket: Ticket, request: Request) {
         let now = ctx.now;
         let loss_epoch = self.position().loss_epoch;
-        let seen = request.origin.map(|it| it.base).unwrap_or_default();
-        let age = Span::from_millis(request.expiry_ms.unwrap_or_default());
-        let Operation::Get { key } = request.operation else {
+        let (Command::Get { key }, Consistency::Follower { staleness_max, seen }) =
+            (request.command, request.consistency)
+        else {
             return self.send_to_primary(ctx, ticket);
         };
         let Role::Secondary(secondary) = &mut self.role else {
@@ -124,7 +124,7 @@ impl Replica {
             return self.send_to_primary(ctx, ticket);
         }
         let seen = if seen.loss_epoch < loss_epoch { Revision::default() } else { seen };
-        let not_before = Time(now.0.saturating_sub(age.0));
+        let not_before = Time(now.0.saturating_sub(staleness_max.0));
         let until = now + ctx.timing.lease;
         let read = Waiting { ticket, key, seen, not_before, until };
         let (set, committed) = (self.set, self.log.committed());
@@ -219,11 +219,11 @@ impl Replica {
         let answer = match found {
             Some((value, revision)) => {
                 position.op = at.max(revision.op);
-                Answer::Found { position, revision, value }
+                Reply::Found { position, revision, value }
             }
             // It may have been deleted meanwhile: nothing shows at which op.
             None if committed > at => return self.send_to_primary(ctx, ticket),
-            None => Answer::Absent { position },
+            None => Reply::Absent { position },
         };
         ctx.effect(WorkerEffect::Reply { ticket, answer });
     }

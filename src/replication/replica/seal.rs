@@ -86,13 +86,13 @@ impl Replica {
         is_durable.then(|| ToMeta::Sealed { seal, committed: self.log.committed() })
     }
 
-    /// The same message for an old replica that `keep_for` has moved beyond the loss epoch of its
+    /// The report for an old replica that `keep_for` has moved beyond the loss epoch of its
     /// lost key set.
     #[must_use]
     pub fn kept_report(&self, lost: &Configuration) -> Option<ToMeta> {
         let loss_epoch = self.position().loss_epoch;
         let seal = Seal { set: self.set, epoch: self.epoch(), loss_epoch };
         let is_kept = seal.epoch == lost.epoch && loss_epoch > lost.loss_epoch;
-        is_kept.then(|| ToMeta::Sealed { seal, committed: self.log.committed() })
+        is_kept.then_some(ToMeta::OldCopyKept(seal))
     }
 }

@@ -3,16 +3,14 @@
 //! The newest values of all keys are gathered first. Meanwhile later writes to them wait, as behind
 //! any write that is evaluated (`evaluate`). So the updates are judged on one state of the key set.
 
-use tandem_protocol::message::{
-    Action, KeyUpdate, Present, Refusal, Request, Updated, transaction_of,
-};
+use tandem_protocol::message::{Action, KeyUpdate, Refusal, Request};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::types::{Change, Expiry, Op, Part, Record, Written};
+use tandem_protocol::types::{Change, Op, Part, Record, Written};
 
 use super::admission::{Read, Waiting, refuse};
 use super::copy::Run;
 use super::early::Asker;
-use super::evaluate::{Found, Verdict, hold, is_longer};
+use super::evaluate::{Abort, Found, Verdict, hold, is_longer};
 use super::{Context, Replica, Role};
 use crate::effect::{ReadToken, StoreRead};
 
@@ -22,7 +20,7 @@ pub struct Gathering {
     /// The token of its first read.
     number: ReadToken,
     pub waiting: Waiting,
-    updates: Vec<KeyUpdate>,
+
     /// What is known of each key.
     found: Vec<Option<Found>>,
     /// The newest op that any of it comes from.
@@ -33,10 +31,10 @@ impl Replica {
     pub(super) fn begin_transaction(&mut self, ctx: &mut Context<'_>, waiting: Waiting) {
         let spread = ctx.view.spread();
         let is_here = |it: &KeyUpdate| spread.key_set(&it.key) == self.set;
-        let updates = transaction_of(&waiting.request).filter(|all| all.iter().all(is_here));
-        let Some(updates) = updates else {
+        let updates = waiting.request.command.updates();
+        if !updates.iter().all(is_here) {
             return refuse(ctx, waiting.ticket, Refusal::Malformed);
-        };
+        }
         let Role::Primary(primary) = &mut self.role else { return };
         let fed =
             primary.followers.iter().filter(|(_, it)| it.run.as_ref().is_none_or(Run::is_started));
@@ -72,7 +70,7 @@ impl Replica {
                 ctx.effect(StoreRead::Get { set: self.set, token, key });
             }
         }
-        let gathering = Gathering { number, waiting, updates, found, seen };
+        let gathering = Gathering { number, waiting, found, seen };
         if gathering.found.iter().all(Option::is_some) {
             self.end_transaction(ctx, gathering);
         } else {
@@ -99,81 +97,67 @@ impl Replica {
 
     /// Judges a transaction. The writes that waited behind it continue.
     fn end_transaction(&mut self, ctx: &mut Context<'_>, gathering: Gathering) {
-        let Gathering { waiting, updates, found, seen, .. } = gathering;
+        let Gathering { waiting, found, seen, .. } = gathering;
+        let updates = waiting.request.command.updates();
         let Role::Primary(primary) = &mut self.role else { return };
         let held = updates.iter().filter_map(|it| primary.requests.holds.remove(&it.key));
         let held: Vec<Waiting> = held.flatten().collect();
         let found: Vec<Found> = found.into_iter().flatten().collect();
-        self.judge_transaction(ctx, waiting, &updates, &found, seen);
+        match self.evaluate_transaction(ctx, updates, &found) {
+            Ok(parts) => {
+                let Request { origin, ack_level, .. } = waiting.request;
+                let asker = Asker { ticket: waiting.ticket, origin, ack_level };
+                let key = parts[0].key.clone();
+                self.place(ctx, &asker, key, Change::Several(parts), Written::Stored);
+            }
+            Err(abort) => self.abort(ctx, waiting, abort, seen),
+        }
         for waiting in held {
             self.admit_write(ctx, waiting);
         }
         self.try_hand_over(ctx);
     }
 
-    fn judge_transaction(
-        &mut self,
-        ctx: &mut Context<'_>,
-        waiting: Waiting,
+    /// Returns the changes of a transaction, at least one, or the reason that it writes nothing.
+    fn evaluate_transaction(
+        &self,
+        ctx: &Context<'_>,
         updates: &[KeyUpdate],
         found: &[Found],
-        seen: Op,
-    ) {
-        let (ticket, bytes_max) = (waiting.ticket, ctx.value_bytes_max);
-        let now = ctx.clock.map_or(Expiry(0), |(now, _)| now);
+    ) -> Result<Vec<Part>, Abort> {
+        let bytes_max = ctx.value_bytes_max;
+        let too_large = Err(Abort::Refused(Refusal::TransactionTooLarge { bytes_max }));
         let mut parts: Vec<Part> = Vec::new();
         let mut value_bytes = 0;
-        for (KeyUpdate { key, update, operand }, found) in updates.iter().zip(found) {
-            let expiry = self.expiry_of(key);
-            let present =
-                found.as_ref().map(|&(ref value, revision)| Present { value, revision, expiry });
-            let updated = match self.history_permits(key, &update.only) {
-                true => update.apply(present, operand, now, bytes_max as usize),
-                false => Updated::Unmet,
+        for (update, found) in updates.iter().zip(found) {
+            let change = match self.evaluate_update(ctx, update, found) {
+                Ok(Some((change, _))) => change,
+                Ok(None) => continue,
+                Err(Abort::Failed(Verdict::Mismatch(_))) if planted(Mutant::HalfTransaction) => {
+                    continue;
+                }
+                Err(abort) => return Err(abort),
             };
-            let change = match updated {
-                Updated::Changed(change, _) => change,
-                Updated::Same => continue,
-                Updated::Unmet if planted(Mutant::HalfTransaction) => continue,
-                Updated::Unmet => {
-                    let revision = found.as_ref().map(|&(_, revision)| revision);
-                    return self.answer_failed(ctx, waiting, Verdict::Mismatch(revision), seen);
-                }
-                Updated::Rejected(reason) => {
-                    return self.answer_failed(ctx, waiting, Verdict::Rejected(reason), seen);
-                }
-                Updated::TooLong => {
-                    return refuse(ctx, ticket, Refusal::ValueTooLarge { bytes_max });
-                }
-            };
-            if change.expiry().is_some()
-                && let Err(refusal) = self.judge_lifetime(ctx, key)
-            {
-                return refuse(ctx, ticket, refusal);
-            }
             // A small update can produce a large value, and all of them go into one entry.
             value_bytes += change.value().map_or(0, |it| it.len());
             if value_bytes > bytes_max as usize {
-                return refuse(ctx, ticket, Refusal::ValueTooLarge { bytes_max });
+                return too_large;
             }
             let length = found.as_ref().map(|(value, _)| value.len());
             if let Some(server) = self.full(ctx).filter(|_| is_longer(&change, length)) {
-                return refuse(ctx, ticket, Refusal::Full { server });
+                return Err(Abort::Refused(Refusal::Full { server }));
             }
-            let (key, expiry) = (key.clone(), change.expiry());
+            let (key, expiry) = (update.key.clone(), change.expiry());
             parts.push(Part { key, value: change.value().cloned(), expiry });
         }
-        let Some(first) = parts.first() else {
-            let verdict = reads(updates, found);
-            if verdict.bytes() > ctx.limits.page_bytes_max.max(bytes_max) as usize {
-                return refuse(ctx, ticket, Refusal::ValueTooLarge { bytes_max });
-            }
-            return self.answer_failed(ctx, waiting, verdict, seen);
-        };
-        let key = first.key.clone();
-        let Request { origin, ack_level, .. } = waiting.request;
-        let asker = Asker { ticket, origin, ack_level };
-        self.place(ctx, &asker, key, Change::Several(parts), Written::Stored);
+        if !parts.is_empty() {
+            return Ok(parts);
+        }
+        let verdict = reads(updates, found);
+        if verdict.bytes() > ctx.limits.page_bytes_max.max(bytes_max) as usize {
+            return too_large;
+        }
+        Err(Abort::Failed(verdict))
     }
 }
 
@@ -184,5 +168,9 @@ fn reads(updates: &[KeyUpdate], found: &[Found]) -> Verdict {
         let (value, revision) = found.clone()?;
         Some(Record { key: it.key.clone(), value, revision })
     });
-    if updates.iter().any(is_read) { Verdict::Records(records.collect()) } else { Verdict::Absent }
+    if updates.iter().any(is_read) {
+        Verdict::Records(records.collect())
+    } else {
+        Verdict::Unchanged
+    }
 }

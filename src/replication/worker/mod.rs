@@ -35,9 +35,7 @@ use tandem_protocol::Machine;
 use tandem_protocol::lateness::Lateness;
 use tandem_protocol::limits::Limits;
 use tandem_protocol::message::{
-    AckLevel, Answer, Disk, KeyRules, Operation, ReadLevel, Refusal, Registration, Request,
-    SizeLimits, StoredSet, TRANSACTION, ToMeta, UPDATE, Update, WATCH, WITH_LIFETIME,
-    WITHOUT_VALUE, transaction_of,
+    Disk, KeyRules, Refusal, Registration, Reply, Request, SizeLimits, StoredSet, ToMeta,
 };
 use tandem_protocol::placement;
 use tandem_protocol::space::{Level, Space};
@@ -419,7 +417,7 @@ impl Worker {
         request: Request,
         effects: &mut Vec<WorkerEffect>,
     ) {
-        let refuse = |refusal| WorkerEffect::Reply { ticket, answer: Answer::Refused(refusal) };
+        let refuse = |refusal| WorkerEffect::Reply { ticket, answer: Reply::Refused(refusal) };
         if self.halt.is_some() {
             return effects.push(refuse(Refusal::Busy));
         }
@@ -441,44 +439,8 @@ impl Worker {
         if self.me.is_none() || self.view.sets.is_empty() {
             return Err(Refusal::Unborn);
         }
-        if let Some(key) = request.operation.key() {
-            if key.is_empty() {
-                return Err(Refusal::EmptyKey);
-            }
-            if key.len() > self.accepts.key_bytes_max as usize {
-                return Err(Refusal::KeyTooLarge { bytes_max: self.accepts.key_bytes_max });
-            }
-        }
-        let value = request.operation.value();
-        if value.is_some_and(|value| value.len() > self.accepts.value_bytes_max as usize) {
-            return Err(Refusal::ValueTooLarge { bytes_max: self.accepts.value_bytes_max });
-        }
-        let is_get = matches!(request.operation, Operation::Get { .. });
-        let is_served = match request.read_level {
-            ReadLevel::Linearizable => match request.expiry_ms {
-                None => true,
-                Some(WITH_LIFETIME | WITHOUT_VALUE) => is_get,
-                Some(WATCH) => matches!(request.operation, Operation::Scan { .. }),
-                Some(UPDATE) if Update::of(request).is_none() => return Err(Refusal::Malformed),
-                Some(TRANSACTION) if transaction_of(request).is_none() => {
-                    return Err(Refusal::Malformed);
-                }
-                Some(UPDATE | TRANSACTION) => true,
-                Some(_) => false,
-            },
-            ReadLevel::Any => is_get,
-            ReadLevel::Confirmed => is_get && request.expiry_ms.is_none(),
-        };
-        let is_early = request.ack_level == AckLevel::Primary;
-        if !is_served || is_early && !request.operation.is_write() {
-            return Err(Refusal::Unsupported);
-        }
-        let nameless = request.origin.is_none_or(|it| it.number.0 == 0);
-        let lifeless = request.operation.lifetime_ms() == Some(0);
-        if request.operation.is_write() && (nameless || lifeless) {
-            return Err(Refusal::Malformed);
-        }
-        let set = request.operation.set_in(self.view.spread());
+        request.validate(self.accepts)?;
+        let set = request.command.set_in(self.view.spread());
         match self.view.set(set) {
             None => Err(Refusal::UnknownSet),
             Some(entry) => match entry.state {

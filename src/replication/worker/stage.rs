@@ -7,10 +7,10 @@ use bytes::Bytes;
 use tandem_protocol::Machine;
 use tandem_protocol::limits::Limits;
 use tandem_protocol::message::{
-    AckLevel, Answer, KeyRules, KeyUpdate, LeaseAsk, OnPending, Operation, PeerMessage, ReadLevel,
-    Request, TRANSACTION, ToServer, transaction_operation,
+    AckLevel, Command, Consistency, KeyRules, KeyUpdate, LeaseAsk, OnPending, PeerMessage, Reply,
+    Request, ToServer,
 };
-use tandem_protocol::time::Time;
+use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::Ticket;
 use tandem_protocol::types::{
@@ -218,35 +218,24 @@ impl Stage {
         })
     }
 
-    pub fn request(&mut self, operation: Operation) -> u64 {
-        self.request_with(operation, AckLevel::Every, None)
+    pub fn request(&mut self, operation: Command) -> u64 {
+        self.request_with(operation, AckLevel::Every)
     }
 
     /// A write of several keys at once.
     pub fn transact(&mut self, updates: Vec<KeyUpdate>) -> u64 {
-        self.request_with(transaction_operation(updates), AckLevel::Every, Some(TRANSACTION))
+        self.request(Command::Transaction { updates })
     }
 
-    /// An operation that means what `mark` says.
-    pub fn request_with(
-        &mut self,
-        operation: Operation,
-        ack_level: AckLevel,
-        mark: Option<u64>,
-    ) -> u64 {
+    /// A command with the given acknowledgement level.
+    pub fn request_with(&mut self, operation: Command, ack_level: AckLevel) -> u64 {
         let origin = Origin {
             session: SessionId(7),
             number: RequestNumber(self.requests + 1),
             answered_below: RequestNumber(1),
             base: Revision::default(),
         };
-        let request = Request {
-            operation,
-            origin: Some(origin),
-            read_level: Default::default(),
-            ack_level,
-            expiry_ms: mark,
-        };
+        let request = Request { origin: Some(origin), ack_level, ..Request::new(operation) };
         let number = self.send(request);
         self.settle();
         number
@@ -262,14 +251,10 @@ impl Stage {
 
     /// A read that any copy may answer, by a client that has seen op `seen`.
     pub fn read_near(&mut self, age_ms: u64, seen: u64) -> u64 {
-        let base = Revision { loss_epoch: LossEpoch(0), op: Op(seen) };
-        let (number, answered_below) = (RequestNumber(0), RequestNumber(0));
-        let origin = Origin { session: SessionId(7), number, answered_below, base };
+        let seen = Revision { loss_epoch: LossEpoch(0), op: Op(seen) };
         let number = self.send(Request {
-            origin: Some(origin),
-            read_level: ReadLevel::Any,
-            expiry_ms: Some(age_ms),
-            ..Request::read(Operation::Get { key: Bytes::from_static(b"k") })
+            consistency: Consistency::Follower { staleness_max: Span::from_millis(age_ms), seen },
+            ..Request::new(Command::Get { key: Bytes::from_static(b"k") })
         });
         self.settle();
         number
@@ -277,11 +262,11 @@ impl Stage {
 
     /// A read that the followers have to confirm, without the ticks that would follow.
     pub fn read_confirmed(&mut self) -> u64 {
-        let read = Request::read(Operation::Get { key: Bytes::from_static(b"k") });
-        self.send(Request { read_level: ReadLevel::Confirmed, ..read })
+        let read = Request::new(Command::Get { key: Bytes::from_static(b"k") });
+        self.send(Request { consistency: Consistency::Confirmed, ..read })
     }
 
-    pub fn answer(&self, request: u64) -> Option<&Answer> {
+    pub fn answer(&self, request: u64) -> Option<&Reply> {
         self.effects.iter().find_map(|effect| match effect {
             WorkerEffect::Reply { ticket, answer } if ticket.request == request => Some(answer),
             _ => None,
@@ -297,12 +282,12 @@ impl Stage {
     /// A write that is done once the primary has it.
     pub fn put_early(&mut self, value: &str) -> u64 {
         let (key, value) = (Bytes::from_static(b"k"), Bytes::from(value.to_owned()));
-        self.request_with(Operation::Put { key, value }, AckLevel::Primary, None)
+        self.request_with(Command::Put { key, value }, AckLevel::Primary)
     }
 
     pub fn put(&mut self, value: &str) -> u64 {
         let (key, value) = (Bytes::from_static(b"k"), Bytes::from(value.to_owned()));
-        self.request(Operation::Put { key, value })
+        self.request(Command::Put { key, value })
     }
 }
 

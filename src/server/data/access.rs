@@ -125,17 +125,17 @@ impl Pass {
     pub fn judge(&mut self, connection: &Connection, request: &Request) -> Result<(), Refusal> {
         self.refresh();
         let Some(grant) = &self.grant else { return Ok(()) };
-        if !grant.allows(request) {
+        if !grant.allows(&request.command) {
             if !std::mem::replace(&mut self.is_told, true) {
                 let client = self.name.as_deref().unwrap_or_default();
-                let operation = request.operation.name();
+                let operation = request.command.name();
                 // Never log the key: it may be a secret, and logs go into debug bundles.
                 tracing::warn!(client, operation, "permission denied by [access]");
             }
-            return Err(Refusal::FORBIDDEN);
+            return Err(Refusal::PermissionDenied);
         }
-        if self.is_over_quota && request.stores() {
-            return Err(Refusal::OVER_QUOTA);
+        if self.is_over_quota && request.command.stores() {
+            return Err(Refusal::QuotaExceeded);
         }
         if grant.requests.is_none() && grant.bytes.is_none() {
             return Ok(());
@@ -150,7 +150,7 @@ impl Pass {
         if let Some(a_second) = grant.bytes {
             let sent = connection.sent_bytes();
             let answers = sent - std::mem::replace(&mut self.sent, sent);
-            self.used.bytes.add(now, request.operation.bytes() as u64 + answers, a_second);
+            self.used.bytes.add(now, request.command.bytes() as u64 + answers, a_second);
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use tandem_os::clock;
-use tandem_protocol::message::{Answer, Operation, Request};
+use tandem_protocol::message::{Command, Reply, Request};
 use tandem_protocol::space::Space;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::Ticket;
@@ -33,7 +33,7 @@ const EVERY: Duration = Duration::from_secs(1);
 /// What all workers of a server note together.
 #[derive(Debug, Default)]
 pub struct Shared {
-    requests: [Waits; Operation::NAMES.len()],
+    requests: [Waits; Command::NAMES.len()],
     /// From the first batch that waits for the disk until it is durable.
     pub syncs: Waits,
 }
@@ -41,8 +41,8 @@ pub struct Shared {
 /// The figures of one worker.
 #[derive(Debug, Default)]
 pub struct Figures {
-    requests: [AtomicU64; Operation::NAMES.len()],
-    answers: [AtomicU64; Answer::NAMES.len()],
+    requests: [AtomicU64; Command::NAMES.len()],
+    answers: [AtomicU64; Reply::NAMES.len()],
     /// The request that is being timed, since when, and its operation; 0 if there is none.
     timed: [AtomicU64; 4],
     waits: Arc<Shared>,
@@ -87,7 +87,7 @@ impl Figures {
 
     /// A client's request has come.
     pub fn on_request(&self, ticket: Ticket, request: &Request) {
-        let kind = request.name_index();
+        let kind = request.command.name_index();
         add(&self.requests[kind], 1);
         if self.requests[kind].load(Relaxed).is_multiple_of(TIMED) {
             let [link, request, since, operation] = &self.timed;
@@ -102,7 +102,7 @@ impl Figures {
     }
 
     /// A request is answered.
-    pub fn on_answer(&self, ticket: Ticket, answer: &Answer) {
+    pub fn on_answer(&self, ticket: Ticket, answer: &Reply) {
         let kind = answer.name_index();
         add(&self.answers[kind], 1);
         let [link, request, since, operation] = &self.timed;
@@ -186,13 +186,13 @@ impl MetricsSource for Server {
             names.iter().enumerate().map(row).collect::<Vec<_>>()
         };
         let requests =
-            rows(&Operation::NAMES, "operation", &|kind| self.sum(|it| &it.requests[kind]));
+            rows(&Command::NAMES, "operation", &|kind| self.sum(|it| &it.requests[kind]));
         sheet.counters("requests", "Client requests by operation", requests);
-        let answers = rows(&Answer::NAMES, "outcome", &|kind| self.sum(|it| &it.answers[kind]));
+        let answers = rows(&Reply::NAMES, "outcome", &|kind| self.sum(|it| &it.answers[kind]));
         sheet.counters("answers", "Responses to clients by outcome", answers);
         let help = "Server-side request latency, sampled from 1 in 64 requests";
         let waits = &self.0.figures[0].waits;
-        let by_operation = Operation::NAMES.iter().zip(&waits.requests);
+        let by_operation = Command::NAMES.iter().zip(&waits.requests);
         sheet.waits("request_seconds", help, "operation", by_operation);
         let help = "Disk commit latency, from the first write of a batch until the batch is \
             durable";

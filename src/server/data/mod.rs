@@ -9,6 +9,7 @@
 //! process ends once every worker may exit, or at once if the metaserver refuses it.
 
 mod access;
+mod codec;
 mod failovers;
 mod figures;
 mod files;

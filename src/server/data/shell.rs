@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use tandem_disk::durable::base::BaseError;
 use tandem_net::{self as net, CloseReason, Connection, Endpoint};
-use tandem_protocol::message::{Answer, ClusterAnswer, Delay, PeerMessage, Refusal, ToMeta};
+use tandem_protocol::message::{ClusterAnswer, Delay, PeerMessage, Refusal, Reply, ToMeta};
 use tandem_protocol::types::Ticket;
 use tandem_protocol::types::{Epoch, KeySet, LinkId, Member, WorkerId};
 use tandem_protocol::view::View;
@@ -191,28 +191,19 @@ impl ServerShell {
         let _ = self.reports.send(report);
     }
 
-    fn reply(&mut self, ticket: Ticket, answer: &Answer) {
+    fn reply(&mut self, ticket: Ticket, answer: &Reply) {
         self.figures.on_answer(ticket, answer);
         let Some(connection) = self.clients.get(&ticket.link) else { return };
-        let is_read =
-            matches!(answer, Answer::Found { .. } | Answer::Page { .. } | Answer::Changes { .. });
-        let is_behind = is_read && connection.queued_bytes() > ANSWERS_BYTES_MAX;
-        let answer = if is_behind { &Answer::Refused(Refusal::Busy) } else { answer };
-        let (lane, request) = (net::Lane::Control, ticket.request);
+        let is_behind = answer.has_data() && connection.queued_bytes() > ANSWERS_BYTES_MAX;
+        let answer = if is_behind { &Reply::Refused(Refusal::Busy) } else { answer };
+        let request = ticket.request;
         tracing::debug!(
             request = connection.request_name(request),
             outcome = answer.name(),
             "answers"
         );
-        let send = || {
-            if wire::is_large_answer(answer) {
-                connection.send_pieces(lane, |limits| wire::answer_pieces(limits, request, answer))
-            } else {
-                connection
-                    .send(lane, |out, limits| wire::encode_answer(out, limits, request, answer))
-            }
-        };
-        let is_scan = std::mem::take(&mut self.read_range) && matches!(answer, Answer::Page { .. });
+        let send = || super::codec::send_reply(connection, request, answer);
+        let is_scan = std::mem::take(&mut self.read_range) && matches!(answer, Reply::Page { .. });
         self.slow_pages = if is_scan { self.slow_pages.saturating_sub(1) } else { SLOW_PAGES };
         let sent = if is_scan && self.slow_pages > 0 { connection.take_time(send) } else { send() };
         if let Err(error) = sent {
@@ -222,7 +213,7 @@ impl ServerShell {
 
     pub fn send_meta(&mut self, message: &ToMeta, datagram: bool) {
         let Some(connection) = &self.meta else { return };
-        let Some(message) = wire::for_metaserver(connection.ack().features, message) else {
+        let Some(message) = wire::compat::for_metaserver(connection.ack().features, message) else {
             return;
         };
         let message = &*message;
@@ -243,17 +234,19 @@ impl ServerShell {
             Lane::Bulk(set) => return self.send_bulk(link, set, message),
             Lane::Datagram => {
                 let Some(connection) = self.peers.get(&link) else { return };
-                if !wire::is_for_peer(connection.ack().features, message) {
+                let Some(message) = &wire::compat::for_peer(connection.ack().features, message)
+                else {
                     return;
-                }
+                };
                 connection
                     .send_datagram(|buffer, limits| wire::encode_peer(buffer, limits, message))
             }
             Lane::Set(set) => {
                 let Some(connection) = self.peers.get(&link) else { return };
-                if !wire::is_for_peer(connection.ack().features, message) {
+                let Some(message) = &wire::compat::for_peer(connection.ack().features, message)
+                else {
                     return;
-                }
+                };
                 queue(connection, lane_of(connection, set), message)
             }
         };

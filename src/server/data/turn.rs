@@ -10,7 +10,7 @@
 use std::hint::black_box;
 
 use tandem_os::clock;
-use tandem_protocol::message::{Operation, PeerMessage};
+use tandem_protocol::message::{Command, PeerMessage};
 use tandem_protocol::placement::Spread;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, Op, Origin};
@@ -92,7 +92,7 @@ impl Turn {
         for place in self.places.drain(..) {
             if let Some(input) = self.inputs[place.index()].take() {
                 if let (Some(set), WorkerInput::Request { request, .. }) = (place.set(), &input) {
-                    driver.with(|_, shell| shell.load.add(set, 1, request.operation.bytes()));
+                    driver.with(|_, shell| shell.load.add(set, 1, request.command.bytes()));
                 }
                 driver.input(input);
             }
@@ -127,7 +127,7 @@ impl Turn {
 fn key_set(input: &WorkerInput, spread: Spread) -> Option<KeySet> {
     match input {
         WorkerInput::Request { .. } if spread.count == 0 => None,
-        WorkerInput::Request { request, .. } => Some(request.operation.set_in(spread)),
+        WorkerInput::Request { request, .. } => Some(request.command.set_in(spread)),
         WorkerInput::FromPeer { message, .. } => message.set(),
         _ => None,
     }
@@ -145,8 +145,8 @@ fn look_over<'a>(
     for (set, input) in inputs {
         match (set, input) {
             // A plain write reads no record before it commits.
-            (Some(set), WorkerInput::Request { request, .. }) => match &request.operation {
-                Operation::Put { .. } | Operation::PutFor { .. } => {
+            (Some(set), WorkerInput::Request { request, .. }) => match &request.command {
+                Command::Put { .. } | Command::PutWithTtl { .. } => {
                     origins.extend(request.origin.iter().map(|origin| (set, origin)));
                 }
                 other => wanted.extend(other.key().map(|key| (set, &key[..]))),

@@ -178,7 +178,7 @@ struct ClientReader {
 }
 
 fn answer(connection: &Connection, id: u64, answer: ClusterAnswer) {
-    let answer = wire::answer_for(connection.hello().features, answer);
+    let answer = wire::compat::answer_for(connection.hello().features, answer);
     let sent = connection.send(Lane::Control, |buffer, limits| {
         wire::encode_cluster_answer(buffer, limits, id, &answer)
     });
@@ -191,6 +191,7 @@ impl FrameHandler for ClientReader {
     fn on_frame(&mut self, _: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let id = frame.request;
         let request = wire::decode_cluster_request(frame).map_err(CloseReason::Wire)?;
+        let request = wire::compat::upgrade_cluster_request(request);
         if request == ClusterRequest::View {
             let view = View::clone(&self.view.load());
             answer(&self.connection, id, ClusterAnswer::View(view));

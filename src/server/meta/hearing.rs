@@ -123,7 +123,7 @@ impl Hearing {
                 let memory = Some((disk, sets));
                 take_in(rebuild, member.server, Newcomer { registration, memory })?;
             }
-            ToMeta::Sealed { seal, .. } => rebuild.on_sealed(seal),
+            ToMeta::Sealed { seal, .. } | ToMeta::OldCopyKept(seal) => rebuild.on_sealed(seal),
             ToMeta::Settings(held) => held.into_iter().for_each(|it| rebuild.on_settings(*it)),
             // A rebuild decides nothing, so it ignores these messages.
             ToMeta::Heartbeat { .. }

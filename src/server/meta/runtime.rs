@@ -139,7 +139,7 @@ impl MetaRuntime {
 
     pub fn send(&self, link: LinkId, message: &ToServer, datagram: bool) {
         let Some(connection) = self.servers.get(&link) else { return };
-        if !wire::is_for_server(connection.hello().features, message) {
+        if !wire::compat::is_for_server(connection.hello().features, message) {
             return;
         }
         let sent = if datagram {

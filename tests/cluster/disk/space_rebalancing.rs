@@ -9,10 +9,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tandem::client::NotDone;
+use tandem::client::Refusal;
 use tandem::client::{Client, Error, Session, block_on};
 use tandem_local::{Plan, status};
-use tandem_protocol::message::{ClusterAnswer, ClusterRequest, Refusal};
-use tandem_protocol::session::NotDone;
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::space::{Level, Space};
 use tandem_protocol::status::Status;
 use tandem_protocol::types::{KeySet, ServerId};

@@ -1,5 +1,6 @@
 //! Reads, writes, TTLs and watches.
 
+mod encodings;
 mod follower_reads;
 mod large_values;
 mod primary_only_writes;

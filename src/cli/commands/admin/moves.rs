@@ -144,10 +144,7 @@ impl ClientTask for SetMembership {
         if self.dry_run {
             return dry_run(context, MoveCommand::Membership(server, membership));
         }
-        let moved = complete(
-            context,
-            &ClusterRequest::Elastic(ElasticRequest::Membership(server, membership)),
-        )?;
+        let moved = complete(context, &ClusterRequest::SetMembership { server, membership })?;
         let (state, next) = match membership {
             Membership::ByFile | Membership::Joined => {
                 ("allowed", "it receives its share of the key sets while it is running")

@@ -164,8 +164,8 @@ mod tests {
     //! Goal: the most severe outcome determines the exit code.
     //! Method: count several kinds of failure.
 
+    use tandem_client::Refusal;
     use tandem_client::{Error, NotDone, Unknown};
-    use tandem_protocol::message::Refusal;
 
     use super::*;
 

@@ -6,16 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tandem_protocol::message::{Action, Answer, Only, Refusal, Ttl, Update, When};
-use tandem_protocol::session::NotDone;
+use tandem_protocol::message::{Action, Command, Only, Reply, Ttl, Update, When};
 use tandem_protocol::types::{Key, LossEpoch, Op, Revision, Value};
 
 use super::record::{Claim, LeaseRecord};
-use crate::api::error::{Error, Result};
+use crate::api::error::{Error, ErrorKind, Result};
 use crate::api::handle::Session;
-use crate::api::pipeline::Pipeline;
+use crate::api::pipeline::CommandPipeline;
 use crate::api::renewals::{Renewals, expiry, renewal, unanswered};
-use crate::api::update::measure;
 
 /// The most requests in flight for one lease.
 const IN_FLIGHT_MAX: usize = 1_024;
@@ -147,7 +145,7 @@ pub(super) async fn delete(session: &Session, claims: &[(Key, Claim)]) -> Result
                 Update { only: Only::Present, action }
             }
         };
-        pipeline.submit_update(key.clone(), &update, Value::new(), tag);
+        pipeline.submit(Command::update(key.clone(), update, Value::new()), tag);
     });
     first_failure(results.await)
 }
@@ -158,7 +156,7 @@ pub(super) async fn check_writable(session: &Session, keys: &[&Key]) -> Result<(
     let only = Only::Revision(Revision { loss_epoch: LossEpoch(0), op: Op(0) });
     let probe = Update { only, action: Action::Delete };
     let results = for_each(session, keys, |pipeline, &key, tag| {
-        pipeline.submit_update(key.clone(), &probe, Value::new(), tag);
+        pipeline.submit(Command::update(key.clone(), probe.clone(), Value::new()), tag);
     });
     first_failure(results.await)
 }
@@ -173,11 +171,11 @@ pub(super) async fn retain_visible(
         claims.extend(record.keys().iter().map(|(key, &claim)| (owner, key.clone(), claim)));
     }
     let results = for_each(session, &claims, |pipeline, (_, key, _), tag| {
-        pipeline.submit_measure(key.clone(), tag);
+        pipeline.submit(Command::Stat { key: key.clone() }, tag);
     });
     for (index, result) in results.await {
         let is_visible = match result {
-            Ok(answer) => measure(answer).is_some_and(|it| it.expires_in.is_some()),
+            Ok(reply) => matches!(reply, Reply::Stat { ttl_ms: Some(_), .. }),
             Err(error) if error.is_forbidden() || is_impossible_key(&error) => false,
             Err(error) => return Err(error),
         };
@@ -193,9 +191,9 @@ pub(super) async fn retain_visible(
 async fn for_each<T>(
     session: &Session,
     items: &[T],
-    submit: impl Fn(&mut Pipeline, &T, u64),
-) -> Vec<(usize, Result<Answer>)> {
-    let mut pipeline = session.pipeline();
+    submit: impl Fn(&mut CommandPipeline, &T, u64),
+) -> Vec<(usize, Result<Reply>)> {
+    let mut pipeline = session.command_pipeline();
     let mut rest = (0..).zip(items);
     let mut ended = Vec::with_capacity(items.len());
     loop {
@@ -209,14 +207,13 @@ async fn for_each<T>(
     }
 }
 
-fn first_failure(results: Vec<(usize, Result<Answer>)>) -> Result<()> {
+fn first_failure(results: Vec<(usize, Result<Reply>)>) -> Result<()> {
     let mut errors = results.into_iter().filter_map(|(_, result)| result.err());
     errors.find(|it| !it.is_unmet_at_last() && !is_impossible_key(it)).map_or(Ok(()), Err)
 }
 
 /// Whether no such key can exist. Earlier versions listed a key even if its put was refused.
 fn is_impossible_key(error: &Error) -> bool {
-    let Error::NotDone { why: NotDone::Refused(refusal), .. } = error else { return false };
-    // `Refusal::FORBIDDEN` is a `KeyTooLarge` too.
-    matches!(refusal, Refusal::KeyTooLarge { .. } | Refusal::EmptyKey) && !refusal.is_forbidden()
+    matches!(error.kind(), ErrorKind::KeyTooLarge | ErrorKind::EmptyKey)
+        && error.is_surely_not_done()
 }

@@ -15,8 +15,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tandem_os::clock;
-use tandem_protocol::message::{Action, Expect, Only, Refusal, Ttl, Update, When};
-use tandem_protocol::session::{NotDone, Unknown, Waiting};
+use tandem_protocol::message::{Action, Expect, Only, Ttl, Update, When};
+use tandem_protocol::session::Waiting;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, Revision, Value};
 
@@ -26,6 +26,7 @@ use super::handle::{ReadFrom, Session, WriteTo};
 use super::renewals::{expiry, new_revision, renewal};
 use super::scan::ScanOptions;
 use super::update::ReadWithTtl;
+use crate::compat::{NotDone, Refusal, Unknown};
 use keys::KeyRenewals;
 use record::{Claim, LeaseId, LeaseRecord};
 

@@ -2,7 +2,7 @@
 //!
 //! Each page is read at a position of its own. Writes during the scan come from two sources:
 //!
-//! - The *trail* (`Operation::Changes`) gives the *current* values of the keys that changed. It
+//! - The *trail* (`Command::Changes`) gives the *current* values of the keys that changed. It
 //!   costs the server nothing, but gives a consistent state only once writes pause.
 //! - The *log* (a watch) gives every write as it was committed, so it can stop at any revision. The
 //!   replicas record it only on request.
@@ -20,12 +20,13 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow::{self, Break, Continue};
 
-use tandem_protocol::message::{Answer, Refusal, Rejection, ToldChange};
-use tandem_protocol::session::NotDone;
+use tandem_protocol::message::{ChangeEvent, Rejection, Reply};
 use tandem_protocol::types::{Key, Op, Position, Record, Revision};
 
 use super::Piece;
 use crate::api::error::{Error, Result, describe};
+use crate::compat::NotDone;
+use crate::compat::Refusal;
 
 /// How often a key set is read from the start because changes were dropped.
 const ATTEMPTS_MAX: u32 = 10;
@@ -149,7 +150,7 @@ impl Progress {
     }
 
     /// Takes the result of the request that `next` returned. An error changes nothing.
-    pub(super) fn on_result(&mut self, result: Result<Answer>) -> Result<Option<Piece>> {
+    pub(super) fn on_result(&mut self, result: Result<Reply>) -> Result<Option<Piece>> {
         let answer = match result {
             Ok(answer) => answer,
             Err(error) => return self.on_error(error),
@@ -160,7 +161,7 @@ impl Progress {
             return Ok(Some(self.restart(Phase::Scan)));
         }
         match (self.phase, self.cursor, answer) {
-            (Phase::Scan, _, Answer::Page { records, more, .. }) => {
+            (Phase::Scan, _, Reply::Page { records, more, .. }) => {
                 self.cursor.get_or_insert(Cursor::Trail(position.revision()));
                 self.phase = Phase::CatchUp { to: position.op };
                 // An empty page that announces more would be requested again indefinitely.
@@ -175,7 +176,7 @@ impl Progress {
             }
             (Phase::OpenLog, Some(_), _) => self.phase = Phase::Drain { log: position },
             (Phase::Bound, _, _) => self.phase = Phase::Replay { to: position.op },
-            (phase, Some(Cursor::Trail(after)), Answer::Changes { ends, records, deleted, .. }) => {
+            (phase, Some(Cursor::Trail(after)), Reply::Changes { ends, records, deleted, .. }) => {
                 self.cursor = Some(Cursor::Trail(Revision { op: ends, ..position.revision() }));
                 match phase {
                     Phase::Settle if after.op == position.op => self.phase = Phase::Done,
@@ -186,8 +187,8 @@ impl Progress {
                 }
                 return Ok(Some(Piece::Changes { records, deleted }));
             }
-            (_, Some(Cursor::Log(after)), Answer::Page { records, .. }) => {
-                return self.on_log(after, position, records);
+            (_, Some(Cursor::Log(after)), Reply::Events { events, .. }) => {
+                return self.on_log(after, position, events);
             }
             _ => return Err(misfit()),
         }
@@ -220,10 +221,8 @@ impl Progress {
         &mut self,
         after: Position,
         position: Position,
-        records: Vec<Record>,
+        changes: Vec<ChangeEvent>,
     ) -> Result<Option<Piece>> {
-        let changes: Option<Vec<_>> = records.into_iter().map(ToldChange::of).collect();
-        let changes = changes.ok_or_else(misfit)?;
         // A server of an earlier version may skip ops that it has dropped. The no-op entries of a
         // new primary look the same; they cost one restart.
         let ops = changes.chunk_by(|one, next| one.revision == next.revision).count() as u64;
@@ -237,9 +236,9 @@ impl Progress {
         };
         self.cursor = Some(Cursor::Log(Position { op: through, ..position }));
         let changes = changes.into_iter().take_while(|it| it.revision.op <= through);
-        let newest: BTreeMap<Key, ToldChange> = changes.map(|it| (it.key.clone(), it)).collect();
+        let newest: BTreeMap<Key, ChangeEvent> = changes.map(|it| (it.key.clone(), it)).collect();
         let (mut records, mut deleted) = (Vec::new(), Vec::new());
-        for ToldChange { key, value, revision, .. } in newest.into_values() {
+        for ChangeEvent { key, value, revision, .. } in newest.into_values() {
             match value {
                 Some(value) => records.push(Record { key, value, revision }),
                 None => deleted.push(key),

@@ -6,12 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use tandem_protocol::message::{Answer, Refusal, Rejection, ToldChange};
+use tandem_protocol::message::{ChangeEvent, Rejection, Reply};
 use tandem_protocol::types::{Key, Op, Position, Record, Revision, Value};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Piece;
 use super::progress::{Progress, Read};
+use crate::compat::Refusal;
 use crate::{Error, NotDone, Result};
 
 const KEYS: u64 = 40;
@@ -75,7 +76,7 @@ impl Primary {
         state
     }
 
-    fn answer(&mut self, read: Read) -> Result<Answer> {
+    fn answer(&mut self, read: Read) -> Result<Reply> {
         self.write(self.load);
         let now = position(self.committed());
         match read {
@@ -86,7 +87,7 @@ impl Primary {
                 let mut rest = state.filter(|(key, _)| Some(key) > after.as_ref());
                 let record = |(key, (value, revision))| Record { key, value, revision };
                 let records = rest.by_ref().take(PAGE_KEYS).map(record).collect();
-                Ok(Answer::Page { position: now, records, more: rest.next().is_some() })
+                Ok(Reply::Page { position: now, records, more: rest.next().is_some() })
             }
             Read::Trail { after } => self.trail(after.op.0),
             Read::OpenLog if self.refuses_watches => Err(Error::NotDone {
@@ -95,13 +96,13 @@ impl Primary {
             }),
             Read::OpenLog => {
                 self.log_start.get_or_insert(now.op.0);
-                Ok(Answer::Page { position: now, records: Vec::new(), more: false })
+                Ok(Reply::Events { position: now, events: Vec::new() })
             }
             Read::Log { after } => Ok(self.log(after.op.0)),
         }
     }
 
-    fn trail(&mut self, after: u64) -> Result<Answer> {
+    fn trail(&mut self, after: u64) -> Result<Reply> {
         let now = position(self.committed());
         let (mut keys, mut ends) = (BTreeSet::new(), after);
         for write in &self.history[after as usize..] {
@@ -128,23 +129,22 @@ impl Primary {
                 None => deleted.push(key),
             }
         }
-        Ok(Answer::Changes { position: now, ends: Op(ends), records, deleted })
+        Ok(Reply::Changes { position: now, ends: Op(ends), records, deleted })
     }
 
-    fn log(&self, after: u64) -> Answer {
+    fn log(&self, after: u64) -> Reply {
         assert!(self.log_start.is_some_and(|start| start <= after), "the log was not recorded");
         assert!(after < self.committed(), "the watch would wait for a write");
         let end = self.committed().min(after + LOG_PAGE_OPS);
-        let mut records = Vec::new();
+        let mut events = Vec::new();
         for op in after + 1..=end {
             for (key, stored) in &self.history[op as usize - 1] {
                 let (key, value) = (key.clone(), stored.then(|| value(op)));
                 let revision = position(op).revision();
-                records
-                    .push(ToldChange { key, value, revision, age_ms: 0, left_ms: None }.record());
+                events.push(ChangeEvent { key, value, revision, age_ms: 0, ttl_ms: None });
             }
         }
-        Answer::Page { position: position(end), records, more: false }
+        Reply::Events { position: position(end), events }
     }
 }
 

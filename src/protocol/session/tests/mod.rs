@@ -68,16 +68,17 @@ impl Bench {
         effects
     }
 
-    fn submit(&mut self, operation: Operation) -> (CallId, Vec<SessionEffect>) {
+    fn submit(&mut self, operation: Command) -> (CallId, Vec<SessionEffect>) {
         self.calls += 1;
         let call = CallId(self.calls);
         let deadline = self.now + Span::from_millis(5_000);
-        let effects = self.input(SessionInput::Submit { call, operation, deadline });
+        let effects =
+            self.input(SessionInput::Submit { call, request: Request::new(operation), deadline });
         (call, effects)
     }
 
     /// Submits and expects one attempt at once.
-    fn send(&mut self, operation: Operation) -> (CallId, Sent) {
+    fn send(&mut self, operation: Command) -> (CallId, Sent) {
         let (call, effects) = self.submit(operation);
         (call, only(sends(effects)))
     }
@@ -88,13 +89,13 @@ impl Bench {
         sends(self.input(SessionInput::LinkUp { peer, worker: W0, link, bases }))
     }
 
-    fn answer(&mut self, sent: &Sent, answer: Answer) -> Vec<SessionEffect> {
+    fn answer(&mut self, sent: &Sent, answer: Reply) -> Vec<SessionEffect> {
         let Sent { link, attempt, .. } = *sent;
         self.input(SessionInput::Answer { link, attempt, answer })
     }
 
     fn refuse(&mut self, sent: &Sent, refusal: Refusal) -> Vec<SessionEffect> {
-        self.answer(sent, Answer::Refused(refusal))
+        self.answer(sent, Reply::Refused(refusal))
     }
 
     /// Goes from timer to timer until `wanted` is among the effects, or none is left.
@@ -199,27 +200,27 @@ fn position(epoch: u64, op: u64) -> Position {
     Position { loss_epoch: LossEpoch(0), epoch: Epoch(epoch), op: Op(op) }
 }
 
-fn absent(epoch: u64, op: u64) -> Answer {
-    Answer::Absent { position: position(epoch, op) }
+fn absent(epoch: u64, op: u64) -> Reply {
+    Reply::Absent { position: position(epoch, op) }
 }
 
-fn stored(epoch: u64, op: u64) -> Answer {
-    Answer::Written { position: position(epoch, op), written: Written::Stored }
+fn stored(epoch: u64, op: u64) -> Reply {
+    Reply::committed(position(epoch, op), Written::Stored)
 }
 
-fn mismatch(epoch: u64, op: u64) -> Answer {
-    Answer::Mismatch { position: position(epoch, op), found: Some(revision(1)) }
+fn mismatch(epoch: u64, op: u64) -> Reply {
+    Reply::Mismatch { position: position(epoch, op), found: Some(revision(1)) }
 }
 
-fn get() -> Operation {
-    Operation::Get { key: Bytes::from_static(b"a") }
+fn get() -> Command {
+    Command::Get { key: Bytes::from_static(b"a") }
 }
 
-fn put() -> Operation {
-    Operation::Put { key: Bytes::from_static(b"a"), value: Bytes::from_static(b"1") }
+fn put() -> Command {
+    Command::Put { key: Bytes::from_static(b"a"), value: Bytes::from_static(b"1") }
 }
 
-fn cas() -> Operation {
+fn cas() -> Command {
     let value = Some(Bytes::from_static(b"1"));
-    Operation::Cas { key: Bytes::from_static(b"a"), expect: Expect::Absent, value }
+    Command::Cas { key: Bytes::from_static(b"a"), expect: Expect::Absent, value }
 }

@@ -3,7 +3,7 @@
 //! Method: as in the parent module; the session's turn is that of the secondary, S2.
 
 use super::*;
-use crate::message::ReadLevel;
+use crate::message::Consistency;
 
 /// A session that has seen op 5, and has links 1 and 2 to both servers.
 fn connected() -> Bench {
@@ -23,24 +23,28 @@ fn connected() -> Bench {
 fn read(bench: &mut Bench) -> Vec<SessionEffect> {
     bench.calls += 1;
     let (call, deadline) = (CallId(bench.calls), bench.now + Span::from_millis(5_000));
-    let age_max = Span::from_millis(100);
-    bench.input(SessionInput::SubmitNear { call, operation: get(), age_max, deadline })
+    let consistency = Consistency::follower(Span::from_millis(100));
+    let request = Request { consistency, ..Request::new(get()) };
+    bench.input(SessionInput::Submit { call, request, deadline })
+}
+
+fn follower(seen: u64) -> Consistency {
+    Consistency::Follower { staleness_max: Span::from_millis(100), seen: revision(seen) }
 }
 
 fn is_plain(sent: &Sent) -> bool {
-    sent.link == LinkId(1) && sent.request == Request::read(get())
+    sent.link == LinkId(1) && sent.request == Request::new(get())
 }
 
 #[test]
 fn a_copy_is_asked_with_what_the_session_has_seen() {
     let mut bench = connected();
     let sent = only(sends(read(&mut bench)));
-    assert_eq!((sent.link, sent.request.read_level), (LinkId(2), ReadLevel::Any));
-    assert_eq!((sent.request.expiry_ms, sent.origin().base), (Some(100), revision(5)));
+    assert_eq!((sent.link, sent.request.consistency), (LinkId(2), follower(5)));
     let ended = bench.answer(&sent, absent(1, 9));
     assert_eq!(outcomes(&ended), [Outcome::Done(absent(1, 9))]);
     let next = only(sends(read(&mut bench)));
-    assert_eq!(next.origin().base, revision(9), "a session never goes back");
+    assert_eq!(next.request.consistency, follower(9), "a session never goes back");
 }
 
 #[test]

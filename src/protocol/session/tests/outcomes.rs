@@ -30,7 +30,7 @@ fn a_write_that_was_never_sent_is_surely_not_done() {
     let mut bench = Bench::new();
     bench.submit(put());
     let waiting = Waiting::Primary;
-    let expected = NotDone::Deadline { waiting, refusal: None };
+    let expected = Failure::Deadline { waiting, refusal: None };
     assert_eq!(bench.tick_until_complete(), Outcome::NotDone(expected));
 }
 
@@ -49,7 +49,7 @@ fn a_write_that_was_only_refused_is_surely_not_done() {
         }
         sent = only(sends(effects));
     };
-    let expected = NotDone::Deadline { waiting: Waiting::Turn, refusal: Some(floor) };
+    let expected = Failure::Deadline { waiting: Waiting::Turn, refusal: Some(floor) };
     assert_eq!(outcome, Outcome::NotDone(expected));
 }
 
@@ -58,9 +58,9 @@ fn an_unanswered_write_is_unknown_at_its_deadline_and_a_read_is_not_done() {
     let mut bench = Bench::connected();
     bench.send(put());
     let waiting = Waiting::Answer;
-    assert_eq!(bench.tick_until_complete(), Outcome::Unknown(Unknown::Deadline { waiting }));
+    assert_eq!(bench.tick_until_complete(), Outcome::Unknown(Ambiguity::Deadline { waiting }));
     bench.send(get());
-    let expected = NotDone::Deadline { waiting, refusal: None };
+    let expected = Failure::Deadline { waiting, refusal: None };
     assert_eq!(bench.tick_until_complete(), Outcome::NotDone(expected));
 }
 
@@ -72,7 +72,7 @@ fn a_write_whose_link_broke_stays_unknown_although_its_retry_is_refused() {
     bench.tick_until(|it| matches!(it, SessionEffect::Connect { .. }));
     let retry = only(bench.link_up(S1, 2));
     let effects = bench.refuse(&retry, Refusal::Lost);
-    assert_eq!(outcomes(&effects), vec![Outcome::Unknown(Unknown::Refused(Refusal::Lost))]);
+    assert_eq!(outcomes(&effects), vec![Outcome::Unknown(Ambiguity::Refused(Refusal::Lost))]);
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn final_refusals_end_a_call_at_once() {
         let mut bench = Bench::connected();
         let (_, sent) = bench.send(put());
         let effects = bench.refuse(&sent, refusal.clone());
-        assert_eq!(outcomes(&effects), vec![Outcome::NotDone(NotDone::Refused(refusal))]);
+        assert_eq!(outcomes(&effects), vec![Outcome::NotDone(Failure::Refused(refusal))]);
     }
 }
 
@@ -168,21 +168,21 @@ fn a_newer_base_is_never_given_to_a_write_that_may_be_done() {
     bench.tick_until(|it| matches!(it, SessionEffect::Connect { .. }));
     let retry = only(bench.link_up(S1, 2));
     let effects = bench.refuse(&retry, Refusal::BaseNeeded { base: revision(40) });
-    assert_eq!(outcomes(&effects), vec![Outcome::Unknown(Unknown::Forgotten)]);
+    assert_eq!(outcomes(&effects), vec![Outcome::Unknown(Ambiguity::Forgotten)]);
 }
 
 #[test]
 fn a_forgotten_retry_is_unknown_and_a_forgotten_first_attempt_begins_anew() {
     let mut bench = Bench::connected();
     let (_, first) = bench.send(put());
-    let forgotten = Answer::Forgotten { position: position(1, 50) };
+    let forgotten = Reply::Forgotten { position: position(1, 50) };
     let anew = only(sends(bench.answer(&first, forgotten.clone())));
     assert_eq!(anew.origin().base, revision(50));
     bench.input(LOST);
     bench.tick_until(|it| matches!(it, SessionEffect::Connect { .. }));
     let retry = only(bench.link_up(S1, 2));
     let effects = bench.answer(&retry, forgotten);
-    assert_eq!(outcomes(&effects), vec![Outcome::Unknown(Unknown::Forgotten)]);
+    assert_eq!(outcomes(&effects), vec![Outcome::Unknown(Ambiguity::Forgotten)]);
 }
 
 /// A cas is lost with its link, and its retry at S2 finds a mismatch; `dead` tells whether S1
@@ -203,7 +203,7 @@ fn mismatch_after_lost_attempt(dead: bool) -> Vec<Outcome> {
 #[test]
 fn a_mismatch_is_the_last_word_only_if_no_older_attempt_can_come_later() {
     let done = Outcome::Done(mismatch(2, 8));
-    let unknown = Outcome::Unknown(Unknown::Earlier(mismatch(2, 8)));
+    let unknown = Outcome::Unknown(Ambiguity::Earlier(mismatch(2, 8)));
     assert_eq!(mismatch_after_lost_attempt(true), vec![done]);
     assert_eq!(mismatch_after_lost_attempt(false), vec![unknown]);
 }
@@ -214,7 +214,7 @@ fn a_write_that_a_deposed_primary_admitted_is_told_by_the_new_one() {
         let mut bench = Bench::connected();
         let (_, first) = bench.send(cas());
         let configuration = Some(configuration(2, S2));
-        let effects = bench.answer(&first, Answer::Moved { configuration });
+        let effects = bench.answer(&first, Reply::Moved { configuration });
         assert_eq!((outcomes(&effects).len(), dials(&effects)), (0, vec![S2]));
         let retry = only(bench.link_up(S2, 2));
         assert_eq!(retry.origin(), first.origin());
@@ -228,9 +228,9 @@ fn a_write_that_a_deposed_primary_admitted_is_told_by_the_new_one() {
 fn a_write_that_a_deposed_primary_admitted_stays_unknown_where_nobody_tells_more() {
     let mut bench = Bench::connected();
     let (_, first) = bench.send(put());
-    bench.answer(&first, Answer::Moved { configuration: None });
+    bench.answer(&first, Reply::Moved { configuration: None });
     bench.input(LOST);
-    assert!(matches!(bench.tick_until_complete(), Outcome::Unknown(Unknown::Deadline { .. })));
+    assert!(matches!(bench.tick_until_complete(), Outcome::Unknown(Ambiguity::Deadline { .. })));
 }
 
 #[test]
@@ -238,10 +238,10 @@ fn an_answer_that_does_not_fit_is_no_success() {
     let mut bench = Bench::connected();
     let (_, write) = bench.send(put());
     let effects = bench.answer(&write, mismatch(1, 6));
-    assert_eq!(outcomes(&effects), vec![Outcome::Unknown(Unknown::Misfit)]);
+    assert_eq!(outcomes(&effects), vec![Outcome::Unknown(Ambiguity::UnexpectedReply)]);
     let (_, read) = bench.send(get());
     let effects = bench.answer(&read, stored(1, 6));
-    assert_eq!(outcomes(&effects), vec![Outcome::NotDone(NotDone::Misfit)]);
+    assert_eq!(outcomes(&effects), vec![Outcome::NotDone(Failure::UnexpectedReply)]);
 }
 
 #[test]
@@ -251,7 +251,7 @@ fn outstanding_operations_are_bounded() {
         bench.send(put());
     }
     let (_, effects) = bench.submit(put());
-    let expected = Outcome::NotDone(NotDone::TooMany { outstanding_max: 4 });
+    let expected = Outcome::NotDone(Failure::TooMany { outstanding_max: 4 });
     assert_eq!(outcomes(&effects), vec![expected]);
 }
 
@@ -259,6 +259,7 @@ fn outstanding_operations_are_bounded() {
 fn a_call_past_its_deadline_is_never_sent() {
     let mut bench = Bench::connected();
     let (call, deadline) = (CallId(99), bench.now);
-    let effects = bench.input(SessionInput::Submit { call, operation: put(), deadline });
+    let effects =
+        bench.input(SessionInput::Submit { call, request: Request::new(put()), deadline });
     assert_eq!((sends(effects).len(), bench.session.outstanding()), (0, 0));
 }

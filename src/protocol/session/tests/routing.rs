@@ -54,8 +54,8 @@ fn a_revocation_ends_calls_without_a_link_and_keeps_unanswered_writes_unknown() 
     assert!(outcomes(&bench.input(SessionInput::Revoked)).is_empty(), "it may still be answered");
     bench.input(SessionInput::LinkDown { link: LinkId(1) });
     bench.submit(put());
-    let unknown = Outcome::Unknown(Unknown::Refused(Refusal::FORBIDDEN));
-    let not_done = Outcome::NotDone(NotDone::Refused(Refusal::FORBIDDEN));
+    let unknown = Outcome::Unknown(Ambiguity::Refused(Refusal::CertificateRevoked));
+    let not_done = Outcome::NotDone(Failure::Refused(Refusal::CertificateRevoked));
     assert_eq!(outcomes(&bench.input(SessionInput::Revoked)), vec![unknown, not_done]);
 }
 
@@ -141,7 +141,7 @@ fn a_set_that_the_view_calls_lost_refuses_its_calls() {
     lost.sets[0].state = SetState::Lost;
     lost.dead = vec![S1, S2];
     let effects = bench.input(SessionInput::ViewLearned(Rc::new(lost)));
-    let expected = Outcome::NotDone(NotDone::Refused(Refusal::Lost));
+    let expected = Outcome::NotDone(Failure::Refused(Refusal::Lost));
     assert_eq!(outcomes(&effects), vec![expected]);
 }
 
@@ -149,9 +149,16 @@ fn a_set_that_the_view_calls_lost_refuses_its_calls() {
 fn a_scan_of_no_key_set_is_refused() {
     let mut bench = Bench::new();
     let (set, prefix) = (KeySet(5), Bytes::new());
-    bench.submit(Operation::Scan { set, prefix, after: None, items_max: 1, bytes_max: 1 });
+    bench.submit(Command::Scan {
+        set,
+        prefix,
+        after: None,
+        items_max: 1,
+        bytes_max: 1,
+        keys_only: false,
+    });
     let effects = bench.input(SessionInput::ViewLearned(Rc::new(view(1, S1, &[S1, S2]))));
-    let expected = Outcome::NotDone(NotDone::Refused(Refusal::UnknownSet));
+    let expected = Outcome::NotDone(Failure::Refused(Refusal::UnknownSet));
     assert_eq!(outcomes(&effects), vec![expected]);
 }
 
@@ -191,7 +198,7 @@ impl SessionHost for Abandoned {
         self.0.fetch_view();
     }
 
-    fn complete(&mut self, call: CallId, operation: &Operation, outcome: Outcome) {
+    fn complete(&mut self, call: CallId, operation: &Command, outcome: Outcome) {
         self.0.complete(call, operation, outcome);
     }
 

@@ -11,13 +11,13 @@ use crate::types::{
     SessionId, Written,
 };
 use crate::wire::peer::{entry_bytes, record_bytes};
-use crate::wire::{Decoder, FrameBuf, Limits, WireError, encode_request};
+use crate::wire::{Decoder, FrameBuf, Limits, WireError, encode_command};
 
 fn stream(count: u64) -> BytesMut {
     let mut stream = BytesMut::new();
     for id in 0..count {
         let request = get(Bytes::from(format!("key {id}")));
-        encode_request(&mut stream, &Limits::default(), id, &request).expect("within limits");
+        encode_command(&mut stream, &Limits::default(), id, &request).expect("within limits");
     }
     stream
 }

@@ -60,6 +60,8 @@ fn every_variant_of_every_message_has_a_sample() {
         Kind::Answer,
         Kind::ClusterRequest,
         Kind::ClusterAnswer,
+        Kind::Command,
+        Kind::Reply,
     ];
     for kind in kinds {
         let numbers: BTreeSet<u8> = sampled()

@@ -9,6 +9,7 @@ use super::*;
 use crate::limits::LARGE_BYTES;
 use crate::message::PeerMessage;
 use crate::types::{Op, Record, RunId};
+use crate::wire::compat::{answer_pieces, encode_answer, encode_request, request_pieces};
 
 const LARGEST: Limits = Limits { key_bytes_max: 1_024, value_bytes_max: 64 << 20 };
 
@@ -25,6 +26,13 @@ fn joined_pieces_equal_the_whole_frame() {
         let (pieces, whole) = match &message {
             Message::Peer(it) => {
                 (peer_pieces(limits, it), in_one_piece(|out| encode_peer(out, limits, it)))
+            }
+            Message::Command(it) => (
+                command_pieces(limits, 7, it),
+                in_one_piece(|out| encode_command(out, limits, 7, it)),
+            ),
+            Message::Reply(it) => {
+                (reply_pieces(limits, 7, it), in_one_piece(|out| encode_reply(out, limits, 7, it)))
             }
             Message::Answer(it) => (
                 answer_pieces(limits, 7, it),
@@ -69,9 +77,9 @@ fn large_values_are_not_copied() {
 fn an_oversized_message_is_not_sent_in_pieces() {
     let value = Bytes::from(vec![7; 3 << 20]);
     let answer =
-        Answer::Found { position: Position::default(), revision: Revision::default(), value };
-    let refused = answer_pieces(&Limits::default(), 1, &answer);
-    assert!(matches!(refused, Err(WireError::TooLong { kind: Kind::Answer, .. })));
+        Reply::Found { position: Position::default(), revision: Revision::default(), value };
+    let refused = reply_pieces(&Limits::default(), 1, &answer);
+    assert!(matches!(refused, Err(WireError::TooLong { kind: Kind::Reply, .. })));
 }
 
 #[test]
@@ -80,7 +88,7 @@ fn memory_is_reserved_only_for_large_frames_that_have_begun() {
     let front = |length: usize, there: usize| {
         let mut bytes = BytesMut::new();
         bytes.put_u32_le(u32::try_from(length - 4).expect("a length"));
-        bytes.put_u8(Kind::Request as u8);
+        bytes.put_u8(Kind::Command as u8);
         bytes.resize(there, 0);
         bytes
     };

@@ -4,15 +4,16 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::compat::{answer_for, for_peer, request_for};
 use super::*;
 use crate::message::{
-    AckLevel, Answer, ClusterAnswer, ClusterRefusal, ClusterRequest, Hello, Operation, ReadLevel,
-    Request,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, Command, FEATURES, Hello, Reply, Request,
 };
 use crate::types::{Incarnation, Member, Position, Revision, ServerId};
 use samples::Message;
 
 mod batches;
+mod compat;
 mod golden;
 mod large;
 mod round_trips;
@@ -36,17 +37,11 @@ impl Seeded {
 }
 
 fn get(key: Bytes) -> Request {
-    Request {
-        operation: Operation::Get { key },
-        origin: None,
-        read_level: ReadLevel::default(),
-        ack_level: AckLevel::default(),
-        expiry_ms: None,
-    }
+    Request::new(Command::Get { key })
 }
 
 fn put(key: Bytes, value: Bytes) -> Request {
-    Request { operation: Operation::Put { key, value }, ..get(Bytes::new()) }
+    Request::new(Command::Put { key, value })
 }
 
 #[test]
@@ -79,11 +74,11 @@ fn keys_and_values_of_any_bytes_survive_and_share_the_frame() {
     let (limits, mut buffer) = (Limits::default(), BytesMut::new());
     for id in 0..500 {
         let request = put(seeded.bytes(1_024), seeded.bytes(5_000));
-        encode_request(&mut buffer, &limits, id, &request).expect("within the limits");
+        encode_command(&mut buffer, &limits, id, &request).expect("within the limits");
         let frame = Decoder::new(limits).next(&mut buffer).expect("good").expect("whole");
-        let decoded = decode_request(&frame).expect("a request");
+        let decoded = decode_command(&frame).expect("a request");
         assert_eq!((frame.request, &decoded), (id, &request));
-        if let Operation::Put { key, value } = decoded.operation {
+        if let Command::Put { key, value } = decoded.command {
             let frame_range = frame.body.as_ptr_range();
             for part in [key, value].into_iter().filter(|part| !part.is_empty()) {
                 assert!(frame_range.contains(&part.as_ptr()), "a part was copied");
@@ -113,10 +108,10 @@ fn invalid_frames_are_refused_with_the_reason() {
     let decoder = Decoder::new(Limits::default());
     let refuse = |bytes: &[u8]| decoder.next(&mut BytesMut::from(bytes)).expect_err("bad");
     assert_eq!(refuse(&[9, 0, 0, 0, 0]), WireError::UnknownKind { number: 0 });
-    assert_eq!(refuse(&[9, 0, 0, 0, 12]), WireError::UnknownKind { number: 12 });
+    assert_eq!(refuse(&[9, 0, 0, 0, 14]), WireError::UnknownKind { number: 14 });
     assert_eq!(refuse(&[8, 0, 0, 0, 1]), WireError::TooShort { length: 8 });
     let mut buffer = BytesMut::new();
-    encode_request(&mut buffer, &Limits::default(), 1, &get(Bytes::from_static(b"k")))
+    encode_command(&mut buffer, &Limits::default(), 1, &get(Bytes::from_static(b"k")))
         .expect("within the limits");
     let good = buffer.freeze();
     let open = |bytes: Bytes| decoder.datagram(bytes);
@@ -124,13 +119,13 @@ fn invalid_frames_are_refused_with_the_reason() {
     let cut = good.slice(..good.len() - 1);
     assert_eq!(open(cut.clone()), Err(WireError::Truncated { received: cut.len() }));
     let longer = Bytes::from([good.as_ref(), b"x"].concat());
-    assert_eq!(open(longer), Err(WireError::Trailing { kind: Kind::Request, extra: 1 }));
+    assert_eq!(open(longer), Err(WireError::Trailing { kind: Kind::Command, extra: 1 }));
     let mut frame = open(good).expect("a frame");
-    let unexpected = WireError::Unexpected { kind: Kind::Request, expected: Kind::Hello };
+    let unexpected = WireError::Unexpected { kind: Kind::Command, expected: Kind::Hello };
     assert_eq!(decode_hello(&frame), Err(unexpected));
     frame.body = [frame.body.as_ref(), b"xy"].concat().into();
-    let trailing = WireError::Trailing { kind: Kind::Request, extra: 2 };
-    assert_eq!(decode_request(&frame), Err(trailing));
+    let trailing = WireError::Trailing { kind: Kind::Command, extra: 2 };
+    assert_eq!(decode_command(&frame), Err(trailing));
 }
 
 #[test]
@@ -138,8 +133,8 @@ fn an_oversized_message_is_not_encoded() {
     let mut buffer = BytesMut::from(&b"before"[..]);
     let limits = Limits { key_bytes_max: 16, value_bytes_max: 16 };
     let value = Bytes::from(vec![0; 200_000]);
-    let refused = encode_request(&mut buffer, &limits, 1, &put(value.clone(), value));
-    assert!(matches!(refused, Err(WireError::TooLong { kind: Kind::Request, .. })));
+    let refused = encode_command(&mut buffer, &limits, 1, &put(value.clone(), value));
+    assert!(matches!(refused, Err(WireError::TooLong { kind: Kind::Command, .. })));
     assert_eq!(buffer, &b"before"[..]);
 }
 
@@ -176,10 +171,10 @@ fn damaged_bytes_never_panic() {
 fn an_empty_value_is_not_an_absent_one() {
     let (limits, mut buffer) = (Limits::default(), BytesMut::new());
     let (position, revision) = (Position::default(), Revision::default());
-    let answer = Answer::Found { position, revision, value: Bytes::new() };
-    encode_answer(&mut buffer, &limits, 1, &answer).expect("within the limits");
+    let answer = Reply::Found { position, revision, value: Bytes::new() };
+    encode_reply(&mut buffer, &limits, 1, &answer).expect("within the limits");
     let frame = Decoder::new(limits).next(&mut buffer).expect("good").expect("whole");
-    assert_eq!(decode_answer(&frame), Ok(answer));
+    assert_eq!(decode_reply(&frame), Ok(answer));
 }
 
 #[test]
@@ -228,7 +223,7 @@ fn a_server_of_the_first_release_gets_only_messages_that_it_knows() {
     for (name, message) in samples::all() {
         let Message::Peer(message) = message else { continue };
         let bytes = postcard::to_stdvec(&message).expect("samples always encode");
-        assert_eq!(is_for_peer(0, &message), bytes[0] <= KNOWN_LAST, "{name}");
-        assert!(is_for_peer(FEATURES, &message), "{name}");
+        assert_eq!(for_peer(0, &message).is_some(), bytes[0] <= KNOWN_LAST, "{name}");
+        assert_eq!(for_peer(FEATURES, &message).as_deref(), Some(&message), "{name}");
     }
 }

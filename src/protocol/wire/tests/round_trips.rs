@@ -75,7 +75,7 @@ fn every_decoded_message_survives_a_round_trip() {
 }
 
 /// A body with a few bytes replaced, added or taken away.
-fn damaged(seeded: &mut Seeded, body: &Bytes) -> Bytes {
+pub(super) fn damaged(seeded: &mut Seeded, body: &Bytes) -> Bytes {
     let mut bytes = body.to_vec();
     for _ in 0..=seeded.below(3) {
         let at = seeded.below(bytes.len() + 1);

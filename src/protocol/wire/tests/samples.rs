@@ -9,9 +9,11 @@ use crate::space::{Level, Resource, Space};
 use crate::time::{Span, Time};
 use crate::types::*;
 use crate::view::{Resignation, ServerEntry, SetEntry, SetState, Update, View};
+use crate::wire::compat::{decode_answer, decode_request, encode_answer, encode_request, released};
 use crate::wire::*;
 
 mod clock;
+pub(super) mod commands;
 mod data;
 mod disks;
 mod losses;
@@ -35,8 +37,10 @@ pub(super) enum Message {
     Peer(PeerMessage),
     ToMeta(ToMeta),
     ToServer(ToServer),
-    Request(Request),
-    Answer(Answer),
+    Request(released::Request),
+    Answer(released::Answer),
+    Command(Request),
+    Reply(Reply),
     ClusterRequest(ClusterRequest),
     ClusterAnswer(ClusterAnswer),
 }
@@ -53,6 +57,8 @@ impl Message {
             Message::ToMeta(it) => encode_to_meta(out, limits, it),
             Message::ToServer(it) => encode_to_server(out, limits, it),
             Message::Request(it) => encode_request(out, limits, id, it),
+            Message::Command(it) => encode_command(out, limits, id, it),
+            Message::Reply(it) => encode_reply(out, limits, id, it),
             Message::Answer(it) => encode_answer(out, limits, id, it),
             Message::ClusterRequest(it) => encode_cluster_request(out, limits, id, it),
             Message::ClusterAnswer(it) => encode_cluster_answer(out, limits, id, it),
@@ -69,6 +75,8 @@ impl Message {
             Kind::ToMeta => Message::ToMeta(decode_to_meta(frame)?),
             Kind::ToServer => Message::ToServer(decode_to_server(frame)?),
             Kind::Request => Message::Request(decode_request(frame)?),
+            Kind::Command => Message::Command(decode_command(frame)?),
+            Kind::Reply => Message::Reply(decode_reply(frame)?),
             Kind::Answer => Message::Answer(decode_answer(frame)?),
             Kind::ClusterRequest => Message::ClusterRequest(decode_cluster_request(frame)?),
             Kind::ClusterAnswer => Message::ClusterAnswer(decode_cluster_answer(frame)?),
@@ -197,6 +205,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     samples.extend(sizes::all());
     samples.extend(overview::all());
     samples.extend(settings::all());
+    samples.extend(commands::all());
     samples
 }
 

@@ -2,16 +2,16 @@
 //!
 //! ```text
 //!   primary  --Watched-->                follower: records the changes from here on
-//!            --Told, empty Prepare-->    collects the older changes, oldest first
+//!            --Backfill, Prepare---->    collects the older changes, oldest first
 //!            <--Ack--                    ... until they reach its own history
 //! ```
 //!
 //! One page is in flight at a time, so a backfill delays a write by at most one page. The primary
 //! hands over to a follower only after the backfill, so a planned move restarts no watch.
 
-use tandem_protocol::message::{PeerMessage, ToldChange};
+use tandem_protocol::message::{ChangeEvent, PeerMessage};
 use tandem_protocol::time::Time;
-use tandem_protocol::types::{Expiry, KeyChange, Member, Op, Record};
+use tandem_protocol::types::{Expiry, KeyChange, Member, Op};
 
 use super::super::{Context, Replica, Role};
 use super::empty_history;
@@ -75,7 +75,7 @@ impl Replica {
             backfill = Backfill::Running { sent, through, sent_at: ctx.now };
             let (commit, ask) = (follower.commit_sent, ctx.ask());
             let messages = [
-                PeerMessage::Told { set, after, through: sent, changes },
+                PeerMessage::Backfill { set, after, through: sent, changes },
                 PeerMessage::Prepare { set, epoch, entries: Vec::new(), commit, ask },
             ];
             for message in messages {
@@ -95,7 +95,7 @@ impl Replica {
         ctx: &Context<'_>,
         after: Op,
         through: Op,
-        records: Vec<Record>,
+        events: Vec<ChangeEvent>,
     ) {
         let Some(watched) = &mut self.watched else { return };
         let older = watched.older.take().filter(|it| it.last() == after);
@@ -103,16 +103,14 @@ impl Replica {
             return;
         }
         let mut older = older.unwrap_or_else(|| empty_history(after, ctx));
-        for record in records {
-            let in_order = |it: &ToldChange| {
-                (older.last().max(after.next())..=through).contains(&it.revision.op)
-            };
-            // A malformed page is dropped: the history must have no gap.
-            let Some(change) = ToldChange::of(record).filter(in_order) else { return };
-            let ToldChange { key, value, revision, age_ms, left_ms } = change;
+        for ChangeEvent { key, value, revision, age_ms, ttl_ms } in events {
+            // A page that is out of order is dropped: the history must have no gap.
+            if !(older.last().max(after.next())..=through).contains(&revision.op) {
+                return;
+            }
             let committed_at = Time(ctx.now.0.saturating_sub(u64::from(age_ms) * 1_000_000));
             let expiry =
-                left_ms.zip(ctx.clock).map(|(left, (now, _))| Expiry(now.0.saturating_add(left)));
+                ttl_ms.zip(ctx.clock).map(|(left, (now, _))| Expiry(now.0.saturating_add(left)));
             if !key.is_empty() {
                 let change = KeyChange { key: &key, value: value.as_ref(), expiry };
                 older.push(revision.op, committed_at, change);

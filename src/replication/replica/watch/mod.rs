@@ -17,12 +17,12 @@ mod waiting;
 use std::collections::VecDeque;
 
 use tandem_protocol::message::{
-    Answer, Operation, PeerMessage, Refusal, Rejection, Request, ToldChange, watched_from,
+    ChangeEvent, Command, PeerMessage, Refusal, Rejection, Reply, Request,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::Ticket;
-use tandem_protocol::types::{Entry, LinkId, Op, Position, Record, Revision};
+use tandem_protocol::types::{Entry, LinkId, Op, Position, Revision};
 
 use super::admission::{Waiting, refuse};
 use super::{Context, Replica, Role};
@@ -98,27 +98,26 @@ impl Replica {
         if is_first {
             self.renew_followers(ctx);
         }
-        let Operation::Scan { prefix, after, bytes_max, .. } = &request.operation else { return };
-        let from = match watched_from(after.as_ref()) {
-            Ok(Some(from)) => from,
+        let Command::Watch { prefix, after, bytes_max, .. } = &request.command else { return };
+        let from = match *after {
+            Some(from) => from,
             // The current position is a linearizable read: that of a deposed primary is stale.
-            Ok(None) if self.serves_reads(ctx.now, ctx.timing) => {
+            None if self.serves_reads(ctx.now, ctx.timing) => {
                 return self.answer_position(ctx, ticket);
             }
-            Ok(None) => {
+            None => {
                 let until = ctx.now + ctx.timing.queue;
                 return self.admit(ctx, Waiting { ticket, request, until, begun: None });
             }
-            Err(_) => return refuse(ctx, ticket, Refusal::Malformed),
         };
         let bytes_max = (*bytes_max).clamp(1, ctx.limits.page_bytes_max) as usize;
         let page = self.read_history(ctx, from.op, prefix, bytes_max);
-        let Some((records, through)) = page.filter(|_| self.is_in_log(from)) else {
+        let Some((events, through)) = page.filter(|_| self.is_in_log(from)) else {
             return self.reject_watch(ctx, ticket);
         };
         // A watch of all keys also follows no-op entries, so that it reaches every position.
-        if !records.is_empty() || prefix.is_empty() && through > from.op {
-            return self.answer_watch(ctx, ticket, records, through);
+        if !events.is_empty() || prefix.is_empty() && through > from.op {
+            return self.answer_watch(ctx, ticket, events, through);
         }
         let Role::Primary(primary) = &mut self.role else { return };
         let watches = &mut primary.requests.watches;
@@ -139,7 +138,7 @@ impl Replica {
             && !is_rewritten()
     }
 
-    /// The changes after `after` as records, and the op that they reach; none if some of them were
+    /// The changes after `after` as events, and the op that they reach; none if some of them were
     /// evicted.
     fn read_history(
         &self,
@@ -147,20 +146,20 @@ impl Replica {
         after: Op,
         prefix: &[u8],
         bytes_max: usize,
-    ) -> Option<(Vec<Record>, Op)> {
+    ) -> Option<(Vec<ChangeEvent>, Op)> {
         let history = &self.watched.as_ref()?.history;
         if after < history.after() && !planted(Mutant::WatchSkipsEvicted) {
             return None;
         }
         let page = history.page(after, prefix, bytes_max);
         let loss_epoch = self.position().loss_epoch;
-        let record = |PastChange { op, committed_at, key, value, expiry }| {
+        let event = |PastChange { op, committed_at, key, value, expiry }| {
             let age_ms = u32::try_from(ctx.now.since(committed_at).as_millis()).unwrap_or(u32::MAX);
-            let left_ms = expiry.zip(ctx.clock).map(|(end, (now, _))| end.0.saturating_sub(now.0));
+            let ttl_ms = expiry.zip(ctx.clock).map(|(end, (now, _))| end.0.saturating_sub(now.0));
             let revision = Revision { loss_epoch, op };
-            ToldChange { key, value, revision, age_ms, left_ms }.record()
+            ChangeEvent { key, value, revision, age_ms, ttl_ms }
         };
-        Some((page.changes.into_iter().map(record).collect(), page.through))
+        Some((page.changes.into_iter().map(event).collect(), page.through))
     }
 
     /// Answers a watch request that asks for the current position.
@@ -168,15 +167,21 @@ impl Replica {
         self.answer_watch(ctx, ticket, Vec::new(), self.log.committed());
     }
 
-    fn answer_watch(&self, ctx: &mut Context<'_>, ticket: Ticket, records: Vec<Record>, op: Op) {
+    fn answer_watch(
+        &self,
+        ctx: &mut Context<'_>,
+        ticket: Ticket,
+        events: Vec<ChangeEvent>,
+        op: Op,
+    ) {
         let position = Position { op, ..self.position() };
-        let answer = Answer::Page { position, records, more: false };
+        let answer = Reply::Events { position, events };
         ctx.effect(WorkerEffect::Reply { ticket, answer });
     }
 
     fn reject_watch(&self, ctx: &mut Context<'_>, ticket: Ticket) {
         let (position, reason) = (self.position(), Rejection::ChangesForgotten);
-        ctx.effect(WorkerEffect::Reply { ticket, answer: Answer::Rejected { position, reason } });
+        ctx.effect(WorkerEffect::Reply { ticket, answer: Reply::Rejected { position, reason } });
     }
 
     /// A follower received the entries from `first` through `last`.
@@ -212,7 +217,7 @@ impl Replica {
         for (prefix, request) in primary.requests.watches.take_due() {
             let WatchRequest { ticket, bytes_max, after, .. } = request;
             match self.read_history(ctx, after, &prefix, bytes_max) {
-                Some((records, through)) => self.answer_watch(ctx, ticket, records, through),
+                Some((events, through)) => self.answer_watch(ctx, ticket, events, through),
                 None => self.reject_watch(ctx, ticket),
             }
         }

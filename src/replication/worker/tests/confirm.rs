@@ -14,7 +14,7 @@ fn a_confirmed_read_waits_for_a_later_beacon() {
     let (came, later) = (stage.now, stage.now + Span(1));
     let read = stage.read_confirmed();
     stage.now = later;
-    let usual = stage.request(Operation::Get { key: Bytes::from_static(b"k") });
+    let usual = stage.request(Command::Get { key: Bytes::from_static(b"k") });
     assert!(stage.answer(usual).is_some());
     assert!(
         stage.sent().any(|it| matches!(it, PeerMessage::Beacon { ask, .. } if ask.sent == later))
@@ -22,7 +22,7 @@ fn a_confirmed_read_waits_for_a_later_beacon() {
     grant(&mut stage, came);
     assert_eq!(stage.answer(read), None);
     grant(&mut stage, later);
-    assert!(matches!(stage.answer(read), Some(Answer::Absent { .. })));
+    assert!(matches!(stage.answer(read), Some(Reply::Absent { .. })));
 }
 
 #[test]
@@ -30,5 +30,5 @@ fn a_deposed_primary_sends_a_confirmed_read_on() {
     let mut stage = open_primary(Limits::default());
     let read = stage.read_confirmed();
     stage.learn(configuration(2, 2, &[]), &[]);
-    assert!(matches!(stage.answer(read), Some(Answer::Refused(Refusal::NotPrimary { .. }))));
+    assert!(matches!(stage.answer(read), Some(Reply::Refused(Refusal::NotPrimary { .. }))));
 }

@@ -1,9 +1,7 @@
 //! Goal: a write that asks for no more is answered once its primary has it, and its fate is told.
 //! Method: one worker as primary, whose secondary acknowledges when the test says so.
 
-use tandem_protocol::message::{
-    Action, Expect, Fate, KeyRules, OnPending, Only, Request, UPDATE, Update,
-};
+use tandem_protocol::message::{Action, Expect, Fate, KeyRules, OnPending, Only, Update};
 use tandem_protocol::types::Position;
 
 use super::*;
@@ -11,13 +9,13 @@ use super::*;
 /// The position of the answer to a write, if there is one.
 fn written(stage: &Stage, request: u64) -> Option<Position> {
     match stage.answer(request) {
-        Some(&Answer::Written { position, .. }) => Some(position),
+        Some(&Reply::Written { position, .. }) => Some(position),
         _ => None,
     }
 }
 
-fn get(stage: &mut Stage) -> Option<Answer> {
-    let read = stage.request(Operation::Get { key: Bytes::from_static(b"k") });
+fn get(stage: &mut Stage) -> Option<Reply> {
+    let read = stage.request(Command::Get { key: Bytes::from_static(b"k") });
     stage.answer(read).cloned()
 }
 
@@ -28,7 +26,7 @@ fn an_early_write_is_answered_before_other_copies_have_it() {
     let position = written(&stage, early).expect("the own log has it");
     assert_eq!((position.op, written(&stage, usual)), (Op(1), None));
     let read = get(&mut stage);
-    let Some(Answer::Found { value, revision, .. }) = read else { panic!("{read:?}") };
+    let Some(Reply::Found { value, revision, .. }) = read else { panic!("{read:?}") };
     assert_eq!((&value[..], revision), (&b"1"[..], position.revision()), "op 2 is not answered");
     assert_eq!(stage.worker.fate(stage.now, SET, position), Some(Fate::Pending));
     let ack = stage.ack(1, 2);
@@ -98,25 +96,23 @@ fn a_later_primary_does_not_reuse_the_revision_of_a_lost_write() {
 fn a_rule_does_not_apply_to_conditional_writes() {
     let rules = KeyRules(vec![(Bytes::new(), Some(OnPending::Wait))]);
     let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"v"));
-    let is_early = |operation, expiry_ms| {
-        rules.early(&Request { expiry_ms, ..Request::read(operation) }).is_some()
-    };
+    let is_early = |command| rules.early(&command).is_some();
     let update = |only| {
         let update = Update { only, action: Action::Append };
-        is_early(update.operation(key.clone(), value.clone()), Some(UPDATE))
+        is_early(Command::update(key.clone(), update, value.clone()))
     };
     assert!(update(Only::Always));
-    assert!(is_early(Operation::Put { key: key.clone(), value: value.clone() }, None));
+    assert!(is_early(Command::Put { key: key.clone(), value: value.clone() }));
     for only in [Only::Absent, Only::Present, Only::Revision(Default::default())] {
         assert!(!update(only));
     }
-    let lock = Operation::CasFor { key, expect: Expect::Absent, value, lifetime_ms: 1 };
-    assert!(!is_early(lock, None));
+    let lock = Command::CasWithTtl { key, expect: Expect::Absent, value, ttl_ms: 1 };
+    assert!(!is_early(lock));
 }
 
 #[test]
 fn a_write_behind_a_pending_one_waits_or_is_refused() {
-    let refused = Answer::Refused(Refusal::PENDING);
+    let refused = Reply::Refused(Refusal::PreviousWriteUnreplicated);
     for (on_pending, answer, ops) in
         [(OnPending::Wait, None, 2), (OnPending::Refuse, Some(&refused), 1)]
     {

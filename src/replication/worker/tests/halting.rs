@@ -3,7 +3,7 @@
 //! Method: an open primary whose secondary acknowledges late.
 
 use tandem_protocol::limits::Limits;
-use tandem_protocol::message::{Answer, Disk, Refusal, ToMeta, ToServer};
+use tandem_protocol::message::{Disk, Refusal, Reply, ToMeta, ToServer};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::Age;
 
@@ -33,14 +33,14 @@ fn what_was_admitted_is_answered_and_nothing_else_is_admitted() {
     let admitted = stage.put("under way");
     order(&mut stage, ToServer::Quiesce);
     let late = stage.put("too late");
-    assert_eq!(stage.answer(late), Some(&Answer::Refused(Refusal::Busy)));
+    assert_eq!(stage.answer(late), Some(&Reply::Refused(Refusal::Busy)));
     pass(&mut stage);
     assert_eq!(stage.answer(admitted), None);
     assert!(!says(&stage, &ToMeta::Quiet), "a write waits for its commit");
     let ack = stage.ack(1, 1);
     stage.peer(10, ack);
     pass(&mut stage);
-    assert!(matches!(stage.answer(admitted), Some(Answer::Written { .. })));
+    assert!(matches!(stage.answer(admitted), Some(Reply::Written { .. })));
     assert!(says(&stage, &ToMeta::Quiet));
 }
 
@@ -49,10 +49,10 @@ fn what_waits_in_the_queue_is_refused() {
     let mut stage = open_primary(Limits::default());
     // The lease runs out: requests queue.
     stage.now += Span::from_millis(1_000);
-    let queued = stage.request(tandem_protocol::message::Operation::Get { key: "k".into() });
+    let queued = stage.request(tandem_protocol::message::Command::Get { key: "k".into() });
     assert_eq!(stage.answer(queued), None);
     order(&mut stage, ToServer::Quiesce);
-    assert_eq!(stage.answer(queued), Some(&Answer::Refused(Refusal::Busy)));
+    assert_eq!(stage.answer(queued), Some(&Reply::Refused(Refusal::Busy)));
     assert!(says(&stage, &ToMeta::Quiet));
 }
 

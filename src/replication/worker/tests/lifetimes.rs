@@ -9,9 +9,9 @@ use super::*;
 
 const WALL: u64 = 1_795_000_000_000;
 
-fn put_for(stage: &mut Stage, key: &'static str, lifetime_ms: u64) -> u64 {
+fn put_for(stage: &mut Stage, key: &'static str, ttl_ms: u64) -> u64 {
     let (key, value) = (Bytes::from_static(key.as_bytes()), Bytes::from_static(b"v"));
-    stage.request(Operation::PutFor { key, value, lifetime_ms })
+    stage.request(Command::PutWithTtl { key, value, ttl_ms })
 }
 
 /// The deletes that were sent to the secondary, by key.
@@ -36,12 +36,12 @@ fn wall_clock(stage: &mut Stage, later_ms: u64) {
 fn a_value_is_deleted_once_its_time_is_over() {
     let mut stage = open_primary(Limits { expiries_bytes_max: 64, ..Limits::default() });
     let early = put_for(&mut stage, "a", 1_000);
-    assert_eq!(stage.answer(early), Some(&Answer::Refused(Refusal::Busy)), "no wall clock yet");
+    assert_eq!(stage.answer(early), Some(&Reply::Refused(Refusal::Busy)), "no wall clock yet");
     wall_clock(&mut stage, 0);
     put_for(&mut stage, "a", 10_000);
     put_for(&mut stage, "k", 10_000);
     let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"for good"));
-    stage.request(Operation::Put { key, value });
+    stage.request(Command::Put { key, value });
     let ack = stage.ack(1, 3);
     stage.peer(10, ack);
     wall_clock(&mut stage, 9_000);
@@ -62,13 +62,13 @@ fn so_many_keys_may_expire_and_a_life_of_nothing_is_refused() {
     let mut stage = open_primary(Limits { expiries_bytes_max: 17, ..Limits::default() });
     wall_clock(&mut stage, 0);
     let lifeless = put_for(&mut stage, "a", 0);
-    assert_eq!(stage.answer(lifeless), Some(&Answer::Refused(Refusal::Malformed)));
+    assert_eq!(stage.answer(lifeless), Some(&Reply::Refused(Refusal::Malformed)));
     put_for(&mut stage, "a", 10_000);
     let ack = stage.ack(1, 1);
     stage.peer(10, ack);
     let second = put_for(&mut stage, "b", 10_000);
     let full = Refusal::TooManyExpire { bytes_max: 17 };
-    assert_eq!(stage.answer(second), Some(&Answer::Refused(full)));
+    assert_eq!(stage.answer(second), Some(&Reply::Refused(full)));
     let again = put_for(&mut stage, "a", 20_000);
     assert_eq!(stage.answer(again), None, "the same key may have another time");
 }

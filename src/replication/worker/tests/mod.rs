@@ -24,7 +24,7 @@ mod watches;
 use bytes::Bytes;
 use tandem_protocol::limits::Limits;
 use tandem_protocol::message::{
-    AckLevel, Answer, Expect, LeaseAsk, Operation, PeerMessage, Refusal, ToMeta, ToServer,
+    AckLevel, Command, Expect, LeaseAsk, PeerMessage, Refusal, Reply, ToMeta, ToServer,
 };
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
@@ -105,7 +105,7 @@ fn below_the_write_floor_nothing_commits_beyond_what_was_confirmed() {
     let second = stage.put("after the answer");
     stage.learn(configuration(2, 1, &[]), &[]);
     stage.settle();
-    assert!(matches!(stage.answer(first), Some(Answer::Written { .. })));
+    assert!(matches!(stage.answer(first), Some(Reply::Written { .. })));
     assert_eq!(stage.answer(second), None, "the removed member does not hold it");
 }
 
@@ -117,9 +117,9 @@ fn failed_conditions_that_wait_are_limited() {
     for _ in 0..20 {
         let key = Bytes::from_static(b"k");
         let value = Some(Bytes::from_static(b"other"));
-        last = stage.request(Operation::Cas { key, expect: Expect::Absent, value });
+        last = stage.request(Command::Cas { key, expect: Expect::Absent, value });
     }
-    assert_eq!(stage.answer(last), Some(&Answer::Refused(Refusal::Busy)));
+    assert_eq!(stage.answer(last), Some(&Reply::Refused(Refusal::Busy)));
 }
 
 #[test]

@@ -34,7 +34,7 @@ fn point(asked: Time, epoch: u64, op: u64) -> PeerMessage {
 }
 
 fn position(stage: &Stage, request: u64) -> Option<Op> {
-    stage.answer(request).and_then(Answer::position).map(|it| it.op)
+    stage.answer(request).and_then(Reply::position).map(|it| it.op)
 }
 
 #[test]
@@ -77,8 +77,8 @@ fn a_read_is_sent_to_the_primary_if_that_one_does_not_answer() {
     let read = stage.read_near(0, 0);
     stage.now += Timing::default().lease;
     stage.settle();
-    let is_sent_on = |it: Option<&Answer>| {
-        matches!(it, Some(Answer::Refused(Refusal::NotPrimary { configuration: Some(_) })))
+    let is_sent_on = |it: Option<&Reply>| {
+        matches!(it, Some(Reply::Refused(Refusal::NotPrimary { configuration: Some(_) })))
     };
     assert!(is_sent_on(stage.answer(read)));
     let next = stage.read_near(0, 0);
@@ -90,7 +90,7 @@ fn no_read_is_lost_when_a_secondary_changes_its_role() {
     let mut stage = secondary();
     let read = stage.read_near(0, 0);
     stage.learn(configuration(2, 9, &[]), &[]);
-    assert!(matches!(stage.answer(read), Some(Answer::Refused(Refusal::NotPrimary { .. }))));
+    assert!(matches!(stage.answer(read), Some(Reply::Refused(Refusal::NotPrimary { .. }))));
 }
 
 #[test]
@@ -132,9 +132,9 @@ fn a_slow_store_does_not_take_a_session_back() {
         stage.input(WorkerInput::ReadDone { set: SET, token, key: key.clone(), found });
         stage.answer(request).cloned()
     };
-    let position = |answer: Option<Answer>| answer.and_then(|it| it.position()).map(|it| it.op);
+    let position = |answer: Option<Reply>| answer.and_then(|it| it.position()).map(|it| it.op);
     assert_eq!(position(read(Some(Op(1)))), Some(Op(2)));
     assert_eq!(position(read(Some(Op(3)))), Some(Op(3)), "it was written meanwhile");
     let absent = read(None);
-    assert!(matches!(absent, Some(Answer::Refused(Refusal::NotPrimary { .. }))), "{absent:?}");
+    assert!(matches!(absent, Some(Reply::Refused(Refusal::NotPrimary { .. }))), "{absent:?}");
 }

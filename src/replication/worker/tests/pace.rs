@@ -51,7 +51,7 @@ fn put(stage: &mut Stage, set: KeySet) {
     let keys = (stage.requests * 100..).map(|number| Bytes::from(format!("key {number}")));
     let key = keys.into_iter().find(|key| placement::key_set(key, 2) == set);
     let (key, value) = (key.expect("one of many"), Bytes::from(vec![0; 600 << 10]));
-    stage.request(Operation::Put { key, value });
+    stage.request(Command::Put { key, value });
 }
 
 fn prepared(stage: &Stage, set: KeySet) -> u64 {

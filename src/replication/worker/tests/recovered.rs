@@ -94,7 +94,7 @@ fn a_recovered_replica_opens_with_its_whole_log_when_its_predecessors_promise_is
     let ack = stage.ack(2, 4);
     stage.peer(10, ack);
     let answer = stage.answer(request);
-    assert!(matches!(answer, Some(Answer::Written { .. })), "{answer:?}");
+    assert!(matches!(answer, Some(Reply::Written { .. })), "{answer:?}");
 }
 
 #[test]

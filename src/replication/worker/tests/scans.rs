@@ -2,14 +2,21 @@
 //! of these keys. A client can ask for keys without values.
 //! Method: the test plays the store.
 
-use tandem_protocol::message::{KEYS_ALONE, Request};
+use tandem_protocol::message::Request;
 use tandem_protocol::types::{Key, Record, Revision, Value};
 
 use super::*;
 use crate::effect::{ReadToken, StoreRead, WorkerEffect};
 
-fn scan(bytes_max: u32) -> Operation {
-    Operation::Scan { set: SET, prefix: Key::new(), after: None, items_max: 9, bytes_max }
+fn scan(bytes_max: u32) -> Command {
+    Command::Scan {
+        set: SET,
+        prefix: Key::new(),
+        after: None,
+        items_max: 9,
+        bytes_max,
+        keys_only: false,
+    }
 }
 
 /// Where the reads of the store began, and the token of the newest one.
@@ -45,7 +52,7 @@ fn a_scan_over_deleted_keys_goes_on_in_the_next_turn() {
     let record = Record { key, value, revision };
     found(&mut stage, vec![record.clone()], Some("p"));
     let answer = stage.answer(request).expect("there is something to tell");
-    let Answer::Page { position, records, more } = answer else { panic!("{answer:?}") };
+    let Reply::Page { position, records, more } = answer else { panic!("{answer:?}") };
     assert_eq!((records, more), (&vec![record], &true));
     assert_eq!(position.op, Op(0), "the first look saw nothing of what was written since");
 }
@@ -56,9 +63,17 @@ fn keys_are_asked_for_alone() {
     // Clients may ask for any number of bytes, also for more than a page has beside others.
     let page_max = 48 << 10;
     let asked = [1_000, 1 << 31, u32::MAX].map(|bytes_max| (bytes_max, false));
-    for (bytes_max, alone) in asked.into_iter().chain([(KEYS_ALONE, true)]) {
+    for (bytes_max, alone) in asked.into_iter().chain([(1_000, true), (u32::MAX, true)]) {
         stage.effects.clear();
-        stage.request(scan(bytes_max));
+        let (prefix, keys_only) = (Key::new(), alone);
+        stage.request(Command::Scan {
+            set: SET,
+            prefix,
+            after: None,
+            items_max: 9,
+            bytes_max,
+            keys_only,
+        });
         stage.settle();
         let size = stage.effects.iter().find_map(|effect| match effect {
             WorkerEffect::Read(StoreRead::Range { size, .. }) => Some(*size),
@@ -72,9 +87,9 @@ fn keys_are_asked_for_alone() {
 #[test]
 fn pages_wait_for_their_turn() {
     let mut stage = open_primary(Limits::default());
-    let scans: Vec<_> = (0..3).map(|_| stage.send(Request::read(scan(1_000)))).collect();
+    let scans: Vec<_> = (0..3).map(|_| stage.send(Request::new(scan(1_000)))).collect();
     assert_eq!(looks(&stage).0.len(), 1, "a worker reads one page a turn");
-    stage.send(Request::read(Operation::Get { key: Key::from("k") }));
+    stage.send(Request::new(Command::Get { key: Key::from("k") }));
     let is_get =
         |effect: &WorkerEffect| matches!(effect, WorkerEffect::Read(StoreRead::Get { .. }));
     assert!(stage.effects.iter().any(is_get), "a read does not wait for pages");

@@ -58,9 +58,9 @@ fn a_primary_finishes_its_writes_and_admits_no_more() {
     stage.peer(10, ack);
     seal(&mut stage, None);
     assert_eq!(sealed_at(&stage), Some(Op(1)));
-    assert!(matches!(stage.answer(first), Some(Answer::Written { .. })));
+    assert!(matches!(stage.answer(first), Some(Reply::Written { .. })));
     for refused in [second, stage.put("too late")] {
-        assert!(matches!(stage.answer(refused), Some(Answer::Refused(Refusal::NotPrimary { .. }))));
+        assert!(matches!(stage.answer(refused), Some(Reply::Refused(Refusal::NotPrimary { .. }))));
     }
     stage.learn(in_loss_epoch(16, configuration(2, 1, &[2])), &[]);
     let ack = stage.ack(2, 1);

@@ -8,8 +8,8 @@ use tandem_protocol::space::{Level, Space};
 
 use super::*;
 
-fn full(server: u16) -> Option<Answer> {
-    Some(Answer::Refused(Refusal::Full { server: ServerId(server) }))
+fn full(server: u16) -> Option<Reply> {
+    Some(Reply::Refused(Refusal::Full { server: ServerId(server) }))
 }
 
 fn measured(level: Level) -> WorkerInput {
@@ -21,30 +21,30 @@ fn says(stage: &mut Stage, level: Level) {
 }
 
 /// Whether a write is admitted. An admitted one waits for its commit, and has no answer yet.
-fn admits(stage: &mut Stage, operation: Operation) -> bool {
+fn admits(stage: &mut Stage, operation: Command) -> bool {
     let request = stage.request(operation);
     match stage.answer(request) {
         None => true,
-        Some(Answer::Refused(Refusal::Full { .. })) => false,
+        Some(Reply::Refused(Refusal::Full { .. })) => false,
         other => panic!("{other:?}"),
     }
 }
 
-fn put(key: &'static str, value: &'static str) -> Operation {
-    Operation::Put { key: Bytes::from(key), value: Bytes::from(value) }
+fn put(key: &'static str, value: &'static str) -> Command {
+    Command::Put { key: Bytes::from(key), value: Bytes::from(value) }
 }
 
 fn what_grows_is_refused(stage: &mut Stage) {
     let key = || Bytes::from_static(b"k");
     let cas = |value: Option<&'static str>| {
         let expect = Expect::Value(Bytes::from_static(b"four"));
-        Operation::Cas { key: key(), expect, value: value.map(Bytes::from) }
+        Command::Cas { key: key(), expect, value: value.map(Bytes::from) }
     };
     for grows in [
         put("k", "longer"),
         put("new", ""),
         cas(Some("longer")),
-        Operation::Incr { key: Bytes::from_static(b"new"), by: 1 },
+        Command::Incr { key: Bytes::from_static(b"new"), by: 1 },
     ] {
         assert!(!admits(stage, grows.clone()), "{grows:?}");
     }
@@ -53,8 +53,8 @@ fn what_grows_is_refused(stage: &mut Stage) {
         put("k", "four"),
         cas(Some("less")),
         put("number", "9"),
-        Operation::Incr { key: Bytes::from_static(b"number"), by: 1 },
-        Operation::Delete { key: key() },
+        Command::Incr { key: Bytes::from_static(b"number"), by: 1 },
+        Command::Delete { key: key() },
     ] {
         assert!(admits(stage, does_not.clone()), "{does_not:?}");
     }
@@ -70,8 +70,8 @@ fn a_full_primary_refuses_what_grows_and_nothing_else() {
     let refused = stage.put("much longer than four");
     assert_eq!(stage.answer(refused).cloned(), full(1));
     what_grows_is_refused(&mut stage);
-    let read = stage.request(Operation::Get { key: Bytes::from_static(b"none") });
-    assert!(matches!(stage.answer(read), Some(Answer::Absent { .. })), "reads go on");
+    let read = stage.request(Command::Get { key: Bytes::from_static(b"none") });
+    assert!(matches!(stage.answer(read), Some(Reply::Absent { .. })), "reads go on");
     stage.input(measured(Level::High));
     assert!(admits(&mut stage, put("another", "there is room again, and nobody had to say so")));
 }
@@ -130,7 +130,7 @@ fn a_proposed_learner_counts_and_another_does_not() {
     let level = |level| PeerMessage::Space { set: SET, level };
     stage.peer(30, level(Level::Hard));
     stage.put("nobody waits for a learner");
-    assert!(stage.answer(1).is_some_and(|it| matches!(it, Answer::Written { .. })));
+    assert!(stage.answer(1).is_some_and(|it| matches!(it, Reply::Written { .. })));
     let ack = stage.ack(2, 1);
     stage.peer(30, ack);
     let reads = |stage: &Stage| {

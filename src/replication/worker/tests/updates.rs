@@ -1,10 +1,7 @@
 //! Goal: updates and transactions are judged on the newest state, and change all or nothing.
 //! Method: one worker as primary, whose secondary acknowledges when the test says so.
 
-use tandem_protocol::message::{
-    Action, KeyUpdate, Lifetime, Only, Refusal, UPDATE, Update, WITH_LIFETIME, WITHOUT_VALUE,
-    lifetime_of,
-};
+use tandem_protocol::message::{Action, KeyUpdate, Lifetime, Only, Refusal, Update};
 use tandem_protocol::types::{Change, Written};
 
 use super::*;
@@ -22,9 +19,8 @@ fn put() -> Action {
 }
 
 /// Does one update, and returns its answer.
-fn done(stage: &mut Stage, it: KeyUpdate) -> Option<Answer> {
-    let operation = it.update.operation(it.key, it.operand);
-    let number = stage.request_with(operation, AckLevel::Every, Some(UPDATE));
+fn done(stage: &mut Stage, it: KeyUpdate) -> Option<Reply> {
+    let number = stage.request(Command::Update(Box::new(it)));
     acknowledge(stage);
     stage.answer(number).cloned()
 }
@@ -51,12 +47,11 @@ fn an_update_builds_on_what_is_not_committed_yet() {
     let mut stage = open_primary(Limits::default());
     stage.put("a");
     let append = Update { only: Only::Present, action: Action::Append };
-    let operation = append.operation(bytes("k"), bytes("bc"));
-    let second = stage.request_with(operation, AckLevel::Every, Some(UPDATE));
+    let second = stage.request(Command::update(bytes("k"), append, bytes("bc")));
     assert_eq!(stage.answer(second), None, "the secondary does not have it");
     acknowledge(&mut stage);
     let answer = stage.answer(second).cloned();
-    assert!(matches!(answer, Some(Answer::Written { written: Written::Counter(3), .. })));
+    assert!(matches!(answer, Some(Reply::Written { written: Written::Counter(3), .. })));
     assert_eq!(applied(&stage).last(), Some(&(bytes("k"), Some(bytes("abc")))));
 }
 
@@ -64,10 +59,10 @@ fn an_update_builds_on_what_is_not_committed_yet() {
 fn an_update_without_its_condition_changes_nothing() {
     let mut stage = open_primary(Limits::default());
     let answer = done(&mut stage, update("k", Only::Present, put(), "v"));
-    assert!(matches!(answer, Some(Answer::Mismatch { found: None, .. })), "{answer:?}");
+    assert!(matches!(answer, Some(Reply::Mismatch { found: None, .. })), "{answer:?}");
     let too_long = Action::Overwrite(u32::MAX);
     let answer = done(&mut stage, update("k", Only::Always, too_long, "v"));
-    assert!(matches!(answer, Some(Answer::Refused(Refusal::ValueTooLarge { .. }))), "{answer:?}");
+    assert!(matches!(answer, Some(Reply::Refused(Refusal::ValueTooLarge { .. }))), "{answer:?}");
     assert_eq!(applied(&stage), []);
 }
 
@@ -79,12 +74,12 @@ fn a_key_that_was_created_and_deleted_has_not_stayed_absent() {
         // The stage's store finds no key, so the delete must be unconditional.
         let delete = Action::Put(Lifetime::Milliseconds(0));
         let deleted = done(stage, update(key, Only::Always, delete, ""));
-        let Some(Answer::Written { position, .. }) = deleted else { panic!("{deleted:?}") };
+        let Some(Reply::Written { position, .. }) = deleted else { panic!("{deleted:?}") };
         position.revision()
     };
     let holds = |stage: &mut Stage, since| {
         let answer = done(stage, update("k", Only::AbsentSince(since), Action::Check, ""));
-        matches!(answer.expect("it is answered"), Answer::Absent { .. })
+        matches!(answer.expect("it is answered"), Reply::Unchanged { .. })
     };
     let before = churn(&mut stage, "other");
     assert!(holds(&mut stage, before));
@@ -111,7 +106,7 @@ fn a_transaction_is_one_entry() {
         prepared.is_some_and(|it| matches!(&it.change, Change::Several(all) if all.len() == 2))
     );
     acknowledge(&mut stage);
-    assert!(matches!(stage.answer(number), Some(Answer::Written { .. })));
+    assert!(matches!(stage.answer(number), Some(Reply::Written { .. })));
     assert_eq!(applied(&stage), [(bytes("a"), Some(bytes("1"))), (bytes("b"), Some(bytes("2")))]);
 }
 
@@ -120,7 +115,7 @@ fn the_values_that_a_transaction_produces_are_limited_together() {
     let mut stage = open_primary(Limits::default());
     let grow = |key| update(key, Only::Always, Action::Overwrite(600_000), "x");
     let number = stage.transact(vec![grow("a"), grow("b")]);
-    assert!(matches!(stage.answer(number), Some(Answer::Refused(Refusal::ValueTooLarge { .. }))));
+    assert!(matches!(stage.answer(number), Some(Reply::Refused(Refusal::ValueTooLarge { .. }))));
 }
 
 #[test]
@@ -129,7 +124,7 @@ fn a_transaction_changes_nothing_if_one_condition_does_not_hold() {
     let updates =
         vec![update("a", Only::Always, put(), "1"), update("b", Only::Present, Action::Check, "")];
     let number = stage.transact(updates);
-    assert!(matches!(stage.answer(number), Some(Answer::Mismatch { .. })));
+    assert!(matches!(stage.answer(number), Some(Reply::Mismatch { .. })));
     assert_eq!(stage.worker.replica(SET).map(|it| it.log().prepared()), Some(Op(0)));
 }
 
@@ -146,7 +141,7 @@ fn a_transaction_sees_the_one_before_it() {
     ]);
     acknowledge(&mut stage);
     for number in [first, second] {
-        assert!(matches!(stage.answer(number), Some(Answer::Written { .. })));
+        assert!(matches!(stage.answer(number), Some(Reply::Written { .. })));
     }
     assert_eq!(applied(&stage)[2..], [(bytes("b"), None), (bytes("c"), Some(bytes("1")))]);
 }
@@ -159,7 +154,7 @@ fn a_transaction_returns_what_it_reads_once_that_is_committed() {
     let number = stage.transact(vec![get("absent"), get("k")]);
     assert_eq!(stage.answer(number), None, "the secondary does not have the write");
     acknowledge(&mut stage);
-    let Some(Answer::Page { records, .. }) = stage.answer(number) else { panic!("no page") };
+    let Some(Reply::Records { records, .. }) = stage.answer(number) else { panic!("no records") };
     assert!(matches!(&records[..], [it] if it.key == "k" && it.value == "v"), "{records:?}");
 }
 
@@ -171,7 +166,7 @@ fn a_malformed_transaction_is_refused() {
         vec![update("a", Only::Always, put(), "1"), update("", Only::Always, put(), "2")];
     for updates in [twice, without_key] {
         let number = stage.transact(updates);
-        assert_eq!(stage.answer(number), Some(&Answer::Refused(Refusal::Malformed)));
+        assert_eq!(stage.answer(number), Some(&Reply::Refused(Refusal::Malformed)));
     }
 }
 
@@ -185,10 +180,10 @@ fn no_transaction_is_sent_to_a_server_that_does_not_know_them() {
     let both =
         || vec![update("a", Only::Always, put(), "1"), update("b", Only::Always, put(), "1")];
     let number = stage.transact(both());
-    assert_eq!(stage.answer(number), Some(&Answer::Refused(Refusal::Unsupported)));
+    assert_eq!(stage.answer(number), Some(&Reply::Refused(Refusal::Unsupported)));
     // An update of one key is a usual entry.
     let answer = done(&mut stage, update("a", Only::Always, put(), "1"));
-    assert!(matches!(answer, Some(Answer::Written { .. })));
+    assert!(matches!(answer, Some(Reply::Written { .. })));
 }
 
 #[test]
@@ -198,18 +193,21 @@ fn a_read_tells_how_long_a_key_is_there() {
     let second = Action::Put(Lifetime::Milliseconds(1_000));
     stage.put_early("before");
     let near = stage.read_near(100, 0);
-    assert!(matches!(stage.answer(near), Some(Answer::Found { .. })), "an age is no mark");
+    assert!(matches!(stage.answer(near), Some(Reply::Found { .. })));
     let written = stage.request_with(
-        Update { only: Only::Always, action: second }.operation(bytes("k"), bytes("value")),
+        Command::update(bytes("k"), Update { only: Only::Always, action: second }, bytes("value")),
         AckLevel::Primary,
-        Some(UPDATE),
     );
-    assert!(matches!(stage.answer(written), Some(Answer::Written { .. })));
-    for (mark, value) in [(WITH_LIFETIME, &b"value"[..]), (WITHOUT_VALUE, &5u64.to_le_bytes())] {
-        let read = Operation::Get { key: bytes("k") };
-        let number = stage.request_with(read, AckLevel::Every, Some(mark));
-        let Some(Answer::Page { records, .. }) = stage.answer(number) else { panic!("{mark}") };
-        assert_eq!(&records[0].value[..], value);
-        assert_eq!(lifetime_of(&records[0].key), Some(Some(1_000)));
-    }
+    let reply = stage.answer(written);
+    assert!(matches!(reply, Some(Reply::Written { ack_level: AckLevel::Primary, .. })));
+    let number = stage.request(Command::GetWithTtl { key: bytes("k") });
+    let reply = stage.answer(number);
+    assert!(
+        matches!(reply, Some(Reply::FoundWithTtl { value, ttl_ms: Some(1_000), .. }) if value == "value")
+    );
+    let number = stage.request(Command::Stat { key: bytes("k") });
+    assert!(matches!(
+        stage.answer(number),
+        Some(Reply::Stat { length: 5, ttl_ms: Some(1_000), .. })
+    ));
 }

@@ -2,7 +2,7 @@
 //! for all key sets, and a new follower can serve the same watches.
 //! Method: workers on stages, with a budget of a few changes.
 
-use tandem_protocol::message::{Rejection, Request, ToldChange, WATCH, watch};
+use tandem_protocol::message::{Rejection, Request};
 use tandem_protocol::types::{KeySet, Position, RecoveryId};
 use tandem_protocol::view::{SetEntry, SetState, Update};
 
@@ -18,23 +18,23 @@ fn limits() -> Limits {
 
 fn watch_from(stage: &mut Stage, set: KeySet, prefix: &'static str, op: Option<u64>) -> u64 {
     let from = op.map(|op| Position { epoch: Epoch(1), op: Op(op), ..Position::default() });
-    let operation = watch(set, prefix.into(), from, u32::MAX);
-    stage.send(Request { expiry_ms: Some(WATCH), ..Request::read(operation) })
+    let (prefix, bytes_max) = (prefix.into(), u32::MAX);
+    stage.send(Request::new(Command::Watch { set, prefix, after: from, bytes_max }))
 }
 
 /// The ops of a watch's answer and the op that it reaches; none if it was rejected.
 fn delivered(stage: &Stage, request: u64) -> Option<(Vec<u64>, u64)> {
     match stage.answer(request) {
-        Some(Answer::Page { position, records, .. }) => {
-            Some((records.iter().map(|it| it.revision.op.0).collect(), position.op.0))
+        Some(Reply::Events { position, events, .. }) => {
+            Some((events.iter().map(|it| it.revision.op.0).collect(), position.op.0))
         }
-        Some(Answer::Rejected { reason: Rejection::ChangesForgotten, .. }) => None,
+        Some(Reply::Rejected { reason: Rejection::ChangesForgotten, .. }) => None,
         other => panic!("{other:?}"),
     }
 }
 
 fn put(stage: &mut Stage, key: impl Into<Bytes>) {
-    stage.request(Operation::Put { key: key.into(), value: vec![0; 1_000].into() });
+    stage.request(Command::Put { key: key.into(), value: vec![0; 1_000].into() });
 }
 
 fn acknowledge(stage: &mut Stage, op: u64) {
@@ -129,9 +129,8 @@ fn a_change_keeps_its_time_across_a_failover() {
     stage.learn(configuration(2, 1, &[]), &[9]);
     stage.settle();
     let request = watch_from(&mut stage, SET, "", Some(0));
-    let Some(Answer::Page { records, .. }) = stage.answer(request) else { panic!("a page") };
-    let ages: Vec<_> =
-        records.iter().cloned().filter_map(ToldChange::of).map(|it| it.age_ms).collect();
+    let Some(Reply::Events { events, .. }) = stage.answer(request) else { panic!("a page") };
+    let ages: Vec<_> = events.iter().map(|it| it.age_ms).collect();
     assert_eq!(ages, [3_000]);
 }
 
@@ -151,7 +150,7 @@ fn a_primary_that_returns_in_its_own_failover_is_sent_the_history() {
     stage.up(2, 10);
     let ack = stage.ack(2, 1);
     stage.peer(10, ack);
-    assert!(stage.sent().any(|it| matches!(it, PeerMessage::Told { through: Op(1), .. })));
+    assert!(stage.sent().any(|it| matches!(it, PeerMessage::Backfill { through: Op(1), .. })));
 }
 
 #[test]
@@ -165,7 +164,7 @@ fn a_learner_is_sent_the_whole_history_one_page_at_a_time() {
     primary.worker.with(SET, primary.now, &mut primary.effects, |replica, ctx| {
         replica.on_copy_order(ctx, Epoch(1), learner, recovery);
     });
-    let is_page = |it: &&PeerMessage| matches!(it, PeerMessage::Told { .. });
+    let is_page = |it: &&PeerMessage| matches!(it, PeerMessage::Backfill { .. });
     for pages in 0..=8 {
         assert_eq!(primary.sent().filter(is_page).count(), pages);
         primary.now += Span::from_micros(1);

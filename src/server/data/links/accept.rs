@@ -7,8 +7,8 @@ use tandem_net::{self as net, Acceptor, CloseReason, Connection, FrameHandler};
 use tandem_os::clock;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{
-    AckLevel, Answer, ClusterAnswer, ClusterRefusal, ClusterRequest, EARLY_BY_RULE, FEATURE_KEYS,
-    Fate, Hello, HelloAck, PeerMessage, Purpose, Refusal, ToMeta,
+    AckLevel, ClusterAnswer, ClusterRefusal, ClusterRequest, FEATURE_KEYS, Fate, Hello, HelloAck,
+    PeerMessage, Purpose, Refusal, Reply, Target, ToMeta,
 };
 use tandem_protocol::types::Ticket;
 use tandem_protocol::types::{LinkId, Member};
@@ -19,6 +19,7 @@ use super::super::access::Pass;
 use super::super::figures::Figures;
 use super::super::turn::Turn;
 use super::super::worker::Driver;
+use crate::data::codec;
 
 /// Admits connections according to the view, and hands them to the driver.
 pub struct LinkAcceptor {
@@ -146,6 +147,7 @@ impl PeerReader {
 impl FrameHandler for PeerReader {
     fn on_frame(&mut self, _: net::Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let message = wire::decode_peer(frame).map_err(CloseReason::Wire)?;
+        let message = wire::compat::upgrade_peer(message);
         self.turn.push(WorkerInput::FromPeer { link: self.link, message });
         Ok(())
     }
@@ -255,31 +257,8 @@ impl ClientReader {
                     None => ClusterAnswer::Refused(ClusterRefusal::Busy),
                 }
             }
-            ClusterRequest::Status
-            | ClusterRequest::Overview
-            | ClusterRequest::Settings(_)
-            | ClusterRequest::Space
-            | ClusterRequest::Revive { .. }
-            | ClusterRequest::StopCluster { .. }
-            | ClusterRequest::OwnSpace
-            | ClusterRequest::Credentials
-            | ClusterRequest::Fence { .. }
-            | ClusterRequest::FenceAlive { .. }
-            | ClusterRequest::Losses
-            | ClusterRequest::TakeBack { .. }
-            | ClusterRequest::AcceptLoss { .. }
-            | ClusterRequest::Shortages
-            | ClusterRequest::Drain { .. }
-            | ClusterRequest::SetCopies { .. }
-            | ClusterRequest::ChoosePrimary { .. }
-            | ClusterRequest::Endings
-            | ClusterRequest::BackedUp { .. }
-            | ClusterRequest::Restart { .. }
-            | ClusterRequest::Elastic(_)
-            | ClusterRequest::RestartSelf { .. }
-            | ClusterRequest::RaiseRevisions { .. }
-            | ClusterRequest::Patience
-            | ClusterRequest::Replace { .. } => {
+            request => {
+                debug_assert_eq!(request.target(), Target::Metaserver);
                 ClusterAnswer::Refused(ClusterRefusal::NotMetaserver)
             }
         };
@@ -299,11 +278,15 @@ pub fn send_cluster_answer(connection: &Connection, request: u64, answer: &Clust
 
 impl ClientReader {
     /// Sends an answer that needs no replica; false if the connection has ended.
-    fn send(&self, request: u64, answer: &Answer) -> bool {
-        let sent = self.connection.send(net::Lane::Control, |buffer, limits| {
-            wire::encode_answer(buffer, limits, request, answer)
-        });
-        sent.is_ok()
+    fn send(&self, request: u64, answer: &Reply) -> bool {
+        codec::send_reply(&self.connection, request, answer).is_ok()
+    }
+
+    /// Refuses a request before it reaches a replica.
+    fn refuse(&self, ticket: Ticket, refusal: Refusal) {
+        let reply = Reply::Refused(refusal);
+        self.figures.on_answer(ticket, &reply);
+        self.send(ticket.request, &reply);
     }
 }
 
@@ -315,21 +298,25 @@ impl FrameHandler for ClientReader {
         if frame.kind == Kind::ClusterRequest {
             return self.answer(frame);
         }
-        let mut request = wire::decode_request(frame).map_err(CloseReason::Wire)?;
-        let mut ticket = Ticket { link: self.link, request: frame.request };
-        if self.driver.with(|machine, _| machine.key_rules().early(&request).is_some())
+        let ticket = Ticket { link: self.link, request: frame.request };
+        let mut request =
+            match codec::decode_request(&self.connection, frame).map_err(CloseReason::Wire)? {
+                Ok(request) => request,
+                Err(refusal) => {
+                    self.refuse(ticket, refusal);
+                    return Ok(());
+                }
+            };
+        if self.driver.with(|machine, _| machine.key_rules().early(&request.command).is_some())
             && self.connection.hello().features & FEATURE_KEYS != 0
         {
             request.ack_level = AckLevel::Primary;
-            ticket.request |= EARLY_BY_RULE;
         }
         self.figures.on_request(ticket, &request);
         tracing::debug!(request = self.connection.request_name(frame.request),
-            operation = request.operation.name(), from = %self.connection.party(), "received");
+            operation = request.command.name(), from = %self.connection.party(), "received");
         if let Err(refusal) = self.pass.judge(&self.connection, &request) {
-            let answer = Answer::Refused(refusal);
-            self.figures.on_answer(ticket, &answer);
-            self.send(frame.request, &answer);
+            self.refuse(ticket, refusal);
             return Ok(());
         }
         self.turn.push(WorkerInput::Request { ticket, request });
@@ -339,7 +326,7 @@ impl FrameHandler for ClientReader {
     /// A client may know a higher limit, which other servers accept already.
     fn on_too_long(&mut self, request: u64) -> bool {
         let bytes_max = self.driver.with(|machine, _| machine.accepts().value_bytes_max);
-        self.send(request, &Answer::Refused(Refusal::ValueTooLarge { bytes_max }))
+        self.send(request, &Reply::Refused(Refusal::ValueTooLarge { bytes_max }))
     }
 
     fn on_datagram(&mut self, _: Frame<'_>) -> Result<(), CloseReason> {

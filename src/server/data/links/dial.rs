@@ -12,12 +12,13 @@ use tandem_net::{
 };
 use tandem_os::clock;
 use tandem_protocol::identity::{Identity, PartyRole};
+use tandem_protocol::message::FEATURES;
 use tandem_protocol::message::{
     FEATURE_CREDENTIALS, FEATURE_TRANSACTIONS, Hello, Purpose, ToMeta, ToServer,
 };
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{ClusterId, Incarnation, Member, WorkerId};
-use tandem_protocol::wire::{self, FEATURES, Frame, VERSION_MAX, VERSION_MIN};
+use tandem_protocol::wire::{self, Frame, VERSION_MAX, VERSION_MIN};
 use tandem_replication::effect::WorkerInput;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -180,7 +181,7 @@ async fn until_silent(driver: &Driver, heard: &Cell<Time>) {
 /// message comes before any other, so the server never accepts anything longer than was agreed.
 fn tell_sizes(connection: &Connection, plan: &Plan) {
     let message = ToMeta::Takes { own: plan.limits.sizes(), accepts: plan.accepts() };
-    if let Some(message) = wire::for_metaserver(connection.ack().features, &message) {
+    if let Some(message) = wire::compat::for_metaserver(connection.ack().features, &message) {
         let sent = connection.send(net::Lane::Control, |buffer, limits| {
             wire::encode_to_meta(buffer, limits, &message)
         });

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tandem_protocol::message;
 use tandem_protocol::types::{Position, Revision, Written};
+use tandem_protocol::wire::compat::released;
 
 /// A key or a value; shared, because a history contains each of them many times.
 pub type Text = Arc<str>;
@@ -40,13 +41,13 @@ pub enum Request {
 impl Request {
     /// The request for the cluster.
     #[must_use]
-    pub fn to_operation(&self, key: &str) -> message::Operation {
+    pub fn to_operation(&self, key: &str) -> released::Operation {
         let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
         let key = bytes(key);
         match self {
-            Request::Get => message::Operation::Get { key },
-            Request::Put { value } => message::Operation::Put { key, value: bytes(value) },
-            Request::Delete => message::Operation::Delete { key },
+            Request::Get => released::Operation::Get { key },
+            Request::Put { value } => released::Operation::Put { key, value: bytes(value) },
+            Request::Delete => released::Operation::Delete { key },
             Request::Cas { expect, value } => {
                 let expect = match expect {
                     Expect::Absent => message::Expect::Absent,
@@ -54,21 +55,25 @@ impl Request {
                     Expect::Revision(revision) => message::Expect::Revision(*revision),
                 };
                 let value = value.as_ref().map(|value| bytes(value));
-                message::Operation::Cas { key, expect, value }
+                released::Operation::Cas { key, expect, value }
             }
-            Request::Incr { by } => message::Operation::Incr { key, by: *by },
+            Request::Incr { by } => released::Operation::Incr { key, by: *by },
         }
     }
 
     /// The request for the cluster, with an optional TTL for the stored value.
     #[must_use]
-    pub fn to_operation_with_ttl(&self, key: &str, lifetime_ms: Option<u64>) -> message::Operation {
+    pub fn to_operation_with_ttl(
+        &self,
+        key: &str,
+        lifetime_ms: Option<u64>,
+    ) -> released::Operation {
         match (self.to_operation(key), lifetime_ms) {
-            (message::Operation::Put { key, value }, Some(lifetime_ms)) => {
-                message::Operation::PutFor { key, value, lifetime_ms }
+            (released::Operation::Put { key, value }, Some(lifetime_ms)) => {
+                released::Operation::PutFor { key, value, lifetime_ms }
             }
-            (message::Operation::Cas { key, expect, value: Some(value) }, Some(lifetime_ms)) => {
-                message::Operation::CasFor { key, expect, value, lifetime_ms }
+            (released::Operation::Cas { key, expect, value: Some(value) }, Some(lifetime_ms)) => {
+                released::Operation::CasFor { key, expect, value, lifetime_ms }
             }
             (other, _) => other,
         }
@@ -126,28 +131,28 @@ pub enum Outcome {
 impl Outcome {
     /// Interprets a server's response to `request`, assuming that there was only one attempt.
     #[must_use]
-    pub fn of(request: &Request, answer: &message::Answer) -> Outcome {
+    pub fn of(request: &Request, answer: &released::Answer) -> Outcome {
         let done = |reply, revision, position| {
             Outcome::Ok(Answer { reply, revision, position: Some(position) })
         };
         match (request, answer) {
-            (Request::Get, message::Answer::Found { position, revision, value }) => {
+            (Request::Get, released::Answer::Found { position, revision, value }) => {
                 let value = Text::from(String::from_utf8_lossy(value));
                 done(Reply::Value(Some(value)), Some(*revision), *position)
             }
-            (Request::Get, message::Answer::Absent { position }) => {
+            (Request::Get, released::Answer::Absent { position }) => {
                 done(Reply::Value(None), None, *position)
             }
-            (Request::Delete, message::Answer::Absent { position }) => {
+            (Request::Delete, released::Answer::Absent { position }) => {
                 done(Reply::Existed(false), None, *position)
             }
-            (Request::Cas { .. }, message::Answer::Mismatch { position, found }) => {
+            (Request::Cas { .. }, released::Answer::Mismatch { position, found }) => {
                 done(Reply::Swapped(false), *found, *position)
             }
-            (Request::Incr { .. }, message::Answer::Rejected { position, .. }) => {
+            (Request::Incr { .. }, released::Answer::Rejected { position, .. }) => {
                 done(Reply::Number(None), None, *position)
             }
-            (_, message::Answer::Written { position, written }) => {
+            (_, released::Answer::Written { position, written }) => {
                 let reply = match (request, written) {
                     (Request::Put { .. }, Written::Stored) => Reply::Stored,
                     (Request::Delete, Written::Deleted) => Reply::Existed(true),
@@ -161,7 +166,7 @@ impl Outcome {
                 };
                 done(reply, Some(position.revision()), *position)
             }
-            (_, message::Answer::Refused(_)) => Outcome::Fail,
+            (_, released::Answer::Refused(_)) => Outcome::Fail,
             _ => Outcome::Unknown,
         }
     }

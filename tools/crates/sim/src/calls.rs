@@ -1,12 +1,11 @@
 //! A client's operations in the world: how they are submitted, and what is recorded at their end.
 
-use tandem_protocol::message::{Answer, Expect, Operation, TRANSACTION, UPDATE, transaction_in};
+use tandem_protocol::message::{AckLevel, Command, Consistency, Expect, Reply, Request};
 use tandem_protocol::session::{CallId, Outcome, SessionInput};
 use tandem_protocol::time::{Span, Time};
 
 use super::counts::Count;
 use super::node::Input;
-use super::semantics::update_in;
 use super::truth::{Ending, Fact, OperationId, WriteId};
 use super::world::World;
 use super::{ClientId, Node};
@@ -25,7 +24,7 @@ pub enum Mode {
 /// An operation in flight.
 #[derive(Clone, Debug)]
 pub struct InFlight {
-    pub operation: Operation,
+    pub operation: Command,
     pub mode: Mode,
     /// The id of its write, once an attempt was sent.
     pub write: Option<WriteId>,
@@ -33,39 +32,33 @@ pub struct InFlight {
 
 impl InFlight {
     fn input(&self, call: CallId, deadline: Time) -> SessionInput {
-        let operation = self.operation.clone();
-        let transaction = transaction_in(&operation).map(|_| TRANSACTION);
-        let mark = transaction.or_else(|| update_in(&operation).map(|_| UPDATE));
-        match (mark, self.mode) {
-            (Some(mark), mode) => {
-                let early = mode == Mode::PrimaryOnly;
-                SessionInput::SubmitMarked { call, operation, mark, early, deadline }
-            }
-            (None, Mode::Strict) => SessionInput::Submit { call, operation, deadline },
-            (None, Mode::Follower(age_max)) => {
-                SessionInput::SubmitNear { call, operation, age_max, deadline }
-            }
-            (None, Mode::Confirmed) => SessionInput::SubmitConfirmed { call, operation, deadline },
-            (None, Mode::PrimaryOnly) => SessionInput::SubmitEarly { call, operation, deadline },
-        }
+        let (consistency, ack_level) = match self.mode {
+            Mode::Strict => (Consistency::Linearizable, AckLevel::Every),
+            Mode::Follower(age_max) => (Consistency::follower(age_max), AckLevel::Every),
+            Mode::Confirmed => (Consistency::Confirmed, AckLevel::Every),
+            Mode::PrimaryOnly => (Consistency::Linearizable, AckLevel::Primary),
+        };
+        let request = Request::with_levels(self.operation.clone(), consistency, ack_level);
+        SessionInput::Submit { call, request, deadline }
     }
 
     /// The counter for this operation, if it ends with `answer`.
-    fn count(&self, answer: &Answer) -> Option<Count> {
+    fn count(&self, answer: &Reply) -> Option<Count> {
         match (&self.operation, answer) {
             _ if self.mode == Mode::Confirmed => Some(Count::ConfirmedReads),
-            (Operation::Cas { expect: Expect::Revision(_), .. }, Answer::Written { .. }) => {
+            (Command::Cas { expect: Expect::Revision(_), .. }, Reply::Written { .. }) => {
                 Some(Count::RevisionSwaps)
             }
-            (operation, _) if transaction_in(operation).is_some() => Some(Count::Transactions),
-            (operation, _) => update_in(operation).map(|_| Count::Updates),
+            (Command::Transaction { .. }, _) => Some(Count::Transactions),
+            (Command::Update(_), _) => Some(Count::Updates),
+            _ => None,
         }
     }
 }
 
 impl World {
     /// Begins a strict operation of a client, with a timeout by the client's clock.
-    pub fn submit(&mut self, client: ClientId, operation: Operation, timeout: Span) -> OperationId {
+    pub fn submit(&mut self, client: ClientId, operation: Command, timeout: Span) -> OperationId {
         self.submit_as(client, operation, Mode::Strict, timeout)
     }
 
@@ -73,7 +66,7 @@ impl World {
     pub fn submit_as(
         &mut self,
         client: ClientId,
-        operation: Operation,
+        operation: Command,
         mode: Mode,
         timeout: Span,
     ) -> OperationId {
@@ -110,7 +103,7 @@ impl World {
         }
         let is_asked = in_flight.mode == Mode::PrimaryOnly;
         let ending = match outcome {
-            Outcome::Done(answer @ Answer::Written { .. })
+            Outcome::Done(answer @ Reply::Written { .. })
                 if self.may_answer_early(&in_flight.operation, is_asked) =>
             {
                 Ending::DoneEarly(answer)

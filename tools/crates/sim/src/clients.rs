@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::Machine;
-use tandem_protocol::message::{AckLevel, Answer, ReadLevel, Refusal, Request};
+use tandem_protocol::message::{Consistency, Refusal, Reply, Request};
 use tandem_protocol::session::{
-    AttemptId, CallId, NotDone, Outcome, SessionEffect, SessionInput, SessionMachine, Unknown,
+    Ambiguity, AttemptId, CallId, Failure, Outcome, SessionEffect, SessionInput, SessionMachine,
     Waiting,
 };
 use tandem_protocol::time::Time;
@@ -142,7 +142,7 @@ impl Pinned {
         let call = &mut self.calls[index];
         call.sent = Some(self.attempt_last);
         // This client never sends a write twice, so no server needs its older records.
-        let origin = call.request.operation.is_write().then_some(Origin {
+        let origin = call.request.command.is_write().then_some(Origin {
             session: self.session,
             number: call.number,
             answered_below: call.number,
@@ -157,28 +157,33 @@ impl Pinned {
         effects.push(SessionEffect::Complete { call: call.id, outcome });
     }
 
-    fn on_answer(&mut self, attempt: AttemptId, answer: Answer, effects: &mut Vec<SessionEffect>) {
+    fn on_answer(&mut self, attempt: AttemptId, answer: Reply, effects: &mut Vec<SessionEffect>) {
         let Some(index) = self.calls.iter().position(|it| it.sent == Some(attempt)) else {
             return;
         };
         match answer {
-            Answer::Refused(Refusal::BaseNeeded { base }) => {
+            Reply::Refused(Refusal::BaseNeeded { base }) => {
                 self.calls[index].base = base;
                 self.send(index, effects);
             }
-            Answer::Refused(refusal) => {
-                self.finish(index, Outcome::NotDone(NotDone::Refused(refusal)), effects);
+            Reply::Refused(refusal) => {
+                self.finish(index, Outcome::NotDone(Failure::Refused(refusal)), effects);
             }
-            Answer::Forgotten { .. } | Answer::Moved { .. } => {
-                self.finish(index, Outcome::Unknown(Unknown::Forgotten), effects);
+            Reply::Forgotten { .. } | Reply::Moved { .. } => {
+                self.finish(index, Outcome::Unknown(Ambiguity::Forgotten), effects);
             }
-            Answer::Found { .. }
-            | Answer::Absent { .. }
-            | Answer::Written { .. }
-            | Answer::Mismatch { .. }
-            | Answer::Rejected { .. }
-            | Answer::Page { .. }
-            | Answer::Changes { .. } => self.finish(index, Outcome::Done(answer), effects),
+            Reply::Found { .. }
+            | Reply::Absent { .. }
+            | Reply::Written { .. }
+            | Reply::Mismatch { .. }
+            | Reply::Rejected { .. }
+            | Reply::FoundWithTtl { .. }
+            | Reply::Stat { .. }
+            | Reply::Unchanged { .. }
+            | Reply::Records { .. }
+            | Reply::Events { .. }
+            | Reply::Page { .. }
+            | Reply::Changes { .. } => self.finish(index, Outcome::Done(answer), effects),
         }
     }
 
@@ -189,8 +194,8 @@ impl Pinned {
             let call = &self.calls[index];
             let waiting = Waiting::Answer;
             let outcome = match call.sent {
-                Some(_) => Outcome::Unknown(Unknown::Deadline { waiting }),
-                None => Outcome::NotDone(NotDone::Deadline { waiting, refusal: None }),
+                Some(_) => Outcome::Unknown(Ambiguity::Deadline { waiting }),
+                None => Outcome::NotDone(Failure::Deadline { waiting, refusal: None }),
             };
             self.finish(index, outcome, effects);
         }
@@ -204,23 +209,11 @@ impl Machine for Pinned {
     fn handle(&mut self, now: Time, input: SessionInput, effects: &mut Vec<SessionEffect>) {
         match input {
             SessionInput::Tick => {}
-            SessionInput::Submit { call, operation, deadline }
-            | SessionInput::SubmitNear { call, operation, deadline, .. } => {
-                self.submit(call, Request::read(operation), deadline, effects);
-            }
-            SessionInput::SubmitConfirmed { call, operation, deadline } => {
-                let request =
-                    Request { read_level: ReadLevel::Confirmed, ..Request::read(operation) };
-                self.submit(call, request, deadline, effects);
-            }
-            SessionInput::SubmitEarly { call, operation, deadline } => {
-                let request = Request { ack_level: AckLevel::Primary, ..Request::read(operation) };
-                self.submit(call, request, deadline, effects);
-            }
-            SessionInput::SubmitMarked { call, operation, mark, early, deadline } => {
-                let ack_level = if early { AckLevel::Primary } else { AckLevel::Every };
-                let request =
-                    Request { ack_level, expiry_ms: Some(mark), ..Request::read(operation) };
+            SessionInput::Submit { call, mut request, deadline } => {
+                // This client tests the primary's leases, so it sends no follower reads.
+                if request.consistency.is_follower() {
+                    request.consistency = Consistency::Linearizable;
+                }
                 self.submit(call, request, deadline, effects);
             }
             SessionInput::LinkUp { link, .. } => {

@@ -390,7 +390,7 @@ impl World {
                 let ticket = Ticket { link, request: number };
                 Input::Worker(WorkerInput::Request { ticket, request })
             }
-            Payload::Answer { number, answer } => {
+            Payload::Reply { number, answer } => {
                 let attempt = AttemptId(number);
                 Input::Client(SessionInput::Answer { link, attempt, answer })
             }

@@ -1,6 +1,6 @@
 //! Moments that messages mark: the steps of the protocol at which a fault hurts most.
 
-use tandem_protocol::message::{Answer, ChangeKind, PeerMessage, ToMeta, ToServer};
+use tandem_protocol::message::{ChangeKind, PeerMessage, Reply, ToMeta, ToServer};
 
 use super::Node;
 use super::coverage::Moment;
@@ -17,10 +17,10 @@ impl World {
             Payload::ToMeta(message) => of_a_word_to_meta(from, message),
             Payload::ToServer(message) => of_an_order(to, message),
             Payload::Peer(message) => of_replication(from, to, message),
-            Payload::Answer { answer: Answer::Written { .. }, .. } => {
+            Payload::Reply { answer: Reply::Written { .. }, .. } => {
                 Some(Moment::at("acknowledged", &[from]))
             }
-            Payload::Request { .. } | Payload::Answer { .. } => None,
+            Payload::Request { .. } | Payload::Reply { .. } => None,
         };
         self.moments.extend(marked);
     }
@@ -61,6 +61,7 @@ fn of_a_word_to_meta(from: Node, message: &ToMeta) -> Option<Moment> {
         | ToMeta::LostWrite { .. }
         | ToMeta::Clock { .. }
         | ToMeta::Sealed { .. }
+        | ToMeta::OldCopyKept(_)
         | ToMeta::Settings(_)
         | ToMeta::Idle { .. }
         | ToMeta::Takes { .. } => None,
@@ -126,7 +127,8 @@ fn of_replication(from: Node, to: Node, message: &PeerMessage) -> Option<Moment>
         | PeerMessage::Clock { .. }
         | PeerMessage::History { .. }
         | PeerMessage::Watched { .. }
-        | PeerMessage::Told { .. }
+        | PeerMessage::LegacyBackfill { .. }
+        | PeerMessage::Backfill { .. }
         | PeerMessage::AskPoint { .. } => None,
     }
 }

@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use tandem_protocol::message::{Answer, PeerMessage, Purpose, Request, ToMeta, ToServer};
+use tandem_protocol::message::{PeerMessage, Purpose, Reply, Request, ToMeta, ToServer};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{KeySet, LinkId};
 
@@ -69,7 +69,7 @@ pub enum Payload {
     ToMeta(ToMeta),
     ToServer(ToServer),
     Request { number: u64, request: Request },
-    Answer { number: u64, answer: Answer },
+    Reply { number: u64, answer: Reply },
 }
 
 /// A stream of a connection. Only messages of one stream arrive in order.

@@ -5,7 +5,7 @@
 
 use tandem_metaserver::effect::{MetaEffect, MetaInput, MetaNote};
 use tandem_protocol::Machine;
-use tandem_protocol::message::{Answer, PeerMessage, ReadLevel, Refusal, ToMeta};
+use tandem_protocol::message::{PeerMessage, Refusal, Reply, ToMeta};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::session::{SessionEffect, SessionInput};
 use tandem_protocol::time::Span;
@@ -112,7 +112,7 @@ impl World {
                 if let ToMeta::Left = message {
                     self.learn(Fact::Finished { process });
                 }
-                if let ToMeta::Sealed { seal, .. } = message {
+                if let ToMeta::Sealed { seal, .. } | ToMeta::OldCopyKept(seal) = message {
                     self.note_seal(seal);
                 }
                 if let Some(link) = self.meta_link(server) {
@@ -173,19 +173,19 @@ impl World {
         self.running(server)?.wanted.get(&Target::Meta).copied().flatten()
     }
 
-    fn reply(&mut self, server: ServerId, process: Process, ticket: Ticket, answer: Answer) {
+    fn reply(&mut self, server: ServerId, process: Process, ticket: Ticket, answer: Reply) {
         let request = self.running_mut(server).and_then(|it| it.unanswered.remove(&ticket));
         let Some(request) = request else { return };
-        let set = request.operation.key_set(self.settings.key_sets);
-        let is_near = request.read_level == ReadLevel::Any && answer.position().is_some();
+        let set = request.command.key_set(self.settings.key_sets);
+        let is_near = request.consistency.is_follower() && answer.position().is_some();
         if is_near && self.is_secondary(server, set) {
             self.moments.push(Moment::at("read at a secondary", &[Node::Server(server)]));
         }
-        if let Answer::Refused(Refusal::Full { .. }) = answer {
+        if let Reply::Refused(Refusal::Full { .. }) = answer {
             self.counts.add(Count::WritesRefusedForSpace, 1);
         }
         self.learn_answer(server, process, &request, &answer);
-        let payload = Payload::Answer { number: ticket.request, answer };
+        let payload = Payload::Reply { number: ticket.request, answer };
         self.send(ticket.link, Node::Server(server), Channel::Control, payload);
     }
 
@@ -452,7 +452,7 @@ impl World {
             SessionEffect::Send { link, attempt, request } => {
                 if let Some(origin) = request.origin {
                     let fits = running.flying.values_mut().find(|it| {
-                        it.operation == request.operation
+                        it.operation == request.command
                             && it.write.is_none_or(|write| write == write_id(origin))
                     });
                     if let Some(in_flight) = fits {

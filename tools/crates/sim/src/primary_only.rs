@@ -7,9 +7,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use tandem_protocol::message::{
-    AckLevel, Answer, EARLY_BY_RULE, Only, Operation, Request, transaction_in,
-};
+use tandem_protocol::message::{AckLevel, Command, Only, Reply, Request};
 use tandem_protocol::types::Ticket;
 use tandem_protocol::types::{Entry, Key, KeySet, Op, Position, ServerId};
 use tandem_replication::effect::{StoreEffect, WorkerInput};
@@ -17,7 +15,6 @@ use tandem_replication::effect::{StoreEffect, WorkerInput};
 use super::clients::ClientMachine;
 use super::counts::Count;
 use super::network::Side;
-use super::semantics::update_in;
 use super::truth::{Fact, write_id};
 use super::world::World;
 use super::{Node, Process};
@@ -56,14 +53,14 @@ impl Uncommitted {
     }
 
     /// Whether `answer` returns the newest acknowledged write of `key` that is not committed.
-    fn explains(&self, set: KeySet, key: &Key, answer: &Answer) -> bool {
+    fn explains(&self, set: KeySet, key: &Key, answer: &Reply) -> bool {
         let mut answered = self.answered.range((set, Op(0))..=(set, Op(u64::MAX))).rev();
         let newest = answered.find_map(|(&(_, op), it)| Some((op, it.change_of(key)?.value)));
         match (newest, answer) {
-            (Some((op, Some(written))), Answer::Found { position, revision, value }) => {
+            (Some((op, Some(written))), Reply::Found { position, revision, value }) => {
                 *revision == Position { op, ..*position }.revision() && value == written
             }
-            (Some((_, None)), Answer::Absent { .. }) => true,
+            (Some((_, None)), Reply::Absent { .. }) => true,
             _ => false,
         }
     }
@@ -72,27 +69,28 @@ impl Uncommitted {
 impl World {
     /// Whether `operation` may be acknowledged before its commit. `is_asked` says that its client
     /// asked for that.
-    pub(super) fn may_answer_early(&self, operation: &Operation, is_asked: bool) -> bool {
+    pub(super) fn may_answer_early(&self, operation: &Command, is_asked: bool) -> bool {
         let rules = self.settings.key_rules.0.iter();
         let rule = operation.key().and_then(|key| {
             rules.filter(|(prefix, _)| key.starts_with(prefix)).max_by_key(|it| it.0.len())?.1
         });
         // Locks, leases and single-key transactions are conditional writes, which no rule weakens.
-        let is_conditional = || match update_in(operation) {
-            Some(update) => update.only != Only::Always,
-            None => matches!(operation, Operation::Cas { .. } | Operation::CasFor { .. }),
+        let is_conditional = || match operation {
+            Command::Update(it) => it.update.only != Only::Always,
+            _ => matches!(operation, Command::Cas { .. } | Command::CasWithTtl { .. }),
         };
         let is_allowed = is_asked || rule.is_some() && !is_conditional();
-        is_allowed && operation.is_write() && transaction_in(operation).is_none()
+        is_allowed && operation.is_write() && !matches!(operation, Command::Transaction { .. })
     }
 
     /// Does what a server's connection handler does with `[[keys]]`.
     pub(super) fn apply_key_rules(&self, server: ServerId, input: &mut WorkerInput) {
         let WorkerInput::Request { ticket, request } = input else { return };
         let rules = self.running(server).map(|it| it.worker.key_rules());
-        if rules.is_some_and(|it| it.early(request).is_some()) && self.knows_key_rules(*ticket) {
+        if rules.is_some_and(|it| it.early(&request.command).is_some())
+            && self.knows_key_rules(*ticket)
+        {
             request.ack_level = AckLevel::Primary;
-            ticket.request |= EARLY_BY_RULE;
         }
     }
 
@@ -109,12 +107,13 @@ impl World {
         server: ServerId,
         process: Process,
         request: &Request,
-        answer: &Answer,
+        answer: &Reply,
     ) {
-        let set = request.operation.key_set(self.settings.key_sets);
+        let set = request.command.key_set(self.settings.key_sets);
         let is_asked = request.ack_level == AckLevel::Primary;
-        if let Answer::Written { position, .. } = *answer
-            && self.may_answer_early(&request.operation, is_asked)
+        // A reply that claims to be committed is checked as such, whatever the request allowed.
+        if let Reply::Written { position, ack_level: AckLevel::Primary, .. } = *answer
+            && self.may_answer_early(&request.command, is_asked)
             && let Some(uncommitted) = self.running_mut(server).map(|it| &mut it.uncommitted)
             && let Some(entry) = uncommitted.logged.get(&(set, position.op)).cloned()
             && entry.origin.map(write_id) == request.origin.map(write_id)
@@ -124,7 +123,7 @@ impl World {
             self.counts.add(Count::PrimaryOnlyWritesByRule, u64::from(!is_asked));
             return self.learn(Fact::AnsweredEarly { process, set, position, entry: &entry });
         }
-        if let Operation::Get { key } = &request.operation
+        if let Command::Get { key } = &request.command
             && self.running(server).is_some_and(|it| it.uncommitted.explains(set, key, answer))
         {
             self.counts.add(Count::UncommittedReads, 1);

@@ -182,7 +182,7 @@ impl RebuildProcess {
                 self.reports.on_settings(*held);
                 Ok(())
             }
-            ToMeta::Sealed { seal, .. } => {
+            ToMeta::Sealed { seal, .. } | ToMeta::OldCopyKept(seal) => {
                 self.reports.on_sealed(seal);
                 Ok(())
             }

@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::Machine;
-use tandem_protocol::message::{AckLevel, Answer, Operation, ReadLevel, Refusal, Request};
+use tandem_protocol::message::{Command, Refusal, Reply, Request};
 use tandem_protocol::session::{
-    AttemptId, CallId, NotDone, Outcome, SessionEffect, SessionInput, Unknown, Waiting,
+    Ambiguity, AttemptId, CallId, Failure, Outcome, SessionEffect, SessionInput, Waiting,
 };
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{
@@ -28,7 +28,7 @@ const ECHOES_MAX: u64 = 3;
 #[derive(Clone, Debug)]
 struct Call {
     id: CallId,
-    operation: Operation,
+    operation: Command,
     deadline: Time,
     number: RequestNumber,
     base: Revision,
@@ -43,16 +43,21 @@ impl Call {
     /// Whether another attempt is recognised as the same write.
     fn is_repeatable(&self) -> bool {
         match self.operation {
-            Operation::Put { .. }
-            | Operation::PutFor { .. }
-            | Operation::Cas { .. }
-            | Operation::CasFor { .. }
-            | Operation::Incr { .. } => true,
+            Command::Put { .. }
+            | Command::PutWithTtl { .. }
+            | Command::Cas { .. }
+            | Command::CasWithTtl { .. }
+            | Command::Incr { .. }
+            | Command::Update(_)
+            | Command::Transaction { .. } => true,
             // The simulator cannot tell equal deletes apart.
-            Operation::Delete { .. }
-            | Operation::Get { .. }
-            | Operation::Scan { .. }
-            | Operation::Changes { .. } => false,
+            Command::Delete { .. }
+            | Command::Get { .. }
+            | Command::Scan { .. }
+            | Command::GetWithTtl { .. }
+            | Command::Stat { .. }
+            | Command::Watch { .. }
+            | Command::Changes { .. } => false,
         }
     }
 }
@@ -99,9 +104,9 @@ impl Repeater {
             if call.echoes.is_none() && call.deadline <= now {
                 let waiting = Waiting::Answer;
                 let outcome = if call.open.is_empty() {
-                    Outcome::NotDone(NotDone::Deadline { waiting, refusal: None })
+                    Outcome::NotDone(Failure::Deadline { waiting, refusal: None })
                 } else {
-                    Outcome::Unknown(Unknown::Deadline { waiting })
+                    Outcome::Unknown(Ambiguity::Deadline { waiting })
                 };
                 // A write that was reported as not done is never sent again.
                 let again = !call.open.is_empty();
@@ -155,13 +160,7 @@ impl Repeater {
                     answered_below,
                     base: call.base,
                 });
-                let request = Request {
-                    operation: call.operation.clone(),
-                    origin,
-                    read_level: ReadLevel::default(),
-                    ack_level: AckLevel::default(),
-                    expiry_ms: None,
-                };
+                let request = Request { origin, ..Request::new(call.operation.clone()) };
                 let (link, attempt) = (*link, self.attempt_last);
                 effects.push(SessionEffect::Send { link, attempt, request });
             }
@@ -179,31 +178,36 @@ impl Repeater {
         &mut self,
         now: Time,
         attempt: AttemptId,
-        answer: Answer,
+        answer: Reply,
         effects: &mut Vec<SessionEffect>,
     ) {
         let Some(index) = self.calls.iter().position(|it| it.open.contains(&attempt)) else {
             return;
         };
         match answer {
-            Answer::Refused(refusal) => self.on_refused(now, index, attempt, refusal, effects),
-            Answer::Forgotten { .. } | Answer::Moved { .. } => {
-                self.end(now, index, Outcome::Unknown(Unknown::Forgotten), false, effects);
+            Reply::Refused(refusal) => self.on_refused(now, index, attempt, refusal, effects),
+            Reply::Forgotten { .. } | Reply::Moved { .. } => {
+                self.end(now, index, Outcome::Unknown(Ambiguity::Forgotten), false, effects);
             }
-            Answer::Written { .. } => {
+            Reply::Written { .. } => {
                 self.end(now, index, Outcome::Done(answer), true, effects);
             }
-            Answer::Found { .. }
-            | Answer::Absent { .. }
-            | Answer::Mismatch { .. }
-            | Answer::Rejected { .. }
-            | Answer::Page { .. }
-            | Answer::Changes { .. } => {
+            Reply::Found { .. }
+            | Reply::Absent { .. }
+            | Reply::Mismatch { .. }
+            | Reply::Rejected { .. }
+            | Reply::FoundWithTtl { .. }
+            | Reply::Stat { .. }
+            | Reply::Unchanged { .. }
+            | Reply::Records { .. }
+            | Reply::Events { .. }
+            | Reply::Page { .. }
+            | Reply::Changes { .. } => {
                 // This attempt wrote nothing, but another one may be on its way and still write.
                 let outcome = if self.calls[index].open.len() == 1 {
                     Outcome::Done(answer)
                 } else {
-                    Outcome::Unknown(Unknown::Forgotten)
+                    Outcome::Unknown(Ambiguity::Forgotten)
                 };
                 self.end(now, index, outcome, false, effects);
             }
@@ -227,7 +231,7 @@ impl Repeater {
             }
             // An attempt may have been admitted, so the base cannot change any more.
             Refusal::BaseNeeded { .. } => {
-                self.end(now, index, Outcome::Unknown(Unknown::Forgotten), false, effects);
+                self.end(now, index, Outcome::Unknown(Ambiguity::Forgotten), false, effects);
             }
             Refusal::NotPrimary { configuration: Some(configuration) } => {
                 self.guess = configuration.primary.server;
@@ -245,10 +249,11 @@ impl Machine for Repeater {
         match input {
             // This client retries until its deadline, whatever the reason for a failed dial.
             SessionInput::Tick | SessionInput::ViewLearned(_) | SessionInput::Revoked => {}
-            SessionInput::Submit { call, operation, deadline }
-            | SessionInput::SubmitNear { call, operation, deadline, .. }
-            | SessionInput::SubmitConfirmed { call, operation, deadline }
-            | SessionInput::SubmitEarly { call, operation, deadline } => {
+            SessionInput::Submit {
+                call,
+                request: Request { command: operation, .. },
+                deadline,
+            } => {
                 self.number_last.0 += 1;
                 let (number, base) = (self.number_last, Revision::default());
                 self.calls.push(Call {
@@ -261,11 +266,6 @@ impl Machine for Repeater {
                     next: now,
                     echoes: None,
                 });
-            }
-            // Its workload has none.
-            SessionInput::SubmitMarked { call, .. } => {
-                let outcome = Outcome::NotDone(NotDone::Refused(Refusal::Unsupported));
-                effects.push(SessionEffect::Complete { call, outcome });
             }
             SessionInput::LinkUp { peer, link, .. } => {
                 self.links.insert(peer.server, Some(link));
@@ -312,9 +312,10 @@ mod tests {
         let mut it = Repeater::new(vec![ServerId(1)], SessionId(7), Rng::new(1));
         let mut effects = Vec::new();
         let value = Value::from_static(b"1");
-        let operation = Operation::Put { key: Key::from_static(b"a"), value };
+        let operation = Command::Put { key: Key::from_static(b"a"), value };
         let deadline = Time(0) + Span::from_millis(400);
-        let submit = SessionInput::Submit { call: CallId(1), operation, deadline };
+        let submit =
+            SessionInput::Submit { call: CallId(1), request: Request::new(operation), deadline };
         it.handle(Time(0), submit, &mut effects);
         (it, effects)
     }
@@ -345,7 +346,7 @@ mod tests {
         let before = sent(&effects).len();
         assert!(before > 1, "{effects:?}");
         let position = Position { loss_epoch: LossEpoch(0), epoch: Epoch(1), op: Op(1) };
-        let answer = Answer::Written { position, written: Written::Stored };
+        let answer = Reply::committed(position, Written::Stored);
         let attempt = AttemptId(1);
         let at = Time(0) + Span::from_millis(351);
         it.handle(at, SessionInput::Answer { link, attempt, answer }, &mut effects);
@@ -362,7 +363,7 @@ mod tests {
         assert!(sent(&effects).is_empty());
         let ended = SessionEffect::Complete {
             call: CallId(1),
-            outcome: Outcome::NotDone(NotDone::Deadline {
+            outcome: Outcome::NotDone(Failure::Deadline {
                 waiting: Waiting::Answer,
                 refusal: None,
             }),

@@ -6,8 +6,7 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::message::{
-    Action, Answer, Expect, KeyUpdate, Only, Operation, Present, Rejection, Request, UPDATE,
-    Update, Updated, transaction_in,
+    Action, Command, Expect, KeyUpdate, Only, Present, Rejection, Reply, Update, Updated,
 };
 use tandem_protocol::types::{Expiry, Key, Record, Revision, Value, Written};
 
@@ -21,64 +20,66 @@ pub type Changes = Vec<(Key, Option<Value>)>;
 #[derive(Debug)]
 enum Evaluation {
     Write(Changes, Written),
-    /// There is nothing to change.
+    /// The key to delete does not exist.
     Absent,
+    /// The conditions hold, and there is nothing to change.
+    Unchanged,
     /// The same, for a transaction that reads these records.
     Read(Vec<Record>),
     Mismatch(Option<Revision>),
     Rejected(Rejection),
 }
 
-/// The update that an operation carries. No plain value of a workload decodes as one.
-#[must_use]
-pub fn update_in(operation: &Operation) -> Option<Update> {
-    Update::of(&Request { expiry_ms: Some(UPDATE), ..Request::read(operation.clone()) })
-}
-
 /// The keys on which an operation has the condition `Only::AbsentSince`, with its revision.
 #[must_use]
-pub fn absence_conditions(operation: &Operation) -> Vec<(Key, Revision)> {
-    let updates: Vec<(Key, Update)> = match transaction_in(operation) {
-        Some(all) => all.into_iter().map(|it| (it.key, it.update)).collect(),
-        None => operation.key().cloned().zip(update_in(operation)).into_iter().collect(),
-    };
-    let condition = |(key, update): (Key, Update)| match update.only {
-        Only::AbsentSince(since) => Some((key, since)),
+pub fn absence_conditions(operation: &Command) -> Vec<(Key, Revision)> {
+    let condition = |it: &KeyUpdate| match it.update.only {
+        Only::AbsentSince(since) => Some((it.key.clone(), since)),
         _ => None,
     };
-    updates.into_iter().filter_map(condition).collect()
+    operation.updates().iter().filter_map(condition).collect()
 }
 
 /// Whether `answer` is correct for `operation` in `state`. `changes` are those of the log entry at
 /// the position of an acknowledged write.
 #[must_use]
-pub fn fits(operation: &Operation, answer: &Answer, changes: &Changes, state: &State) -> bool {
+pub fn fits(operation: &Command, answer: &Reply, changes: &Changes, state: &State) -> bool {
     match (operation, answer) {
-        (Operation::Get { key }, Answer::Found { value, revision, .. }) => {
+        (Command::Get { key }, Reply::Found { value, revision, .. }) => {
             state.get(key) == Some(&(value.clone(), *revision))
         }
-        (Operation::Get { key }, Answer::Absent { .. }) => !state.contains_key(key),
-        (Operation::Scan { prefix, after, .. }, Answer::Page { records, more, .. }) => {
+        (Command::GetWithTtl { key }, Reply::FoundWithTtl { value, revision, .. }) => {
+            state.get(key) == Some(&(value.clone(), *revision))
+        }
+        (Command::Stat { key }, Reply::Stat { length, revision, .. }) => {
+            state.get(key).is_some_and(|it| (it.0.len() as u64, it.1) == (*length, *revision))
+        }
+        (
+            Command::Get { key } | Command::GetWithTtl { key } | Command::Stat { key },
+            Reply::Absent { .. },
+        ) => !state.contains_key(key),
+        (Command::Scan { prefix, after, .. }, Reply::Page { records, more, .. }) => {
             is_page(state, prefix, after.as_ref(), records, *more)
         }
         // The condition may fail for any absent key. `absent-since` checks its successes.
-        (_, Answer::Mismatch { found: None, .. })
+        (_, Reply::Mismatch { found: None, .. })
             if absence_conditions(operation).iter().any(|(key, _)| !state.contains_key(key)) =>
         {
             true
         }
         _ => match (evaluate(operation, state), answer) {
-            (Some(Evaluation::Write(expected, result)), Answer::Written { written, .. }) => {
+            (Some(Evaluation::Write(expected, result)), Reply::Written { written, .. }) => {
                 expected == *changes && result == *written
             }
-            (Some(Evaluation::Read(expected)), Answer::Page { records, .. }) => {
+            (Some(Evaluation::Read(expected)), Reply::Records { records, .. }) => {
                 expected == *records
             }
-            (Some(Evaluation::Absent), Answer::Absent { .. }) => true,
-            (Some(Evaluation::Mismatch(expected)), Answer::Mismatch { found, .. }) => {
+            (Some(Evaluation::Absent), Reply::Absent { .. })
+            | (Some(Evaluation::Unchanged), Reply::Unchanged { .. }) => true,
+            (Some(Evaluation::Mismatch(expected)), Reply::Mismatch { found, .. }) => {
                 expected == *found
             }
-            (Some(Evaluation::Rejected(expected)), Answer::Rejected { reason, .. }) => {
+            (Some(Evaluation::Rejected(expected)), Reply::Rejected { reason, .. }) => {
                 expected == *reason
             }
             _ => false,
@@ -87,41 +88,48 @@ pub fn fits(operation: &Operation, answer: &Answer, changes: &Changes, state: &S
 }
 
 /// None for a read.
-fn evaluate(operation: &Operation, state: &State) -> Option<Evaluation> {
-    let key = operation.key().filter(|_| operation.is_write())?;
-    if let Some(updates) = transaction_in(operation) {
-        return transaction(&updates, state);
-    }
+fn evaluate(operation: &Command, state: &State) -> Option<Evaluation> {
+    let key = operation.key()?;
     let found = state.get(key);
     let mismatch = Evaluation::Mismatch(found.map(|(_, revision)| *revision));
     let write = |value: Option<&Value>, written| {
         Evaluation::Write(vec![(key.clone(), value.cloned())], written)
     };
-    if let Some(update) = update_in(operation) {
-        return match updated(&update, operation.value()?, found) {
-            Updated::Changed(change, written) => Some(write(change.value(), written)),
-            Updated::Same => Some(Evaluation::Absent),
-            Updated::Unmet => Some(mismatch),
-            Updated::TooLong => None,
-            Updated::Rejected(reason) => Some(Evaluation::Rejected(reason)),
-        };
-    }
+    let store = |value: Option<&Value>| match value {
+        Some(value) => write(Some(value), Written::Stored),
+        None => write(None, Written::Deleted),
+    };
     Some(match operation {
-        Operation::Delete { .. } if found.is_none() => Evaluation::Absent,
-        Operation::Cas { expect, .. } | Operation::CasFor { expect, .. }
+        Command::Transaction { updates } => return transaction(updates, state),
+        Command::Update(it) => match updated(&it.update, &it.operand, found) {
+            Updated::Changed(change, written) => write(change.value(), written),
+            Updated::Same => Evaluation::Unchanged,
+            Updated::Unmet => mismatch,
+            Updated::TooLong => return None,
+            Updated::Rejected(reason) => Evaluation::Rejected(reason),
+        },
+        Command::Delete { .. } if found.is_none() => Evaluation::Absent,
+        Command::Cas { expect, .. } | Command::CasWithTtl { expect, .. }
             if !holds(expect, found) =>
         {
             mismatch
         }
-        Operation::Incr { by, .. } => match number(found).map(|it| it.checked_add(*by)) {
+        Command::Incr { by, .. } => match number(found).map(|it| it.checked_add(*by)) {
             None => Evaluation::Rejected(Rejection::NotANumber),
             Some(None) => Evaluation::Rejected(Rejection::Overflow),
             Some(Some(sum)) => write(Some(&Value::from(sum.to_string())), Written::Counter(sum)),
         },
-        _ => match operation.value() {
-            Some(value) => write(Some(value), Written::Stored),
-            None => write(None, Written::Deleted),
-        },
+        Command::Put { .. }
+        | Command::PutWithTtl { .. }
+        | Command::Delete { .. }
+        | Command::Cas { .. }
+        | Command::CasWithTtl { .. } => store(operation.value()),
+        Command::Get { .. }
+        | Command::GetWithTtl { .. }
+        | Command::Stat { .. }
+        | Command::Scan { .. }
+        | Command::Changes { .. }
+        | Command::Watch { .. } => return None,
     })
 }
 
@@ -147,7 +155,7 @@ fn transaction(updates: &[KeyUpdate], state: &State) -> Option<Evaluation> {
         };
         Evaluation::Read(reads.into_iter().filter_map(record).collect())
     } else if changes.is_empty() {
-        Evaluation::Absent
+        Evaluation::Unchanged
     } else {
         Evaluation::Write(changes, Written::Stored)
     })
@@ -193,7 +201,7 @@ mod tests {
     //! Goal: a partial transaction and a wrong update are rejected.
     //! Method: correct and incorrect log entries for one state.
 
-    use tandem_protocol::message::{Lifetime, transaction_operation};
+    use tandem_protocol::message::Lifetime;
 
     use super::super::invariants::tests::{position, revision, stored};
     use super::*;
@@ -214,11 +222,8 @@ mod tests {
             operand: Value::from("y"),
         };
         let both = vec![change("a", "y"), change("b", "y")];
-        let on = |op| {
-            transaction_operation(vec![
-                put("a", Only::Revision(revision(op))),
-                put("b", Only::Absent),
-            ])
+        let on = |op| Command::Transaction {
+            updates: vec![put("a", Only::Revision(revision(op))), put("b", Only::Absent)],
         };
         assert!(fits(&on(1), &stored(1, 2), &both, &state()));
         assert!(!fits(&on(1), &stored(1, 2), &vec![change("b", "y")], &state()));
@@ -228,8 +233,8 @@ mod tests {
     #[test]
     fn an_update_builds_on_the_current_value() {
         let append = Update { only: Only::Always, action: Action::Append };
-        let append = append.operation(Key::from("a"), Value::from("y"));
-        let answer = Answer::Written { position: position(1, 2), written: Written::Counter(2) };
+        let append = Command::update(Key::from("a"), append, Value::from("y"));
+        let answer = Reply::committed(position(1, 2), Written::Counter(2));
         assert!(fits(&append, &answer, &vec![change("a", "xy")], &state()));
         assert!(!fits(&append, &answer, &vec![change("a", "zy")], &state()));
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use tandem_protocol::message::{Answer, Operation, Request, ToldChange};
+use tandem_protocol::message::{ChangeEvent, Command, Reply, Request};
 use tandem_protocol::records::Outcome;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{
@@ -28,9 +28,9 @@ pub type WriteId = (SessionId, RequestNumber);
 /// How an operation ended for its client.
 #[derive(Clone, Copy, Debug)]
 pub enum Ending<'a> {
-    Done(&'a Answer),
+    Done(&'a Reply),
     /// The acknowledgement of a write that may have been answered before its commit.
-    DoneEarly(&'a Answer),
+    DoneEarly(&'a Reply),
     /// Surely not done, and never will be.
     NotDone,
     Unknown,
@@ -46,7 +46,7 @@ pub enum WatchStep<'a> {
         lists: bool,
     },
     Listed(&'a Record),
-    Changed(&'a ToldChange),
+    Changed(&'a ChangeEvent),
     /// The application saves the position.
     Saved,
     /// The application resumes from the saved position.
@@ -163,7 +163,7 @@ pub enum Fact<'a> {
         process: Process,
         set: KeySet,
         request: &'a Request,
-        answer: &'a Answer,
+        answer: &'a Reply,
     },
     /// A primary acknowledged a primary-only write before its commit. No `Answered` follows.
     AnsweredEarly {
@@ -175,7 +175,7 @@ pub enum Fact<'a> {
     /// The next `Answered` returns a write that the same process has acknowledged early.
     ReadUncommitted {
         key: &'a Key,
-        answer: &'a Answer,
+        answer: &'a Reply,
     },
     /// A process keeps its old replica from the loss epoch `lost` as the start of `loss_epoch`.
     KeptForRecovery {
@@ -204,7 +204,7 @@ pub enum Fact<'a> {
         operation: OperationId,
         set: KeySet,
         age_max: Span,
-        what: &'a Operation,
+        what: &'a Command,
     },
     /// A client's operation ended. `write` identifies it if one of its attempts was sent.
     Ended {

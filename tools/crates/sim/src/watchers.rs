@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::limits::Limits;
-use tandem_protocol::message::{Answer, Operation, WATCH};
+use tandem_protocol::message::{Command, Reply, Request};
 use tandem_protocol::session::{CallId, Outcome, SessionInput};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, KeySet, Record};
@@ -71,7 +71,7 @@ impl WatchClient {
                 return true;
             }
             (Call::Query(id), ..) => self.watcher.on_failure(id),
-            (Call::Page(set, _), Outcome::Done(Answer::Page { records, more, .. }), Some(scan)) => {
+            (Call::Page(set, _), Outcome::Done(Reply::Page { records, more, .. }), Some(scan)) => {
                 match records.last().filter(|_| more) {
                     Some(last) => scan.unsent.push((set, Some(last.key.clone()))),
                     None => scan.sets_left -= 1,
@@ -231,7 +231,7 @@ impl World {
             let (prefix, items_max, bytes_max) = (prefix.clone(), u32::MAX, u32::MAX);
             self.submit(
                 client,
-                Operation::Scan { set, prefix, after, items_max, bytes_max },
+                Command::Scan { set, prefix, after, items_max, bytes_max, keys_only: false },
                 timeout,
             );
         }
@@ -241,13 +241,13 @@ impl World {
         let node = &self.clients[&client];
         let (now, process) = (node.host.clock.read(self.now()), node.running.number);
         while let Some(watch) = self.watchers.get_mut(&client)
-            && let Some(watch::Query { id, operation }) = watch.watcher.next_query(now)
+            && let Some(watch::Query { id, command }) = watch.watcher.next_query(now)
         {
             let deadline = now + watch.consumer.timeout;
             self.expect_call(client, Call::Query(id));
             self.operation_last += 1;
-            let (call, mark, early) = (CallId(self.operation_last), WATCH, false);
-            let input = SessionInput::SubmitMarked { call, operation, mark, early, deadline };
+            let (call, request) = (CallId(self.operation_last), Request::new(command));
+            let input = SessionInput::Submit { call, request, deadline };
             self.hand_in(Node::Client(client), process, Input::Client(input));
         }
     }

@@ -6,8 +6,7 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::message::{
-    Action, Answer, Expect, KeyUpdate, Lifetime, Only, Operation, Update, When, transaction_in,
-    transaction_operation,
+    Action, Command, Expect, KeyUpdate, Lifetime, Only, Reply, Update, When,
 };
 use tandem_protocol::placement::key_set;
 use tandem_protocol::time::{Span, Time};
@@ -52,43 +51,50 @@ pub struct Workload {
 impl Workload {
     /// The next operation; `unique` makes its value unlike any other.
     #[must_use]
-    pub fn operation(&self, rng: &mut Rng, unique: u64) -> Operation {
+    pub fn operation(&self, rng: &mut Rng, unique: u64) -> Command {
         let key = rng.pick(&self.keys).cloned().unwrap_or_default();
         let value = Value::from(unique.to_string().into_bytes());
         let draw = rng.below(1_000_000);
         if draw < self.reads_ppm {
-            return Operation::Get { key };
+            return Command::Get { key };
         }
         if draw < self.reads_ppm + self.scans_ppm {
             let set = key_set(&key, self.key_sets);
             let prefix = Key::new();
             let (items_max, bytes_max) = (1 + rng.below(8) as u32, 4_096);
-            return Operation::Scan { set, prefix, after: None, items_max, bytes_max };
+            return Command::Scan {
+                set,
+                prefix,
+                after: None,
+                items_max,
+                bytes_max,
+                keys_only: false,
+            };
         }
         if self.features.has(Feature::Transactions) && rng.chance(250_000) {
             return self.transaction(rng, &key, unique);
         }
         if self.features.has(Feature::Updates) && rng.chance(300_000) {
-            return self.update(rng, &key).operation(key, value);
+            return Command::update(key.clone(), self.update(rng, &key), value);
         }
-        let lifetime_ms = rng.between(1, TTL_MS_MAX);
+        let ttl_ms = rng.between(1, TTL_MS_MAX);
         match (rng.below(12), self.revisions.get(&key)) {
-            (0, _) => Operation::Delete { key },
+            (0, _) => Command::Delete { key },
             (1, _) if rng.chance(250_000) => {
-                Operation::CasFor { key, expect: Expect::Absent, value, lifetime_ms }
+                Command::CasWithTtl { key, expect: Expect::Absent, value, ttl_ms }
             }
-            (1, _) => Operation::Cas { key, expect: Expect::Absent, value: Some(value) },
+            (1, _) => Command::Cas { key, expect: Expect::Absent, value: Some(value) },
             (2, _) => {
                 let guess = unique.saturating_sub(rng.below(20));
                 let expect = Expect::Value(Value::from(guess.to_string().into_bytes()));
-                Operation::Cas { key, expect, value: Some(value) }
+                Command::Cas { key, expect, value: Some(value) }
             }
-            (3 | 4, _) => Operation::Incr { key, by: unique as i64 },
+            (3 | 4, _) => Command::Incr { key, by: unique as i64 },
             (5 | 6, Some(&revision)) => {
-                Operation::Cas { key, expect: Expect::Revision(revision), value: Some(value) }
+                Command::Cas { key, expect: Expect::Revision(revision), value: Some(value) }
             }
-            _ if rng.chance(200_000) => Operation::PutFor { key, value, lifetime_ms },
-            _ => Operation::Put { key, value },
+            _ if rng.chance(200_000) => Command::PutWithTtl { key, value, ttl_ms },
+            _ => Command::Put { key, value },
         }
     }
 
@@ -117,7 +123,7 @@ impl Workload {
     }
 
     /// Updates `key`, and some other keys of its key set.
-    fn transaction(&self, rng: &mut Rng, key: &Key, unique: u64) -> Operation {
+    fn transaction(&self, rng: &mut Rng, key: &Key, unique: u64) -> Command {
         let set = key_set(key, self.key_sets);
         let mut updates = Vec::new();
         let read =
@@ -132,19 +138,19 @@ impl Workload {
                 });
             }
         }
-        transaction_operation(updates)
+        Command::Transaction { updates }
     }
 
-    fn mode(&self, rng: &mut Rng, operation: &Operation) -> Mode {
+    fn mode(&self, rng: &mut Rng, operation: &Command) -> Mode {
         let has = |feature| self.features.has(feature);
         match (operation, rng.below(4)) {
-            (Operation::Get { .. }, 0) => Mode::Follower(Span::ZERO),
-            (Operation::Get { .. }, 1) => Mode::Follower(Span::from_millis(rng.below(200))),
-            (Operation::Get { .. }, 2) if has(Feature::ConfirmedReads) => Mode::Confirmed,
+            (Command::Get { .. }, 0) => Mode::Follower(Span::ZERO),
+            (Command::Get { .. }, 1) => Mode::Follower(Span::from_millis(rng.below(200))),
+            (Command::Get { .. }, 2) if has(Feature::ConfirmedReads) => Mode::Confirmed,
             (write, 0 | 1)
                 if write.is_write()
                     && has(Feature::PrimaryOnly)
-                    && transaction_in(write).is_none() =>
+                    && !matches!(write, Command::Transaction { .. }) =>
             {
                 Mode::PrimaryOnly
             }
@@ -153,12 +159,12 @@ impl Workload {
     }
 
     /// Remembers the revision in an answer, for a later `cas`.
-    pub(super) fn remember(&mut self, operation: &Operation, answer: &Answer) {
+    pub(super) fn remember(&mut self, operation: &Command, answer: &Reply) {
         let revision = match *answer {
-            Answer::Found { revision, .. } | Answer::Mismatch { found: Some(revision), .. } => {
+            Reply::Found { revision, .. } | Reply::Mismatch { found: Some(revision), .. } => {
                 revision
             }
-            Answer::Written { position, .. } => position.revision(),
+            Reply::Written { position, .. } => position.revision(),
             _ => return,
         };
         self.revisions.extend(operation.key().map(|key| (key.clone(), revision)));
@@ -205,7 +211,7 @@ impl World {
             && node.running.flying.values().any(|it| it.operation == operation)
             && let Some(key) = operation.key().cloned()
         {
-            operation = Operation::Get { key };
+            operation = Command::Get { key };
         }
         let patience = workload.patience;
         let mode = workload.mode(&mut self.rng, &operation);

@@ -15,11 +15,11 @@ use std::thread::{Scope, scope};
 use std::time::Duration;
 
 use indicatif::ProgressBar;
-use tandem_client::{self as client, Session, Watch, WatchEvent, WatchFrom, WatchPosition};
+use tandem_client::{
+    self as client, ErrorKind, Session, Watch, WatchEvent, WatchFrom, WatchPosition,
+};
 use tandem_os::clock;
-use tandem_protocol::message::Refusal;
 use tandem_protocol::placement::Spread;
-use tandem_protocol::session::NotDone;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::Key;
 use tandem_server::process::inherited;
@@ -464,7 +464,7 @@ async fn retry_while_lost<T>(
 ) -> client::Result<T> {
     loop {
         match attempt().await {
-            Err(client::Error::NotDone { why: NotDone::Refused(Refusal::Lost), .. }) => {
+            Err(error) if error.kind() == ErrorKind::DataLost => {
                 sleep(LOST_RETRY_DELAY).await;
             }
             result => return result,

@@ -11,7 +11,8 @@
 //! atomic. A write with an unknown outcome is repeated only with the same condition, so it cannot
 //! overwrite a value that was written after it.
 
-use tandem_client::{Answer, Error, Expect, Operation, Pipeline, Unknown, measure};
+use tandem_client::{CommandPipeline, Error, Expect, Unknown};
+use tandem_protocol::message::{Command, Reply};
 use tandem_protocol::types::{Key, Value};
 
 /// The maximum number of write attempts for one key.
@@ -101,28 +102,28 @@ impl KeyRestore {
     }
 
     /// Sends the next request, if there is no outcome yet.
-    pub(super) fn submit(&self, pipeline: &mut Pipeline, tag: u64) {
+    pub(super) fn submit(&self, pipeline: &mut CommandPipeline, tag: u64) {
         let (key, value) = (self.key.clone(), self.value.clone());
         match (self.step.clone(), self.ttl_ms) {
-            (Step::Inspect, _) => pipeline.submit_measure(key, tag),
+            (Step::Inspect, _) => pipeline.submit(Command::Stat { key }, tag),
             (Step::Write(expect), None) => {
-                pipeline.submit(Operation::Cas { key, expect, value: Some(value) }, tag);
+                pipeline.submit(Command::Cas { key, expect, value: Some(value) }, tag);
             }
-            (Step::Write(expect), Some(lifetime_ms)) => {
-                pipeline.submit(Operation::CasFor { key, expect, value, lifetime_ms }, tag);
+            (Step::Write(expect), Some(ttl_ms)) => {
+                pipeline.submit(Command::CasWithTtl { key, expect, value, ttl_ms }, tag);
             }
-            (Step::Compare { .. }, _) => pipeline.submit(Operation::Get { key }, tag),
+            (Step::Compare { .. }, _) => pipeline.submit(Command::Get { key }, tag),
             (Step::Done(_), _) => {}
         }
     }
 
     /// Handles the result of the last request.
-    pub(super) fn on_result(&mut self, result: Result<Answer, Error>) -> Result<(), Error> {
+    pub(super) fn on_result(&mut self, result: Result<Reply, Error>) -> Result<(), Error> {
         self.step = match self.step.clone() {
             Step::Inspect => self.on_inspected(result?)?,
             Step::Write(expect) => self.on_written(expect, result)?,
             Step::Compare { equal, different } => Step::Done(match result? {
-                Answer::Found { value, .. } if value == self.value => equal,
+                Reply::Found { value, .. } if value == self.value => equal,
                 _ => Outcome::Skipped(different),
             }),
             done @ Step::Done(_) => done,
@@ -134,39 +135,40 @@ impl KeyRestore {
         if self.policy.dry_run { Step::Done(written(&expect)) } else { Step::Write(expect) }
     }
 
-    fn on_inspected(&self, answer: Answer) -> Result<Step, Error> {
-        let revision = match &answer {
-            Answer::Page { records, .. } => records.first().map(|record| record.revision),
-            _ => None,
+    fn on_inspected(&self, answer: Reply) -> Result<Step, Error> {
+        let (revision, length, ttl_ms) = match answer {
+            Reply::Stat { revision, length, ttl_ms, .. } => (revision, length, ttl_ms),
+            Reply::Absent { .. } => return Ok(self.write(Expect::Absent)),
+            _ => return Err(self.unexpected_answer()),
         };
-        let found = measure(answer).ok_or_else(|| self.unexpected_answer())?;
-        if found.expires_in.is_none() || self.policy.over_ttl {
-            return Ok(self.write(revision.map_or(Expect::Absent, Expect::Revision)));
+        if ttl_ms.is_none() || self.policy.over_ttl {
+            return Ok(self.write(Expect::Revision(revision)));
         }
-        Ok(if self.ttl_ms.is_some() && found.length == Some(self.value.len() as u64) {
+        Ok(if self.ttl_ms.is_some() && length == self.value.len() as u64 {
             Step::Compare { equal: Outcome::Unchanged, different: Skip::HasTtl }
         } else {
             Step::Done(Outcome::Skipped(Skip::HasTtl))
         })
     }
 
-    fn on_written(&mut self, expect: Expect, result: Result<Answer, Error>) -> Result<Step, Error> {
+    fn on_written(&mut self, expect: Expect, result: Result<Reply, Error>) -> Result<Step, Error> {
         self.attempts += 1;
         let may_retry = self.attempts < ATTEMPTS_MAX;
         self.in_doubt |= result.as_ref().is_err_and(|error| !error.is_surely_not_done());
-        let answer = match result {
-            Ok(answer) | Err(Error::Unknown { why: Unknown::Earlier(answer), .. }) => answer,
+        match result {
+            Ok(Reply::Written { .. }) => return Ok(Step::Done(written(&expect))),
+            // The last attempt of a compare-and-swap wrote nothing, so its comparison failed.
+            Ok(Reply::Mismatch { .. }) | Err(Error::Unknown { why: Unknown::Earlier(_), .. }) => {}
+            Ok(_) => return Err(self.unexpected_answer()),
             Err(Error::Unknown { .. }) if may_retry => return Ok(Step::Write(expect)),
             Err(error) => return Err(error),
-        };
-        Ok(match answer {
-            Answer::Written { .. } => Step::Done(written(&expect)),
-            Answer::Mismatch { .. } if self.in_doubt => {
-                Step::Compare { equal: written(&expect), different: Skip::Modified }
-            }
-            Answer::Mismatch { .. } if self.policy.over && may_retry => Step::Inspect,
-            Answer::Mismatch { .. } => Step::Done(Outcome::Skipped(Skip::Modified)),
-            _ => return Err(self.unexpected_answer()),
+        }
+        Ok(if self.in_doubt {
+            Step::Compare { equal: written(&expect), different: Skip::Modified }
+        } else if self.policy.over && may_retry {
+            Step::Inspect
+        } else {
+            Step::Done(Outcome::Skipped(Skip::Modified))
         })
     }
 
@@ -185,8 +187,7 @@ mod tests {
     //! Goal: no race and no unknown outcome makes a restore overwrite a lock or a newer write.
     //! Method: the answers of such races, by hand.
 
-    use tandem_protocol::message::lifetime_bytes;
-    use tandem_protocol::types::{Op, Position, Record, Revision};
+    use tandem_protocol::types::{Op, Position, Revision};
 
     use super::*;
 
@@ -196,26 +197,24 @@ mod tests {
         Revision { op: Op(op), ..Revision::default() }
     }
 
-    fn inspected(op: u64, ttl_ms: Option<u64>) -> Result<Answer, Error> {
-        let value = Value::copy_from_slice(&3_u64.to_le_bytes());
-        let records = vec![Record { key: lifetime_bytes(ttl_ms), value, revision: revision(op) }];
-        Ok(Answer::Page { position: Position::default(), records, more: false })
+    fn inspected(op: u64, ttl_ms: Option<u64>) -> Result<Reply, Error> {
+        Ok(Reply::Stat { position: Position::default(), revision: revision(op), length: 3, ttl_ms })
     }
 
-    fn mismatch() -> Result<Answer, Error> {
-        Ok(Answer::Mismatch { position: Position::default(), found: Some(revision(9)) })
+    fn mismatch() -> Result<Reply, Error> {
+        Ok(Reply::Mismatch { position: Position::default(), found: Some(revision(9)) })
     }
 
-    fn found(value: &'static str) -> Result<Answer, Error> {
+    fn found(value: &'static str) -> Result<Reply, Error> {
         let (position, revision) = (Position::default(), revision(9));
-        Ok(Answer::Found { position, revision, value: value.into() })
+        Ok(Reply::Found { position, revision, value: value.into() })
     }
 
-    fn unknown() -> Result<Answer, Error> {
+    fn unknown() -> Result<Reply, Error> {
         Err(Error::Unknown { what: String::new(), why: Unknown::Forgotten })
     }
 
-    fn after(policy: Policy, results: impl IntoIterator<Item = Result<Answer, Error>>) -> Step {
+    fn after(policy: Policy, results: impl IntoIterator<Item = Result<Reply, Error>>) -> Step {
         let mut restore = KeyRestore::new("key".into(), "old".into(), None, policy);
         results.into_iter().for_each(|it| restore.on_result(it).expect("the restore continues"));
         restore.step

@@ -20,7 +20,7 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 
-use tandem_client::{ScanOptions, Session, block_on};
+use tandem_client::{ErrorKind, ScanOptions, Session, block_on};
 use tandem_protocol::text;
 use tandem_protocol::types::Key;
 use tandem_server::Exit;
@@ -171,7 +171,9 @@ impl Target {
         }
         let holds_keys = match has_keys(&Key::new()) {
             // A client that is restricted to its prefixes shares the cluster with others.
-            Err(error) if error.is_forbidden() && !prefixes.is_empty() => true,
+            Err(error) if error.kind() == ErrorKind::PermissionDenied && !prefixes.is_empty() => {
+                true
+            }
             found => found?,
         };
         Ok(Target { holds_keys, occupied: (holds_keys && prefixes.is_empty()).then(Key::new) })

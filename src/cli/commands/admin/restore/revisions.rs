@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tandem_client::block_on;
 use tandem_os::clock;
-use tandem_protocol::message::{ClusterAnswer, ClusterRequest, KEYS_ALONE, Operation};
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest, Command};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Key, KeySet, LossEpoch, Revision};
 use tandem_server::Exit;
@@ -43,14 +43,16 @@ pub(super) fn raise_above(context: &Context, backup: &RecoveryPoint) -> bool {
 /// Whether every key set has reached its revision in the backup. Revisions only grow within a
 /// cluster, unless all of its disks were rolled back.
 fn has_reached(context: &Context, revisions: &[Revision]) -> Result<bool, Failure> {
-    let first_key = |set| Operation::Scan {
+    let first_key = |set| Command::Scan {
         set: KeySet(set as u16),
         prefix: Key::new(),
         after: None,
         items_max: 1,
-        bytes_max: KEYS_ALONE,
+        bytes_max: 1,
+        keys_only: true,
     };
-    let pages = block_on(context.session().batch((0..revisions.len()).map(first_key).collect()));
+    let pages =
+        block_on(context.session().execute_all((0..revisions.len()).map(first_key).collect()));
     for (page, revision) in pages.into_iter().zip(revisions) {
         if page?.position().is_none_or(|it| it.revision() < *revision) {
             return Ok(false);

@@ -2,8 +2,7 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use tandem_client::{Error, Expect, NotDone, Session, Unknown, block_on};
-use tandem_protocol::message::Refusal;
+use tandem_client::{Error, ErrorKind, Expect, Session, Unknown, block_on};
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Revision};
 use tandem_server::Exit;
@@ -84,23 +83,18 @@ fn probe(session: &Session, key: &Key, value_bytes: usize) -> Result<(), Failure
         Ok(_) | Err(Error::Unknown { why: Unknown::Earlier(_), .. }) => return Ok(()),
         Err(error) => error,
     };
-    let (part, bytes, setting, limit) =
-        match error {
-            Error::NotDone {
-                why: NotDone::Refused(Refusal::KeyTooLarge { bytes_max }), ..
-            } if !error.is_forbidden() => ("the key", key.len(), "key_bytes_max", bytes_max),
-            Error::NotDone {
-                why: NotDone::Refused(Refusal::ValueTooLarge { bytes_max }), ..
-            } if !error.is_over_quota() => {
-                ("the value of", value_bytes, "value_bytes_max", bytes_max)
-            }
-            error => {
-                let Failure { exit, message } = error.into();
-                let message =
-                    format!("cannot check the cluster's limits: {message}; nothing was written");
-                return Err(Failure { exit, message });
-            }
-        };
+    let (part, bytes, setting, limit) = match (error.kind(), error.size_limit()) {
+        (ErrorKind::KeyTooLarge, Some(limit)) => ("the key", key.len(), "key_bytes_max", limit),
+        (ErrorKind::ValueTooLarge, Some(limit)) => {
+            ("the value of", value_bytes, "value_bytes_max", limit)
+        }
+        _ => {
+            let Failure { exit, message } = error.into();
+            let message =
+                format!("cannot check the cluster's limits: {message}; nothing was written");
+            return Err(Failure { exit, message });
+        }
+    };
     let shown = text::shown(&key[..key.len().min(KEY_SHOWN_MAX)]);
     let message = format!(
         "{part} {shown} is {bytes} bytes long, but the cluster's limit is {limit}; raise \

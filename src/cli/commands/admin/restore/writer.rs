@@ -10,7 +10,7 @@ use std::task::{self, Wake, Waker};
 use std::thread::{self, Thread};
 
 use indicatif::ProgressBar;
-use tandem_client::{Pipeline, Session};
+use tandem_client::{CommandPipeline, Session};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::Record;
@@ -75,7 +75,7 @@ impl Shared {
 
 pub(super) struct Writer<'a> {
     shared: &'a Shared,
-    pipeline: Pipeline,
+    pipeline: CommandPipeline,
     waker: Waker,
     /// By the tag of their request.
     in_flight: BTreeMap<u64, KeyRestore>,
@@ -96,7 +96,7 @@ impl<'a> Writer<'a> {
     pub(super) fn new(session: &Session, shared: &'a Shared) -> Writer<'a> {
         Writer {
             shared,
-            pipeline: session.pipeline(),
+            pipeline: session.command_pipeline(),
             waker: Arc::new(Unpark(thread::current())).into(),
             in_flight: BTreeMap::new(),
             bytes: 0,

@@ -1,5 +1,6 @@
-//! Requests of clients, and the answers to them.
+//! Requests and answers in the encoding of version 0.1.0.
 
+use super::released::{Answer, Operation, ReadLevel, Refusal, Request};
 use super::*;
 
 pub(super) fn requests() -> Vec<(&'static str, Request)> {

@@ -11,13 +11,9 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         inherits: Some(Incarnation(40)),
         process: 4_242,
     };
-    let told = ToldChange {
-        key: "key".into(),
-        value: Some("value".into()),
-        revision: REVISION,
-        age_ms: 300,
-        left_ms: Some(30_000),
-    };
+    // The key, a TTL of 30,000 ms, an age of 300 ms, and the type of the change.
+    let told =
+        Record { key: Bytes::from_static(b"key\x30\x75\0\0\0\0\0\0\x2c\x01\0\0\x02"), ..record() };
     let grant = Grant { write: vec!["app/".into()], requests: Some(300), ..Grant::default() };
     let access = Access { grants: Some([("app".to_owned(), grant)].into()) };
     let disk = Disk { place: Place([7; 16]), age: Age(300) };
@@ -50,11 +46,11 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ),
         (
             "peer.told",
-            Message::Peer(PeerMessage::Told {
+            Message::Peer(PeerMessage::LegacyBackfill {
                 set: SET,
                 after: Op(7),
                 through: Op(9),
-                changes: vec![told.record()],
+                changes: vec![told],
             }),
         ),
         (

@@ -18,8 +18,9 @@ use tandem_net::{
     CloseReason, Connection, Credentials, Endpoint, EndpointOptions, FrameHandler, Lane,
 };
 use tandem_protocol::identity::Identity;
-use tandem_protocol::message::{AckLevel, Answer, ReadLevel, Request};
+use tandem_protocol::message::{Reply, Request};
 use tandem_protocol::types::KeySet;
+use tandem_protocol::wire::compat::{downgrade_reply, upgrade_operation};
 use tandem_protocol::wire::{self, Frame};
 use tandem_sim::rng::Rng;
 use tokio::sync::oneshot;
@@ -110,22 +111,16 @@ async fn read_on(
         let slot = rng.below(SLOTS as u64) as usize;
         let Some(key) = shared.keys.peek(set, slot) else { continue };
         let key_request = KeyRequest::get(key);
-        let request = Request {
-            operation: key_request.to_operation(),
-            origin: None,
-            read_level: ReadLevel::Linearizable,
-            ack_level: AckLevel::Every,
-            expiry_ms: None,
-        };
+        let request = Request::new(upgrade_operation(key_request.to_operation()));
         let begun = shared.recorder.begin(process, &key_request.key, &key_request.request)?;
         let (reply, answered) = oneshot::channel();
         waiting.replace(Some((number, reply)));
         // A failed send closes the connection.
         let _ = connection.send(Lane::Control, |buffer, limits| {
-            wire::encode_request(buffer, limits, number, &request)
+            wire::encode_command(buffer, limits, number, &request)
         });
         let outcome = match tokio::time::timeout(TIMEOUT, answered).await {
-            Ok(Ok(answer)) => key_request.answered(answer),
+            Ok(Ok(answer)) => key_request.answered(downgrade_reply(answer)),
             Ok(Err(_)) | Err(_) => Outcome::Unknown,
         };
         shared.recorder.end(begun, &outcome)?;
@@ -140,7 +135,7 @@ async fn read_on(
 }
 
 /// The current request, and the channel for its answer.
-type PendingRead = Rc<RefCell<Option<(u64, oneshot::Sender<Answer>)>>>;
+type PendingRead = Rc<RefCell<Option<(u64, oneshot::Sender<Reply>)>>>;
 
 /// Delivers answers to the waiting read; dropped at the end of the connection.
 struct ResponseHandler {
@@ -149,7 +144,7 @@ struct ResponseHandler {
 
 impl FrameHandler for ResponseHandler {
     fn on_frame(&mut self, _: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
-        let answer = wire::decode_answer(frame).map_err(CloseReason::Wire)?;
+        let answer = wire::decode_reply(frame).map_err(CloseReason::Wire)?;
         // The outcome of a read whose answer comes too late is already unknown.
         if let Some((_, reply)) =
             self.waiting.borrow_mut().take_if(|(number, _)| *number == frame.request)

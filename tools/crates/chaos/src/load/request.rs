@@ -4,9 +4,9 @@
 //! derived. A returned value with any wrong byte maps to no name.
 
 use bytes::Bytes;
-use tandem_client::Error;
+use tandem_client::{Answer, Error, Operation};
 use tandem_history::{Outcome, Request, Text};
-use tandem_protocol::message::{self, Operation};
+use tandem_protocol::message;
 
 use super::keys::KeyUsage;
 
@@ -50,11 +50,11 @@ impl KeyRequest {
     }
 
     /// Converts the client library's result to an outcome.
-    pub fn outcome(&self, result: Result<message::Answer, Error>) -> Outcome {
+    pub fn outcome(&self, result: Result<Answer, Error>) -> Outcome {
         match result {
             Ok(answer) => self.answered(answer),
             Err(Error::Rejected { position, why, .. }) => {
-                self.answered(message::Answer::Rejected { position, reason: why })
+                self.answered(Answer::Rejected { position, reason: why })
             }
             Err(error) if error.is_surely_not_done() => Outcome::Fail,
             Err(_) => Outcome::Unknown,
@@ -62,10 +62,10 @@ impl KeyRequest {
     }
 
     /// Converts a server's answer to an outcome.
-    pub fn answered(&self, answer: message::Answer) -> Outcome {
+    pub fn answered(&self, answer: Answer) -> Outcome {
         let answer = match answer {
-            message::Answer::Found { position, revision, value } => {
-                message::Answer::Found { position, revision, value: value_name(&self.key, value) }
+            Answer::Found { position, revision, value } => {
+                Answer::Found { position, revision, value: value_name(&self.key, value) }
             }
             other => other,
         };
@@ -144,7 +144,7 @@ mod tests {
         };
         assert!(value.len() >= 1_000);
         let position = Position { loss_epoch: LossEpoch(0), epoch: Epoch(1), op: Op(1) };
-        let answer = message::Answer::Found { position, revision: position.revision(), value };
+        let answer = Answer::Found { position, revision: position.revision(), value };
         let Outcome::Ok(read) = KeyRequest::get(key_request.key).answered(answer) else {
             panic!("found")
         };

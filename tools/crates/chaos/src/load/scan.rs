@@ -6,9 +6,8 @@
 
 use anyhow::Result;
 use bytes::Bytes;
-use tandem_client::{Session, block_on};
+use tandem_client::{Answer, Operation, Session, block_on};
 use tandem_history::{Answer as Read, Outcome, Reply, Request, Text};
-use tandem_protocol::message::{Answer, Operation};
 use tandem_protocol::placement;
 use tandem_protocol::types::{KeySet, Position, Record};
 use tandem_sim::rng::Rng;

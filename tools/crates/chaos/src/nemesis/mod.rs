@@ -204,7 +204,7 @@ impl Nemesis {
         match kind {
             FaultKind::Join => {
                 let membership = if begins { Membership::Forbidden } else { Membership::Joined };
-                vec![ClusterRequest::Elastic(ElasticRequest::Membership(server, membership))]
+                vec![ClusterRequest::SetMembership { server, membership }]
             }
             FaultKind::Copies => {
                 let copies = config.replicas() as u16 + u16::from(begins);

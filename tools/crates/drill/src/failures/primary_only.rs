@@ -8,7 +8,7 @@ use clap::Args;
 use tandem_client::{Answer, Fate, Operation, Session, WriteTo, block_on};
 use tandem_local::testbed::{HEALTH_TIMEOUT, member};
 use tandem_local::{ClusterPaths, Plan, Testbed, bar, wait};
-use tandem_protocol::message::{ClusterAnswer, ClusterRequest, ElasticRequest};
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::types::Position;
 
 use crate::report::DrillReport;
@@ -81,7 +81,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
     }
     progress.finish_and_clear();
     let counted = wait::until("the metaserver's count of lost writes", HEALTH_TIMEOUT, || {
-        let request = ClusterRequest::Elastic(ElasticRequest::LostWrites);
+        let request = ClusterRequest::LostWrites;
         match block_on(testbed.client.request(request, HEALTH_TIMEOUT)) {
             Ok(ClusterAnswer::LostWrites(lost)) => {
                 let count: u64 = lost.iter().map(|it| it.count).sum();

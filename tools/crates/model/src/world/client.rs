@@ -6,7 +6,7 @@
 //! ignores: it tries again anyway.
 
 use bytes::Bytes;
-use tandem_protocol::message::{AckLevel, Operation, ReadLevel, Request};
+use tandem_protocol::message::{Command, Request};
 use tandem_protocol::types::Ticket;
 use tandem_protocol::types::{LinkId, Origin, RequestNumber, Revision, SessionId};
 
@@ -47,11 +47,11 @@ impl Client {
 
 /// The value that the client with this number writes.
 #[must_use]
-pub fn operation(client: usize, what: What) -> Operation {
+pub fn operation(client: usize, what: What) -> Command {
     let value: &'static [u8] = &b"abcdefgh"[client..=client];
     match what {
-        What::Put => Operation::Put { key: KEY, value: Bytes::from_static(value) },
-        What::Delete => Operation::Delete { key: KEY },
+        What::Put => Command::Put { key: KEY, value: Bytes::from_static(value) },
+        What::Delete => Command::Delete { key: KEY },
     }
 }
 
@@ -76,12 +76,11 @@ pub fn write(client: usize, what: What) -> Request {
 /// A read as a request.
 #[must_use]
 pub fn read() -> Request {
-    request(Operation::Get { key: KEY }, None)
+    request(Command::Get { key: KEY }, None)
 }
 
-fn request(operation: Operation, origin: Option<Origin>) -> Request {
-    let (read_level, ack_level) = (ReadLevel::default(), AckLevel::default());
-    Request { operation, origin, read_level, ack_level, expiry_ms: None }
+fn request(operation: Command, origin: Option<Origin>) -> Request {
+    Request { origin, ..Request::new(operation) }
 }
 
 /// The ticket of an attempt.

@@ -160,7 +160,8 @@ impl World {
             | PeerMessage::Clock { .. }
             | PeerMessage::History { .. }
             | PeerMessage::Watched { .. }
-            | PeerMessage::Told { .. }
+            | PeerMessage::LegacyBackfill { .. }
+            | PeerMessage::Backfill { .. }
             | PeerMessage::AskPoint { .. }
             | PeerMessage::Point { .. } => false,
         }

@@ -1,6 +1,6 @@
 //! The checks of every state: the simulator's truth and its properties, and a read at every server.
 
-use tandem_protocol::message::Answer;
+use tandem_protocol::message::Reply;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, KeySet, LossEpoch, Op, Position, Value};
 use tandem_sim::invariants::Invariants;
@@ -39,7 +39,7 @@ impl Judge {
         if let Fact::Opened { process, epoch, .. } = *fact {
             self.judge_opening(process, epoch)?;
         }
-        if let Fact::Answered { answer: Answer::Written { position, .. }, .. } = *fact {
+        if let Fact::Answered { answer: Reply::Written { position, .. }, .. } = *fact {
             self.acknowledged = self.acknowledged.max(position.op);
         }
         self.truth.take(fact);
@@ -73,10 +73,10 @@ impl Judge {
     }
 
     /// Checks the answer that a read would get from a server now.
-    pub fn judge_read(&self, server: usize, answer: &Answer) -> Result<(), Violation> {
+    pub fn judge_read(&self, server: usize, answer: &Reply) -> Result<(), Violation> {
         let (position, found) = match answer {
-            Answer::Found { position, value, .. } => (*position, Some(value)),
-            Answer::Absent { position } => (*position, None),
+            Reply::Found { position, value, .. } => (*position, Some(value)),
+            Reply::Absent { position } => (*position, None),
             _ => return Ok(()),
         };
         let name = server + 1;

@@ -27,7 +27,7 @@ use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 use std::rc::Rc;
 
-use tandem_protocol::message::{Answer, ToServer};
+use tandem_protocol::message::{Reply, ToServer};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Configuration, LinkId, Member};
 use tandem_replication::effect::WorkerInput;
@@ -56,7 +56,7 @@ struct Place {
     /// The fingerprint of the node at the current time.
     fingerprint: u64,
     /// The answer that a read would get here, if any.
-    answer: Option<Rc<Answer>>,
+    answer: Option<Rc<Reply>>,
     /// Fingerprint and answer belong to an earlier state.
     stale: bool,
 }

@@ -16,7 +16,7 @@ use std::rc::Rc;
 
 use tandem_protocol::Machine;
 use tandem_protocol::limits::Limits;
-use tandem_protocol::message::{Answer, PeerMessage, Request, ToMeta, ToServer};
+use tandem_protocol::message::{PeerMessage, Reply, Request, ToMeta, ToServer};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::Ticket;
 use tandem_protocol::types::{ClusterId, Epoch, Incarnation, Member, WorkerId};
@@ -78,7 +78,7 @@ impl Node {
 
     /// The answer that a read would get now, if any. Tried on a copy of the worker.
     #[must_use]
-    pub fn answer(&self, now: Time) -> Option<Answer> {
+    pub fn answer(&self, now: Time) -> Option<Reply> {
         if !self.is_primary() {
             return None;
         }
@@ -94,7 +94,7 @@ impl Node {
                         let found = self.engine.get(set, &key);
                         inputs.push_back(WorkerInput::ReadDone { set, token, key, found });
                     }
-                    WorkerEffect::Reply { ticket: READER, answer: Answer::Refused(_) } => {}
+                    WorkerEffect::Reply { ticket: READER, answer: Reply::Refused(_) } => {}
                     WorkerEffect::Reply { ticket: READER, answer: it } => answer = Some(it),
                     _ => {}
                 }
@@ -334,6 +334,7 @@ impl World {
             | ToMeta::LostWrite { .. }
             | ToMeta::Clock { .. }
             | ToMeta::Sealed { .. }
+            | ToMeta::OldCopyKept(_)
             | ToMeta::Idle { .. }
             | ToMeta::Settings(_)
             | ToMeta::Takes { .. } => {}

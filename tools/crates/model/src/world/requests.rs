@@ -1,6 +1,6 @@
 //! Clients' attempts at servers, and the servers' answers.
 
-use tandem_protocol::message::Answer;
+use tandem_protocol::message::Reply;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::Ticket;
 use tandem_replication::effect::WorkerInput;
@@ -71,7 +71,7 @@ impl World {
         server: usize,
         process: Process,
         ticket: Ticket,
-        answer: &Answer,
+        answer: &Reply,
     ) {
         let request = self.node_mut(server).and_then(|it| it.unanswered.remove(&ticket));
         let Some(request) = request else { return };
@@ -85,8 +85,8 @@ impl World {
         let client = &mut self.clients[index];
         client.open -= 1;
         match answer {
-            Answer::Refused(_) => {}
-            Answer::Moved { .. } | Answer::Forgotten { .. } => client.unsure = true,
+            Reply::Refused(_) => {}
+            Reply::Moved { .. } | Reply::Forgotten { .. } => client.unsure = true,
             _ if client.fate == Fate::Begun => {
                 client.fate = Fate::Ended;
                 let ending = Ending::Done(answer);
@@ -98,11 +98,11 @@ impl World {
     }
 
     /// Checks the answer to a slow read: it is correct, and no other server answers reads.
-    fn judge_slow_read(&mut self, server: usize, answer: &Answer) {
+    fn judge_slow_read(&mut self, server: usize, answer: &Reply) {
         if let Err(violation) = self.judge.judge_read(server, answer) {
             self.violated(violation);
         }
-        let is_read = matches!(answer, Answer::Found { .. } | Answer::Absent { .. });
+        let is_read = matches!(answer, Reply::Found { .. } | Reply::Absent { .. });
         let other = (0..self.places.len())
             .find(|&other| other != server && self.places[other].answer.is_some());
         if let (true, Some(other)) = (is_read, other) {

@@ -54,7 +54,9 @@ fn message(it: &PeerMessage) -> String {
             format!("the history of {epoch}, with {} epochs", starts.len())
         }
         PeerMessage::Watched { .. } => "keep changes for watches".to_owned(),
-        PeerMessage::Told { .. } => "what watches were told".to_owned(),
+        PeerMessage::LegacyBackfill { .. } | PeerMessage::Backfill { .. } => {
+            "what watches were told".to_owned()
+        }
         PeerMessage::Clock { now, of } => format!("it is {} by the clock of {of}", now.0),
         PeerMessage::AskPoint { sets, .. } => format!("how far are {} sets committed?", sets.len()),
         PeerMessage::Point { sets, .. } => {

@@ -1,6 +1,6 @@
 //! An update on `Only::AbsentSince` succeeds only if no write has changed the key since then.
 
-use tandem_protocol::message::Answer;
+use tandem_protocol::message::Reply;
 use tandem_protocol::time::Time;
 
 use super::Invariant;
@@ -18,12 +18,12 @@ impl Invariant for AbsentSince {
         let Fact::Answered { set, request, answer, .. } = *fact else { return Ok(()) };
         // The condition was evaluated on the state before this op.
         let end = match answer {
-            Answer::Written { position, .. } => (position.loss_epoch, position.op),
-            Answer::Absent { position } => (position.loss_epoch, position.op.next()),
+            Reply::Written { position, .. } => (position.loss_epoch, position.op),
+            Reply::Unchanged { position } => (position.loss_epoch, position.op.next()),
             _ => return Ok(()),
         };
         let Some(committed) = truth.committed.get(&set) else { return Ok(()) };
-        for (key, since) in absence_conditions(&request.operation) {
+        for (key, since) in absence_conditions(&request.command) {
             let later = committed.range((since.loss_epoch, since.op.next())..);
             let mut between = later.take_while(|(at, _)| **at < end);
             if let Some((at, _)) = between.find(|(_, entry)| entry.change_of(&key).is_some()) {
@@ -41,7 +41,7 @@ mod tests {
     //! Goal: a condition that overlooks a write is found.
     //! Method: a write at op 1, and conditions from before and after it.
 
-    use tandem_protocol::message::{Action, Only, Update};
+    use tandem_protocol::message::{Action, Command, Only, Update};
     use tandem_protocol::types::{Key, KeySet, Value};
 
     use super::super::tests::*;
@@ -54,7 +54,7 @@ mod tests {
         let applied = Fact::Applied { process, set, revision: revision(1), entry, copying: false };
         let passes = |since| {
             let update = Update { only: Only::AbsentSince(revision(since)), action: Action::Check };
-            let request = &request(update.operation(Key::from("a"), Value::new()), None);
+            let request = &request(Command::update(Key::from("a"), update, Value::new()), None);
             let answered = Fact::Answered { process, set, request, answer: &absent(1, 2) };
             run::<AbsentSince>(&[applied, answered]).is_ok()
         };

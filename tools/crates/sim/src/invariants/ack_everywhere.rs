@@ -4,7 +4,7 @@
 //! A primary that was replaced and does not know it yet may acknowledge late what it committed
 //! before. `acknowledged_kept` checks these acknowledgements.
 
-use tandem_protocol::message::Answer;
+use tandem_protocol::message::Reply;
 use tandem_protocol::time::Time;
 
 use super::Invariant;
@@ -18,7 +18,7 @@ impl Invariant for AckEverywhere {
     const NAME: &'static str = "ack-everywhere";
 
     fn judge(&mut self, _: Time, fact: &Fact<'_>, truth: &Truth) -> Result<(), String> {
-        let Fact::Answered { process, set, answer: Answer::Written { position, .. }, .. } = *fact
+        let Fact::Answered { process, set, answer: Reply::Written { position, .. }, .. } = *fact
         else {
             return Ok(());
         };

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::message::Answer;
+use tandem_protocol::message::Reply;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, LossEpoch, Op};
 
@@ -24,7 +24,7 @@ impl Invariant for AcknowledgedKept {
 
     fn judge(&mut self, _: Time, fact: &Fact<'_>, truth: &Truth) -> Result<(), String> {
         match *fact {
-            Fact::Answered { set, request, answer: Answer::Written { position, .. }, .. } => {
+            Fact::Answered { set, request, answer: Reply::Written { position, .. }, .. } => {
                 let Some(write) = request.origin.map(write_id) else { return Ok(()) };
                 let place = (position.loss_epoch, position.op);
                 let there = truth.committed_at(set, position.revision());

@@ -1,6 +1,6 @@
 //! A full primary admits no write that grows, and refuses nothing else for lack of room.
 
-use tandem_protocol::message::{Answer, Operation, Refusal};
+use tandem_protocol::message::{Command, Refusal, Reply};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::Written;
 
@@ -26,9 +26,9 @@ impl Invariant for FullRefuses {
                 Err(format!("{process:?} is full, and admitted op {op} of {set}, which grows"))
             }
             Fact::Answered { process, set, request, answer } => {
-                let full = matches!(answer, Answer::Refused(Refusal::Full { .. }));
-                let operation = &request.operation;
-                let grows = operation.is_write() && !matches!(operation, Operation::Delete { .. });
+                let full = matches!(answer, Reply::Refused(Refusal::Full { .. }));
+                let operation = &request.command;
+                let grows = operation.is_write() && !matches!(operation, Command::Delete { .. });
                 if !full || grows {
                     return Ok(());
                 }
@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn what_does_not_grow_is_not_refused() {
-        let answer = Answer::Refused(Refusal::Full { server: ServerId(2) });
+        let answer = Reply::Refused(Refusal::Full { server: ServerId(2) });
         let judged = |operation| {
             let request = request(operation, None);
             let (process, set) = (Process(1), KeySet(0));
@@ -76,6 +76,6 @@ mod tests {
         };
         assert_eq!(judged(put("a", "x")), Ok(()));
         assert!(judged(get("a")).is_err());
-        assert!(judged(Operation::Delete { key: Key::from_static(b"a") }).is_err());
+        assert!(judged(Command::Delete { key: Key::from_static(b"a") }).is_err());
     }
 }

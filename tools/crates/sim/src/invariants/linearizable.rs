@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
-use tandem_protocol::message::{Answer, Operation};
+use tandem_protocol::message::{Command, Reply};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::DRIFT_PPM;
 use tandem_protocol::types::{Key, KeySet, LossEpoch, Op, Position, Revision};
@@ -26,11 +26,11 @@ use crate::truth::{Committed, Ending, Fact, OperationId, Truth, WriteId};
 #[derive(Clone, Debug)]
 struct Seen {
     set: KeySet,
-    what: Operation,
+    what: Command,
     began: Time,
     ended: Time,
     write: Option<WriteId>,
-    answer: Answer,
+    answer: Reply,
     /// A primary-only write that was not committed when it ended.
     may_be_lost: bool,
 }
@@ -45,10 +45,10 @@ struct UncommittedRead {
 }
 
 impl UncommittedRead {
-    fn of(key: &Key, answer: &Answer) -> Option<UncommittedRead> {
+    fn of(key: &Key, answer: &Reply) -> Option<UncommittedRead> {
         let (position, revision) = match *answer {
-            Answer::Found { position, revision, .. } => (position, Some(revision)),
-            Answer::Absent { position } => (position, None),
+            Reply::Found { position, revision, .. } => (position, Some(revision)),
+            Reply::Absent { position } => (position, None),
             _ => return None,
         };
         Some(UncommittedRead { key: key.clone(), position, revision })
@@ -59,7 +59,7 @@ impl UncommittedRead {
 #[derive(Clone, Debug)]
 struct Begun {
     set: KeySet,
-    what: Operation,
+    what: Command,
     began: Time,
     /// The highest place of the operations that had ended before, and the operation at that place.
     after: Option<(Place, usize)>,
@@ -83,7 +83,7 @@ impl Seen {
 
     fn place(&self) -> Option<Place> {
         let position = self.answer.position()?;
-        let is_write = matches!(self.answer, Answer::Written { .. });
+        let is_write = matches!(self.answer, Reply::Written { .. });
         Some((position.loss_epoch, position.op, !is_write))
     }
 }
@@ -223,7 +223,7 @@ impl Linearizable {
     fn check(&self, seen: &Seen, state: &State, truth: &Truth) -> Result<(), String> {
         let Seen { set, what, answer, .. } = seen;
         let mut changes = &Changes::new();
-        if let Answer::Written { position, .. } = *answer {
+        if let Reply::Written { position, .. } = *answer {
             let early = truth.answered_early.get(&(*set, position));
             match seen.entry(truth) {
                 Some(entry) => changes = &entry.changes,
@@ -240,7 +240,7 @@ impl Linearizable {
             }
         }
         let is_uncommitted = || match what {
-            Operation::Get { key } => UncommittedRead::of(key, answer)
+            Command::Get { key } => UncommittedRead::of(key, answer)
                 .is_some_and(|it| self.uncommitted_reads.contains(&it)),
             _ => false,
         };
@@ -271,14 +271,14 @@ mod tests {
 
     const SET: KeySet = KeySet(0);
 
-    fn found(op: u64, value: &'static str) -> Answer {
+    fn found(op: u64, value: &'static str) -> Reply {
         let value = Value::from_static(value.as_bytes());
-        Answer::Found { position: position(1, op), revision: revision(op), value }
+        Reply::Found { position: position(1, op), revision: revision(op), value }
     }
 
     /// Commits `x` at op 1 and `y` at op 2 of key a; each operation begins and ends at the times
     /// given, and names the write that it is.
-    fn judged(history: &[(u64, u64, Operation, Option<u64>, Answer)]) -> Result<(), String> {
+    fn judged(history: &[(u64, u64, Command, Option<u64>, Reply)]) -> Result<(), String> {
         let mut truth = Truth::default();
         let entries: [Rc<Entry>; 2] = [entry(1, 1, "a", "x"), entry(1, 2, "a", "y")];
         for entry in &entries {
@@ -368,7 +368,7 @@ mod tests {
 
     #[test]
     fn a_cas_that_should_have_failed_is_rejected() {
-        let cas = |expect| Operation::Cas {
+        let cas = |expect| Command::Cas {
             key: Key::from_static(b"a"),
             expect,
             value: Some(Value::from_static(b"y")),
@@ -376,7 +376,7 @@ mod tests {
         let value = |value: &'static str| Expect::Value(Value::from_static(value.as_bytes()));
         assert_eq!(judged(&[(1, 2, cas(value("x")), Some(2), stored(1, 2))]), Ok(()));
         assert!(judged(&[(1, 2, cas(Expect::Absent), Some(2), stored(1, 2))]).is_err());
-        let mismatch = Answer::Mismatch { position: position(1, 1), found: Some(revision(1)) };
+        let mismatch = Reply::Mismatch { position: position(1, 1), found: Some(revision(1)) };
         assert_eq!(judged(&[(1, 2, cas(value("y")), None, mismatch.clone())]), Ok(()));
         assert!(judged(&[(1, 2, cas(value("x")), None, mismatch)]).is_err());
     }

@@ -135,7 +135,7 @@ pub(super) mod tests {
 
     use std::rc::Rc;
 
-    use tandem_protocol::message::{AckLevel, Answer, Operation, ReadLevel, Request};
+    use tandem_protocol::message::{Command, Reply, Request};
     use tandem_protocol::types::{
         Change, Configuration, Entry, Epoch, Incarnation, Key, LossEpoch, Member, Op, Origin,
         Position, RequestNumber, Revision, ServerId, SessionId, Value, Written,
@@ -181,28 +181,27 @@ pub(super) mod tests {
         Revision { loss_epoch: LossEpoch(0), op: Op(op) }
     }
 
-    pub fn put(key: &'static str, value: &'static str) -> Operation {
-        Operation::Put {
+    pub fn put(key: &'static str, value: &'static str) -> Command {
+        Command::Put {
             key: Key::from_static(key.as_bytes()),
             value: Value::from_static(value.as_bytes()),
         }
     }
 
-    pub fn get(key: &'static str) -> Operation {
-        Operation::Get { key: Key::from_static(key.as_bytes()) }
+    pub fn get(key: &'static str) -> Command {
+        Command::Get { key: Key::from_static(key.as_bytes()) }
     }
 
-    pub fn request(operation: Operation, origin: Option<Origin>) -> Request {
-        let (read_level, ack_level) = (ReadLevel::default(), AckLevel::default());
-        Request { operation, origin, read_level, ack_level, expiry_ms: None }
+    pub fn request(operation: Command, origin: Option<Origin>) -> Request {
+        Request { origin, ..Request::new(operation) }
     }
 
-    pub fn stored(epoch: u64, op: u64) -> Answer {
-        Answer::Written { position: position(epoch, op), written: Written::Stored }
+    pub fn stored(epoch: u64, op: u64) -> Reply {
+        Reply::committed(position(epoch, op), Written::Stored)
     }
 
-    pub fn absent(epoch: u64, op: u64) -> Answer {
-        Answer::Absent { position: position(epoch, op) }
+    pub fn absent(epoch: u64, op: u64) -> Reply {
+        Reply::Absent { position: position(epoch, op) }
     }
 
     /// Hands facts to one property, and adds each to the truth after the property has checked it.

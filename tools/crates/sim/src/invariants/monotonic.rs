@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::message::Answer;
+use tandem_protocol::message::Reply;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, LossEpoch, Op};
 
@@ -41,7 +41,7 @@ impl Invariant for Monotonic {
                 let Some(position) = answer.position() else { return Ok(()) };
                 let place = (position.loss_epoch, position.op);
                 // A repeated write is answered with its old place.
-                let is_write = matches!(answer, Answer::Written { .. });
+                let is_write = matches!(answer, Reply::Written { .. });
                 if place < before && !is_write {
                     return Err(format!("{by:?} saw {before:?} of {set}, and now {place:?}"));
                 }

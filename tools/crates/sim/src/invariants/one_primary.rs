@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::message::{Answer, ReadLevel};
+use tandem_protocol::message::Reply;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Epoch, KeySet};
 
@@ -25,18 +25,23 @@ impl Invariant for OnePrimary {
             Fact::Opened { process, set, epoch } => (process, set, epoch),
             Fact::AnsweredEarly { process, set, position, .. } => (process, set, position.epoch),
             // Any copy may answer these.
-            Fact::Answered { request, .. } if request.read_level == ReadLevel::Any => return Ok(()),
+            Fact::Answered { request, .. } if request.consistency.is_follower() => return Ok(()),
             Fact::Answered { process, set, answer, .. } => match answer {
-                Answer::Found { position, .. }
-                | Answer::Absent { position }
-                | Answer::Mismatch { position, .. }
-                | Answer::Rejected { position, .. }
-                | Answer::Page { position, .. }
-                | Answer::Changes { position, .. } => (process, set, position.epoch),
-                Answer::Written { .. }
-                | Answer::Refused(_)
-                | Answer::Forgotten { .. }
-                | Answer::Moved { .. } => return Ok(()),
+                Reply::Found { position, .. }
+                | Reply::Absent { position }
+                | Reply::Mismatch { position, .. }
+                | Reply::Rejected { position, .. }
+                | Reply::FoundWithTtl { position, .. }
+                | Reply::Stat { position, .. }
+                | Reply::Unchanged { position }
+                | Reply::Records { position, .. }
+                | Reply::Events { position, .. }
+                | Reply::Page { position, .. }
+                | Reply::Changes { position, .. } => (process, set, position.epoch),
+                Reply::Written { .. }
+                | Reply::Refused(_)
+                | Reply::Forgotten { .. }
+                | Reply::Moved { .. } => return Ok(()),
             },
             _ => return Ok(()),
         };

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::message::{Answer, ReadLevel, WATCH};
+use tandem_protocol::message::{Command, Reply};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Epoch, KeySet, LossEpoch};
 
@@ -25,27 +25,32 @@ impl Invariant for ReadExclusion {
         let Fact::Answered { process, set, request, answer } = *fact else { return Ok(()) };
         // A copy answers these with a state that was current after they came: `linearizable` judges
         // that.
-        if request.read_level == ReadLevel::Any {
+        if request.consistency.is_follower() {
             return Ok(());
         }
         // A watch needs no lease: it returns committed history, which `watches` checks.
-        if request.expiry_ms == Some(WATCH) {
+        if let Command::Watch { .. } = request.command {
             return Ok(());
         }
         let Some(position) = answer.position() else { return Ok(()) };
         let epoch = (position.loss_epoch, position.epoch);
         let latest = self.answered.entry(set).or_default();
         let is_read = match answer {
-            Answer::Found { .. }
-            | Answer::Absent { .. }
-            | Answer::Mismatch { .. }
-            | Answer::Rejected { .. }
-            | Answer::Page { .. }
-            | Answer::Changes { .. } => true,
-            Answer::Written { .. }
-            | Answer::Refused(_)
-            | Answer::Forgotten { .. }
-            | Answer::Moved { .. } => false,
+            Reply::Found { .. }
+            | Reply::Absent { .. }
+            | Reply::Mismatch { .. }
+            | Reply::Rejected { .. }
+            | Reply::FoundWithTtl { .. }
+            | Reply::Stat { .. }
+            | Reply::Unchanged { .. }
+            | Reply::Records { .. }
+            | Reply::Events { .. }
+            | Reply::Page { .. }
+            | Reply::Changes { .. } => true,
+            Reply::Written { .. }
+            | Reply::Refused(_)
+            | Reply::Forgotten { .. }
+            | Reply::Moved { .. } => false,
         };
         if is_read && epoch < *latest {
             let later = latest.1;
@@ -67,7 +72,7 @@ mod tests {
     use super::*;
     use crate::Process;
 
-    fn then(late: &Answer) -> Result<(), String> {
+    fn then(late: &Reply) -> Result<(), String> {
         let request = request(get("a"), None);
         let fresh = absent(2, 3);
         let answered = |answer| {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::message::{Answer, Operation};
+use tandem_protocol::message::{Command, Reply};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, KeySet, Revision, Value};
 
@@ -47,8 +47,8 @@ impl Invariant for RevisionsUnique {
                     self.note(Claim { set, key: it.key, revision, value: it.value }, truth)
                 })
             }
-            Fact::Answered { set, request, answer, .. } => match (&request.operation, answer) {
-                (Operation::Get { key }, &Answer::Found { revision, ref value, .. }) => {
+            Fact::Answered { set, request, answer, .. } => match (&request.command, answer) {
+                (Command::Get { key }, &Reply::Found { revision, ref value, .. }) => {
                     self.note(Claim { set, key, revision, value: Some(value) }, truth)
                 }
                 // Scans and watches return committed writes only, which other invariants check.

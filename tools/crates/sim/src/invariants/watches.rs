@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::message::ToldChange;
+use tandem_protocol::message::ChangeEvent;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, KeySet, Op, Position, Record, Revision, Value};
 use tandem_protocol::watch::Scope;
@@ -154,10 +154,10 @@ impl Delivered {
         missing.map_or(Ok(()), |(_, record)| Err(format!("did not list {record:?}")))
     }
 
-    fn on_changed(&mut self, change: &ToldChange, truth: &Truth) -> Result<(), String> {
+    fn on_changed(&mut self, change: &ChangeEvent, truth: &Truth) -> Result<(), String> {
         let skipped = std::mem::take(&mut self.unlisted);
         self.check_skipped(skipped.values(), truth)?;
-        let ToldChange { key, value, revision, .. } = change;
+        let ChangeEvent { key, value, revision, .. } = change;
         let delivered = Some((*revision, key, value.as_ref()));
         let mut sets = self.cursors.keys().copied();
         let Some(set) = sets.find(|&set| self.next_change(set, truth) == delivered) else {
@@ -194,9 +194,9 @@ mod tests {
 
     const SET: KeySet = KeySet(0);
 
-    fn change(op: u64, key: &'static str, value: &'static str) -> ToldChange {
+    fn change(op: u64, key: &'static str, value: &'static str) -> ChangeEvent {
         let (key, value) = (Key::from(key), Some(Value::from(value)));
-        ToldChange { key, value, revision: revision(op), age_ms: 0, left_ms: None }
+        ChangeEvent { key, value, revision: revision(op), age_ms: 0, ttl_ms: None }
     }
 
     /// The watch starts with a listing at op `start`.

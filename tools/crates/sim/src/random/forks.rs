@@ -6,7 +6,7 @@
 //! Once everything is whole again, copies at one position hold the same, whatever each of them held
 //! before.
 
-use tandem_protocol::message::Operation;
+use tandem_protocol::message::Command;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 
@@ -83,7 +83,7 @@ impl Driver<'_> {
         for _ in 0..rng.between(least, most) * u64::from(key_sets) {
             let key = rng.pick(&keys).cloned().unwrap_or_default();
             let value = self.world.next_operation().to_string().into_bytes().into();
-            self.world.submit(client, Operation::Put { key, value }, PATIENCE);
+            self.world.submit(client, Command::Put { key, value }, PATIENCE);
         }
         self.wait_for(PATIENCE);
     }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::message::Operation;
+use tandem_protocol::message::Command;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Key, ServerId};
 use tandem_protocol::watch::{Scope, Start};
@@ -115,10 +115,10 @@ impl Driver<'_> {
         let client = self.world.add_client(None, None);
         let mut asked = Vec::new();
         for key in keys_for(self.world.settings.key_sets, self.swarm.keys) {
-            let get = Operation::Get { key: key.clone() };
+            let get = Command::Get { key: key.clone() };
             asked.push(self.world.submit(client, get, LAST_WORD.scaled(2, 1)));
             let value = self.world.next_operation().to_string().into_bytes().into();
-            let put = Operation::Put { key, value };
+            let put = Command::Put { key, value };
             asked.push(self.world.submit(client, put, LAST_WORD.scaled(2, 1)));
         }
         let unanswered = |world: &World| {

@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use tandem_metaserver::effect::MetaInput;
 use tandem_protocol::Machine;
-use tandem_protocol::message::{Disk, LogEnd, Operation, Registration, ToMeta};
+use tandem_protocol::message::{Command, Disk, LogEnd, Registration, ToMeta};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{
     Age, Epoch, Incarnation, Key, LinkId, Member, Op, Place, ServerId, Value, WorkerId,
@@ -25,7 +25,7 @@ fn put(world: &mut World, value: &str) -> Result<(), String> {
     let client = world.add_client(None, None);
     let key: Key = keys_for(1, 1).remove(0);
     let value = Value::copy_from_slice(value.as_bytes());
-    world.submit(client, Operation::Put { key, value }, Span::from_millis(10_000));
+    world.submit(client, Command::Put { key, value }, Span::from_millis(10_000));
     until(world, "the write", |world| world.clients[&client].running.outcomes.len() == 1)
 }
 

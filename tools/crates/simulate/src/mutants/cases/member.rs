@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tandem_protocol::limits::Limits;
 use tandem_protocol::message::{
-    Answer, ChangeKind, Expect, LeaseAsk, Operation, PeerMessage, Refusal, ToMeta, ToServer,
+    ChangeKind, Command, Expect, LeaseAsk, PeerMessage, Refusal, Reply, ToMeta, ToServer,
 };
 use tandem_protocol::space::Level;
 use tandem_protocol::time::Span;
@@ -124,7 +124,7 @@ pub fn writes_of_an_older_epoch() -> Result<(), String> {
 pub fn condition_on_the_window() -> Result<(), String> {
     let mut stage = open_primary(Limits::default());
     stage.put("not acknowledged by the secondary");
-    let cas = Operation::Cas {
+    let cas = Command::Cas {
         key: Bytes::from_static(b"k"),
         expect: Expect::Absent,
         value: Some(Bytes::from_static(b"new")),
@@ -269,7 +269,7 @@ pub fn full_secondary() -> Result<(), String> {
     let mut stage = open_primary(Limits::default());
     stage.peer(10, PeerMessage::Space { set: SET, level: Level::Hard });
     let request = stage.put("x");
-    let refused = Answer::Refused(Refusal::Full { server: member(2).server });
+    let refused = Reply::Refused(Refusal::Full { server: member(2).server });
     demand(stage.answer(request) == Some(&refused), "a full secondary was sent what grows")
 }
 
@@ -277,7 +277,14 @@ pub fn full_secondary() -> Result<(), String> {
 pub fn lease_over_while_reading() -> Result<(), String> {
     let mut stage = open_primary(Limits::default());
     let (prefix, after, items_max, bytes_max) = (Bytes::new(), None, 1, 1);
-    let request = stage.request(Operation::Scan { set: SET, prefix, after, items_max, bytes_max });
+    let request = stage.request(Command::Scan {
+        set: SET,
+        prefix,
+        after,
+        items_max,
+        bytes_max,
+        keys_only: false,
+    });
     let token = stage.effects.iter().find_map(|effect| match effect {
         WorkerEffect::Read(StoreRead::Range { token, .. }) => Some(*token),
         _ => None,

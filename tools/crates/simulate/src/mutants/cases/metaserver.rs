@@ -3,7 +3,7 @@
 
 use tandem_metaserver::effect::MetaInput;
 use tandem_protocol::Machine;
-use tandem_protocol::message::{ChangeId, ChangeKind, Operation, Purpose, ToMeta};
+use tandem_protocol::message::{ChangeId, ChangeKind, Command, Purpose, ToMeta};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{
     Configuration, Epoch, KeySet, LinkId, Member, Op, RecoveryId, ServerId, Value,
@@ -152,7 +152,7 @@ pub fn only_a_learner_is_left() -> Result<(), String> {
     let client = world.add_client(None, None);
     for key in keys_for(1, 300) {
         let value = Value::from(world.next_operation().to_string().into_bytes());
-        world.submit(client, Operation::Put { key, value }, Span::from_millis(10_000));
+        world.submit(client, Command::Put { key, value }, Span::from_millis(10_000));
     }
     until(&mut world, "the writes", |world| world.clients[&client].running.outcomes.len() == 300)?;
     let Configuration { primary, secondaries, .. } = named(&world)?;

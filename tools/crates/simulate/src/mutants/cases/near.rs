@@ -3,7 +3,7 @@
 
 use tandem_protocol::limits::Limits;
 use tandem_protocol::message::{
-    Action, Answer, KeyUpdate, Lifetime, OnPending, Only, PeerMessage, Update,
+    Action, KeyUpdate, Lifetime, OnPending, Only, PeerMessage, Reply, Update,
 };
 use tandem_protocol::time::Time;
 use tandem_protocol::timing::Timing;
@@ -59,7 +59,7 @@ pub fn half_a_transaction() -> Result<(), String> {
     let write = stage.transact(updates);
     let answer = stage.answer(write);
     let words = "changes a key although the condition on another does not hold";
-    demand(matches!(answer, Some(Answer::Mismatch { .. })), words)
+    demand(matches!(answer, Some(Reply::Mismatch { .. })), words)
 }
 
 /// Server 1 follows server 2, and has committed op 1.

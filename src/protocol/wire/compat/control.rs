@@ -1,79 +1,22 @@
-//! Messages for sides of older versions. Such a side closes the link at a message that it does not
-//! know, and cannot use an answer that does not decode.
+//! Messages on the control and replication links, for peers that lack a feature.
+//!
+//! A peer closes the link when it receives a message that it cannot decode. Each message is
+//! therefore converted to a form that the peer supports, or is not sent.
 
 use std::borrow::Cow;
 
+use super::released::MetaRefusal;
+use super::replies::{downgrade_event, upgrade_events};
 use crate::message::{
-    Action, ClusterAnswer, ClusterRequest, ElasticRequest, FEATURE_ACCESS, FEATURE_CLOCK,
-    FEATURE_CLOCK_RELAY, FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN, FEATURE_EARLY,
-    FEATURE_ELASTIC, FEATURE_FAILOVER_POLL, FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEYS,
-    FEATURE_LIFETIMES, FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_OVERVIEW, FEATURE_PATIENCE,
-    FEATURE_POINTS, FEATURE_RAISE, FEATURE_RESTART, FEATURE_SET_SIZES, FEATURE_SETTINGS,
-    FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES,
-    FEATURE_TRANSACTIONS, FEATURE_WATCHES, MetaRefusal, MoveCommand, Only, Operation, PeerMessage,
-    Request, ToMeta, ToServer, Update, transaction_of, transaction_operation,
+    ClusterAnswer, ClusterRequest, ElasticRequest, FEATURE_ACCESS, FEATURE_CLOCK,
+    FEATURE_CLOCK_RELAY, FEATURE_COMMANDS, FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN,
+    FEATURE_EARLY, FEATURE_ELASTIC, FEATURE_FAILOVER_POLL, FEATURE_HISTORIES, FEATURE_IDLE,
+    FEATURE_KEYS, FEATURE_LIFETIMES, FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_OVERVIEW,
+    FEATURE_PATIENCE, FEATURE_POINTS, FEATURE_RAISE, FEATURE_RESTART, FEATURE_SET_SIZES,
+    FEATURE_SETTINGS, FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_WATCHES,
+    MoveCommand, PeerMessage, ToMeta, ToServer,
 };
-
-/// The features that this build has beyond the oldest version.
-pub const FEATURES: u64 = FEATURE_CREDENTIALS
-    | FEATURE_DISKS
-    | FEATURE_HISTORIES
-    | FEATURE_LOSSES
-    | FEATURE_SHORTAGES
-    | FEATURE_CLOCK
-    | FEATURE_STORED_SETS
-    | FEATURE_SIZES
-    | FEATURE_OVERVIEW
-    | FEATURE_PATIENCE
-    | FEATURE_LIFETIMES
-    | FEATURE_DRAIN
-    | FEATURE_POINTS
-    | FEATURE_EARLY
-    | FEATURE_TRANSACTIONS
-    | FEATURE_WATCHES
-    | FEATURE_ACCESS
-    | FEATURE_RESTART
-    | FEATURE_ELASTIC
-    | FEATURE_FAILOVER_POLL
-    | FEATURE_IDLE
-    | FEATURE_KEYS
-    | FEATURE_MEMBERSHIP
-    | FEATURE_CLOCK_RELAY
-    | FEATURE_RAISE
-    | FEATURE_SETTINGS
-    | FEATURE_SET_SIZES
-    | FEATURE_STRICT_UPDATES;
-
-/// The form of a client's request for a server with these features. The request keeps its origin,
-/// so it is applied once even if its attempts go to servers of different versions.
-#[must_use]
-pub fn update_for(features: u64, request: &Request) -> Cow<'_, Request> {
-    if features & FEATURE_STRICT_UPDATES != 0 {
-        return Cow::Borrowed(request);
-    }
-    let weaken = |update: &mut Update| {
-        if let Only::AbsentSince(_) = update.only {
-            update.only = Only::Absent;
-        }
-    };
-    let with = |operation| Request { operation, ..request.clone() };
-    if let Some(mut updates) = transaction_of(request) {
-        updates.iter_mut().for_each(|it| weaken(&mut it.update));
-        return Cow::Owned(with(transaction_operation(updates)));
-    }
-    let (Some(mut update), Operation::Cas { key, value: Some(operand), .. }) =
-        (Update::of(request), &request.operation)
-    else {
-        return Cow::Borrowed(request);
-    };
-    weaken(&mut update);
-    Cow::Owned(match update {
-        Update { only: Only::Always, action: Action::Increment(by) } => {
-            Request { expiry_ms: None, ..with(Operation::Incr { key: key.clone(), by }) }
-        }
-        update => with(update.operation(key.clone(), operand.clone())),
-    })
-}
+use crate::types::Op;
 
 /// The form of `message` for a metaserver with these features; none if that metaserver neither
 /// knows nor needs the message.
@@ -82,7 +25,11 @@ pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>
     match message {
         ToMeta::Stored(_) if features & FEATURE_ACCESS == 0 => None,
         ToMeta::Clock { .. } if features & FEATURE_CLOCK_RELAY == 0 => None,
-        ToMeta::Sealed { .. } if features & FEATURE_RAISE == 0 => None,
+        ToMeta::Sealed { .. } | ToMeta::OldCopyKept(_) if features & FEATURE_RAISE == 0 => None,
+        // A rebuild, the only receiver, ignores the commit point.
+        &ToMeta::OldCopyKept(seal) if features & FEATURE_COMMANDS == 0 => {
+            Some(Cow::Owned(ToMeta::Sealed { seal, committed: Op(0) }))
+        }
         ToMeta::Settings(_) if features & FEATURE_SETTINGS == 0 => None,
         ToMeta::Idle { .. } if features & FEATURE_IDLE == 0 => None,
         ToMeta::LostWrite { .. } if features & FEATURE_KEYS == 0 => None,
@@ -106,18 +53,58 @@ pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>
     }
 }
 
-/// Whether a server with these features understands `message`. An older server works without it: a
-/// learner that does not report what it holds is copied in full.
+/// Returns the form of `message` for a server with these features, or `None` if the server does not
+/// support it. Replication works without such messages: for example, a learner that does not report
+/// what it holds gets a full copy.
 #[must_use]
-pub fn is_for_peer(features: u64, message: &PeerMessage) -> bool {
+#[inline]
+pub fn for_peer(features: u64, message: &PeerMessage) -> Option<Cow<'_, PeerMessage>> {
+    let needed = match message {
+        PeerMessage::Behind { .. } => FEATURE_DISKS,
+        PeerMessage::RunHolds { .. } => FEATURE_HISTORIES,
+        PeerMessage::Clock { .. } => FEATURE_CLOCK,
+        PeerMessage::History { .. } => FEATURE_EARLY,
+        PeerMessage::Watched { .. }
+        | PeerMessage::Backfill { .. }
+        | PeerMessage::LegacyBackfill { .. } => FEATURE_WATCHES,
+        PeerMessage::AskPoint { .. } | PeerMessage::Point { .. } => FEATURE_POINTS,
+        _ => 0,
+    };
+    (features & needed == needed).then(|| match *message {
+        PeerMessage::Backfill { set, after, through, ref changes }
+            if features & FEATURE_COMMANDS == 0 =>
+        {
+            let changes = changes.iter().cloned().map(downgrade_event).collect();
+            Cow::Owned(PeerMessage::LegacyBackfill { set, after, through, changes })
+        }
+        _ => Cow::Borrowed(message),
+    })
+}
+
+/// Converts a received message to its current form. A malformed `LegacyBackfill` stays as it is, and
+/// the replica ignores it.
+#[must_use]
+#[inline]
+pub fn upgrade_peer(message: PeerMessage) -> PeerMessage {
     match message {
-        PeerMessage::Behind { .. } => features & FEATURE_DISKS != 0,
-        PeerMessage::RunHolds { .. } => features & FEATURE_HISTORIES != 0,
-        PeerMessage::Clock { .. } => features & FEATURE_CLOCK != 0,
-        PeerMessage::History { .. } => features & FEATURE_EARLY != 0,
-        PeerMessage::Watched { .. } | PeerMessage::Told { .. } => features & FEATURE_WATCHES != 0,
-        PeerMessage::AskPoint { .. } | PeerMessage::Point { .. } => features & FEATURE_POINTS != 0,
-        _ => true,
+        PeerMessage::LegacyBackfill { set, after, through, ref changes }
+            if let Some(changes) = upgrade_events(changes) =>
+        {
+            PeerMessage::Backfill { set, after, through, changes }
+        }
+        message => message,
+    }
+}
+
+/// Converts a received request to its current form.
+#[must_use]
+pub fn upgrade_cluster_request(request: ClusterRequest) -> ClusterRequest {
+    match request {
+        ClusterRequest::Elastic(ElasticRequest::LostWrites) => ClusterRequest::LostWrites,
+        ClusterRequest::Elastic(ElasticRequest::Membership(server, membership)) => {
+            ClusterRequest::SetMembership { server, membership }
+        }
+        request => request,
     }
 }
 
@@ -135,7 +122,19 @@ pub fn is_for_server(features: u64, message: &ToServer) -> bool {
 /// The form of `request` for a metaserver with these features; none if it has no answer.
 #[must_use]
 pub fn request_for(features: u64, request: &ClusterRequest) -> Option<Cow<'_, ClusterRequest>> {
+    let as_elastic = |request| {
+        let request = request_for(features, &ClusterRequest::Elastic(request))?.into_owned();
+        Some(Cow::Owned(request))
+    };
     match request {
+        ClusterRequest::LostWrites if features & FEATURE_COMMANDS == 0 => {
+            as_elastic(ElasticRequest::LostWrites)
+        }
+        &ClusterRequest::SetMembership { server, membership }
+            if features & FEATURE_COMMANDS == 0 =>
+        {
+            as_elastic(ElasticRequest::Membership(server, membership))
+        }
         ClusterRequest::Credentials if features & FEATURE_CREDENTIALS == 0 => None,
         ClusterRequest::RaiseRevisions { .. } if features & FEATURE_RAISE == 0 => None,
         ClusterRequest::Overview if features & FEATURE_OVERVIEW == 0 => None,
@@ -201,26 +200,8 @@ mod tests {
     //! Method: the features of the last released version.
 
     use super::*;
-    use crate::message::Seal;
+    use crate::message::{FEATURES, Seal};
     use crate::types::{Epoch, Expiry, Incarnation, KeySet, LossEpoch, Op};
-
-    #[test]
-    fn an_older_server_gets_the_nearest_update_that_it_knows() {
-        use crate::message::{KeyUpdate, TRANSACTION, UPDATE};
-        let (key, older) = (bytes::Bytes::from("k"), FEATURES & !FEATURE_STRICT_UPDATES);
-        let marked = |operation, mark| Request { expiry_ms: mark, ..Request::read(operation) };
-        let increment = Update { only: Only::Always, action: Action::Increment(2) };
-        let increment = marked(increment.operation(key.clone(), "".into()), Some(UPDATE));
-        assert_eq!(*update_for(FEATURES, &increment), increment);
-        let plain = marked(Operation::Incr { key: key.clone(), by: 2 }, None);
-        assert_eq!(*update_for(older, &increment), plain);
-        let check = |only| {
-            let updates = vec![KeyUpdate::check(key.clone(), only)];
-            marked(transaction_operation(updates), Some(TRANSACTION))
-        };
-        let strict = check(Only::AbsentSince(Default::default()));
-        assert_eq!(*update_for(older, &strict), check(Only::Absent));
-    }
 
     #[test]
     fn clock_readings_and_seals_go_only_to_sides_that_know_them() {

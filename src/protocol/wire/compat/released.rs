@@ -1,15 +1,16 @@
-//! Client and server: operations and their answers.
+//! The data-path types of version 0.1.0.
+//!
+//! Old peers send these types, and applications match them without a wildcard. They must never gain
+//! a variant or a field.
 
 use serde::{Deserialize, Serialize};
 
+pub use super::released_meta::{MetaAnswer, MetaRefusal, MetaRequest};
+use crate::message::{AckLevel, Expect, Rejection};
 use crate::placement::Spread;
 use crate::types::{
     Configuration, Key, KeySet, Op, Origin, Position, Record, Revision, ServerId, Value, Written,
 };
-
-/// A scan with just this `bytes_max` wants no values. The number has no other use. An older server
-/// takes it for one beyond its limit, and sends the values.
-pub const KEYS_ALONE: u32 = 0xb75e_41d3;
 
 /// A request to one key set, as used by batches and pipelines.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
@@ -156,17 +157,6 @@ impl Operation {
     }
 }
 
-/// The condition of a compare-and-swap.
-#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub enum Expect {
-    /// The key does not exist.
-    Absent,
-    /// The key has this value.
-    Value(Value),
-    /// The key has this revision.
-    Revision(Revision),
-}
-
 /// Which reads a client accepts.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum ReadLevel {
@@ -179,17 +169,7 @@ pub enum ReadLevel {
     Any,
 }
 
-/// Which acknowledgements a client accepts.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub enum AckLevel {
-    /// Every member has it.
-    #[default]
-    Every,
-    /// The primary has it.
-    Primary,
-}
-
-/// Client to server.
+/// A request as a custom `Transport` receives it.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Request {
     pub operation: Operation,
@@ -197,9 +177,8 @@ pub struct Request {
     pub origin: Option<Origin>,
     pub read_level: ReadLevel,
     pub ack_level: AckLevel,
-    /// How old the state may be that any copy answers with. At the primary it is a mark that
-    /// changes the meaning of the operation: `UPDATE`, `TRANSACTION`, `WITH_LIFETIME` or
-    /// `WITHOUT_VALUE`.
+    /// With `ReadLevel::Any`, the staleness bound. Otherwise an opcode that changes the meaning of
+    /// the operation. A custom transport forwards it unchanged.
     pub expiry_ms: Option<u64>,
 }
 
@@ -219,8 +198,8 @@ impl Request {
 
 /// The reason that a server refused a request. The refused attempt had no effect.
 ///
-/// Some errors are encoded as a size limit of 0. Check `Error::is_forbidden`,
-/// `Error::is_over_quota` and `Error::is_pending` before matching on a variant.
+/// This type cannot gain variants, so it represents some errors as a size limit of 0. Use
+/// `Error::kind` to tell errors apart.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum Refusal {
     /// The server is not the key set's primary. `configuration` is the latest that it knows.
@@ -253,17 +232,6 @@ pub enum Refusal {
     /// A server that holds the key set is full. It refuses writes that add data, and still accepts
     /// reads, deletes and writes that shrink a value.
     Full { server: ServerId },
-}
-
-/// The reason that the stored data does not allow an operation. The operation had no effect.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub enum Rejection {
-    /// The value to increment is not a 64-bit decimal integer.
-    NotANumber,
-    /// The result would overflow a 64-bit integer.
-    Overflow,
-    /// The change history no longer reaches back to the requested position.
-    ChangesForgotten,
 }
 
 /// A server's response to an [`Operation`]. `position` is the key set's position when the response

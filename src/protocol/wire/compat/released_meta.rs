@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterAnswer, ClusterRefusal, ClusterRequest, OwnSpace, StopReport};
+use crate::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, OwnSpace, StopReport};
 use crate::space::Space;
 use crate::status::Status;
 use crate::types::{KeySet, Member, ServerId};

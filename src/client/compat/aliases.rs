@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::{
+use crate::{
     AskError, CasAnswer, Expect, Key, Lease, Lock, Position, ReadWithTtl, Result, Session, Stat,
     Value, Write, WriteStatus,
 };

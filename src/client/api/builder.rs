@@ -1,0 +1,150 @@
+//! Configures and starts a client.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tandem_config::ClusterConfig;
+use tandem_net::LiveCredentials;
+use tandem_protocol::message::FEATURES;
+use tandem_protocol::wire::compat::Fallback;
+
+use super::handle::Client;
+use super::options::{ClientOptions, ConnectError};
+use super::start::draw;
+use crate::connect::addresses::Resolver;
+use crate::connect::quic::{QuicOptions, QuicTransport};
+use crate::connect::transport::Events;
+
+/// Configures a [`Client`]. Create a builder with [`Client::builder`].
+///
+/// ```no_run
+/// # use std::time::Duration;
+/// # use tandem_client::{Client, ClusterConfig};
+/// # fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let config = ClusterConfig::load("cluster.toml")?;
+/// let client = Client::builder(&config, "app")?.timeout(Duration::from_secs(2)).connect()?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct ClientBuilder {
+    options: ClientOptions,
+    quic: QuicOptions,
+}
+
+impl Client {
+    /// Returns a builder for the client or admin named `name` in `config`.
+    ///
+    /// The client resolves the host names in the configuration at every connection attempt, knows
+    /// the standby metaservers, and reloads the addresses when the file changes.
+    ///
+    /// # Errors
+    /// [`ConnectError::UnknownName`] if the configuration does not define `name`.
+    pub fn builder(config: &ClusterConfig, name: &str) -> Result<ClientBuilder, ConnectError> {
+        Ok(ClientBuilder::new(ClientOptions::listed(config, name)?, Resolver::of(config)))
+    }
+}
+
+impl ClientBuilder {
+    pub(crate) fn new(options: ClientOptions, resolver: Resolver) -> ClientBuilder {
+        let fallback = Fallback::Refuse;
+        let quic = QuicOptions { resolver, is_brief: false, features: FEATURES, fallback };
+        ClientBuilder { options, quic }
+    }
+
+    /// Sets the timeout of each operation, including retries. Default: 5 s.
+    pub fn timeout(mut self, timeout: Duration) -> ClientBuilder {
+        self.options.timeout = timeout;
+        self
+    }
+
+    /// Sets the maximum number of operations in flight per session. Default: 4,096.
+    pub fn outstanding_max(mut self, operations: usize) -> ClientBuilder {
+        self.options.outstanding_max = operations;
+        self
+    }
+
+    /// Sets the number of connections to each server worker; see [`ClientOptions::connections`].
+    /// Default: 1.
+    pub fn connections(mut self, connections: u16) -> ClientBuilder {
+        self.options.connections = connections;
+        self
+    }
+
+    /// Sets the path of the CA certificate (PEM). Default: the file in the `certs` directory.
+    pub fn authority(mut self, path: impl Into<PathBuf>) -> ClientBuilder {
+        self.options.authority = path.into();
+        self
+    }
+
+    /// Sets the paths of the client's certificate and private key (PEM). Default: the files in the
+    /// `certs` directory.
+    pub fn credentials(
+        mut self,
+        certificate: impl Into<PathBuf>,
+        key: impl Into<PathBuf>,
+    ) -> ClientBuilder {
+        (self.options.certificate, self.options.key) = (certificate.into(), key.into());
+        self
+    }
+
+    /// Trades throughput for cheaper connections, for a process that sends a few requests and exits.
+    #[doc(hidden)]
+    pub fn short_lived(mut self) -> ClientBuilder {
+        self.quic.is_brief = true;
+        self
+    }
+
+    /// Sends servers of version 0.1.1 the closest update that they support, instead of failing with
+    /// `ErrorKind::Unsupported`. The sidecar uses this during a rolling upgrade.
+    #[doc(hidden)]
+    pub fn weaken_updates_for_old_servers(mut self) -> ClientBuilder {
+        self.quic.fallback = Fallback::Weaken;
+        self
+    }
+
+    /// Leaves `features` out of the handshake, so that tests can act as an older version.
+    #[doc(hidden)]
+    pub fn without_features(mut self, features: u64) -> ClientBuilder {
+        self.quic.features &= !features;
+        self
+    }
+
+    /// Creates the client and starts its I/O thread. Connections are opened on first use, so this
+    /// succeeds even if the cluster is unreachable.
+    ///
+    /// # Errors
+    /// The options or credentials are invalid, or a thread or socket cannot be created.
+    pub fn connect(self) -> Result<Client, ConnectError> {
+        Client::start(&self.options, self.transport(draw()?)?)
+    }
+
+    /// Creates the client without an I/O thread; see [`Client::connect_local`].
+    ///
+    /// # Errors
+    /// The options or credentials are invalid.
+    pub fn connect_local(self) -> Result<(Client, impl Future<Output = ()>), ConnectError> {
+        self.connect_seeded(draw()?)
+    }
+
+    pub(crate) fn connect_seeded(
+        self,
+        random: u128,
+    ) -> Result<(Client, impl Future<Output = ()>), ConnectError> {
+        Client::start_local(&self.options, random, self.transport(random)?)
+    }
+
+    /// Loads the credentials, and returns a function that creates the transport on the I/O thread.
+    fn transport(
+        &self,
+        random: u128,
+    ) -> Result<impl FnOnce(Events) -> Result<QuicTransport, String> + Send + use<>, ConnectError>
+    {
+        let ClientOptions { authority, certificate, key, limits, .. } = &self.options;
+        let credentials = LiveCredentials::load(authority, certificate, key)
+            .map_err(|error| ConnectError::NotStarted { reason: error.to_string() })?;
+        let (limits, quic) = (*limits, self.quic.clone());
+        Ok(move |events| Ok(QuicTransport::new(credentials, limits, quic, random as u64, events)))
+    }
+}

@@ -1,0 +1,26 @@
+//! The released API. No other module of the client converts to or from its types.
+//!
+//! Applications match `Operation`, `Answer`, `Refusal`, `Event`, `NotDone` and `Unknown` without a
+//! wildcard, so those types cannot grow. The client itself uses `Command`, `Reply` and the typed
+//! `Refusal`. The released types equal the old wire encoding, so the conversions build on
+//! `wire::compat`.
+//!
+//! | File | Content |
+//! |---|---|
+//! | `operations.rs` | `Pipeline`, `Session::batch` and `Session::begin`, on `Operation` and `Answer` |
+//! | `errors.rs` | the causes inside `Error` |
+//! | `transport.rs` | requests and answers of a custom `Transport`, or of an old server |
+//! | `options.rs` | `ClientOptions::from_config` and `Client::connect` |
+//! | `aliases.rs` | renamed methods |
+
+mod aliases;
+mod errors;
+mod operations;
+mod options;
+pub(crate) mod transport;
+
+pub use errors::{NotDone, Unknown};
+pub use operations::{Ended, Pipeline};
+pub use tandem_protocol::wire::compat::released::{
+    Answer, MetaAnswer, MetaRefusal, MetaRequest, Operation, ReadLevel, Refusal, Request,
+};

@@ -1,0 +1,202 @@
+//! Replies: the result of a command, or the reason that a server refused it.
+
+use serde::{Deserialize, Serialize};
+
+use super::AckLevel;
+use crate::types::{Configuration, Key, Op, Position, Record, Revision, ServerId, Value, Written};
+
+/// A server's response to a request. `position` is the key set's position when the reply was
+/// computed. `Command::accepts` defines which replies each command can have.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub enum Reply {
+    /// The key exists.
+    Found { position: Position, revision: Revision, value: Value },
+    /// The key exists. `ttl_ms` is its remaining TTL, at least 1, if it has one.
+    FoundWithTtl { position: Position, revision: Revision, value: Value, ttl_ms: Option<u64> },
+    /// Like `FoundWithTtl`, with the value's length instead of the value.
+    Stat { position: Position, revision: Revision, length: u64, ttl_ms: Option<u64> },
+    /// The key to read or delete does not exist.
+    Absent { position: Position },
+    /// The write was applied. With `AckLevel::Primary` it is not committed yet, so a failover may
+    /// lose the write.
+    Written { position: Position, written: Written, ack_level: AckLevel },
+    /// The conditions of an update or a transaction hold, and there was nothing to write.
+    Unchanged { position: Position },
+    /// Like `Unchanged`, with the existing keys that the transaction read by `Action::Get`.
+    Records { position: Position, records: Vec<Record> },
+    /// A condition failed. `found` is the key's current revision, if the key exists.
+    Mismatch { position: Position, found: Option<Revision> },
+    /// The stored data does not allow the command.
+    Rejected { position: Position, reason: Rejection },
+    /// One page of a scan. `more` is true if further records follow.
+    Page { position: Position, records: Vec<Record>, more: bool },
+    /// The keys that were written or deleted up to op `ends`. More changes follow if `ends` is
+    /// below the position's op.
+    Changes { position: Position, ends: Op, records: Vec<Record>, deleted: Vec<Key> },
+    /// The changes that match a watch, in log order, up to and including `position`.
+    Events { position: Position, events: Vec<ChangeEvent> },
+    /// The server refused this attempt.
+    Refused(Refusal),
+    /// The retry is older than the deduplication records, so the outcome of the write is unknown.
+    Forgotten { position: Position },
+    /// The server accepted the write but is no longer the primary. A retry at the new primary
+    /// determines the outcome.
+    Moved { configuration: Option<Configuration> },
+}
+
+/// A committed change of one key, as a watch delivers it.
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct ChangeEvent {
+    pub key: Key,
+    /// `None` if the key was deleted.
+    pub value: Option<Value>,
+    pub revision: Revision,
+    /// Milliseconds since the commit.
+    pub age_ms: u32,
+    /// The remaining TTL, if the key has one.
+    pub ttl_ms: Option<u64>,
+}
+
+/// The reason that a request was refused. The refused attempt had no effect. Append-only.
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub enum Refusal {
+    /// The server is not the key set's primary. `configuration` is the latest that it knows.
+    NotPrimary { configuration: Option<Configuration> },
+    /// The server is overloaded: a queue is full, or the request was queued for too long.
+    Busy,
+    /// The server cannot deduplicate the write from its base revision. The client resends it with
+    /// `base`.
+    BaseNeeded { base: Revision },
+    /// The key is longer than `bytes_max`.
+    KeyTooLarge { bytes_max: u32 },
+    /// The value is longer than `bytes_max`.
+    ValueTooLarge { bytes_max: u32 },
+    /// The key is empty.
+    EmptyKey,
+    /// The key set has fewer replicas than `min_write_copies`, and serves only reads.
+    BelowWriteFloor { copies: u16, floor: u16 },
+    /// All replicas of the key set are lost. An administrator must recover or revive it.
+    Lost,
+    /// The cluster is not initialized yet.
+    Unborn,
+    /// The key set does not exist.
+    UnknownSet,
+    /// The version of the server, or of one of its followers, does not support the request.
+    Unsupported,
+    /// The request is invalid, for example a write with a TTL of zero or without an origin.
+    Malformed,
+    /// The key set's index of keys with a TTL has reached `bytes_max`.
+    TooManyExpire { bytes_max: u32 },
+    /// A server that holds the key set is full. It refuses writes that add data, and still accepts
+    /// reads, deletes and writes that shrink a value.
+    Full { server: ServerId },
+    /// The `[access]` rules do not allow the command to this client (rule 25).
+    PermissionDenied,
+    /// The client's certificate is revoked. Servers report this in the handshake, and the session
+    /// then refuses the calls that wait for a connection.
+    CertificateRevoked,
+    /// The client has reached its storage quota.
+    QuotaExceeded,
+    /// The key's previous write is not replicated yet, and its `[[keys]]` rule refuses another.
+    PreviousWriteUnreplicated,
+    /// The transaction, or the data that it writes or reads, is larger than `bytes_max`.
+    TransactionTooLarge { bytes_max: u32 },
+}
+
+/// The reason that the stored data does not allow an operation. The operation had no effect.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub enum Rejection {
+    /// The value to increment is not a 64-bit decimal integer.
+    NotANumber,
+    /// The result would overflow a 64-bit integer.
+    Overflow,
+    /// The change history no longer reaches back to the requested position.
+    ChangesForgotten,
+}
+
+impl Reply {
+    /// The values of the metrics label `outcome`.
+    pub const NAMES: [&'static str; 6] =
+        ["done", "absent", "mismatch", "refused", "moved", "forgotten"];
+
+    /// Returns the reply to a write that is committed.
+    #[must_use]
+    #[inline]
+    pub fn committed(position: Position, written: Written) -> Reply {
+        Reply::Written { position, written, ack_level: AckLevel::Every }
+    }
+
+    /// Returns the name of the outcome in logs and metrics.
+    #[must_use]
+    pub fn name(&self) -> &'static str {
+        Self::NAMES[self.name_index()]
+    }
+
+    /// Returns the index of the outcome's name in `NAMES`.
+    #[must_use]
+    #[inline]
+    pub fn name_index(&self) -> usize {
+        match self {
+            Reply::Found { .. }
+            | Reply::FoundWithTtl { .. }
+            | Reply::Stat { .. }
+            | Reply::Written { .. }
+            | Reply::Unchanged { .. }
+            | Reply::Records { .. }
+            | Reply::Page { .. }
+            | Reply::Changes { .. }
+            | Reply::Events { .. } => 0,
+            Reply::Absent { .. } => 1,
+            Reply::Mismatch { .. } | Reply::Rejected { .. } => 2,
+            Reply::Refused(_) => 3,
+            Reply::Moved { .. } => 4,
+            Reply::Forgotten { .. } => 5,
+        }
+    }
+
+    /// Returns the position at which the reply was computed. Refusals and redirects have none.
+    #[must_use]
+    #[inline]
+    pub fn position(&self) -> Option<Position> {
+        match self {
+            Reply::Found { position, .. }
+            | Reply::FoundWithTtl { position, .. }
+            | Reply::Stat { position, .. }
+            | Reply::Absent { position }
+            | Reply::Written { position, .. }
+            | Reply::Unchanged { position }
+            | Reply::Records { position, .. }
+            | Reply::Mismatch { position, .. }
+            | Reply::Rejected { position, .. }
+            | Reply::Page { position, .. }
+            | Reply::Changes { position, .. }
+            | Reply::Events { position, .. }
+            | Reply::Forgotten { position } => Some(*position),
+            Reply::Refused(_) | Reply::Moved { .. } => None,
+        }
+    }
+
+    /// Returns true if the reply carries stored data. Its command wrote nothing, so a server may
+    /// replace the reply with `Refusal::Busy` if the client reads too slowly.
+    #[must_use]
+    #[inline]
+    pub fn has_data(&self) -> bool {
+        match self {
+            Reply::Found { .. }
+            | Reply::FoundWithTtl { .. }
+            | Reply::Records { .. }
+            | Reply::Page { .. }
+            | Reply::Changes { .. }
+            | Reply::Events { .. } => true,
+            Reply::Stat { .. }
+            | Reply::Absent { .. }
+            | Reply::Written { .. }
+            | Reply::Unchanged { .. }
+            | Reply::Mismatch { .. }
+            | Reply::Rejected { .. }
+            | Reply::Refused(_)
+            | Reply::Forgotten { .. }
+            | Reply::Moved { .. } => false,
+        }
+    }
+}

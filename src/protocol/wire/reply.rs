@@ -1,0 +1,225 @@
+//! The frame of a reply (`Kind::Reply`).
+//!
+//! As in `request`, the header borrows its bytes, the main value is the frame's tail, and decoded
+//! keys and values share the frame's memory. `ReplyHeader` is append-only.
+
+use bytes::{Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
+
+use super::frame::{
+    Frame, HEADER_BYTES_USUAL, WireError, decode_header, encode, in_pieces, no_tail,
+};
+use super::limits::{Kind, Limits};
+use super::pieces::{Pieces, find};
+use super::raw::Raw;
+use crate::limits::LARGE_BYTES;
+use crate::message::{AckLevel, ChangeEvent, Refusal, Rejection, Reply};
+use crate::types::{Configuration, Op, Position, Record, Revision, Value, Written};
+
+#[derive(Serialize, Deserialize)]
+#[serde(bound(deserialize = "'de: 'a"))]
+enum ReplyHeader<'a> {
+    Found { position: Position, revision: Revision },
+    FoundWithTtl { position: Position, revision: Revision, ttl_ms: Option<u64> },
+    Stat { position: Position, revision: Revision, length: u64, ttl_ms: Option<u64> },
+    Absent { position: Position },
+    Written { position: Position, written: Written, ack_level: AckLevel },
+    Unchanged { position: Position },
+    Records { position: Position, records: Vec<RecordHeader<'a>> },
+    Mismatch { position: Position, found: Option<Revision> },
+    Rejected { position: Position, reason: Rejection },
+    Page { position: Position, records: Vec<RecordHeader<'a>>, more: bool },
+    Changes { position: Position, ends: Op, records: Vec<RecordHeader<'a>>, deleted: Vec<Raw<'a>> },
+    Events { position: Position, events: Vec<EventHeader<'a>> },
+    Refused(Refusal),
+    Forgotten { position: Position },
+    Moved { configuration: Option<Configuration> },
+}
+
+/// Appends the frame of the reply to request `id`.
+///
+/// # Errors
+/// The frame is larger than the limits allow; the buffer is unchanged.
+pub fn encode_reply(
+    buffer: &mut BytesMut,
+    limits: &Limits,
+    id: u64,
+    reply: &Reply,
+) -> Result<(), WireError> {
+    let tail = tail(reply).map_or(&[][..], |value| value);
+    encode(buffer, limits, (Kind::Reply, id), (&header(reply), HEADER_BYTES_USUAL), tail)
+}
+
+/// Returns true if the reply is too large to copy, and should be sent with `reply_pieces`.
+#[must_use]
+pub fn is_large_reply(reply: &Reply) -> bool {
+    tail(reply).into_iter().chain(listed_values(reply)).map(Value::len).sum::<usize>() > LARGE_BYTES
+}
+
+/// Returns the frame of `encode_reply` in pieces, without copying large values.
+///
+/// # Errors
+/// As for `encode_reply`.
+pub fn reply_pieces(limits: &Limits, id: u64, reply: &Reply) -> Result<Vec<Bytes>, WireError> {
+    let mut body = Pieces::default();
+    let encoded = body.append(&header(reply), |part| find(listed_values(reply), part));
+    encoded.map_err(|_| WireError::Malformed { kind: Kind::Reply })?;
+    tail(reply).into_iter().for_each(|value| body.push(value.clone()));
+    in_pieces(limits, (Kind::Reply, id), body)
+}
+
+/// The value that follows the header.
+#[inline]
+fn tail(reply: &Reply) -> Option<&Value> {
+    match reply {
+        Reply::Found { value, .. } | Reply::FoundWithTtl { value, .. } => Some(value),
+        _ => None,
+    }
+}
+
+/// The values inside the header.
+#[inline]
+fn listed_values(reply: &Reply) -> impl Iterator<Item = &Value> {
+    let (records, events): (&[Record], &[ChangeEvent]) = match reply {
+        Reply::Records { records, .. }
+        | Reply::Page { records, .. }
+        | Reply::Changes { records, .. } => (records, &[]),
+        Reply::Events { events, .. } => (&[], events),
+        _ => (&[], &[]),
+    };
+    records.iter().map(|it| &it.value).chain(events.iter().filter_map(|it| it.value.as_ref()))
+}
+
+#[inline]
+fn header(reply: &Reply) -> ReplyHeader<'_> {
+    use ReplyHeader as Header;
+    match *reply {
+        Reply::Found { position, revision, .. } => Header::Found { position, revision },
+        Reply::FoundWithTtl { position, revision, ttl_ms, .. } => {
+            Header::FoundWithTtl { position, revision, ttl_ms }
+        }
+        Reply::Stat { position, revision, length, ttl_ms } => {
+            Header::Stat { position, revision, length, ttl_ms }
+        }
+        Reply::Absent { position } => Header::Absent { position },
+        Reply::Written { position, written, ack_level } => {
+            Header::Written { position, written, ack_level }
+        }
+        Reply::Unchanged { position } => Header::Unchanged { position },
+        Reply::Records { position, ref records } => {
+            Header::Records { position, records: record_headers(records) }
+        }
+        Reply::Mismatch { position, found } => Header::Mismatch { position, found },
+        Reply::Rejected { position, reason } => Header::Rejected { position, reason },
+        Reply::Page { position, ref records, more } => {
+            Header::Page { position, records: record_headers(records), more }
+        }
+        Reply::Changes { position, ends, ref records, ref deleted } => {
+            let deleted = deleted.iter().map(|key| Raw(key)).collect();
+            Header::Changes { position, ends, records: record_headers(records), deleted }
+        }
+        Reply::Events { position, ref events } => {
+            Header::Events { position, events: events.iter().map(EventHeader::of).collect() }
+        }
+        Reply::Refused(ref refusal) => Header::Refused(refusal.clone()),
+        Reply::Forgotten { position } => Header::Forgotten { position },
+        Reply::Moved { ref configuration } => {
+            Header::Moved { configuration: configuration.clone() }
+        }
+    }
+}
+
+/// Decodes the reply in `frame`.
+///
+/// # Errors
+/// The frame is not exactly one reply.
+pub fn decode_reply<'a>(frame: impl Into<Frame<'a>>) -> Result<Reply, WireError> {
+    use ReplyHeader as Header;
+    let frame = frame.into();
+    let (header, mut tail) = decode_header::<ReplyHeader<'_>>(frame, Kind::Reply)?;
+    let mut value = || frame.share(std::mem::take(&mut tail));
+    let reply = match header {
+        Header::Found { position, revision } => Reply::Found { position, revision, value: value() },
+        Header::FoundWithTtl { position, revision, ttl_ms } => {
+            Reply::FoundWithTtl { position, revision, value: value(), ttl_ms }
+        }
+        Header::Stat { position, revision, length, ttl_ms } => {
+            Reply::Stat { position, revision, length, ttl_ms }
+        }
+        Header::Absent { position } => Reply::Absent { position },
+        Header::Written { position, written, ack_level } => {
+            Reply::Written { position, written, ack_level }
+        }
+        Header::Unchanged { position } => Reply::Unchanged { position },
+        Header::Records { position, records } => {
+            Reply::Records { position, records: records_of(records, frame) }
+        }
+        Header::Mismatch { position, found } => Reply::Mismatch { position, found },
+        Header::Rejected { position, reason } => Reply::Rejected { position, reason },
+        Header::Page { position, records, more } => {
+            Reply::Page { position, records: records_of(records, frame), more }
+        }
+        Header::Changes { position, ends, records, deleted } => {
+            let deleted = deleted.into_iter().map(|key| key.share(frame)).collect();
+            Reply::Changes { position, ends, records: records_of(records, frame), deleted }
+        }
+        Header::Events { position, events } => Reply::Events {
+            position,
+            events: events.into_iter().map(|it| it.share(frame)).collect(),
+        },
+        Header::Refused(refusal) => Reply::Refused(refusal),
+        Header::Forgotten { position } => Reply::Forgotten { position },
+        Header::Moved { configuration } => Reply::Moved { configuration },
+    };
+    no_tail(frame.kind, tail)?;
+    Ok(reply)
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(bound(deserialize = "'de: 'a"))]
+pub(super) struct RecordHeader<'a> {
+    key: Raw<'a>,
+    value: Raw<'a>,
+    revision: Revision,
+}
+
+pub(super) fn record_headers(records: &[Record]) -> Vec<RecordHeader<'_>> {
+    let headers = records.iter().map(|record| RecordHeader {
+        key: Raw(&record.key),
+        value: Raw(&record.value),
+        revision: record.revision,
+    });
+    headers.collect()
+}
+
+pub(super) fn records_of(headers: Vec<RecordHeader<'_>>, frame: Frame<'_>) -> Vec<Record> {
+    let record = |header: RecordHeader<'_>| Record {
+        key: header.key.share(frame),
+        value: header.value.share(frame),
+        revision: header.revision,
+    };
+    headers.into_iter().map(record).collect()
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(bound(deserialize = "'de: 'a"))]
+struct EventHeader<'a> {
+    key: Raw<'a>,
+    value: Option<Raw<'a>>,
+    revision: Revision,
+    age_ms: u32,
+    ttl_ms: Option<u64>,
+}
+
+impl EventHeader<'_> {
+    fn of(event: &ChangeEvent) -> EventHeader<'_> {
+        let ChangeEvent { ref key, ref value, revision, age_ms, ttl_ms } = *event;
+        EventHeader { key: Raw(key), value: value.as_deref().map(Raw), revision, age_ms, ttl_ms }
+    }
+
+    fn share(self, frame: Frame<'_>) -> ChangeEvent {
+        let EventHeader { key, value, revision, age_ms, ttl_ms } = self;
+        let value = value.map(|it| it.share(frame));
+        ChangeEvent { key: key.share(frame), value, revision, age_ms, ttl_ms }
+    }
+}

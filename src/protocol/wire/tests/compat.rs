@@ -1,0 +1,204 @@
+//! Goal: a typed message that is downgraded and upgraded again keeps its meaning, the downgraded form
+//! is the one that version 0.1.1 uses, and no update is weakened without the client's consent.
+//! Method: every sample, and thousands of mutations of each that still decode.
+
+use super::round_trips::damaged;
+use super::samples::commands;
+use super::*;
+use crate::message::{
+    AckLevel, Action, Consistency, ElasticRequest, Expect, FEATURE_COMMANDS, FEATURE_KEYS,
+    FEATURE_STRICT_UPDATES, KeyUpdate, Membership, Only, Refusal, SizeLimits, TRANSACTION_KEYS_MAX,
+    Update,
+};
+use crate::time::Span;
+use crate::types::{Epoch, KeySet, Op, Record};
+use crate::wire::compat::released::{Answer, Operation};
+use crate::wire::compat::*;
+
+const LEGACY: u64 = FEATURES & !FEATURE_COMMANDS;
+
+/// Returns the sample and its mutations.
+fn mutations(sample: Message) -> impl Iterator<Item = Message> {
+    let mut buffer = BytesMut::new();
+    sample.encode(&mut buffer, 0).expect("samples are within the limits");
+    let frame = Decoder::new(Limits::default()).datagram(buffer.freeze()).expect("one frame");
+    let mutate = move |seed| {
+        let body = damaged(&mut Seeded(seed), &frame.body);
+        Message::decode(&FrameBuf { body, ..frame.clone() }).ok()
+    };
+    std::iter::once(sample).chain((1..2_000).filter_map(mutate))
+}
+
+fn downgraded(
+    command: Command,
+    features: u64,
+    fallback: Fallback,
+) -> Result<released::Request, Refusal> {
+    downgrade_request(&Request::new(command), features, fallback)
+}
+
+/// Applies the roundings of the old encoding, none of which changes a server's behavior.
+fn rounded(mut request: Request) -> Request {
+    if let Consistency::Follower { staleness_max, .. } = &mut request.consistency {
+        *staleness_max = Span::from_millis(staleness_max.as_millis());
+        request.origin = None;
+    }
+    if let Command::Scan { bytes_max, keys_only, .. } = &mut request.command {
+        *bytes_max = if *keys_only { u32::MAX } else { (*bytes_max).min(KEYS_ALONE - 1) };
+    }
+    request
+}
+
+#[test]
+fn valid_requests_survive_the_old_encoding() {
+    let limits = SizeLimits { key_bytes_max: 1_024, value_bytes_max: 1 << 20 };
+    for (name, sample) in commands::requests() {
+        let mut checked = 0;
+        for message in mutations(Message::Command(sample)) {
+            let Message::Command(request) = message else { unreachable!("the kind is unchanged") };
+            if request.validate(limits).is_ok() {
+                let old = downgrade_request(&request, LEGACY, Fallback::Refuse).expect(name);
+                assert_eq!(upgrade_request(old), Ok(rounded(request)), "{name}");
+                checked += 1;
+            }
+        }
+        assert!(checked > 20, "only {checked} mutations of {name} are valid");
+    }
+}
+
+#[test]
+fn replies_survive_the_old_encoding() {
+    let requests = commands::requests();
+    let commands = requests.iter().map(|it| &it.1.command);
+    let commands: Vec<_> =
+        commands.filter(|it| !matches!(it, Command::Scan { keys_only: true, .. })).collect();
+    for (name, sample) in commands::replies() {
+        for message in mutations(Message::Reply(sample)) {
+            let Message::Reply(mut reply) = message else { unreachable!("the kind is unchanged") };
+            if let Reply::Events { events, .. } = &mut reply {
+                // A deleted key has no TTL.
+                events.iter_mut().filter(|it| it.value.is_none()).for_each(|it| it.ttl_ms = None);
+            }
+            let expected = match reply.clone() {
+                Reply::Refused(refusal) => Reply::Refused(merged(refusal)),
+                reply => reply,
+            };
+            let fits_all =
+                matches!(reply, Reply::Refused(_) | Reply::Forgotten { .. } | Reply::Moved { .. });
+            let (id, ack_level) = split_answer_id(answer_id(7, &reply, LEGACY));
+            assert_eq!((id, answer_id(7, &reply, LEGACY & !FEATURE_KEYS)), (7, 7));
+            for command in commands.iter().filter(|it| fits_all || it.accepts(&reply)) {
+                let upgraded =
+                    upgrade_answer(downgrade_reply(reply.clone()), Some(command), ack_level);
+                assert_eq!(upgraded, expected, "{name} for {command:?}");
+            }
+        }
+    }
+}
+
+/// The refusals that share an old encoding with another.
+fn merged(refusal: Refusal) -> Refusal {
+    match refusal {
+        Refusal::CertificateRevoked | Refusal::KeyTooLarge { bytes_max: 0 } => {
+            Refusal::PermissionDenied
+        }
+        Refusal::TransactionTooLarge { bytes_max } => merged(Refusal::ValueTooLarge { bytes_max }),
+        Refusal::ValueTooLarge { bytes_max: 0 } => Refusal::QuotaExceeded,
+        Refusal::TooManyExpire { bytes_max: 0 } => Refusal::PreviousWriteUnreplicated,
+        refusal => refusal,
+    }
+}
+
+#[test]
+fn the_old_encoding_is_that_of_the_second_release() {
+    let (key, set) = (|| Bytes::from("k"), KeySet(1));
+    let old = |command| {
+        let request = downgraded(command, LEGACY, Fallback::Refuse).expect("it is supported");
+        (request.operation, request.expiry_ms)
+    };
+    let append = Update { only: Only::Present, action: Action::Append };
+    let expect = Expect::Value("\x02\x02".into());
+    let cas = Operation::Cas { key: key(), expect, value: Some("v".into()) };
+    assert_eq!(old(Command::update(key(), append, "v".into())), (cas, Some(1)));
+    assert_eq!(old(Command::GetWithTtl { key: key() }), (Operation::Get { key: key() }, Some(2)));
+    assert_eq!(old(Command::Stat { key: key() }), (Operation::Get { key: key() }, Some(3)));
+    let updates = vec![KeyUpdate::check(key(), Only::Absent)];
+    let value = Some("\x01\x01k\x01\x06\0".into());
+    let cas = Operation::Cas { key: key(), expect: Expect::Absent, value };
+    assert_eq!(old(Command::Transaction { updates }), (cas, Some(4)));
+    let position = Position { epoch: Epoch(2), op: Op(3), ..Position::default() };
+    let (after, items_max) = (Some("\0\x02\x03".into()), u32::MAX);
+    let scan = Operation::Scan { set, prefix: key(), after, items_max, bytes_max: 9 };
+    let watch = Command::Watch { set, prefix: key(), after: Some(position), bytes_max: 9 };
+    assert_eq!(old(watch), (scan, Some(5)));
+
+    let revision = position.revision();
+    let (key, value) = ("\x07\0\0\0\0\0\0\0".into(), "\x05\0\0\0\0\0\0\0".into());
+    let page =
+        Answer::Page { position, records: vec![Record { key, value, revision }], more: false };
+    assert_eq!(
+        downgrade_reply(Reply::Stat { position, revision, length: 5, ttl_ms: Some(7) }),
+        page
+    );
+}
+
+#[test]
+fn an_update_is_weakened_only_on_request() {
+    let (key, old) = (|| Bytes::from("k"), LEGACY & !FEATURE_STRICT_UPDATES);
+    let update = |action| Command::update(key(), Update { only: Only::Always, action }, "".into());
+    let check = |only| Command::Transaction { updates: vec![KeyUpdate::check(key(), only)] };
+    for (strict, weak) in [
+        (update(Action::Increment(2)), Command::Incr { key: key(), by: 2 }),
+        (check(Only::AbsentSince(Revision::default())), check(Only::Absent)),
+    ] {
+        assert_eq!(downgraded(strict.clone(), old, Fallback::Refuse), Err(Refusal::Unsupported));
+        let weak = downgraded(weak, old, Fallback::Refuse);
+        assert!(weak.is_ok() && downgraded(strict, old, Fallback::Weaken) == weak);
+    }
+    assert_eq!(downgraded(update(Action::Get), old, Fallback::Weaken), Err(Refusal::Unsupported));
+}
+
+#[test]
+fn a_transaction_with_too_many_keys_does_not_decode() {
+    for (count, decodes) in [(TRANSACTION_KEYS_MAX, true), (TRANSACTION_KEYS_MAX + 1, false)] {
+        let updates = vec![KeyUpdate::check("k".into(), Only::Always); count];
+        let (request, mut buffer) =
+            (Request::new(Command::Transaction { updates }), BytesMut::new());
+        encode_command(&mut buffer, &Limits::default(), 1, &request).expect("within the limits");
+        let frame = Decoder::new(Limits::default()).datagram(buffer.freeze()).expect("one frame");
+        assert_eq!(decode_command(&frame).is_ok(), decodes);
+        let old = downgrade_request(&request, LEGACY, Fallback::Refuse).expect("it is supported");
+        assert_eq!(upgrade_request(old).err(), (!decodes).then_some(Refusal::Malformed));
+    }
+}
+
+#[test]
+fn a_malformed_page_is_not_accepted() {
+    let (key, position, revision) = (Bytes::from("odd"), Position::default(), Revision::default());
+    let records = vec![Record { key: key.clone(), value: key.clone(), revision }];
+    let page = Answer::Page { position, records, more: false };
+    let watch = Command::Watch { set: KeySet(0), prefix: key.clone(), after: None, bytes_max: 1 };
+    for command in [Command::GetWithTtl { key: key.clone() }, Command::Stat { key }, watch] {
+        assert!(!command.accepts(&upgrade_answer(page.clone(), Some(&command), AckLevel::Every)));
+    }
+}
+
+#[test]
+fn control_messages_survive_the_old_encoding() {
+    let backfill = commands::backfill();
+    let old = for_peer(LEGACY, &backfill).expect("the peer has watches").into_owned();
+    assert!(old != backfill && upgrade_peer(old) == backfill);
+    let (server, membership) = (ServerId(2), Membership::Removed);
+    for (request, old) in [
+        (ClusterRequest::LostWrites, ElasticRequest::LostWrites),
+        (
+            ClusterRequest::SetMembership { server, membership },
+            ElasticRequest::Membership(server, membership),
+        ),
+    ] {
+        let old = ClusterRequest::Elastic(old);
+        assert_eq!(request_for(LEGACY, &request).as_deref(), Some(&old));
+        assert_eq!(request_for(0, &request), None);
+        assert_eq!(upgrade_cluster_request(old), request);
+    }
+}

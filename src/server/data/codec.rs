@@ -1,0 +1,44 @@
+//! Reads requests from a client's connection and sends replies, in the encoding that the handshake
+//! negotiated. The rest of the server sees only typed messages.
+
+use tandem_net::{Connection, Lane, SendError};
+use tandem_protocol::message::{FEATURE_COMMANDS, Refusal, Reply, Request};
+use tandem_protocol::wire::{self, Frame, WireError, compat};
+
+/// Decodes a request. The inner error is the refusal of a frame that has no typed equivalent.
+///
+/// # Errors
+/// The frame is not a request in the connection's encoding.
+#[inline]
+pub fn decode_request(
+    connection: &Connection,
+    frame: Frame<'_>,
+) -> Result<Result<Request, Refusal>, WireError> {
+    if connection.hello().features & FEATURE_COMMANDS != 0 {
+        wire::decode_command(frame).map(Ok)
+    } else {
+        compat::decode_request(frame).map(compat::upgrade_request)
+    }
+}
+
+/// Sends the reply to request `id`.
+///
+/// # Errors
+/// The connection is closed, or the reply is too large for a frame.
+pub fn send_reply(connection: &Connection, id: u64, reply: &Reply) -> Result<(), SendError> {
+    let (lane, features) = (Lane::Control, connection.hello().features);
+    if features & FEATURE_COMMANDS != 0 {
+        return if wire::is_large_reply(reply) {
+            connection.send_pieces(lane, |limits| wire::reply_pieces(limits, id, reply))
+        } else {
+            connection.send(lane, |buffer, limits| wire::encode_reply(buffer, limits, id, reply))
+        };
+    }
+    let id = compat::answer_id(id, reply, features);
+    let answer = &compat::downgrade_reply(reply.clone());
+    if compat::is_large_answer(answer) {
+        connection.send_pieces(lane, |limits| compat::answer_pieces(limits, id, answer))
+    } else {
+        connection.send(lane, |buffer, limits| compat::encode_answer(buffer, limits, id, answer))
+    }
+}
