@@ -50,7 +50,7 @@ pub struct RunTrace {
     pub begin: Time,
     /// When the faults began.
     pub baseline_end: Time,
-    /// When the faults ended.
+    /// When the faults were healed.
     pub chaos_end: Time,
     /// When the load was told to stop; operations in flight complete later.
     pub end: Time,

@@ -9,12 +9,12 @@
 //!      eth0                eth0                        eth0
 //!        |                   |                           |
 //!      meta'                s1'       hub               c1'
-//!       a packet from a node ends here, whatever its address;
+//!       a packet from a node is delivered here, whatever its address;
 //!       a packet that the relay sends as a node goes to the node of its address
 //! ```
 //!
 //! The hub is a router that forwards nothing. A rule for each incoming device makes every address
-//! local, so that all packets end in the relay's sockets.
+//! local, so that all packets reach the relay's sockets.
 
 use std::convert::Infallible;
 use std::os::unix::process::CommandExt;

@@ -153,7 +153,7 @@ impl<'a> Observed<'a> {
     /// The time by which an unknown write has taken effect, because its value was read.
     fn returned(&self, operation: &'a Operation) -> Option<u64> {
         let value = self.unique_value(operation)?;
-        // If a read ended before the write was sent, the search rejects it.
+        // If a read returned before the write was sent, the search rejects it.
         self.read_by.get(value).map(|&ended| ended.max(operation.invoke_ns))
     }
 }

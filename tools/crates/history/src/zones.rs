@@ -106,7 +106,7 @@ fn zones<'a>(
         forward.push(Zone { low: None, high, ends: [last, last] });
     }
     for cluster in clusters.into_values() {
-        // An unknown put that was never read has no known end, and may come at any later time.
+        // An unknown put that was never read has no known return, and may come at any later time.
         let (Some(put), Some((first, ended)), Some((last, began))) =
             (cluster.put, cluster.ended, cluster.began)
         else {

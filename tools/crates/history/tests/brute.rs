@@ -21,7 +21,7 @@ fn extend(placed: &mut Vec<bool>, operations: &[&Operation], value: Option<Strin
         return true;
     }
     for next in 0..operations.len() {
-        // No remaining operation may have ended before this one began.
+        // No remaining operation may have returned before this operation was invoked.
         let too_early = operations.iter().enumerate().any(|(other, it)| {
             let ended = it.answer().and(it.return_ns());
             !placed[other] && ended.is_some_and(|ended| ended < operations[next].invoke_ns)

@@ -197,7 +197,7 @@ impl Acceptor for AcceptAll {
         let sink = self.sink;
         tokio::task::spawn_local(async move {
             while let Ok((send, recv)) = connection.bare().accept_bi().await {
-                // The task is not awaited: a stream ends with its connection.
+                // The task is not awaited: it exits when its connection closes.
                 if sink {
                     tokio::task::spawn_local(count(send, recv));
                 } else {
@@ -220,7 +220,7 @@ async fn echo(mut send: SendStream, mut recv: RecvStream) -> Result<()> {
     }
 }
 
-/// Reads the whole stream, and answers with its length.
+/// Reads the stream to its end, and replies with its length.
 async fn count(mut send: SendStream, mut recv: RecvStream) -> Result<()> {
     let mut chunks: [Bytes; CHUNKS_MAX] = std::array::from_fn(|_| Bytes::new());
     let mut sum = 0;

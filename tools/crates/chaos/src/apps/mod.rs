@@ -72,7 +72,7 @@ struct AppContext {
     seed: u64,
     /// The start of the times in the logs.
     origin: Time,
-    /// When the last fault of the nemesis ended.
+    /// When the nemesis healed its last fault.
     healed: Arc<OnceLock<Time>>,
 }
 

@@ -186,7 +186,7 @@ impl SetLog {
 }
 
 impl WatchGap {
-    /// Whether a write invoked at `invoked` may have been committed before the listing ended.
+    /// Whether a write invoked at `invoked` may have been committed before the snapshot finished.
     fn follows(&self, invoked: Time) -> bool {
         self.until.is_none_or(|until| invoked <= until)
     }

@@ -27,7 +27,7 @@ pub(super) struct Session<P> {
 }
 
 impl<P: Pipeline> Session<P> {
-    /// Does all due operations until the pacer ends, and waits for the last one.
+    /// Runs all due operations until the pacer stops, and waits for the last one.
     pub(super) async fn run(mut self) -> Result<()> {
         let (mut in_flight, mut done) = (0, Vec::new());
         loop {
@@ -54,7 +54,7 @@ impl<P: Pipeline> Session<P> {
         Ok(())
     }
 
-    /// Begins the due operations; ready with true once the loop has ended.
+    /// Starts the due operations; ready with true once the run is over.
     fn turn(
         &mut self,
         context: &mut Context<'_>,

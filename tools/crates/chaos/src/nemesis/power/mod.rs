@@ -99,7 +99,7 @@ impl PowerCutter<'_> {
     /// Cuts the power `rounds` times, and waits until every key set is served again.
     ///
     /// # Errors
-    /// The cluster does not recover, or a process ended by itself.
+    /// The cluster does not recover, or a process exited unexpectedly.
     pub fn run(&self, rounds: u16, seed: u64) -> Result<PowerCutStats> {
         let bar = bar("power", u64::from(rounds))?;
         let mut rng = Rng::new(seed);
