@@ -256,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn levels_are_known_by_their_usual_names() {
+    fn common_level_aliases_are_accepted() {
         let table = [
             ("warning", Some("warn")),
             (" WARN ", Some("warn")),

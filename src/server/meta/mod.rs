@@ -14,7 +14,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `control`, `clients` | the two network threads |
-//! | `runtime` | performs the state machine's effects |
+//! | `runtime`, `event_log` | perform the state machine's effects, and log its events |
 //! | `state` | opens the durable state, and runs the journal thread |
 //! | `servers` | supervises and probes server processes |
 //! | `settings` | `cluster.toml` changes, quotas and size limits |
@@ -23,8 +23,7 @@
 
 mod clients;
 mod control;
-mod figures;
-mod hearing;
+mod event_log;
 #[cfg(feature = "hooks")]
 mod hooks;
 mod monitoring;
@@ -51,6 +50,7 @@ use tandem_protocol::view::View;
 
 use self::monitoring::backups::LastBackup;
 use self::monitoring::certificates::CertificateExpiries;
+use self::monitoring::cluster_metrics::ClusterMetrics;
 use self::monitoring::http::HttpEndpoint;
 use self::monitoring::standbys::Standbys;
 use self::servers::exits::ExitReports;
@@ -94,7 +94,7 @@ pub fn run(config: &ClusterConfig, id: Option<u16>) -> Result<()> {
     );
     clients.facts.standbys = standbys.clone();
     clients.facts.own_space.standbys = standbys.clone();
-    let cluster = figures::Cluster {
+    let cluster = ClusterMetrics {
         name: config.name().to_owned(),
         requests: clients.requests.clone(),
         certificates: clients.facts.certificates.clone(),

@@ -207,10 +207,10 @@ fn is_gone(error: &io::Error) -> bool {
 /// Parses the state and start time. The name in parentheses may contain spaces and parentheses.
 fn parse_stat(stat: &str) -> Option<(&str, u64)> {
     let (_, rest) = stat.rsplit_once(')')?;
-    let mut words = rest.split_ascii_whitespace();
-    let state = words.next()?;
+    let mut columns = rest.split_ascii_whitespace();
+    let state = columns.next()?;
     // The start time is the 22nd field, the state the third.
-    let started = words.nth(18)?.parse().ok()?;
+    let started = columns.nth(18)?.parse().ok()?;
     Some((state, started))
 }
 

@@ -48,8 +48,8 @@ impl Launch {
     pub fn server(config: &Path, server: ServerId, state: PathBuf) -> io::Result<Launch> {
         let program = own_program()?;
         let id = server.0.to_string();
-        let words = ["--role", "server", "--config"].map(OsString::from);
-        let mut arguments = Vec::from(words);
+        let flags = ["--role", "server", "--config"].map(OsString::from);
+        let mut arguments = Vec::from(flags);
         arguments.extend([config.into(), "--id".into(), id.into()]);
         Ok(Launch { state, program, arguments })
     }

@@ -206,7 +206,7 @@ mod tests {
         let directory = tempdir().expect("a temporary directory");
         let keys = [KEY_MAX - 1, KEY_MAX, KEY_MAX + 1, KEY_MAX + 3];
         let keys = keys.map(|bytes| vec![b'k'; bytes]);
-        let whole = |layers: &Layers| {
+        let complete = |layers: &Layers| {
             let page =
                 layers.range(SET, b"k", None, PageSize::new(9, u32::MAX)).expect("it is readable");
             let found: Vec<_> = page.records.iter().map(|it| &it.key[..]).collect();
@@ -223,13 +223,13 @@ mod tests {
         }
         for _ in 0..2 {
             checkpoint(&store, &mut layers);
-            whole(&layers);
+            complete(&layers);
         }
         drop((layers, store));
         let store = open(&directory);
         let mut layers = Layers::new(1, store.clone());
         layers.restore_oversized().expect("the read succeeds");
-        whole(&layers);
+        complete(&layers);
         for (op, key) in (9..).zip(&keys) {
             layers.recent.put(SET, key, None, revision(op));
         }

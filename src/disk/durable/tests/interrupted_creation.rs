@@ -34,13 +34,13 @@ fn list(directory: &Path) -> Vec<PathBuf> {
         let first = ["lock", "keyspaces", "0.jnl", "version"].iter().position(|it| *it == name);
         let part = name.get(12..).unwrap_or_default();
         let tree = ["", "tables", "v0", "current"].iter().position(|it| *it == part);
-        let place = match (first, tree, name.get(10..11)) {
-            (Some(place), ..) => place,
-            (None, Some(place), Some("0")) => 10 + place,
-            (None, Some(place), _) => 20 + place,
+        let rank = match (first, tree, name.get(10..11)) {
+            (Some(rank), ..) => rank,
+            (None, Some(rank), Some("0")) => 10 + rank,
+            (None, Some(rank), _) => 20 + rank,
             (None, None, _) => 30,
         };
-        (place, name)
+        (rank, name)
     });
     found
 }
@@ -48,10 +48,10 @@ fn list(directory: &Path) -> Vec<PathBuf> {
 /// Points each tree's `current` file to its latest complete manifest.
 fn name_latest(part: &Path) {
     for tree in ["keyspaces/0", "keyspaces/1"].map(|it| part.join(it)) {
-        let is_whole =
+        let is_complete =
             |it: &u64| fs::metadata(tree.join(format!("v{it}"))).is_ok_and(|file| file.len() > 0);
         if tree.join("current").exists() {
-            let latest = (0..9_u64).rfind(is_whole).expect("it was made before");
+            let latest = (0..9_u64).rfind(is_complete).expect("it was made before");
             let content = [&latest.to_le_bytes()[..], &[0; 17]].concat();
             fs::write(tree.join("current"), content).expect("the write succeeds");
         }
@@ -74,11 +74,11 @@ fn check_use(path: &Path, at: &str) {
 #[test]
 fn an_incompletely_created_store_is_created_again() {
     let directory = tempdir().expect("a temporary directory");
-    let (whole, part) = (directory.path().join("whole"), directory.path().join("part"));
-    let database = Database::builder(&whole).open().expect("a new directory is usable");
+    let (complete, part) = (directory.path().join("whole"), directory.path().join("part"));
+    let database = Database::builder(&complete).open().expect("a new directory is usable");
     drop(database.keyspace("rows", KeyspaceCreateOptions::default).expect("a keyspace"));
     drop(database);
-    let files = list(&whole);
+    let files = list(&complete);
     assert!(files.len() > 12, "{files:?}");
     for count in 0..=files.len() {
         // The last file exists, but its content may not be written yet.
@@ -87,8 +87,8 @@ fn an_incompletely_created_store_is_created_again() {
             let _ = fs::remove_dir_all(&part);
             fs::create_dir_all(&part).expect("a new directory is usable");
             for (index, file) in files[..count].iter().enumerate() {
-                let to =
-                    part.join(file.strip_prefix(&whole).expect("the path is inside the directory"));
+                let to = part
+                    .join(file.strip_prefix(&complete).expect("the path is inside the directory"));
                 if file.is_dir() {
                     fs::create_dir(&to).expect("it is not there");
                 } else if is_empty && index + 1 == count && !file.ends_with("current") {

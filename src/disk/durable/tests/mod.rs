@@ -93,8 +93,8 @@ fn recovered_state_survives_every_kind_of_failure() {
         for first in 0..threads {
             scope.spawn(move || {
                 for seed in (first..cycle_count(2_000) / 4).step_by(threads as usize) {
-                    let kept = run_crash_cycles(seed, FaultMode::AllFaults, KINDS);
-                    kept.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+                    let outcome = run_crash_cycles(seed, FaultMode::AllFaults, KINDS);
+                    outcome.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
                 }
             });
         }
@@ -149,13 +149,13 @@ fn corrupt_data_is_never_served() {
         assert!(run.write_batch(batch).is_ok(), "the disk is healthy");
         run.log.sync().expect("the disk is healthy");
         drop(run);
-        let place = disk.flip(&mut rng);
+        let location = disk.flip(&mut rng);
         match open(&disk) {
             Err(_) => found += 1,
             Ok(opened) => {
                 assert!(
                     all.matches_recovered(&opened),
-                    "seed {seed}: {place} changed what is found"
+                    "seed {seed}: {location} changed what is found"
                 );
             }
         }
@@ -167,12 +167,12 @@ fn corrupt_data_is_never_served() {
 #[test]
 fn store_and_model_agree() {
     let directory = tempdir().expect("a temporary directory");
-    let place = directory.path();
+    let location = directory.path();
     let mut rng = TestRng(7);
     let mut all = Model::new(KEY_SETS);
     for _ in 0..6 {
-        let store = Store::open(&place.join("store"), RESOURCES).expect("a store opens again");
-        let directory = Directory::open(&place.join("log")).expect("the directory is created");
+        let store = Store::open(&location.join("store"), RESOURCES).expect("a store opens again");
+        let directory = Directory::open(&location.join("log")).expect("the directory is created");
         let limits = Limits::default();
         let (directory, store) = (Box::new(directory), Arc::new(store));
         let found = DurableEngine::open(directory, store, KEY_SETS, &limits, FILE_BYTES);
@@ -193,7 +193,7 @@ fn store_and_model_agree() {
 /// Once the preallocated space is used up, a full disk rejects a batch atomically. The batch can be
 /// appended when space is available again.
 #[test]
-fn a_full_disk_refuses_whole_batches_and_loses_none() {
+fn a_full_disk_rejects_batches_atomically_and_loses_none() {
     let disk = SimDisk::default();
     let open = || {
         let mut found = Vec::new();

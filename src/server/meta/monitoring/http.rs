@@ -16,7 +16,7 @@ use std::time::Duration;
 use tandem_config::ClusterConfig;
 
 use crate::https::TlsIdentity;
-use crate::meta::figures::Cluster;
+use crate::meta::monitoring::cluster_metrics::ClusterMetrics;
 use crate::metrics::{self, MetricsSource, Sheet};
 use crate::process_config;
 
@@ -26,7 +26,7 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// Answers as a standby until `activate`. A metaserver that steps down restarts, so there is no way
 /// back. Clones share the state.
 #[derive(Clone, Default)]
-pub struct HttpEndpoint(Arc<OnceLock<Cluster>>);
+pub struct HttpEndpoint(Arc<OnceLock<ClusterMetrics>>);
 
 impl HttpEndpoint {
     /// Starts to serve if this metaserver may have to stand by.
@@ -42,7 +42,7 @@ impl HttpEndpoint {
     }
 
     /// Serves as the active metaserver.
-    pub fn activate(self, config: &ClusterConfig, cluster: Cluster) {
+    pub fn activate(self, config: &ClusterConfig, cluster: ClusterMetrics) {
         self.0.get_or_init(|| cluster);
         if let Some(address) = config.metrics().filter(|_| !config.is_meta_in_etcd()) {
             metrics::start(address, process_config::metrics_tls(config), self);

@@ -2,5 +2,6 @@
 
 pub(super) mod backups;
 pub(super) mod certificates;
+pub(super) mod cluster_metrics;
 pub(super) mod http;
 pub(super) mod standbys;

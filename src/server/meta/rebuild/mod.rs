@@ -1,5 +1,7 @@
-//! `--role meta rebuild`: rebuilds the metaserver's lost state from what the servers know. If that
-//! is not safe, it writes nothing and names what is missing.
+//! `--role meta rebuild`: rebuilds the metaserver's lost state from the servers' reports. If that
+//! is not safe, it writes nothing and reports what is missing.
+
+mod collector;
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
@@ -16,23 +18,23 @@ use tandem_protocol::records::MetaRecord;
 use tandem_protocol::types::ServerId;
 use tokio::task::{LocalSet, spawn_local};
 
-use super::hearing::Hearing;
+use crate::meta::rebuild::collector::ReportCollector;
 use crate::meta::state::MetaState;
 use crate::process::{Launch, Spawner};
 use crate::{Exit, say};
 
-/// How long servers have to answer, by default.
+/// The default time that servers have to respond.
 pub const WAIT: Duration = Duration::from_secs(30);
 
-/// After this time all running servers have connected. The silent ones that the metaserver starts
-/// itself are then started.
+/// All running servers connect within this time. The remaining servers with `spawn = true` are then
+/// started.
 const START_AFTER: Duration = Duration::from_secs(2);
 
 /// Collects the servers' reports for at most `wait`, and writes the metaserver's state if that is
 /// safe. The servers in `without` may be missing. `report` prints the outcome.
 ///
 /// # Errors
-/// The rebuild cannot begin, or the state cannot be written. The message says what to do.
+/// The rebuild cannot start, or the state cannot be written. The message includes a remedy.
 pub fn run(
     config: &ClusterConfig,
     wait: Duration,
@@ -40,7 +42,7 @@ pub fn run(
     report: impl FnOnce(&Result<Rebuilt, Vec<Gap>>) -> Result<Exit>,
 ) -> Result<Exit> {
     if let Some(unknown) = without.iter().find(|&&it| config.server(it).is_none()) {
-        // A mistyped number would have no effect, and look as if it had.
+        // A mistyped ID would otherwise be ignored silently.
         tracing::warn!(server = unknown.0, "server is not listed in cluster.toml");
     }
     let credentials = super::credentials(config)?;
@@ -64,22 +66,22 @@ pub fn run(
     LocalSet::new().block_on(&runtime, async {
         let bind = |address| Endpoint::bind(address, credentials.clone(), options.clone());
         let endpoint = Rc::new(bind(config.meta().listen)?);
-        // This port is held so that no metaserver runs at the same time. Clients ask the servers
-        // instead.
+        // Holding this port keeps a metaserver from running concurrently. Clients fall back to
+        // asking the servers.
         let clients = bind(config.meta().client_listen)?;
-        let hearing = Hearing::new(rebuild);
-        let (listener, acceptor) = (endpoint.clone(), Rc::new(hearing.clone()));
+        let collector = ReportCollector::new(rebuild);
+        let (listener, acceptor) = (endpoint.clone(), Rc::new(collector.clone()));
         spawn_local(async move { listener.serve(acceptor).await });
-        spawn_local(start_silent(config.clone(), hearing.clone()));
-        let mut progress = Progress::new();
-        let judged = hearing.judge(wait, |heard| progress.show(heard)).await;
+        spawn_local(start_silent(config.clone(), collector.clone()));
+        let mut progress = RebuildProgress::new();
+        let outcome = collector.collect(wait, |reports| progress.show(reports)).await;
         progress.end();
-        if let Ok(rebuilt) = &judged {
+        if let Ok(rebuilt) = &outcome {
             journal
                 .commit(&rebuilt.records)
                 .context("cannot write the rebuilt state; nothing was rebuilt")?;
         }
-        let exit = report(&judged)?;
+        let exit = report(&outcome)?;
         clients.shutdown().await;
         endpoint.shutdown().await;
         term.inspect(|it| it.resign());
@@ -87,11 +89,11 @@ pub fn run(
     })
 }
 
-/// Starts the silent servers that the metaserver would start. They keep running, and the metaserver
-/// adopts them.
-async fn start_silent(config: ClusterConfig, hearing: Hearing) {
+/// Starts the servers with `spawn = true` that have not responded. They keep running, and the
+/// metaserver adopts them later.
+async fn start_silent(config: ClusterConfig, collector: ReportCollector) {
     tokio::time::sleep(START_AFTER).await;
-    let silent = hearing.silent();
+    let silent = collector.silent();
     let mut launches = BTreeMap::new();
     for server in config.servers().iter().filter(|it| it.spawn && silent.contains(&it.id)) {
         match Launch::server(config.path(), server.id, server.state.clone()) {
@@ -116,11 +118,10 @@ async fn start_silent(config: ClusterConfig, hearing: Hearing) {
     }
 }
 
-/// Whether no server was ever registered under these rows.
+/// Whether these rows show that no server has ever registered.
 fn is_empty(records: &[MetaRecord]) -> bool {
     records.iter().all(|record| match record {
-        // A metaserver that was started without its state, and refused every server, leaves this
-        // row.
+        // A metaserver that started without its state, and rejected every server, leaves this row.
         MetaRecord::Cluster(row) => !row.born,
         MetaRecord::LastBackup(_) => true,
         MetaRecord::Settings(_) => true,
@@ -145,14 +146,14 @@ fn not_empty(config: &ClusterConfig) -> String {
     )
 }
 
-/// Shows which servers have answered: on a terminal as a bar, elsewhere as lines.
-struct Progress {
+/// Shows which servers have responded: as a progress bar on a terminal, otherwise as lines.
+struct RebuildProgress {
     bar: Option<ProgressBar>,
     shown: Option<Vec<ServerId>>,
 }
 
-impl Progress {
-    fn new() -> Progress {
+impl RebuildProgress {
+    fn new() -> RebuildProgress {
         let bar = io::stderr().is_terminal().then(|| {
             let bar = ProgressBar::new(0);
             match ProgressStyle::with_template("{bar:40} {pos}/{len} servers responded; {msg}") {
@@ -160,17 +161,17 @@ impl Progress {
                 Err(_) => bar,
             }
         });
-        Progress { bar, shown: None }
+        RebuildProgress { bar, shown: None }
     }
 
-    fn show(&mut self, heard: &Rebuild) {
-        let (silent, expected) = (heard.silent(), heard.expected().len());
+    fn show(&mut self, reports: &Rebuild) {
+        let (silent, expected) = (reports.silent(), reports.expected().len());
         // From the second round on, every server has answered before.
-        if self.shown.as_ref() == Some(&silent) || heard.round() > 1 {
+        if self.shown.as_ref() == Some(&silent) || reports.round() > 1 {
             return;
         }
         let waits: Vec<String> = silent.iter().map(|it| it.0.to_string()).collect();
-        let words = match waits.as_slice() {
+        let message = match waits.as_slice() {
             [] => "retrying".to_owned(),
             waits => format!("waiting for server {}", waits.join(", ")),
         };
@@ -179,10 +180,10 @@ impl Progress {
             Some(bar) => {
                 bar.set_length(expected as u64);
                 bar.set_position(answered as u64);
-                bar.set_message(words);
+                bar.set_message(message);
             }
             None => {
-                say(format_args!("tandem: {answered} of {expected} servers responded; {words}"))
+                say(format_args!("tandem: {answered} of {expected} servers responded; {message}"))
             }
         }
         self.shown = Some(silent);

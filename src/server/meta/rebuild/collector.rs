@@ -1,5 +1,5 @@
-//! Collects the servers' reports for a rebuild: accepts their links, asks them, and waits for their
-//! answers.
+//! Collects the servers' state reports for a rebuild: accepts their connections, requests the
+//! reports, and repeats until they are stable.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -19,27 +19,27 @@ use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
-/// A round lasts at least this long, so that messages between servers arrive during it.
+/// The minimum duration of a round, so that messages in flight between servers arrive during it.
 const ROUND: Span = Span::from_millis(1_000);
 
-/// The reports of all servers so far.
+/// The reports received so far. Clones share the state.
 #[derive(Clone)]
-pub struct Hearing {
-    state: Rc<RefCell<State>>,
-    /// Notified when a server reports, or when its link ends.
+pub struct ReportCollector {
+    state: Rc<RefCell<CollectorState>>,
+    /// Notified when a server reports or disconnects.
     changed: Rc<Notify>,
 }
 
-struct State {
+struct CollectorState {
     rebuild: Rebuild,
     links: BTreeMap<LinkId, Connection>,
     links_last: u64,
 }
 
-impl Hearing {
-    pub fn new(rebuild: Rebuild) -> Hearing {
-        let state = State { rebuild, links: BTreeMap::new(), links_last: 0 };
-        Hearing { state: Rc::new(RefCell::new(state)), changed: Rc::new(Notify::new()) }
+impl ReportCollector {
+    pub fn new(rebuild: Rebuild) -> ReportCollector {
+        let state = CollectorState { rebuild, links: BTreeMap::new(), links_last: 0 };
+        ReportCollector { state: Rc::new(RefCell::new(state)), changed: Rc::new(Notify::new()) }
     }
 
     /// The servers that have not answered yet.
@@ -47,9 +47,9 @@ impl Hearing {
         self.state.borrow().rebuild.silent()
     }
 
-    /// Waits until all servers have reported the same twice, or for `wait`, and evaluates the
-    /// reports. Calls `show` after every change.
-    pub async fn judge(
+    /// Waits until all servers have sent the same report in two rounds, or for at most `wait`, and
+    /// evaluates the reports. Calls `show` after every change.
+    pub async fn collect(
         &self,
         wait: Duration,
         mut show: impl FnMut(&Rebuild),
@@ -58,24 +58,24 @@ impl Hearing {
         let mut earlier: Option<Rebuild> = None;
         let mut round_ends = clock::now() + ROUND;
         loop {
-            let heard = self.state.borrow().rebuild.clone();
-            show(&heard);
+            let reports = self.state.borrow().rebuild.clone();
+            show(&reports);
             let now = clock::now();
-            let complete = heard.silent().is_empty();
+            let complete = reports.silent().is_empty();
             if complete && now >= round_ends {
-                if earlier.as_ref().is_some_and(|it| heard.repeats(it)) {
-                    return heard.judge();
+                if earlier.as_ref().is_some_and(|it| reports.repeats(it)) {
+                    return reports.judge();
                 }
-                earlier = Some(heard);
+                earlier = Some(reports);
                 round_ends = now + ROUND;
                 self.next_round();
                 continue;
             }
             if now >= until {
-                return heard.judge().and(Err(vec![Gap::Unsettled]));
+                return reports.judge().and(Err(vec![Gap::Unsettled]));
             }
             let next = if complete { until.min(round_ends) } else { until };
-            // Either way the loop looks again.
+            // The loop checks again after a notification or a timeout.
             let _ = timeout(next.since(now).into(), self.changed.notified()).await;
         }
     }
@@ -83,7 +83,7 @@ impl Hearing {
     fn next_round(&self) {
         let state = &mut *self.state.borrow_mut();
         state.rebuild = state.rebuild.again();
-        state.links.values().for_each(|link| ask(link, state.rebuild.round()));
+        state.links.values().for_each(|link| request_report(link, state.rebuild.round()));
     }
 
     fn on_up(&self, connection: &Connection) -> LinkId {
@@ -91,15 +91,15 @@ impl Hearing {
         state.links_last += 1;
         let link = LinkId(state.links_last);
         state.links.insert(link, connection.clone());
-        ask(connection, state.rebuild.round());
+        request_report(connection, state.rebuild.round());
         link
     }
 
     fn on_down(&self, link: LinkId, member: Member, worker: WorkerId) {
         let state = &mut *self.state.borrow_mut();
         state.links.remove(&link);
-        // A link that was replaced by a newer one ends late.
-        if !state.links.values().any(|it| speaker(it) == Some((member, worker))) {
+        // A replaced connection may close after its successor has opened.
+        if !state.links.values().any(|it| peer_of(it) == Some((member, worker))) {
             state.rebuild.on_gone(member, worker);
         }
         self.changed.notify_one();
@@ -107,7 +107,8 @@ impl Hearing {
 
     fn on_message(
         &self,
-        (member, worker): (Member, WorkerId),
+        member: Member,
+        worker: WorkerId,
         message: ToMeta,
     ) -> Result<(), CloseReason> {
         let rebuild = &mut self.state.borrow_mut().rebuild;
@@ -117,11 +118,11 @@ impl Hearing {
                 taken.map_err(CloseReason::Misbehaved)?;
             }
             ToMeta::Register(registration) | ToMeta::Enroll { registration, .. } => {
-                take_in(rebuild, member.server, Newcomer { registration, memory: None })?;
+                on_registration(rebuild, member.server, Newcomer { registration, memory: None })?;
             }
             ToMeta::EnrollWith { registration, disk, sets } => {
                 let memory = Some((disk, sets));
-                take_in(rebuild, member.server, Newcomer { registration, memory })?;
+                on_registration(rebuild, member.server, Newcomer { registration, memory })?;
             }
             ToMeta::Sealed { seal, .. } | ToMeta::OldCopyKept(seal) => rebuild.on_sealed(seal),
             ToMeta::Settings(held) => held.into_iter().for_each(|it| rebuild.on_settings(*it)),
@@ -155,8 +156,12 @@ impl Hearing {
     }
 }
 
-/// Takes in the registration of a server that was started again.
-fn take_in(rebuild: &mut Rebuild, server: ServerId, newcomer: Newcomer) -> Result<(), CloseReason> {
+/// Handles the registration of a restarted server.
+fn on_registration(
+    rebuild: &mut Rebuild,
+    server: ServerId,
+    newcomer: Newcomer,
+) -> Result<(), CloseReason> {
     let Registration { server: named, .. } = newcomer.registration;
     if named != server {
         return Err(CloseReason::Misbehaved("registration with another server's ID"));
@@ -164,15 +169,15 @@ fn take_in(rebuild: &mut Rebuild, server: ServerId, newcomer: Newcomer) -> Resul
     rebuild.on_newcomer(newcomer).map_err(CloseReason::Misbehaved)
 }
 
-/// The worker at the other end of a link, as its certificate and its hello name it.
-fn speaker(connection: &Connection) -> Option<(Member, WorkerId)> {
+/// The peer worker of a connection, as identified by its certificate and handshake.
+fn peer_of(connection: &Connection) -> Option<(Member, WorkerId)> {
     let hello = connection.hello();
     Some((hello.from?, hello.from_worker))
 }
 
 /// Asks a registered server for its report. An unregistered server registers by itself.
-fn ask(connection: &Connection, round: u64) {
-    if speaker(connection).is_none_or(|(member, _)| member.incarnation == Incarnation(0)) {
+fn request_report(connection: &Connection, round: u64) {
+    if peer_of(connection).is_none_or(|(member, _)| member.incarnation == Incarnation(0)) {
         return;
     }
     let message = ToServer::ReportState { round };
@@ -183,7 +188,7 @@ fn ask(connection: &Connection, round: u64) {
     }
 }
 
-impl Acceptor for Hearing {
+impl Acceptor for ReportCollector {
     fn judge(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
         if hello.from.is_none() {
             return Err(HelloRefusal::WrongPurpose { purpose: hello.purpose });
@@ -196,29 +201,29 @@ impl Acceptor for Hearing {
     }
 
     fn on_connection(&self, connection: Connection) {
-        let Some((member, worker)) = speaker(&connection) else { return };
-        let hearing = self.clone();
+        let Some((member, worker)) = peer_of(&connection) else { return };
+        let collector = self.clone();
         spawn_local(async move {
-            let link = hearing.on_up(&connection);
-            let speaker = Speaker { hearing: hearing.clone(), member, worker };
-            let reason = connection.run(speaker).await;
+            let link = collector.on_up(&connection);
+            let reader = ReportReader { collector: collector.clone(), member, worker };
+            let reason = connection.run(reader).await;
             tracing::debug!(%member, "control connection closed: {reason}");
-            hearing.on_down(link, member, worker);
+            collector.on_down(link, member, worker);
         });
     }
 }
 
 /// Reads a server's messages.
-struct Speaker {
-    hearing: Hearing,
+struct ReportReader {
+    collector: ReportCollector,
     member: Member,
     worker: WorkerId,
 }
 
-impl FrameHandler for Speaker {
+impl FrameHandler for ReportReader {
     fn on_frame(&mut self, _: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let message = wire::decode_to_meta(frame).map_err(CloseReason::Wire)?;
-        self.hearing.on_message((self.member, self.worker), message)
+        self.collector.on_message(self.member, self.worker, message)
     }
 
     fn on_datagram(&mut self, frame: Frame<'_>) -> Result<(), CloseReason> {

@@ -13,35 +13,35 @@ use tandem_protocol::status::{ServerState, SetStatus, Status};
 use tandem_protocol::view::SetState;
 use tokio::sync::{mpsc, oneshot};
 
-use super::clients::{PendingRequest, SpaceMonitor};
+use crate::meta::clients::{PendingRequest, SpaceMonitor};
 use crate::meta::monitoring::backups::LastBackup;
 use crate::meta::monitoring::certificates::CertificateExpiries;
 use crate::meta::monitoring::standbys::Standbys;
 use crate::metrics::{MetricsSource, Sheet};
 use crate::{safety, status};
 
-/// How long the control thread may take for an answer.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// The timeout for a request to the control thread.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 const NO_STATUS: &str = "the metaserver is busy or shutting down";
 
-/// Asks the control thread, as clients do.
-pub struct Cluster {
+/// The active metaserver's metrics source. It queries the control thread like a client.
+pub struct ClusterMetrics {
     pub name: String,
     pub requests: mpsc::Sender<PendingRequest>,
     pub certificates: CertificateExpiries,
     pub backups: LastBackup,
-    /// How often a server fell silent.
+    /// The number of server heartbeat timeouts.
     pub heartbeat_timeouts: Arc<AtomicU64>,
     pub standbys: Standbys,
     pub own_space: SpaceMonitor,
 }
 
-impl Cluster {
+impl ClusterMetrics {
     async fn ask(&self, request: ClusterRequest) -> Option<ClusterAnswer> {
         let (reply, answer) = oneshot::channel();
         self.requests.try_send(PendingRequest { request, admin: false, reply }).ok()?;
-        tokio::time::timeout(PATIENCE, answer).await.ok()?.ok()
+        tokio::time::timeout(REQUEST_TIMEOUT, answer).await.ok()?.ok()
     }
 
     /// The state machine's sections of the overview.
@@ -80,7 +80,7 @@ fn add_causes(sheet: &mut Sheet, causes: &CausesReport) {
     sheet.gauge("servers_stopped", help, causes.stopped.len() as f64);
 }
 
-impl MetricsSource for Cluster {
+impl MetricsSource for ClusterMetrics {
     async fn sheet(&self) -> Sheet {
         let mut sheet = Sheet::default();
         let certificates = self.certificates.report();
