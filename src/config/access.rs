@@ -8,7 +8,7 @@ use tandem_protocol::types::Key;
 use toml::Spanned;
 
 use super::error::ConfigError;
-use super::section::Section;
+use super::section::TomlSection;
 
 pub(super) const GRANT: &[&str] = &["read", "write", "requests", "bytes", "stored"];
 
@@ -26,7 +26,7 @@ const ENTRY_BYTES: usize = 32;
 
 /// Parses the section. Warns about names that are not in `clients`.
 pub(super) fn access(
-    root: &Section<'_>,
+    root: &TomlSection<'_>,
     clients: &[Spanned<&str>],
     warnings: &mut Vec<String>,
 ) -> Result<Access, ConfigError> {
@@ -50,7 +50,7 @@ pub(super) fn access(
             let remedy = format!("for example, {client:?} = {{ write = [\"{client}/\"] }}");
             return Err(wrong("expected a table of permissions", remedy));
         };
-        let grant = grant(&Section::new(root.source, "access", GRANT, entry, value.span())?)?;
+        let grant = grant(&TomlSection::new(root.source, "access", GRANT, entry, value.span())?)?;
         bytes += ENTRY_BYTES + client.len();
         bytes += grant.read.iter().chain(&grant.write).map(|it| it.len() + 4).sum::<usize>();
         grants.insert(client.to_owned(), grant);
@@ -63,7 +63,7 @@ pub(super) fn access(
     Ok(Access { grants: Some(grants) })
 }
 
-fn grant(section: &Section<'_>) -> Result<Grant, ConfigError> {
+fn grant(section: &TomlSection<'_>) -> Result<Grant, ConfigError> {
     let prefixes = |key| -> Result<Vec<Key>, ConfigError> {
         let texts = section.texts(key)?.map(Spanned::into_inner).unwrap_or_default();
         Ok(texts.into_iter().map(|it| Key::copy_from_slice(it.get_ref().as_bytes())).collect())

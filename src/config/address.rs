@@ -8,10 +8,10 @@ const NAME_BYTES_MAX: usize = 253;
 
 /// A host name or IP address with a port. Host names are resolved on each use.
 #[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
-pub struct Address(Kind);
+pub struct Address(Host);
 
 #[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
-enum Kind {
+enum Host {
     Ip(SocketAddr),
     Name { host: String, port: u16 },
 }
@@ -22,19 +22,19 @@ impl Address {
     pub fn parse(text: &str) -> Option<Address> {
         let text = text.trim();
         if let Ok(address) = text.parse() {
-            return Some(Address(Kind::Ip(address)));
+            return Some(Address(Host::Ip(address)));
         }
         let (host, port) = text.rsplit_once(':')?;
         let port = port.parse().ok()?;
         let host = host.trim_end_matches('.').to_ascii_lowercase();
-        is_name(&host).then_some(Address(Kind::Name { host, port }))
+        is_name(&host).then_some(Address(Host::Name { host, port }))
     }
 
     #[must_use]
     pub fn port(&self) -> u16 {
         match &self.0 {
-            Kind::Ip(address) => address.port(),
-            Kind::Name { port, .. } => *port,
+            Host::Ip(address) => address.port(),
+            Host::Name { port, .. } => *port,
         }
     }
 
@@ -42,8 +42,8 @@ impl Address {
     #[must_use]
     pub fn ip(&self) -> Option<SocketAddr> {
         match &self.0 {
-            Kind::Ip(address) => Some(*address),
-            Kind::Name { .. } => None,
+            Host::Ip(address) => Some(*address),
+            Host::Name { .. } => None,
         }
     }
 
@@ -51,15 +51,15 @@ impl Address {
     /// the loopback (RFC 6761).
     #[doc(hidden)]
     pub fn may_be_remote_name(&self) -> bool {
-        matches!(&self.0, Kind::Name { host, .. } if host.rsplit('.').next() != Some("localhost"))
+        matches!(&self.0, Host::Name { host, .. } if host.rsplit('.').next() != Some("localhost"))
     }
 
     /// Returns the same host with a different port.
     #[must_use]
     pub fn at(&self, port: u16) -> Address {
         match &self.0 {
-            Kind::Ip(address) => Address(Kind::Ip(SocketAddr::new(address.ip(), port))),
-            Kind::Name { host, .. } => Address(Kind::Name { host: host.clone(), port }),
+            Host::Ip(address) => Address(Host::Ip(SocketAddr::new(address.ip(), port))),
+            Host::Name { host, .. } => Address(Host::Name { host: host.clone(), port }),
         }
     }
 
@@ -73,15 +73,15 @@ impl Address {
 
 impl From<SocketAddr> for Address {
     fn from(address: SocketAddr) -> Address {
-        Address(Kind::Ip(address))
+        Address(Host::Ip(address))
     }
 }
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            Kind::Ip(address) => address.fmt(f),
-            Kind::Name { host, port } => write!(f, "{host}:{port}"),
+            Host::Ip(address) => address.fmt(f),
+            Host::Name { host, port } => write!(f, "{host}:{port}"),
         }
     }
 }

@@ -23,11 +23,11 @@ pub enum Party {
 #[derive(Debug)]
 pub struct AddressBook {
     path: PathBuf,
-    known: Mutex<Loaded>,
+    known: Mutex<LoadedConfig>,
 }
 
 #[derive(Debug)]
-struct Loaded {
+struct LoadedConfig {
     /// The stamp of the file when it was last read.
     stamp: Option<Stamp>,
     config: ClusterConfig,
@@ -37,7 +37,7 @@ impl AddressBook {
     #[must_use]
     pub fn new(config: &ClusterConfig) -> AddressBook {
         let path = config.path().to_path_buf();
-        let known = Loaded { stamp: Stamp::of(&path), config: config.clone() };
+        let known = LoadedConfig { stamp: Stamp::of(&path), config: config.clone() };
         AddressBook { path, known: Mutex::new(known) }
     }
 
@@ -80,7 +80,7 @@ impl AddressBook {
     }
 
     /// The configuration, reloaded if the file has changed.
-    fn current(&self) -> MutexGuard<'_, Loaded> {
+    fn current(&self) -> MutexGuard<'_, LoadedConfig> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let stamp = Stamp::of(&self.path);
         if stamp.is_some() && stamp != known.stamp {

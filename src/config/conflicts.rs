@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use toml::Spanned;
 
 use super::Address;
-use super::error::{ConfigError, Source};
+use super::error::{ConfigError, ConfigSource};
 
 /// The addresses and the state directory of one process.
 pub(super) struct ProcessResources {
@@ -32,7 +32,7 @@ pub(super) struct ProcessResources {
 /// # Errors
 /// Two processes conflict. The error describes the first conflict in the file.
 pub(super) fn check_conflicts(
-    source: Source<'_>,
+    source: ConfigSource<'_>,
     processes: &[ProcessResources],
 ) -> Result<(), ConfigError> {
     let mut taken = UsedResources::default();
@@ -88,7 +88,7 @@ impl<'a> UsedResources<'a> {
 
 /// Checks that two processes can run at once.
 fn check_pair(
-    source: Source<'_>,
+    source: ConfigSource<'_>,
     earlier: &ProcessResources,
     process: &ProcessResources,
 ) -> Result<(), ConfigError> {
@@ -119,7 +119,7 @@ fn check_pair(
 type Claim = (&'static str, Spanned<Address>);
 
 /// Checks that the addresses of one process differ.
-fn check_within(source: Source<'_>, process: &ProcessResources) -> Result<(), ConfigError> {
+fn check_within(source: ConfigSource<'_>, process: &ProcessResources) -> Result<(), ConfigError> {
     for claims in [&process.listen, &process.advertise] {
         for (index, claim) in claims.iter().enumerate() {
             let taken =
@@ -147,7 +147,7 @@ fn is_wildcard(address: &Address) -> bool {
 }
 
 fn conflict_error(
-    source: Source<'_>,
+    source: ConfigSource<'_>,
     process: &ProcessResources,
     claim: &Claim,
     earlier: &ProcessResources,

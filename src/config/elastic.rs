@@ -6,7 +6,7 @@ use tandem_protocol::settings::{Elastic, Scaling};
 use toml::Spanned;
 
 use super::error::ConfigError;
-use super::section::Section;
+use super::section::TomlSection;
 
 pub(super) const ELASTIC: &[&str] = &["balance", "high", "low", "min", "max", "hold", "dry_run"];
 
@@ -14,10 +14,10 @@ const LOAD_MAX: u64 = 1_000_000_000;
 const HOLD_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// Parses the section, or returns the defaults if it is absent.
-pub(super) fn elastic(root: &Section<'_>, is_everywhere: bool) -> Result<Elastic, ConfigError> {
+pub(super) fn elastic(root: &TomlSection<'_>, is_everywhere: bool) -> Result<Elastic, ConfigError> {
     let default = Elastic::default();
     let Some((table, span)) = root.table("elastic")? else { return Ok(default) };
-    let section = Section::new(root.source, "elastic", ELASTIC, table, span)?;
+    let section = TomlSection::new(root.source, "elastic", ELASTIC, table, span)?;
     let is_automatic = section.choice("balance", [("auto", true), ("manual", false)])?;
     let scaling = scaling(&section)?;
     if scaling.is_some() && is_everywhere {
@@ -34,7 +34,7 @@ pub(super) fn elastic(root: &Section<'_>, is_everywhere: bool) -> Result<Elastic
     })
 }
 
-fn scaling(section: &Section<'_>) -> Result<Option<Scaling>, ConfigError> {
+fn scaling(section: &TomlSection<'_>) -> Result<Option<Scaling>, ConfigError> {
     let number = |key, min, max| -> Result<Option<u64>, ConfigError> {
         Ok(section.number(key, min, max)?.map(Spanned::into_inner))
     };

@@ -62,12 +62,12 @@ const LOOKALIKES: &[(&str, &str)] = &[
 
 /// The text of a configuration and its path, to turn byte ranges into lines and columns.
 #[derive(Clone, Copy)]
-pub(super) struct Source<'a> {
+pub(super) struct ConfigSource<'a> {
     pub path: &'a Path,
     pub text: &'a str,
 }
 
-impl Source<'_> {
+impl ConfigSource<'_> {
     /// Creates an error for the text at `span`.
     pub fn error(
         &self,

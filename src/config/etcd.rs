@@ -6,7 +6,7 @@ use toml::Spanned;
 
 use super::error::ConfigError;
 use super::parse::metaserver;
-use super::section::Section;
+use super::section::TomlSection;
 use super::{CredentialFiles, MetaAddresses, MetaConfig};
 use crate::conflicts::ProcessResources;
 
@@ -57,8 +57,8 @@ pub(super) struct Metaservers {
 }
 
 pub(super) fn metaservers(
-    root: &Section<'_>,
-    meta: &Section<'_>,
+    root: &TomlSection<'_>,
+    meta: &TomlSection<'_>,
     processes: &mut Vec<ProcessResources>,
 ) -> Result<Metaservers, ConfigError> {
     let etcd = etcd(root)?;
@@ -86,7 +86,7 @@ pub(super) fn metaservers(
     }
     let mut standbys: Vec<Standby> = Vec::new();
     for (table, span) in root.tables("standby")? {
-        let section = Section::new(root.source, "standby", STANDBY, table, span)?;
+        let section = TomlSection::new(root.source, "standby", STANDBY, table, span)?;
         let standby = standby(&section, processes)?;
         if !in_etcd {
             return Err(section.error(
@@ -110,7 +110,7 @@ pub(super) fn metaservers(
 }
 
 fn standby(
-    section: &Section<'_>,
+    section: &TomlSection<'_>,
     processes: &mut Vec<ProcessResources>,
 ) -> Result<Standby, ConfigError> {
     let id = section.required("id", section.number("id", 2, METASERVERS_MAX)?)?;
@@ -119,9 +119,9 @@ fn standby(
     Ok(Standby { id, config, addresses })
 }
 
-fn etcd(root: &Section<'_>) -> Result<Option<Etcd>, ConfigError> {
+fn etcd(root: &TomlSection<'_>) -> Result<Option<Etcd>, ConfigError> {
     let Some((table, span)) = root.table("etcd")? else { return Ok(None) };
-    let section = Section::new(root.source, "etcd", ETCD, table, span)?;
+    let section = TomlSection::new(root.source, "etcd", ETCD, table, span)?;
     let endpoints = section.required("endpoints", section.texts("endpoints")?)?;
     if endpoints.get_ref().is_empty() {
         let remedy = "list the client URLs of the etcd members";
@@ -148,7 +148,7 @@ fn etcd(root: &Section<'_>) -> Result<Option<Etcd>, ConfigError> {
 }
 
 /// Normalizes an etcd URL. The default scheme is `http`, and the default port is 2379.
-fn endpoint(section: &Section<'_>, text: &Spanned<&str>) -> Result<String, ConfigError> {
+fn endpoint(section: &TomlSection<'_>, text: &Spanned<&str>) -> Result<String, ConfigError> {
     let url = text.get_ref().trim().trim_end_matches('/');
     let (scheme, authority) = url.split_once("://").unwrap_or(("http", url));
     let scheme = scheme.to_ascii_lowercase();

@@ -226,7 +226,7 @@ impl ClusterConfig {
     /// # Errors
     /// Fails if the text is invalid. The error describes the first problem.
     pub fn parse(text: &str, path: impl AsRef<Path>) -> Result<ClusterConfig, ConfigError> {
-        parse::cluster(error::Source { path: path.as_ref(), text })
+        parse::cluster(error::ConfigSource { path: path.as_ref(), text })
     }
 
     /// The path of the configuration file.

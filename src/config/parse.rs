@@ -16,10 +16,10 @@ use toml::de::DeTable;
 
 use super::access::access;
 use super::elastic::elastic;
-use super::error::{ConfigError, Source};
+use super::error::{ConfigError, ConfigSource};
 use super::etcd::metaservers;
 use super::keys::key_rules;
-use super::section::{Section, size_text};
+use super::section::{TomlSection, size_text};
 use super::{
     Address, Addresses, CHECKPOINT_LOG, ClusterConfig, CredentialFiles, Engine, IDLE_AFTER,
     KEY_SETS, KEY_SETS_MAX, Limits, MetaAddresses, MetaConfig, REPLACE_AFTER, ServerAddresses,
@@ -83,14 +83,14 @@ const METRICS: &[&str] = &["listen", "certificate", "key"];
 const NAMED: &[&str] = &["name"];
 
 /// Parses and validates the entire file.
-pub(super) fn cluster(source: Source<'_>) -> Result<ClusterConfig, ConfigError> {
+pub(super) fn cluster(source: ConfigSource<'_>) -> Result<ClusterConfig, ConfigError> {
     let parsed = DeTable::parse(source.text).map_err(|error| {
         let problem = error.message().trim().replace('\n', ", ");
         let span = error.span().unwrap_or(0..0);
         let remedy = source.lookalike_remedy(&span).unwrap_or("fix the TOML syntax");
         source.error(&span, "", problem, remedy)
     })?;
-    let root = Section::new(source, "", ROOT, parsed.get_ref(), 0..0)?;
+    let root = TomlSection::new(source, "", ROOT, parsed.get_ref(), 0..0)?;
     let cluster = section(&root, "cluster", CLUSTER)?;
     let name = cluster.identity_name("name")?;
     let mut warnings = Vec::new();
@@ -159,33 +159,35 @@ pub(super) fn cluster(source: Source<'_>) -> Result<ClusterConfig, ConfigError> 
 
 /// The required section `[name]`.
 fn section<'a>(
-    root: &Section<'a>,
+    root: &TomlSection<'a>,
     name: &'static str,
     known: &'static [&'static str],
-) -> Result<Section<'a>, ConfigError> {
+) -> Result<TomlSection<'a>, ConfigError> {
     match root.table(name)? {
-        Some((table, span)) => Section::new(root.source, name, known, table, span),
+        Some((table, span)) => TomlSection::new(root.source, name, known, table, span),
         None => Err(root.error(name, &root.span(), "missing", format!("add a [{name}] section"))),
     }
 }
 
 /// The metrics address and its TLS certificate, if there is a `[metrics]` section.
-fn metrics(root: &Section<'_>) -> Result<(Option<Address>, Option<CredentialFiles>), ConfigError> {
+fn metrics(
+    root: &TomlSection<'_>,
+) -> Result<(Option<Address>, Option<CredentialFiles>), ConfigError> {
     let Some((table, span)) = root.table("metrics")? else { return Ok((None, None)) };
-    let section = Section::new(root.source, "metrics", METRICS, table, span)?;
+    let section = TomlSection::new(root.source, "metrics", METRICS, table, span)?;
     let default = || Address::from(SocketAddr::from((Ipv4Addr::LOCALHOST, METRICS_PORT)));
     let listen = section.address("listen")?.map_or_else(default, Spanned::into_inner);
     Ok((Some(listen), section.credentials()?))
 }
 
-fn key_sets(cluster: &Section<'_>) -> Result<u16, ConfigError> {
+fn key_sets(cluster: &TomlSection<'_>) -> Result<u16, ConfigError> {
     let count = cluster.number("key_sets", 1, u64::from(KEY_SETS_MAX))?;
     Ok(count.map_or(KEY_SETS, |count| u16::try_from(count.into_inner()).unwrap_or(KEY_SETS_MAX)))
 }
 
 /// `replicas` and `min_write_copies`.
 fn replica_counts(
-    cluster: &Section<'_>,
+    cluster: &TomlSection<'_>,
     servers: usize,
     is_everywhere: bool,
 ) -> Result<(usize, usize), ConfigError> {
@@ -217,7 +219,7 @@ fn replica_counts(
     Ok((replicas as usize, floor.into_inner() as usize))
 }
 
-fn engine(cluster: &Section<'_>) -> Result<Engine, ConfigError> {
+fn engine(cluster: &TomlSection<'_>) -> Result<Engine, ConfigError> {
     let Some(text) = cluster.text("engine")? else { return Ok(Engine::default()) };
     match *text.get_ref() {
         "durable" => Ok(Engine::Durable),
@@ -232,7 +234,7 @@ fn engine(cluster: &Section<'_>) -> Result<Engine, ConfigError> {
 }
 
 /// Parses `space_soft`, `space_high` and `space_hard`, in percent of the capacity.
-fn thresholds(cluster: &Section<'_>) -> Result<Thresholds, ConfigError> {
+fn thresholds(cluster: &TomlSection<'_>) -> Result<Thresholds, ConfigError> {
     let default = Thresholds::default();
     let read = |key, default: u8| -> Result<Spanned<u8>, ConfigError> {
         let given = cluster.number(key, 1, 100)?;
@@ -261,7 +263,7 @@ fn thresholds(cluster: &Section<'_>) -> Result<Thresholds, ConfigError> {
 
 /// Parses the durations. A grace period that barely covers the lease is accepted, and shortens the
 /// lease.
-fn timing(cluster: &Section<'_>, warnings: &mut Vec<String>) -> Result<Timing, ConfigError> {
+fn timing(cluster: &TomlSection<'_>, warnings: &mut Vec<String>) -> Result<Timing, ConfigError> {
     let default = Timing::default();
     let read = |key, default: Span| -> Result<Spanned<Span>, ConfigError> {
         Ok(cluster.duration(key)?.unwrap_or_else(|| Spanned::new(cluster.span(), default)))
@@ -310,10 +312,10 @@ fn duration_text(span: Span) -> String {
     humantime::format_duration(rounded.into()).to_string()
 }
 
-fn limits(root: &Section<'_>, engine: Engine) -> Result<Limits, ConfigError> {
+fn limits(root: &TomlSection<'_>, engine: Engine) -> Result<Limits, ConfigError> {
     let default = Limits::default();
     let Some((table, span)) = root.table("limits")? else { return Ok(default) };
-    let limits = Section::new(root.source, "limits", LIMITS, table, span)?;
+    let limits = TomlSection::new(root.source, "limits", LIMITS, table, span)?;
     let key = limits.size("key_bytes_max", 1, KEY_BYTES_BOUND)?;
     if let Some(bytes) = key.filter(|&it| it > KEY_BYTES_MAX && engine == Engine::Durable) {
         return Err(limits.error(
@@ -333,7 +335,7 @@ fn limits(root: &Section<'_>, engine: Engine) -> Result<Limits, ConfigError> {
 /// Rejects spawned servers if there are standbys, because a standby on another machine could not
 /// supervise them.
 fn check_spawned(
-    root: &Section<'_>,
+    root: &TomlSection<'_>,
     has_standbys: bool,
     servers: &[ServerConfig],
 ) -> Result<(), ConfigError> {
@@ -353,7 +355,7 @@ fn check_spawned(
 
 /// Parses the section of metaserver `id`.
 pub(super) fn metaserver(
-    section: &Section<'_>,
+    section: &TomlSection<'_>,
     id: u16,
     processes: &mut Vec<ProcessResources>,
 ) -> Result<(MetaConfig, MetaAddresses), ConfigError> {
@@ -394,7 +396,7 @@ pub(super) fn metaserver(
 
 /// The advertised address, which defaults to `listen` and must not be a wildcard.
 fn advertised_address(
-    section: &Section<'_>,
+    section: &TomlSection<'_>,
     listen_key: &'static str,
     listen: &Spanned<Address>,
     advertise_key: &'static str,
@@ -418,7 +420,7 @@ fn advertised_address(
 }
 
 fn servers(
-    root: &Section<'_>,
+    root: &TomlSection<'_>,
     processes: &mut Vec<ProcessResources>,
     addresses: &mut Addresses,
     zones: &mut BTreeMap<ServerId, String>,
@@ -426,7 +428,7 @@ fn servers(
     let mut servers: Vec<ServerConfig> = Vec::new();
     let mut locations: HashMap<ServerId, Range<usize>> = HashMap::new();
     for (table, span) in root.tables("server")? {
-        let section = Section::new(root.source, "server", SERVER, table, span)?;
+        let section = TomlSection::new(root.source, "server", SERVER, table, span)?;
         let id = section.required("id", section.number("id", 1, u64::from(u16::MAX))?)?;
         let number = ServerId(u16::try_from(*id.get_ref()).unwrap_or(u16::MAX));
         if let Some(first) = locations.insert(number, id.span()) {
@@ -456,7 +458,7 @@ fn servers(
 }
 
 fn server(
-    section: &Section<'_>,
+    section: &TomlSection<'_>,
     id: ServerId,
     processes: &mut Vec<ProcessResources>,
 ) -> Result<(ServerConfig, ServerAddresses), ConfigError> {
@@ -502,7 +504,7 @@ fn server(
 
 /// The advertised address of each worker.
 fn dialled_workers(
-    section: &Section<'_>,
+    section: &TomlSection<'_>,
     workers: &Spanned<Vec<Spanned<Address>>>,
 ) -> Result<Vec<Spanned<Address>>, ConfigError> {
     let count = workers.get_ref().len();
@@ -523,29 +525,32 @@ fn dialled_workers(
         .collect()
 }
 
-fn certs(root: &Section<'_>) -> Result<PathBuf, ConfigError> {
+fn certs(root: &TomlSection<'_>) -> Result<PathBuf, ConfigError> {
     let empty = DeTable::new();
     let (table, span) = match root.table("certs")? {
         Some(found) => found,
         None => (&empty, 0..0),
     };
-    let section = Section::new(root.source, "certs", CERTS, table, span)?;
+    let section = TomlSection::new(root.source, "certs", CERTS, table, span)?;
     Ok(section.directory("dir", "certs")?.into_inner())
 }
 
 /// The `name` of each `[[kind]]` section.
-fn names<'a>(root: &Section<'a>, kind: &'static str) -> Result<Vec<Spanned<&'a str>>, ConfigError> {
+fn names<'a>(
+    root: &TomlSection<'a>,
+    kind: &'static str,
+) -> Result<Vec<Spanned<&'a str>>, ConfigError> {
     root.tables(kind)?
         .into_iter()
         .map(|(table, span): (&'a DeTable<'a>, Range<usize>)| {
-            Section::new(root.source, kind, NAMED, table, span)?.identity_name("name")
+            TomlSection::new(root.source, kind, NAMED, table, span)?.identity_name("name")
         })
         .collect()
 }
 
 /// Checks that all clients and admins have different names.
 fn check_names(
-    source: Source<'_>,
+    source: ConfigSource<'_>,
     clients: &[Spanned<&str>],
     admins: &[Spanned<&str>],
 ) -> Result<(), ConfigError> {

@@ -14,7 +14,7 @@ use tandem_protocol::time::Span;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::error::{ConfigError, Source};
+use super::error::{ConfigError, ConfigSource};
 use super::{Address, CredentialFiles};
 
 /// The shortest and the longest duration in `cluster.toml`.
@@ -25,8 +25,8 @@ const DURATION_MAX: Duration = Duration::from_secs(3_600);
 const CAPACITY_MIN: u64 = 1 << 20;
 
 /// A TOML table and its source text.
-pub(super) struct Section<'a> {
-    pub source: Source<'a>,
+pub(super) struct TomlSection<'a> {
+    pub source: ConfigSource<'a>,
     /// The section's name in messages, such as `cluster` or `server`. Empty for the root table.
     name: &'static str,
     known: &'static [&'static str],
@@ -34,16 +34,16 @@ pub(super) struct Section<'a> {
     span: Range<usize>,
 }
 
-impl<'a> Section<'a> {
+impl<'a> TomlSection<'a> {
     /// Creates the section `name`, and rejects any key that is not in `known`.
     pub fn new(
-        source: Source<'a>,
+        source: ConfigSource<'a>,
         name: &'static str,
         known: &'static [&'static str],
         table: &'a DeTable<'a>,
         span: Range<usize>,
-    ) -> Result<Section<'a>, ConfigError> {
-        let section = Section { source, name, known, table, span };
+    ) -> Result<TomlSection<'a>, ConfigError> {
+        let section = TomlSection { source, name, known, table, span };
         let unknown = table.keys().filter(|key| !known.contains(&key.get_ref().as_ref()));
         // Report the first unknown key in the file. Tables do not preserve the order.
         match unknown.min_by_key(|key| key.span().start) {

@@ -29,33 +29,34 @@ const LINES_MAX: usize = 256;
 /// A line lists at most this many ranges. Its count is always exact.
 const RANGES_MAX: usize = 32;
 
-static PENDING: Mutex<Summary> = Mutex::new(Summary { lines: Vec::new(), timers: [false; 2] });
+static PENDING: Mutex<PendingSummary> =
+    Mutex::new(PendingSummary { lines: Vec::new(), timers: [false; 2] });
 
 #[derive(Debug, Default)]
-struct Summary {
+struct PendingSummary {
     /// In the order of their first events.
-    lines: Vec<Line>,
+    lines: Vec<SummaryLine>,
     /// Whether a thread is waiting to log `lines`, after `WINDOW` and after `URGENT_WINDOW`.
     timers: [bool; 2],
 }
 
 #[derive(Debug)]
-struct Line {
+struct SummaryLine {
     level: Level,
     message: String,
     sets: BTreeSet<KeySet>,
 }
 
-impl Summary {
+impl PendingSummary {
     fn add(&mut self, level: Level, set: KeySet, message: String) {
         match self.lines.iter_mut().find(|line| line.message == message) {
             Some(line) => line.sets.extend([set]),
-            None => self.lines.push(Line { level, message, sets: [set].into() }),
+            None => self.lines.push(SummaryLine { level, message, sets: [set].into() }),
         }
     }
 }
 
-impl Line {
+impl SummaryLine {
     fn log(&self) {
         let (message, count, sets) = (&self.message, self.sets.len(), ranges(&self.sets));
         match self.level {
@@ -93,10 +94,10 @@ pub fn record(level: Level, set: KeySet, message: String, details: Arguments<'_>
 pub fn flush() {
     // The lock is released before logging, because the panic hook also calls this function.
     let lines = std::mem::take(&mut pending().lines);
-    lines.iter().for_each(Line::log);
+    lines.iter().for_each(SummaryLine::log);
 }
 
-fn pending() -> MutexGuard<'static, Summary> {
+fn pending() -> MutexGuard<'static, PendingSummary> {
     PENDING.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -128,13 +129,14 @@ mod tests {
 
     #[test]
     fn events_with_the_same_message_share_a_line() {
-        let mut summary = Summary::default();
+        let mut summary = PendingSummary::default();
         for set in [12, 1, 0, 3, 2, 8, 1, u16::MAX] {
             summary.add(Level::INFO, KeySet(set), "removed s1.1".to_owned());
             summary.add(Level::INFO, KeySet(set % 2), "promoted s2.1".to_owned());
         }
-        let show =
-            |line: &Line| format!("{} {} {}", line.message, line.sets.len(), ranges(&line.sets));
+        let show = |line: &SummaryLine| {
+            format!("{} {} {}", line.message, line.sets.len(), ranges(&line.sets))
+        };
         let lines: Vec<String> = summary.lines.iter().map(show).collect();
         assert_eq!(lines, ["removed s1.1 7 0-3,8,12,65535", "promoted s2.1 2 0-1"]);
     }

@@ -36,7 +36,7 @@ pub struct ChangeLog {
     /// The log contains all changes after this op, up to `newest`.
     known_from: Op,
     newest: Op,
-    blocks: VecDeque<Block>,
+    blocks: VecDeque<KeyBlock>,
     /// Bytes in all blocks.
     bytes: usize,
     bytes_max: usize,
@@ -44,7 +44,7 @@ pub struct ChangeLog {
 
 /// Keys of consecutive writes.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
-struct Block {
+struct KeyBlock {
     /// The op of the last key.
     last: Op,
     count: u64,
@@ -52,7 +52,7 @@ struct Block {
     keys: Vec<u8>,
 }
 
-impl Block {
+impl KeyBlock {
     /// The keys with their ops.
     fn keys(&self) -> impl Iterator<Item = (Op, &[u8])> {
         let mut rest = &self.keys[..];
@@ -93,7 +93,7 @@ impl ChangeLog {
         if bytes > self.bytes_max {
             return self.restart(op);
         }
-        let fits = |block: &Block| block.keys.len() + bytes <= self.bytes_max / BLOCKS;
+        let fits = |block: &KeyBlock| block.keys.len() + bytes <= self.bytes_max / BLOCKS;
         if !self.blocks.back().is_some_and(fits) {
             let block = self.next_block(bytes);
             self.blocks.push_back(block);
@@ -114,8 +114,8 @@ impl ChangeLog {
 
     /// Returns an empty block. Evicts the oldest blocks until `bytes` more fit, and reuses the last
     /// evicted block's memory.
-    fn next_block(&mut self, bytes: usize) -> Block {
-        let mut free = Block::default();
+    fn next_block(&mut self, bytes: usize) -> KeyBlock {
+        let mut free = KeyBlock::default();
         while self.bytes + bytes.max(self.bytes_max / BLOCKS) > self.bytes_max
             && let Some(oldest) = self.blocks.pop_front()
         {
@@ -147,7 +147,7 @@ impl ChangeLog {
             return None;
         }
         let blocks = self.blocks.iter().skip_while(move |block| block.last <= after);
-        let keys = blocks.flat_map(Block::keys).skip_while(move |&(op, _)| op <= after);
+        let keys = blocks.flat_map(KeyBlock::keys).skip_while(move |&(op, _)| op <= after);
         Some(keys.take_while(move |&(op, _)| op <= through))
     }
 

@@ -52,7 +52,7 @@ pub struct MemoryEngine {
 struct SetData {
     table: HashTable<u32>,
     index: SortedIndex,
-    slots: Slots,
+    slots: RecordSlab,
     tombstones: BTreeMap<Box<[u8]>, Revision>,
     change_log: ChangeLog,
     stats: DataSize,
@@ -60,7 +60,7 @@ struct SetData {
 
 /// A slab of records, with a free list.
 #[derive(Clone, Default)]
-struct Slots {
+struct RecordSlab {
     slots: Vec<StoredRecord>,
     free: Vec<u32>,
 }
@@ -73,11 +73,11 @@ struct StoredRecord {
     /// the padding.
     loss_epoch: LossEpoch,
     key_bytes: u32,
-    body: Body,
+    body: RecordBody,
 }
 
 #[derive(Clone)]
-enum Body {
+enum RecordBody {
     /// The key followed by the value.
     Inline(Box<[u8]>),
     Shared(Box<(Box<[u8]>, Value)>),
@@ -87,9 +87,9 @@ impl StoredRecord {
     fn new(key: &[u8], value: &Value, revision: Revision) -> StoredRecord {
         let key_bytes = u32::try_from(key.len()).expect("no frame holds a key of 4 GiB");
         let body = if value.len() <= COPIED_BYTES_MAX {
-            Body::Inline([key, &value[..]].concat().into())
+            RecordBody::Inline([key, &value[..]].concat().into())
         } else {
-            Body::Shared(Box::new((Box::from(key), detach_value(value))))
+            RecordBody::Shared(Box::new((Box::from(key), detach_value(value))))
         };
         let Revision { loss_epoch, op } = revision;
         StoredRecord { op, loss_epoch, key_bytes, body }
@@ -98,11 +98,13 @@ impl StoredRecord {
     /// Stores a new value for the same key, in place if the length is unchanged.
     fn replace(&mut self, key: &[u8], value: &Value, revision: Revision) {
         match &mut self.body {
-            Body::Inline(bytes) if bytes.len() == key.len() + value.len() => {
+            RecordBody::Inline(bytes) if bytes.len() == key.len() + value.len() => {
                 bytes[key.len()..].copy_from_slice(value);
                 (self.loss_epoch, self.op) = (revision.loss_epoch, revision.op);
             }
-            Body::Inline(_) | Body::Shared(_) => *self = StoredRecord::new(key, value, revision),
+            RecordBody::Inline(_) | RecordBody::Shared(_) => {
+                *self = StoredRecord::new(key, value, revision)
+            }
         }
     }
 
@@ -112,23 +114,23 @@ impl StoredRecord {
 
     fn key(&self) -> &[u8] {
         match &self.body {
-            Body::Inline(bytes) => &bytes[..self.key_bytes as usize],
-            Body::Shared(parts) => &parts.0,
+            RecordBody::Inline(bytes) => &bytes[..self.key_bytes as usize],
+            RecordBody::Shared(parts) => &parts.0,
         }
     }
 
     fn value_bytes(&self) -> &[u8] {
         match &self.body {
-            Body::Inline(bytes) => &bytes[self.key_bytes as usize..],
-            Body::Shared(parts) => &parts.1,
+            RecordBody::Inline(bytes) => &bytes[self.key_bytes as usize..],
+            RecordBody::Shared(parts) => &parts.1,
         }
     }
 
     /// The value for a reader.
     fn value(&self) -> Value {
         match &self.body {
-            Body::Inline(_) => Bytes::copy_from_slice(self.value_bytes()),
-            Body::Shared(parts) => parts.1.clone(),
+            RecordBody::Inline(_) => Bytes::copy_from_slice(self.value_bytes()),
+            RecordBody::Shared(parts) => parts.1.clone(),
         }
     }
 
@@ -136,8 +138,8 @@ impl StoredRecord {
     /// line. The result is meaningless.
     fn prefetch(&self) -> u8 {
         let bytes = match &self.body {
-            Body::Inline(bytes) => bytes,
-            Body::Shared(parts) => &parts.0,
+            RecordBody::Inline(bytes) => bytes,
+            RecordBody::Shared(parts) => &parts.0,
         };
         let lines = bytes.iter().step_by(64).chain(bytes.last());
         lines.fold(0, |sum, byte| sum ^ byte)
@@ -146,13 +148,13 @@ impl StoredRecord {
     /// Length of key and value.
     fn length(&self) -> u64 {
         match &self.body {
-            Body::Inline(bytes) => bytes.len() as u64,
-            Body::Shared(parts) => (parts.0.len() + parts.1.len()) as u64,
+            RecordBody::Inline(bytes) => bytes.len() as u64,
+            RecordBody::Shared(parts) => (parts.0.len() + parts.1.len()) as u64,
         }
     }
 }
 
-impl Slots {
+impl RecordSlab {
     fn get(&self, slot: u32) -> &StoredRecord {
         &self.slots[slot as usize]
     }
@@ -169,14 +171,14 @@ impl Slots {
 
     fn take(&mut self, slot: u32) -> StoredRecord {
         self.free.push(slot);
-        let body = Body::Inline(Box::default());
+        let body = RecordBody::Inline(Box::default());
         let Revision { loss_epoch, op } = Revision::default();
         let empty = StoredRecord { op, loss_epoch, key_bytes: 0, body };
         std::mem::replace(&mut self.slots[slot as usize], empty)
     }
 }
 
-impl SlotKeys for Slots {
+impl SlotKeys for RecordSlab {
     fn key(&self, slot: u32) -> &[u8] {
         self.get(slot).key()
     }
@@ -216,10 +218,10 @@ impl MemoryEngine {
             let slot = contents.table.find(hash(key), |_| true)?;
             Some((&contents.slots, *slot))
         };
-        let located: Vec<(&Slots, u32)> = keys.iter().filter_map(locate).collect();
-        let stored = |&(slots, slot): &(&Slots, u32)| (*slots).get(slot).op.0;
+        let located: Vec<(&RecordSlab, u32)> = keys.iter().filter_map(locate).collect();
+        let stored = |&(slots, slot): &(&RecordSlab, u32)| (*slots).get(slot).op.0;
         black_box(located.iter().map(stored).fold(0, u64::wrapping_add));
-        let body = |&(slots, slot): &(&Slots, u32)| (*slots).get(slot).prefetch();
+        let body = |&(slots, slot): &(&RecordSlab, u32)| (*slots).get(slot).prefetch();
         black_box(located.iter().map(body).fold(0, u8::wrapping_add));
     }
 

@@ -30,7 +30,7 @@ const WAITING_MAX: usize = 4_096;
 
 /// A point or range query on the base store.
 #[derive(Clone, Debug, Eq, PartialEq)]
-enum Query {
+enum StoreQuery {
     Get(KeySet, Key),
     Range(KeySet, Bound<Key>, ScanLimit),
 }
@@ -44,11 +44,11 @@ enum QueryResult {
 /// A query that runs outside the worker's thread.
 pub struct DiskRead {
     base: Arc<dyn BaseStore>,
-    query: Query,
+    query: StoreQuery,
 }
 
 /// A query and its result.
-pub struct DiskReadResult(Query, QueryResult);
+pub struct DiskReadResult(StoreQuery, QueryResult);
 
 impl DiskRead {
     /// Runs the query. Blocks on disk I/O.
@@ -57,8 +57,8 @@ impl DiskRead {
     /// The store cannot be read.
     pub fn read(self) -> Result<DiskReadResult, BaseError> {
         let answer = match &self.query {
-            Query::Get(set, key) => QueryResult::RecoveredEngine(self.base.get(*set, key)?),
-            Query::Range(set, from, limit) => {
+            StoreQuery::Get(set, key) => QueryResult::RecoveredEngine(self.base.get(*set, key)?),
+            StoreQuery::Range(set, from, limit) => {
                 let from = from.as_ref().map(|key| &key[..]);
                 QueryResult::Page(self.base.range(*set, from, *limit)?)
             }
@@ -77,8 +77,8 @@ struct NonBlockingStore {
 #[derive(Default)]
 struct State {
     is_non_blocking: bool,
-    cached: Vec<(Query, QueryResult)>,
-    miss: Option<Query>,
+    cached: Vec<(StoreQuery, QueryResult)>,
+    miss: Option<StoreQuery>,
 }
 
 impl NonBlockingStore {
@@ -88,7 +88,7 @@ impl NonBlockingStore {
 
     /// The cached result of `query`, or `None` in blocking mode. A miss is recorded and returned as
     /// an error, which aborts the attempt.
-    fn cached(&self, query: Query) -> Result<Option<QueryResult>, BaseError> {
+    fn cached(&self, query: StoreQuery) -> Result<Option<QueryResult>, BaseError> {
         let mut state = self.state();
         if !state.is_non_blocking {
             return Ok(None);
@@ -179,7 +179,7 @@ impl AsyncReads {
         self.lookup.take()
     }
 
-    fn look_up(&mut self, query: Query) {
+    fn look_up(&mut self, query: StoreQuery) {
         self.lookup = Some(DiskRead { base: self.store.base.clone(), query });
     }
 
@@ -188,7 +188,7 @@ impl AsyncReads {
         &self,
         layers: &Layers,
         read: &StoreRead,
-    ) -> Result<Result<WorkerInput, Query>, BaseError> {
+    ) -> Result<Result<WorkerInput, StoreQuery>, BaseError> {
         self.store.state().is_non_blocking = true;
         let answer = layers.answer(read);
         let mut state = self.store.state();
@@ -202,14 +202,14 @@ impl AsyncReads {
 
 impl BaseStore for NonBlockingStore {
     fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<(Value, Revision)>, BaseError> {
-        match self.cached(Query::Get(set, Key::copy_from_slice(key)))? {
+        match self.cached(StoreQuery::Get(set, Key::copy_from_slice(key)))? {
             Some(QueryResult::RecoveredEngine(found)) => Ok(found),
             Some(QueryResult::Page(_)) | None => self.base.get(set, key),
         }
     }
 
     fn range(&self, set: KeySet, from: Bound<&[u8]>, limit: ScanLimit) -> Result<Page, BaseError> {
-        match self.cached(Query::Range(set, from.map(Key::copy_from_slice), limit))? {
+        match self.cached(StoreQuery::Range(set, from.map(Key::copy_from_slice), limit))? {
             Some(QueryResult::Page(page)) => Ok(page),
             Some(QueryResult::RecoveredEngine(_)) | None => self.base.range(set, from, limit),
         }

@@ -79,8 +79,8 @@ impl fmt::Display for DurableError {
             DurableError::BaseStore(error) => error.fmt(f),
             DurableError::KeySets { found, configured } => write!(
                 f,
-                "the store contains key set {found}, but cluster.toml has key_sets = {configured}: set \
-                 the value that the cluster was created with"
+                "the store contains key set {found}, but cluster.toml has key_sets = {configured}: \
+                 set the value that the cluster was created with"
             ),
         }
     }
@@ -185,7 +185,7 @@ impl DurableEngine {
         } else {
             (None, base)
         };
-        let mut replay = Replay {
+        let mut replay = LogReplay {
             layers: Layers::new(key_sets, base),
             stored: vec![StoredReplica::default(); usize::from(key_sets)],
             identity: meta.identity,
@@ -227,7 +227,7 @@ impl DurableEngine {
             return Err(error);
         }
         let log = log?;
-        let Replay { mut layers, stored, identity, .. } = replay;
+        let LogReplay { mut layers, stored, identity, .. } = replay;
         // No chunk of a copy from before the restart can arrive, so tombstones are not needed.
         (0..key_sets).for_each(|set| layers.drop_tombstones(KeySet(set)));
         let sets = (0..).map(KeySet).zip(&stored);
@@ -403,14 +403,14 @@ impl DurableEngine {
 }
 
 /// The state during log replay.
-struct Replay {
+struct LogReplay {
     layers: Layers,
     stored: Vec<StoredReplica>,
     identity: Option<Incarnation>,
     dedup_records_max: usize,
 }
 
-impl Replay {
+impl LogReplay {
     fn take(&mut self, record: LogRecord) -> Result<(), DurableError> {
         let layers = &mut self.layers;
         if let Some(set) = record.set()

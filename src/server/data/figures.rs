@@ -19,7 +19,7 @@ use tandem_replication::replica::Replica;
 use super::plan::Plan;
 use super::warmup::{self, Warmup};
 use super::worker::Driver;
-use crate::metrics::{MetricsSource, Sheet, Waits};
+use crate::metrics::{LatencyHistogram, MetricsSource, Sheet};
 
 /// One request in so many is timed.
 const TIMED: u64 = 64;
@@ -33,9 +33,9 @@ const EVERY: Duration = Duration::from_secs(1);
 /// What all workers of a server note together.
 #[derive(Debug, Default)]
 pub struct Shared {
-    requests: [Waits; Command::NAMES.len()],
+    requests: [LatencyHistogram; Command::NAMES.len()],
     /// From the first batch that waits for the disk until it is durable.
-    pub syncs: Waits,
+    pub syncs: LatencyHistogram,
 }
 
 /// The figures of one worker.
@@ -76,7 +76,7 @@ impl Figures {
 
     /// What the server waits for its disk.
     #[must_use]
-    pub fn syncs(&self) -> Waits {
+    pub fn syncs(&self) -> LatencyHistogram {
         self.waits.syncs.clone()
     }
 

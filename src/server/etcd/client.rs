@@ -54,7 +54,7 @@ enum Latency {
 
 /// One attempt's destination and limit.
 #[derive(Clone, Copy)]
-struct Attempt<'a> {
+struct CallAttempt<'a> {
     endpoint: &'a str,
     round: usize,
     timeout_max: Duration,
@@ -88,7 +88,7 @@ impl EtcdClient {
         loop {
             let turn = self.failovers.load(Ordering::Relaxed);
             let (endpoint, round) = (&self.endpoints[turn % endpoints], turn / endpoints);
-            let attempt = Attempt { endpoint, round, timeout_max };
+            let attempt = CallAttempt { endpoint, round, timeout_max };
             let error = match self.send_as_user(attempt, method, &body) {
                 Err(error @ CallError::Unavailable(_)) => unavailable.insert(error).clone(),
                 // The refusal is not final while an unavailable member may come back.
@@ -110,7 +110,7 @@ impl EtcdClient {
 
     fn send_as_user(
         &self,
-        attempt: Attempt<'_>,
+        attempt: CallAttempt<'_>,
         method: &'static str,
         body: &str,
     ) -> Result<Value, CallError> {
@@ -141,7 +141,7 @@ impl EtcdClient {
 
     fn authenticate(
         &self,
-        attempt: Attempt<'_>,
+        attempt: CallAttempt<'_>,
         name: &str,
         file: &Path,
     ) -> Result<Token, CallError> {
@@ -170,7 +170,7 @@ impl EtcdClient {
     /// left quickly, and long after a timeout, so that a slow etcd can finish.
     fn send(
         &self,
-        Attempt { endpoint, round, timeout_max }: Attempt<'_>,
+        CallAttempt { endpoint, round, timeout_max }: CallAttempt<'_>,
         token: Option<&str>,
         method: &'static str,
         body: &str,

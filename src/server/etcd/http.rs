@@ -23,11 +23,11 @@ type FileVersions = Vec<Option<(u64, u64, i64, i64)>>;
 pub struct Http {
     files: TlsFiles,
     resolver: CachingResolver,
-    current: Mutex<Pool>,
+    current: Mutex<AgentPool>,
 }
 
 #[derive(Debug)]
-struct Pool {
+struct AgentPool {
     versions: FileVersions,
     round: usize,
     agent: Agent,
@@ -49,7 +49,7 @@ impl Http {
     fn with_resolver(files: TlsFiles, resolver: CachingResolver) -> Result<Http, String> {
         let versions = files.versions();
         let agent = agent(files.config()?, resolver.clone());
-        Ok(Http { files, resolver, current: Mutex::new(Pool { versions, round: 0, agent }) })
+        Ok(Http { files, resolver, current: Mutex::new(AgentPool { versions, round: 0, agent }) })
     }
 
     /// The number of rounds that try every known address of every host.

@@ -4,7 +4,7 @@
 //!   PREFIX/CLUSTER/active         the active metaserver: see `term`
 //!   PREFIX/CLUSTER/batch          the latest batch: "TERM.NUMBER"
 //!   PREFIX/CLUSTER/rows/KIND.PAGE the rows of a kind whose ID is PAGE modulo `PAGES`
-//!   PREFIX/CLUSTER/rows/KIND.0    all rows of an extension kind (`tandem_disk::rows::is_extension`)
+//!   PREFIX/CLUSTER/rows/KIND.0    all rows of an extension kind (`rows::is_extension`)
 //!   PREFIX/CLUSTER/rows/KIND.N    parts of such a page, if it is large: see `parts`
 //!   PREFIX/CLUSTER/rows/255.ID    a running standby: see `registry`
 //! ```

@@ -156,7 +156,7 @@ impl Acceptor for ClientListener {
     }
 
     fn on_connection(&self, connection: Connection) {
-        let reader = ClientReader {
+        let reader = ClientRequestReader {
             admin: connection.party().role == PartyRole::Admin,
             connection: connection.clone(),
             view: self.view.clone(),
@@ -168,7 +168,7 @@ impl Acceptor for ClientListener {
     }
 }
 
-struct ClientReader {
+struct ClientRequestReader {
     connection: Connection,
     admin: bool,
     view: SharedView,
@@ -187,7 +187,7 @@ fn answer(connection: &Connection, id: u64, answer: ClusterAnswer) {
     }
 }
 
-impl FrameHandler for ClientReader {
+impl FrameHandler for ClientRequestReader {
     fn on_frame(&mut self, _: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let id = frame.request;
         let request = wire::decode_cluster_request(frame).map_err(CloseReason::Wire)?;

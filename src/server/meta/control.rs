@@ -131,7 +131,7 @@ pub async fn serve(control: ControlThread, stop: impl Future<Output = ()>) -> Re
     let file = FileWatcher::start(driver.clone(), &config, &reset_seed, lists);
     driver.with(|machine, runtime| machine.cluster_settings().map(|it| runtime.enforce(it)));
     let mut servers =
-        supervisor::Supervisor::new(driver.clone(), &config, control.endings.clone())?;
+        supervisor::ServerSupervisor::new(driver.clone(), &config, control.endings.clone())?;
     servers.find();
     if child_ended.is_some() {
         let interval = Duration::from(heartbeat.scaled(1, 2));

@@ -12,12 +12,12 @@ use tokio::task::{JoinHandle, spawn_local};
 const CONNECTIONS_MAX: usize = 64;
 
 /// How recently a connection was used, on a logical clock that all connections share.
-pub struct Activity {
+pub struct ConnectionActivity {
     clock: Rc<Cell<u64>>,
     last: Cell<u64>,
 }
 
-impl Activity {
+impl ConnectionActivity {
     /// Makes the connection the most recently used one.
     pub fn touch(&self) {
         self.clock.set(self.clock.get() + 1);
@@ -32,14 +32,14 @@ impl Activity {
 
 /// The tasks that serve connections.
 #[derive(Default)]
-pub struct Connections {
+pub struct HttpConnections {
     clock: Rc<Cell<u64>>,
-    open: Vec<(Rc<Activity>, JoinHandle<()>)>,
+    open: Vec<(Rc<ConnectionActivity>, JoinHandle<()>)>,
 }
 
-impl Connections {
-    /// Spawns the task of a new connection, which keeps its `Activity` up to date.
-    pub async fn spawn<F>(&mut self, serve: impl FnOnce(Rc<Activity>) -> F)
+impl HttpConnections {
+    /// Spawns the task of a new connection, which keeps its `ConnectionActivity` up to date.
+    pub async fn spawn<F>(&mut self, serve: impl FnOnce(Rc<ConnectionActivity>) -> F)
     where
         F: Future<Output = ()> + 'static,
     {
@@ -52,7 +52,8 @@ impl Connections {
             // Waits until the socket is closed. The error only says that the task was aborted.
             let _ = task.await;
         }
-        let activity = Rc::new(Activity { clock: self.clock.clone(), last: Cell::new(0) });
+        let activity =
+            Rc::new(ConnectionActivity { clock: self.clock.clone(), last: Cell::new(0) });
         activity.touch();
         self.open.push((activity.clone(), spawn_local(serve(activity))));
     }

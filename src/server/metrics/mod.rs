@@ -34,11 +34,11 @@ use tandem_net as net;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, oneshot};
 
-use self::connections::{Activity, Connections};
+use self::connections::{ConnectionActivity, HttpConnections};
 use self::snapshot::Exposition;
 use crate::https::{ReloadingAcceptor, TlsIdentity};
 
-pub use snapshot::{Labels, Sheet, Waits};
+pub use snapshot::{Labels, LatencyHistogram, Sheet};
 
 /// The maximum number of live status pages. The remaining connections are left to scrapers.
 const VIEWERS_MAX: usize = 8;
@@ -46,8 +46,9 @@ const VIEWERS_MAX: usize = 8;
 const PAGE: &str = include_str!("page.html");
 
 /// The Content-Security-Policy: the page loads no external resources.
-const CONTENT_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
-                      connect-src 'self'; img-src data:; frame-ancestors 'none'";
+const CONTENT_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; \
+                              script-src 'unsafe-inline'; connect-src 'self'; \
+                              img-src data:; frame-ancestors 'none'";
 
 /// The maximum age of a connection, so that a hung scraper frees its slot.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
@@ -139,7 +140,7 @@ async fn serve(
 ) {
     let (source, acceptor) = (Rc::new(source), Rc::new(acceptor));
     let viewers = Arc::new(Semaphore::new(VIEWERS_MAX));
-    let mut connections = Connections::default();
+    let mut connections = HttpConnections::default();
     loop {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
@@ -150,7 +151,7 @@ async fn serve(
             }
         };
         let (source, viewers, acceptor) = (source.clone(), viewers.clone(), acceptor.clone());
-        let task = |activity: Rc<Activity>| async move {
+        let task = |activity: Rc<ConnectionActivity>| async move {
             let answer = service_fn(move |request| {
                 let (source, viewers) = (source.clone(), viewers.clone());
                 let activity = activity.clone();

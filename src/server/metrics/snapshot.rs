@@ -54,16 +54,16 @@ pub struct Sheet(Registry);
 
 /// A histogram of durations in seconds. Clones share the buckets.
 #[derive(Clone, Debug)]
-pub struct Waits(Histogram);
+pub struct LatencyHistogram(Histogram);
 
-impl Default for Waits {
+impl Default for LatencyHistogram {
     /// Exponential buckets from 20 us to 10 s.
-    fn default() -> Waits {
-        Waits(Histogram::new(exponential_buckets(20e-6, 2.0, 20)))
+    fn default() -> LatencyHistogram {
+        LatencyHistogram(Histogram::new(exponential_buckets(20e-6, 2.0, 20)))
     }
 }
 
-impl Waits {
+impl LatencyHistogram {
     pub fn note(&self, seconds: f64) {
         self.0.observe(seconds);
     }
@@ -140,9 +140,11 @@ impl Sheet {
         name: &str,
         help: &str,
         label: &'static str,
-        rows: impl IntoIterator<Item = (&'a &'static str, &'a Waits)>,
+        rows: impl IntoIterator<Item = (&'a &'static str, &'a LatencyHistogram)>,
     ) {
-        let row = |(of, waits): (&&str, &Waits)| ([(label, (*of).to_owned())], waits.0.clone());
+        let row = |(of, waits): (&&str, &LatencyHistogram)| {
+            ([(label, (*of).to_owned())], waits.0.clone())
+        };
         self.0.register(name, help, LabeledHistograms(rows.into_iter().map(row).collect()));
     }
 
@@ -170,7 +172,7 @@ mod tests {
         let mut sheet = Sheet::default();
         sheet.counters("requests", "Requests", [(vec![("operation", "get".to_owned())], 7)]);
         sheet.gauge("clients", "Clients", 3.0);
-        let waits = Waits::default();
+        let waits = LatencyHistogram::default();
         waits.note(0.001);
         sheet.waits("request_seconds", "Waits", "operation", [(&"get", &waits)]);
         let text = sheet.text(Exposition::OpenMetrics);

@@ -130,7 +130,7 @@ fn head(number: u64, offset: u64, length: u32, payload: &[u8]) -> [u8; FRAME_HEA
 }
 
 /// The result of parsing the bytes at a frame boundary.
-pub enum Frame<'a> {
+pub enum LogFrame<'a> {
     /// A valid frame, with its payload still masked.
     Intact(&'a [u8]),
     /// Nothing was written from here on.
@@ -141,26 +141,26 @@ pub enum Frame<'a> {
     Corrupt,
 }
 
-pub fn frame(number: u64, bytes: &[u8], at: usize) -> Frame<'_> {
+pub fn frame(number: u64, bytes: &[u8], at: usize) -> LogFrame<'_> {
     let rest = &bytes[at..];
     if rest.first().is_none_or(|&first| first == 0) {
-        return if rest.iter().all(|&byte| byte == 0) { Frame::End } else { Frame::Torn };
+        return if rest.iter().all(|&byte| byte == 0) { LogFrame::End } else { LogFrame::Torn };
     }
     let torn_or_corrupt = |part: &[u8]| {
         let torn = part.last() == Some(&0) || has_hole(part, at);
-        if torn { Frame::Torn } else { Frame::Corrupt }
+        if torn { LogFrame::Torn } else { LogFrame::Corrupt }
     };
-    let Some(head) = rest.get(..FRAME_HEAD_BYTES) else { return Frame::Corrupt };
+    let Some(head) = rest.get(..FRAME_HEAD_BYTES) else { return LogFrame::Corrupt };
     let check = checksum(number, at as u64, &head[..5]);
     if head[0] != HEAD_MARK || head[5..8] != check.to_le_bytes()[..3] {
         return torn_or_corrupt(head);
     }
     let length = u32::from_le_bytes([head[1], head[2], head[3], head[4]]) as usize;
     let total = FRAME_HEAD_BYTES.saturating_add(length).saturating_add(1);
-    let Some(frame) = rest.get(..total) else { return Frame::Corrupt };
+    let Some(frame) = rest.get(..total) else { return LogFrame::Corrupt };
     let payload = &frame[FRAME_HEAD_BYTES..total - 1];
     if checksum(number, at as u64, payload) == read_u64(head, 8) && frame[total - 1] == END_MARK {
-        Frame::Intact(payload)
+        LogFrame::Intact(payload)
     } else {
         torn_or_corrupt(frame)
     }

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use tandem_os::persist::written;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::frames::{Frame, HEADER_BYTES, Predecessor, frame, header, read_header, unmask};
+use super::frames::{HEADER_BYTES, LogFrame, Predecessor, frame, header, read_header, unmask};
 use crate::durable::files::LogDirectory;
 use crate::durable::log::{LogError, ReplayError, io_error, name_of};
 
@@ -141,7 +141,7 @@ fn is_discardable(
 ) -> Result<bool, LogError> {
     let is_empty = |it: &LoadedFile| {
         let first = frame(it.number, &it.bytes, HEADER_BYTES);
-        !it.predecessor.synced && !matches!(first, Frame::Intact(_) | Frame::Corrupt)
+        !it.predecessor.synced && !matches!(first, LogFrame::Intact(_) | LogFrame::Corrupt)
     };
     if !is_empty(next) {
         return Ok(false);
@@ -174,13 +174,13 @@ fn replay(
     let mut at = HEADER_BYTES;
     loop {
         match frame(*number, bytes, at) {
-            Frame::Intact(payload) => {
+            LogFrame::Intact(payload) => {
                 replay_payload(&unmask(payload)).map_err(|refused| refused.at(name, at))?;
                 at += usize::try_from(super::frames::frame_bytes(payload.len())).unwrap_or(0);
             }
-            Frame::End if until.is_none() || at == limit => return Ok(at),
+            LogFrame::End if until.is_none() || at == limit => return Ok(at),
             torn => {
-                let end = if matches!(torn, Frame::Corrupt) { None } else { lost(at)? };
+                let end = if matches!(torn, LogFrame::Corrupt) { None } else { lost(at)? };
                 let detail = || format!("incomplete record at byte {at}");
                 return end.ok_or_else(|| LogError::corrupt(name, detail()));
             }

@@ -25,7 +25,7 @@ use tandem_disk::durable::{Batch, Checkpoint, DiskRead, DiskReadResult, Overlay}
 use tandem_os::clock;
 use tokio::sync::mpsc as queue;
 
-use crate::metrics::Waits;
+use crate::metrics::LatencyHistogram;
 
 /// Pause before work that a full disk refused is retried.
 pub(super) const FULL_RETRY: Duration = Duration::from_millis(250);
@@ -71,7 +71,7 @@ impl Disk {
         base: Arc<dyn BaseStore>,
         told: queue::UnboundedSender<Told>,
         hold_max: Duration,
-        syncs: Waits,
+        syncs: LatencyHistogram,
     ) -> Result<Disk> {
         let (work, inbox) = mpsc::channel();
         let (merges, awaited) = mpsc::channel();
@@ -164,7 +164,7 @@ struct Writer {
     /// The disk had no room for the first item of `waiting`.
     full: bool,
     /// How long batches took.
-    syncs: Waits,
+    syncs: LatencyHistogram,
 }
 
 impl Writer {

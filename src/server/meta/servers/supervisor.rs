@@ -25,7 +25,7 @@ use crate::process::{Exited, Launch, Spawner, log_in, notify};
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Supervises the servers with `spawn = true`.
-pub struct Supervisor {
+pub struct ServerSupervisor {
     driver: Driver,
     spawner: Spawner,
     /// The log file of each supervised server.
@@ -35,10 +35,15 @@ pub struct Supervisor {
     unclear: BTreeMap<ServerId, String>,
 }
 
-impl Supervisor {
-    pub fn new(driver: Driver, config: &ClusterConfig, endings: ExitReports) -> Result<Supervisor> {
+impl ServerSupervisor {
+    pub fn new(
+        driver: Driver,
+        config: &ClusterConfig,
+        endings: ExitReports,
+    ) -> Result<ServerSupervisor> {
         let (spawner, unclear) = (Spawner::new(BTreeMap::new()), BTreeMap::new());
-        let mut servers = Supervisor { driver, spawner, logs: BTreeMap::new(), endings, unclear };
+        let mut servers =
+            ServerSupervisor { driver, spawner, logs: BTreeMap::new(), endings, unclear };
         servers.list(config)?;
         Ok(servers)
     }
