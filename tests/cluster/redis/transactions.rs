@@ -94,7 +94,8 @@ fn a_transaction_with_an_oversized_reply_is_not_applied() {
 
 #[test]
 fn watch_notices_a_key_that_was_created_and_deleted_also_across_a_failover() {
-    let mut cluster = TestCluster::start(&Plan { key_sets: 1, ..Plan::default() });
+    // A respawned server would become primary again, without the history of deletes.
+    let mut cluster = TestCluster::start(&Plan { key_sets: 1, spawn: false, ..Plan::default() });
     let primary = busiest(&until_healthy(&client(&cluster)));
     let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
     let [mut changed, mut unchanged, mut other] = [(); 3].map(|()| sidecar.connect());

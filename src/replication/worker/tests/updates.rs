@@ -115,7 +115,7 @@ fn the_values_that_a_transaction_produces_are_limited_together() {
     let mut stage = open_primary(Limits::default());
     let grow = |key| update(key, Only::Always, Action::Overwrite(600_000), "x");
     let number = stage.transact(vec![grow("a"), grow("b")]);
-    assert!(matches!(stage.answer(number), Some(Reply::Refused(Refusal::ValueTooLarge { .. }))));
+    assert!(matches!(stage.answer(number), Some(Reply::Refused(Refusal::TransactionTooLarge { .. }))));
 }
 
 #[test]
@@ -164,9 +164,9 @@ fn a_malformed_transaction_is_refused() {
     let twice = vec![update("a", Only::Always, put(), "1"), update("a", Only::Always, put(), "2")];
     let without_key =
         vec![update("a", Only::Always, put(), "1"), update("", Only::Always, put(), "2")];
-    for updates in [twice, without_key] {
+    for (updates, refusal) in [(twice, Refusal::Malformed), (without_key, Refusal::EmptyKey)] {
         let number = stage.transact(updates);
-        assert_eq!(stage.answer(number), Some(&Reply::Refused(Refusal::Malformed)));
+        assert_eq!(stage.answer(number), Some(&Reply::Refused(refusal)));
     }
 }
 
