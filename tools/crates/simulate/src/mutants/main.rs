@@ -24,7 +24,7 @@ use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
 use tandem_protocol::mutants::Mutant;
 
-use crate::Output;
+use tandem_simulate::Output;
 use crate::hunt::{Hunt, replay, search};
 use crate::kills::Kills;
 use crate::report::Row;
