@@ -10,12 +10,12 @@ use tandem_protocol::types::Ticket;
 use tandem_protocol::types::{KeySet, LinkId, Member, Op, ServerId, WorkerId};
 use tandem_protocol::view::View;
 
-/// What happens to the metaserver.
+/// An event that the driver delivers to the metaserver.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum MetaInput {
     Tick,
-    /// A server's control link is up: its certificate names `server`; `member` is what its
-    /// `Hello` claims, incarnation 0 before registration.
+    /// A control link has opened. The certificate authenticates the server of `member`. The
+    /// incarnation is the one that the `Hello` claims, and 0 before registration.
     ServerUp {
         link: LinkId,
         member: Member,
@@ -28,7 +28,7 @@ pub enum MetaInput {
         link: LinkId,
         message: ToMeta,
     },
-    /// A client's or an administrator's request; `admin` by certificate.
+    /// A request of a client. `admin` is whether its certificate is an administrator's.
     Request {
         ticket: Ticket,
         request: ClusterRequest,
@@ -38,11 +38,11 @@ pub enum MetaInput {
     Persisted {
         number: u64,
     },
-    /// The disk is full: `Persist` effects wait for room. `durable` is what the disk holds.
+    /// The disk is full, and `Persist` effects wait for space. `durable` is the disk's content.
     DiskFull {
         durable: Vec<MetaRecord>,
     },
-    /// The disk has room again.
+    /// The disk has space again.
     DiskRoomy,
     /// The content of `cluster.toml`, or why it is unusable: before the first `Tick`, and after
     /// every change.
@@ -52,7 +52,7 @@ pub enum MetaInput {
     Refused {
         member: Member,
     },
-    /// A process that was spawned, or adopted, for `server` has ended, as the kernel reports.
+    /// The kernel reports the exit of a process that was spawned or adopted for `server`.
     ProcessExited {
         server: ServerId,
         process: u32,
@@ -64,7 +64,7 @@ pub enum MetaInput {
     },
 }
 
-/// What the metaserver wants done.
+/// An action that the metaserver requests from its driver.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum MetaEffect {
     /// Make these records durable, in one transaction; completes as `Persisted`.
@@ -76,7 +76,7 @@ pub enum MetaEffect {
         link: LinkId,
         message: ToServer,
     },
-    /// As a datagram.
+    /// Like `Send`, but unreliable.
     SendDatagram {
         link: LinkId,
         message: ToServer,
@@ -89,15 +89,16 @@ pub enum MetaEffect {
         ticket: Ticket,
         answer: ClusterAnswer,
     },
-    /// Start a process for `server`; only where `spawn = true`.
+    /// Start a process for `server`, which has `spawn = true`.
     Spawn {
         server: ServerId,
     },
-    /// The durable view, which the driver hands out to clients.
+    /// The durable view, which the driver serves to clients.
     ViewChanged {
         view: View,
     },
-    /// The stop of the cluster is over: the process may end. The servers in `left` may still run.
+    /// The cluster stop has finished, and the process may exit. The servers in `left` may still
+    /// run.
     MayExit {
         left: Vec<ServerId>,
     },
@@ -110,20 +111,18 @@ pub enum MetaEffect {
     },
 }
 
-/// What the metaserver reports for the log; the driver words it.
+/// An event for the log. The driver formats the message.
 ///
 /// - `Unfit`: the metaserver refuses a server whose state is newer than its own.
-/// - `WentBack`: a server's disk and process were put back in time together.
-/// - `Outdated`: a server knows a configuration that this metaserver never made, so the
-///   metaserver's state is old.
-/// - `NeverIssued`: a server has an incarnation that this metaserver never issued, so the
-///   metaserver's state is old.
-/// - `StaysOutdated`: what prevents the metaserver from bringing its state up to date.
-/// - `CaughtUp`: the servers from whose reports the new state is made.
+/// - `WentBack`: a server's disk and process were rolled back together.
+/// - `Outdated`: a server knows a configuration that this metaserver never installed.
+/// - `NeverIssued`: a server has an incarnation that this metaserver never issued.
+/// - `StaysOutdated`: the gaps that prevent an outdated metaserver from catching up.
+/// - `CaughtUp`: the servers from whose reports the new state was built.
 /// - `Raised`: a key set continues with its data in a higher loss epoch.
-/// - `TakenBack`: a lost key set goes on from an old copy.
+/// - `TakenBack`: a lost key set was reopened from a stale replica.
 /// - `Gone`: a key set is served without some of its acknowledged writes.
-/// - `Replaced`: in how many key sets other servers take the places of `server`.
+/// - `Replaced`: the number of key sets in which other servers replace `server`.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum MetaNote {
     LostWrite {

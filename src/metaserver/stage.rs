@@ -1,9 +1,9 @@
-//! A stage for the metaserver: its disk, and fake servers around it. Unit tests use it, and so does
-//! what measures the metaserver.
+//! A test harness for the metaserver, with a fake disk and fake servers. Unit tests and benchmarks
+//! use it.
 //!
-//! Time moves in steps of half a heartbeat. In every step each server that is up sends a heartbeat
-//! that follows from its own merged view, and answers the messages that it was sent. If a test
-//! wants anything else, it sets a field of `Fake` or sends a message by hand.
+//! Time advances in steps of half a heartbeat. In each step, every server that is up sends a
+//! heartbeat that reflects its own view, and replies to the messages that it has received. For any
+//! other behavior, a test sets a field of `Fake` or sends a message itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -35,26 +35,26 @@ pub const CLUSTER: ClusterId = ClusterId([7; 16]);
 /// How many steps a test waits for a condition.
 const STEPS_MAX: usize = 2_000;
 
-/// A server as the metaserver sees it.
+/// A fake server.
 pub struct Fake {
     pub member: Member,
     pub link: LinkId,
     pub view: View,
-    /// It sends heartbeats, and answers questions.
+    /// It sends heartbeats and replies to queries.
     pub up: bool,
-    /// Suspected servers that it still hears.
+    /// The suspected servers from which it still receives messages.
     pub hears: BTreeSet<ServerId>,
-    /// Followers from which it gets nothing.
+    /// The followers from which it receives nothing.
     pub misses: BTreeSet<ServerId>,
-    /// Its last prepared op, in every set.
+    /// Its last prepared op, in every key set.
     pub last_op: Op,
-    /// As primary it reports its sets as open.
+    /// As a primary, it reports its key sets as open.
     pub serves: bool,
-    /// It obeys copy and handover orders.
+    /// It executes copy and handover commands.
     pub obeys: bool,
-    /// It asks to be removed from key sets where it is not needed.
+    /// It requests its removal from key sets in which it is surplus.
     pub departs: bool,
-    /// It reports what it knows to a metaserver that asks.
+    /// It replies to `ReportState`.
     pub reports_state: bool,
     process: u32,
     sequence: u64,
@@ -67,7 +67,7 @@ pub struct Cluster {
     pub now: Time,
     /// Everything persisted, in order.
     pub disk: Vec<MetaRecord>,
-    /// Persists that are issued and not durable, while `slow_disk`.
+    /// The `Persist` effects that are not durable yet, while `slow_disk` is set.
     pub writing: Vec<(u64, Vec<MetaRecord>)>,
     pub slow_disk: bool,
     /// The number of transactions that were issued.
@@ -78,12 +78,12 @@ pub struct Cluster {
     pub notes: Vec<MetaNote>,
     pub spawned: Vec<ServerId>,
     pub replies: Vec<ClusterAnswer>,
-    /// The servers that may still run when the metaserver may end.
+    /// Set by `MayExit`: the servers that may still run.
     pub ended: Option<Vec<ServerId>>,
     pub link_last: u64,
     /// Measures the time that the metaserver takes.
     pub clock: Option<fn() -> Time>,
-    /// Whether the time for taking in heartbeats is measured too.
+    /// Whether the measurement includes the handling of heartbeats.
     pub counts_heartbeats: bool,
     pub spent: Span,
     process_last: u32,
@@ -109,7 +109,7 @@ pub fn settings(servers: u16, key_sets: u16, copies: u16) -> MetaSettings {
 }
 
 impl Cluster {
-    /// A metaserver on empty state, without servers.
+    /// A metaserver with an empty state and no servers.
     pub fn empty(settings: MetaSettings) -> Cluster {
         let now = Time(1_000_000_000);
         Cluster {
@@ -134,7 +134,7 @@ impl Cluster {
         }
     }
 
-    /// A born cluster whose servers are all up and whose preferred primaries are open.
+    /// An initialized cluster whose servers are all up and whose preferred primaries are open.
     pub fn born(settings: MetaSettings) -> Cluster {
         let mut cluster = Cluster::empty(settings);
         for (server, _) in cluster.settings.servers.clone() {
@@ -190,7 +190,7 @@ impl Cluster {
         }
     }
 
-    /// The file of metaserver 0 that lists `servers`, and has the other settings of this cluster.
+    /// The file of metaserver 0, with `servers` and this cluster's other settings.
     #[must_use]
     pub fn file(&self, servers: &[u16]) -> SettingsFile {
         let settings = ClusterSettings {
@@ -210,7 +210,7 @@ impl Cluster {
         std::mem::take(&mut self.spent)
     }
 
-    /// The disk finishes all writes that it was given.
+    /// Completes all pending writes.
     pub fn finish_writing(&mut self) {
         for (number, records) in std::mem::take(&mut self.writing) {
             self.disk.extend(records);
@@ -289,7 +289,7 @@ impl Cluster {
         self.servers[&ServerId(server)].process
     }
 
-    /// The metaserver dies and starts again from its disk; the servers dial it again.
+    /// Restarts the metaserver from its disk, and reconnects the servers.
     pub fn restart_meta(&mut self) {
         self.writing.clear();
         self.meta = MetaServer::new(self.settings.clone(), self.disk.clone(), self.now);
@@ -302,19 +302,19 @@ impl Cluster {
         }
     }
 
-    /// Half a heartbeat passes.
+    /// Advances time by half a heartbeat.
     pub fn step(&mut self) {
         self.now += self.settings.timing.heartbeat.scaled(1, 2);
-        let mut said = Vec::new();
+        let mut messages = Vec::new();
         let sent = std::mem::take(&mut self.sent);
         for fake in self.servers.values_mut().filter(|it| it.up) {
-            fake.heartbeat(&mut said);
+            fake.heartbeat(&mut messages);
             let own = fake.link;
             for (_, message) in sent.iter().filter(|(link, _)| *link == own) {
-                fake.answer(message, &mut said);
+                fake.answer(message, &mut messages);
             }
         }
-        for (link, message) in said {
+        for (link, message) in messages {
             self.input(MetaInput::FromServer { link, message });
         }
         self.input(MetaInput::Tick);
@@ -334,7 +334,7 @@ impl Cluster {
             }
             self.step();
         }
-        panic!("waited in vain until {what}: {:#?}", self.status());
+        panic!("timed out waiting until {what}: {:#?}", self.status());
     }
 
     pub fn ask(&mut self, request: ClusterRequest) -> ClusterAnswer {
@@ -351,7 +351,7 @@ impl Cluster {
     pub fn status(&mut self) -> Status {
         match self.ask(ClusterRequest::Status) {
             ClusterAnswer::Status(status) => *status,
-            other => panic!("a status was asked for, this came: {other:?}"),
+            other => panic!("unexpected reply instead of status: {other:?}"),
         }
     }
 
@@ -362,7 +362,7 @@ impl Cluster {
 
     /// The newest recovery.
     pub fn recovery(&mut self) -> Recovery {
-        self.status().recoveries.pop().expect("a recovery was written down")
+        self.status().recoveries.pop().expect("a recovery was recorded")
     }
 
     /// The step that the newest recovery has reached, if there is one.
@@ -370,7 +370,7 @@ impl Cluster {
         self.status().recoveries.last().map(|it| it.step)
     }
 
-    /// Asks for a change in `server`'s name, in the current epoch, and returns the outcome.
+    /// Requests a change on behalf of `server`, in the current epoch, and returns the outcome.
     pub fn change(
         &mut self,
         server: u16,
@@ -440,15 +440,15 @@ impl Fake {
         }
     }
 
-    fn heartbeat(&mut self, said: &mut Vec<(LinkId, ToMeta)>) {
+    fn heartbeat(&mut self, messages: &mut Vec<(LinkId, ToMeta)>) {
         self.sequence += 1;
         if self.member.incarnation > Incarnation(0) {
             let message = ToMeta::Heartbeat { sequence: self.sequence, sets: self.reports() };
-            said.push((self.link, message));
+            messages.push((self.link, message));
         }
     }
 
-    fn answer(&mut self, message: &ToServer, said: &mut Vec<(LinkId, ToMeta)>) {
+    fn answer(&mut self, message: &ToServer, messages: &mut Vec<(LinkId, ToMeta)>) {
         let answer = match message {
             ToServer::Probe { nonce, suspect, sets } => {
                 let report = |&(set, epoch): &(KeySet, Epoch)| ProbeReport {
@@ -486,7 +486,7 @@ impl Fake {
             }
             _ => None,
         };
-        said.extend(answer.map(|message| (self.link, message)));
+        messages.extend(answer.map(|message| (self.link, message)));
         if !self.obeys {
             return;
         }
@@ -500,7 +500,7 @@ impl Fake {
         for &(set, epoch) in sets {
             self.number += 1;
             let id = ChangeId { member: self.member, number: self.number };
-            said.push((self.link, ToMeta::Change { id, set, epoch, kind }));
+            messages.push((self.link, ToMeta::Change { id, set, epoch, kind }));
         }
     }
 }

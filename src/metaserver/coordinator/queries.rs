@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 
+#[cfg(test)]
 use tandem_protocol::message::{Overview, SettingsStatus};
 use tandem_protocol::settings::VersionedSettings;
 use tandem_protocol::space::DataSize;

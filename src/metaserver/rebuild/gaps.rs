@@ -1,44 +1,43 @@
-//! The reasons why a state cannot be rebuilt, with messages that tell what to do.
+//! The reasons why the state cannot be rebuilt, with messages that name the remedy.
 
 use std::fmt;
 
 use tandem_protocol::types::{ClusterId, KeySet, Member, ServerId};
 
-/// One reason why no state is written. `sets` are the key sets that it concerns.
+/// One reason why the rebuild is unsafe. `sets` are the affected key sets.
 #[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub enum Gap {
-    /// No server that answered knows a configuration. Servers that were started since may hold
+    /// No server that responded knows a configuration. Servers that have restarted since may have
     /// everything on their disks.
     Nothing { silent: Vec<ServerId>, anew: Vec<ServerId> },
     /// The servers belong to different clusters.
     Clusters { clusters: Vec<(ClusterId, Vec<ServerId>)> },
-    /// The servers differ about the number of key sets.
+    /// The servers disagree on the number of key sets.
     KeySets { counts: Vec<(usize, Vec<ServerId>)> },
-    /// `cluster.toml` has another number of key sets than the servers' disks.
+    /// `cluster.toml` and the servers' disks disagree on the number of key sets.
     KeySetsSaid { said: usize, found: usize },
-    /// `cluster.toml` asks for fewer copies than any key set has.
+    /// The replication factor in `cluster.toml` is lower than that of every key set.
     Copies { said: u16, fewest: usize },
-    /// The server did not answer, or not all of its workers did.
+    /// The server, or one of its workers, did not respond.
     Silent { server: ServerId, sets: Vec<KeySet> },
-    /// The member's process is gone, and the process that was started since has no memory.
+    /// The member's process has exited, and the new process has no data.
     StartedAnew { member: Member, sets: Vec<KeySet> },
-    /// The member's process is gone, and the process that was started since has the memory of
-    /// another incarnation.
+    /// The member's process has exited, and the new process has the data of another incarnation.
     OtherMemory { member: Member, found: Member, sets: Vec<KeySet> },
-    /// Another incarnation of the member's server answered.
+    /// Another incarnation of the member's server responded.
     Replaced { member: Member, by: Member, sets: Vec<KeySet> },
-    /// The member answered, but other servers know that it was declared dead or superseded.
+    /// The member responded, but other servers know that it was declared dead or superseded.
     CalledDead { member: Member, sets: Vec<KeySet> },
-    /// The member does not hold a complete copy.
+    /// The member does not hold a complete replica.
     NoCopy { member: Member, sets: Vec<KeySet> },
     /// No server knows a configuration of these key sets.
     Unknown { sets: Vec<KeySet> },
-    /// What the servers know kept changing.
+    /// The servers' reports kept changing.
     Unsettled,
 }
 
 impl Gap {
-    /// Its kind, for programs.
+    /// A stable name for machine-readable output.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
@@ -58,7 +57,7 @@ impl Gap {
         }
     }
 
-    /// The server that it is about, if it is about a single one.
+    /// The affected server, if there is exactly one.
     #[must_use]
     pub fn server(&self) -> Option<ServerId> {
         match self {
@@ -78,7 +77,7 @@ impl Gap {
         }
     }
 
-    /// The key sets that it concerns; empty if it concerns all of them.
+    /// The affected key sets. Empty if all are affected.
     #[must_use]
     pub fn sets(&self) -> &[KeySet] {
         match self {
@@ -98,7 +97,7 @@ impl Gap {
         }
     }
 
-    /// Whether it may be enough to ask again later.
+    /// Whether a retry may succeed without intervention.
     #[must_use]
     pub fn may_pass(&self) -> bool {
         match self {
@@ -135,8 +134,8 @@ impl Gap {
         }
     }
 
-    /// Whether both are the same reason, maybe for different key sets.
-    fn is_alike(&self, other: &Gap) -> bool {
+    /// Whether both are the same reason, possibly for different key sets.
+    fn is_same_reason(&self, other: &Gap) -> bool {
         let bare = |it: &Gap| {
             let mut it = it.clone();
             it.sets_mut().into_iter().for_each(Vec::clear);
@@ -146,7 +145,7 @@ impl Gap {
     }
 }
 
-/// What to do if the memory of a server is missing.
+/// The remedy for a server whose data is missing.
 fn remedy(server: ServerId) -> String {
     format!(
         "start the server with its most recent state directory. If that directory is permanently \
@@ -158,20 +157,20 @@ fn remedy(server: ServerId) -> String {
 
 impl fmt::Display for Gap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let held_up = sets_in_words(self.sets());
+        let affected = sets_in_words(self.sets());
         match self {
             Gap::Nothing { silent, anew } => write_nothing(f, silent, anew),
             Gap::Clusters { clusters } => {
                 f.write_str("the servers belong to different clusters:")?;
-                for (cluster, those) in clusters {
-                    write!(f, " {} to {cluster};", servers(those))?;
+                for (cluster, ids) in clusters {
+                    write!(f, " {} to {cluster};", servers(ids))?;
                 }
                 f.write_str(" stop the servers that do not belong to this cluster, then retry")
             }
             Gap::KeySets { counts } => {
                 f.write_str("the servers disagree on the number of key sets:")?;
-                for (count, those) in counts {
-                    write!(f, " {count} on {};", servers(those))?;
+                for (count, ids) in counts {
+                    write!(f, " {count} on {};", servers(ids))?;
                 }
                 f.write_str(" stop the servers that do not belong to this cluster, then retry")
             }
@@ -189,38 +188,38 @@ impl fmt::Display for Gap {
             Gap::StartedAnew { member, .. } => write!(
                 f,
                 "server {} was started without the data of {member}, which is needed for \
-                 {held_up}: {}",
+                 {affected}: {}",
                 member.server.0,
                 remedy(member.server)
             ),
             Gap::OtherMemory { member, found, .. } => write!(
                 f,
                 "server {} was started with the data of {found}, but the data of {member} is \
-                 needed for {held_up}: {}",
+                 needed for {affected}: {}",
                 member.server.0,
                 remedy(member.server)
             ),
             Gap::Replaced { member, by, .. } => write!(
                 f,
-                "the data of {member} is needed for {held_up}, but server {} has since restarted \
+                "the data of {member} is needed for {affected}, but server {} has since restarted \
                  as {by}: {}",
                 member.server.0,
                 remedy(member.server)
             ),
             Gap::CalledDead { member, .. } => write!(
                 f,
-                "{member} is needed for {held_up} and is responding, but was declared dead: \
+                "{member} is needed for {affected} and is responding, but was declared dead: \
                  restart server {}, then retry",
                 member.server.0
             ),
             Gap::NoCopy { member, .. } => write!(
                 f,
-                "{member} is needed for {held_up}, but has no complete replica: {}",
+                "{member} is needed for {affected}, but has no complete replica: {}",
                 remedy(member.server)
             ),
             Gap::Unknown { .. } => write!(
                 f,
-                "no server reported the replicas of {held_up}: start all servers with their most \
+                "no server reported the replicas of {affected}: start all servers with their most \
                  recent state directories, then retry"
             ),
             Gap::Unsettled => {
@@ -278,15 +277,15 @@ fn write_silent(f: &mut fmt::Formatter<'_>, server: ServerId, sets: &[KeySet]) -
     )
 }
 
-fn servers(those: &[ServerId]) -> String {
-    let numbers: Vec<String> = those.iter().map(|it| it.0.to_string()).collect();
+fn servers(ids: &[ServerId]) -> String {
+    let numbers: Vec<String> = ids.iter().map(|it| it.0.to_string()).collect();
     match numbers.as_slice() {
         [one] => format!("server {one}"),
         many => format!("servers {}", many.join(", ")),
     }
 }
 
-/// Key sets as people read them, neighbours together.
+/// Formats key sets for a message, with consecutive ones as a range.
 #[must_use]
 pub fn sets_in_words(sets: &[KeySet]) -> String {
     let mut runs: Vec<(u16, u16)> = Vec::new();
@@ -301,29 +300,29 @@ pub fn sets_in_words(sets: &[KeySet]) -> String {
         1 => format!("{first}, {last}"),
         _ => format!("{first} to {last}"),
     };
-    let words: Vec<String> = runs.into_iter().map(run).collect();
+    let ranges: Vec<String> = runs.into_iter().map(run).collect();
     match sets {
-        [_] => format!("key set {}", words.join(", ")),
-        _ => format!("key sets {}", words.join(", ")),
+        [_] => format!("key set {}", ranges.join(", ")),
+        _ => format!("key sets {}", ranges.join(", ")),
     }
 }
 
-/// Collects reasons. The same reason for several key sets is listed once.
+/// Collects gaps, and merges those that differ only in their key sets.
 #[derive(Debug, Default)]
 pub(super) struct Gaps(Vec<Gap>);
 
 impl Gaps {
     pub(super) fn add(&mut self, gap: Gap) {
-        if !self.0.iter().any(|it| it.is_alike(&gap)) {
+        if !self.0.iter().any(|it| it.is_same_reason(&gap)) {
             self.0.push(gap);
         }
     }
 
-    /// Adds a reason that concerns `set`.
+    /// Adds a gap that affects `set`.
     pub(super) fn at(&mut self, gap: Gap, set: KeySet) {
         self.add(gap.clone());
-        let place = self.0.iter_mut().find(|it| it.is_alike(&gap));
-        let sets = place.and_then(Gap::sets_mut);
+        let known = self.0.iter_mut().find(|it| it.is_same_reason(&gap));
+        let sets = known.and_then(Gap::sets_mut);
         if let Some(sets) = sets.filter(|sets| sets.last() != Some(&set)) {
             sets.push(set);
         }

@@ -1,63 +1,71 @@
-//! Rebuilds a metaserver's state from what the servers know, if that is safe.
+//! Rebuilds the metaserver's state from the servers' reports, if that is safe.
 //!
 //! ```text
-//!   ReportState -> StateReport of every worker of a registered server --+
-//!   EnrollWith: the disk of a server that has restarted ----------+--> judge -> rows, or gaps
+//!   ReportState --> StateReport from each worker of a running server --+
+//!   EnrollWith: the disk of a restarted server -------------------------+--> judge --> rows or gaps
 //! ```
 //!
-//! *Why it is enough.* Let C be the newest configuration of a key set that any server knows.
-//! Suppose that every member of C has answered, with its memory and its copy, and so has the
-//! learner that C's primary proposed, if there is one. The lost metaserver may have installed later
-//! configurations, but then none of these servers has heard of them. The first of them has one of
-//! these causes:
+//! # Why the reports are sufficient
 //!
-//! - C's primary asked for it. The primary waits for the outcome, and obeys both outcomes until
-//!   then.
+//! Let C be the newest configuration of a key set that any server knows. Suppose that every member
+//! of C has reported, with its data and a complete replica, and so has the learner that C's primary
+//! proposed, if there is one. The lost metaserver may have installed later configurations, but then
+//! none of these servers has received them. The first of them has one of these causes:
+//!
+//! - C's primary requested it. The primary waits for the outcome, and satisfies both possible
+//!   outcomes until then.
 //! - It promotes a member that does not know of it.
 //! - It removes a member that does not know of it.
-//! - It names the recovered server of a member. The recovered server has then stored that it is
-//!   one.
+//! - It names the restarted process of a member. That process has then stored its incarnation.
 //!
-//! So its members are among the servers that have answered. None of them has acted in it, or asked
-//! for the next one, and so on for all later ones. So C holds everything that was acknowledged. It
-//! goes on under an epoch that was never used: a configuration that no server heard of is never
-//! named again, and requests of older epochs are refused.
+//! So its members are among the servers that have reported. None of them has acted in it or
+//! requested the next one, and by induction the same holds for all later configurations. Therefore
+//! C holds every acknowledged write. It continues under an epoch that was never used: a
+//! configuration that no server received is never named again, and requests for older epochs are
+//! refused.
 //!
-//! *Which numbers were never used.* Clients may know epochs that no server remembers. So numbers go
-//! on from the milliseconds of the calendar: there are fewer changes than milliseconds.
+//! # Which numbers were never used
 //!
-//! *Why a disk is enough.* A server acts in a configuration only once its disk has that
-//! configuration (rule 10), and under an incarnation only once its disk has that incarnation. So a
-//! process that found the memory of a member knows every configuration that this member ever acted
-//! in. A restarted primary does not know which learner it had proposed. But that learner, too, acts
-//! only in configurations that its own disk has, and is asked.
+//! Clients may know epochs that no server remembers. So all counters continue from the Unix time in
+//! milliseconds, which grows faster than any of them.
 //!
-//! A disk with a copy and with a later incarnation than C names belongs to a recovered server whose
-//! configuration no server remembers. A disk with an earlier incarnation is one of two things.
-//! Either the later incarnation never wrote to it, so that it has the same memory, or it is an old
-//! copy. The lost metaserver knew the ages of disks, which tell the two apart. Without them such a
-//! disk counts only beside another member: that member has every acknowledged write, and the longer
-//! log leads.
+//! # Why a disk is sufficient
 //!
-//! *Why all servers are asked, and twice.* A server that is not a member may be the only one that
-//! heard of a later configuration, and may tell a member of it after that member has answered. So
-//! all servers of `cluster.toml` must answer, and those that run must give the same answer again.
+//! A server acts in a configuration only after it has stored that configuration (rule 10), and
+//! under an incarnation only after it has stored that incarnation. So a process that recovered a
+//! member's data knows every configuration in which that member ever acted. A restarted primary
+//! does not know which learner it had proposed. But that learner, too, acts only in configurations
+//! that it has stored, and it is asked as well.
 //!
-//! *What an administrator may accept* (`without`). If a member's memory is gone, the others hold
-//! everything that was acknowledged, unless that member went on alone. No server can tell whether
-//! it did. So its key sets are LOST, and `admin recover` goes on from the others' copies under a
-//! new loss epoch.
+//! A disk with a replica and a later incarnation than C names belongs to a restarted process whose
+//! configuration no server remembers. A disk with an earlier incarnation is either current, because
+//! the later incarnation never wrote to it, or an old snapshot. The lost metaserver knew the ages
+//! of the disks, which distinguish the two. Without the ages, such a disk counts only together with
+//! another member: that member has every acknowledged write, and the longer log becomes the
+//! primary.
 //!
-//! *What is lost for good.*
+//! # Why all servers are asked twice
 //!
-//! - The ex-member of a set below the write floor (rule 12). It might have saved the set if the
-//!   last member is lost before a copy is made.
-//! - Which servers want to stop. They ask again.
+//! A server that is not a member may be the only one that received a later configuration, and may
+//! pass it to a member after that member has reported. So all servers in `cluster.toml` must
+//! report, and the running ones must give the same report again.
+//!
+//! # What an administrator may give up (`without`)
+//!
+//! If a member's data is gone, the other members hold every acknowledged write, unless that member
+//! continued alone. No server can tell whether it did. So its key sets are LOST, and `admin
+//! recover` continues from the other replicas under a new loss epoch.
+//!
+//! A key set that is LOST in its newest report stays LOST: its members are proven dead, and if it
+//! had been reopened, its new members would know.
+//!
+//! # What cannot be rebuilt
+//!
+//! - The ex-member of a key set below `min_write_copies` (rule 12). It might have saved the key set
+//!   if the last member fails before a copy completes.
+//! - Which servers are shutting down. They repeat their request.
 //! - Open recoveries. They start again.
-//! - Which acknowledged writes are gone.
-//!
-//! A set that is LOST in its newest report stays LOST: its members are proven dead, and if it had
-//! been reopened, its new members would know.
+//! - The record of lost acknowledged writes.
 
 mod gaps;
 mod newcomers;
@@ -78,88 +86,88 @@ use tandem_protocol::types::{
 };
 use tandem_protocol::view::{ServerEntry, SetEntry, SetState};
 
-/// How far new numbers are above all reported ones, if the calendar is behind those.
+/// How far new counters are above all reported ones, if the Unix time is lower than those.
 pub const JUMP: u64 = 1_000_000;
 
-/// What `cluster.toml` and the administrator say.
+/// The inputs from `cluster.toml` and the administrator.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct RebuildSettings {
     pub servers: Vec<ServerId>,
-    /// Key sets of the cluster, if no running server reports their number.
+    /// The number of key sets, used if no running server reports it.
     pub key_sets: u16,
     pub copies: u16,
     pub min_write_copies: u16,
-    /// Servers that may be missing: what only their memory holds is given up.
+    /// The servers that may be missing. Data that only they hold is given up.
     pub without: Vec<ServerId>,
-    /// The calendar, in milliseconds since 1970.
+    /// The Unix time in milliseconds.
     pub calendar_ms: u64,
 }
 
 impl RebuildSettings {
-    /// A number that was never used, where `known` is the highest that a server reported.
+    /// A counter value that was never used. `known` is the highest that any server reported.
     fn unused(&self, known: u64) -> u64 {
         if known < self.calendar_ms { self.calendar_ms } else { known.saturating_add(JUMP) }
     }
 }
 
-/// The servers' reports in one round of questions.
+/// The servers' reports in one round.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct Rebuild {
     settings: RebuildSettings,
     round: u64,
-    witnesses: BTreeMap<ServerId, Witness>,
+    running: BTreeMap<ServerId, RunningServer>,
     newcomers: BTreeMap<ServerId, Newcomer>,
     /// The highest loss epoch for which a running replica of each key set is sealed.
     seals: BTreeMap<KeySet, LossEpoch>,
-    /// The newest cluster settings that servers have stored, with all their revocations.
+    /// The newest cluster settings that servers have stored, with the revocations of all versions.
     stored_settings: BTreeMap<ClusterId, VersionedSettings>,
 }
 
-/// A registered server that has answered, with the reports of its workers in this round.
+/// A running server, with its workers' reports in this round.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-struct Witness {
+struct RunningServer {
     member: Member,
-    words: BTreeMap<WorkerId, StateReport>,
+    reports: BTreeMap<WorkerId, StateReport>,
 }
 
-/// A rebuilt state that is safe to start with.
+/// A rebuilt state from which a metaserver can safely start.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Rebuilt {
     pub cluster: ClusterId,
-    /// The journal, for one transaction.
+    /// All rows, to be written in one transaction.
     pub records: Vec<MetaRecord>,
     pub servers: Vec<Member>,
     pub sets: u16,
     pub copies: u16,
-    /// Sets with fewer members than writes need. The member that was last removed is not known.
+    /// The key sets with fewer members than `min_write_copies`. Their ex-members are unknown.
     pub below_floor: Vec<KeySet>,
-    /// Sets that were lost before, and sets that are given up.
+    /// The key sets that were already lost, and those that are given up.
     pub lost: Vec<KeySet>,
-    /// Sets that need the memory of a server which may be missing.
+    /// The key sets that need the data of a server in `RebuildSettings::without`.
     pub given_up: Vec<KeySet>,
 }
 
-impl Witness {
-    /// How many workers the server has, once worker 0 has answered.
+impl RunningServer {
+    /// The server's number of workers, once worker 0 has reported.
     fn workers(&self) -> Option<usize> {
-        let servers = &self.words.get(&WorkerId(0))?.servers;
+        let servers = &self.reports.get(&WorkerId(0))?.servers;
         let own = servers.iter().find(|it| it.member() == self.member)?;
         Some(own.workers.len())
     }
 
     fn is_complete(&self) -> bool {
-        self.workers().is_some_and(|count| self.words.len() >= count)
+        self.workers().is_some_and(|count| self.reports.len() >= count)
     }
 
     fn replica(&self, set: KeySet) -> Option<&ReplicaStateReport> {
         let count = u16::try_from(self.workers()?).ok()?;
-        let word = self.words.get(&placement::worker(set, count))?;
-        word.replicas.iter().find(|it| it.set == set)
+        let report = self.reports.get(&placement::worker(set, count))?;
+        report.replicas.iter().find(|it| it.set == set)
     }
 
     /// The newest epoch of `set` that this server knows.
     fn epoch(&self, set: KeySet) -> Option<Epoch> {
-        let known = self.words.values().filter_map(|it| it.sets.get(usize::from(set.0)));
+        let known = self.reports.values().filter_map(|it| it.sets.get(usize::from(set.0)));
         known.filter_map(|it| Some(it.configuration.as_ref()?.epoch)).max()
     }
 }
@@ -167,22 +175,22 @@ impl Witness {
 impl Rebuild {
     #[must_use]
     pub fn new(settings: RebuildSettings) -> Rebuild {
-        let (witnesses, newcomers) = (BTreeMap::new(), BTreeMap::new());
+        let (running, newcomers) = (BTreeMap::new(), BTreeMap::new());
         let (seals, stored_settings) = (BTreeMap::new(), BTreeMap::new());
-        Rebuild { settings, round: 1, witnesses, newcomers, seals, stored_settings }
+        Rebuild { settings, round: 1, running, newcomers, seals, stored_settings }
     }
 
-    /// The number that answers of this round carry.
+    /// The round number that reports must carry.
     #[must_use]
     pub fn round(&self) -> u64 {
         self.round
     }
 
-    /// The next round of questions, without answers of running servers. Reports on disks stay.
+    /// The next round. The reports of running servers are cleared, and those on disks are kept.
     #[must_use]
     pub fn again(&self) -> Rebuild {
         let mut next = Rebuild { round: self.round + 1, ..self.clone() };
-        next.witnesses.values_mut().for_each(|it| it.words.clear());
+        next.running.values_mut().for_each(|it| it.reports.clear());
         next
     }
 
@@ -203,10 +211,10 @@ impl Rebuild {
         *highest = seal.loss_epoch.max(*highest);
     }
 
-    /// Takes in the report of `worker` of `member`. A report of another round is ignored.
+    /// Records a worker's report. A report from another round is ignored.
     ///
     /// # Errors
-    /// The report is impossible: the server broke the protocol.
+    /// The report is invalid, which is a protocol violation.
     pub fn on_state_report(
         &mut self,
         member: Member,
@@ -217,46 +225,46 @@ impl Rebuild {
             return Ok(());
         }
         check(member, worker, &state_report)?;
-        let fresh = || Witness { member, words: BTreeMap::new() };
-        let witness = self.witnesses.entry(member.server).or_insert_with(fresh);
-        if witness.member.incarnation > member.incarnation {
+        let fresh = || RunningServer { member, reports: BTreeMap::new() };
+        let running = self.running.entry(member.server).or_insert_with(fresh);
+        if running.member.incarnation > member.incarnation {
             return Err("a newer incarnation of this server has already responded");
         }
-        if witness.member != member {
-            *witness = fresh();
+        if running.member != member {
+            *running = fresh();
         }
-        witness.words.insert(worker, state_report);
+        running.reports.insert(worker, state_report);
         Ok(())
     }
 
-    /// The link to a worker ended: its report is discarded.
+    /// Discards the report of a worker whose link has closed.
     pub fn on_gone(&mut self, member: Member, worker: WorkerId) {
         if member.incarnation == Incarnation(0) {
             self.newcomers.remove(&member.server);
             return;
         }
-        let Some(witness) = self.witnesses.get_mut(&member.server) else { return };
-        if witness.member == member {
-            witness.words.remove(&worker);
-            // The process is gone, or its other workers answer again.
-            if witness.words.is_empty() {
-                self.witnesses.remove(&member.server);
+        let Some(running) = self.running.get_mut(&member.server) else { return };
+        if running.member == member {
+            running.reports.remove(&worker);
+            // Either the process has exited, or its workers will report again.
+            if running.reports.is_empty() {
+                self.running.remove(&member.server);
             }
         }
     }
 
-    /// A process asks to be registered.
+    /// Records the registration of a restarted process.
     ///
     /// # Errors
-    /// Its report is impossible: the server broke the protocol.
+    /// The report is invalid, which is a protocol violation.
     pub fn on_newcomer(&mut self, newcomer: Newcomer) -> Result<(), &'static str> {
         newcomer.check()?;
         self.newcomers.insert(newcomer.registration.server, newcomer);
         Ok(())
     }
 
-    /// All servers that have to answer: those of `cluster.toml`, and those that a newest
-    /// configuration names. A server that may be missing counts only if it has answered.
+    /// The servers that have to report: those in `cluster.toml`, and the members of the newest
+    /// configurations. A server in `without` counts only if it has reported.
     #[must_use]
     pub fn expected(&self) -> Vec<ServerId> {
         let entries = self.newest().into_iter().flatten();
@@ -267,95 +275,94 @@ impl Rebuild {
         all.extend(&self.settings.servers);
         all.sort_unstable();
         all.dedup();
-        all.retain(|&it| !self.settings.without.contains(&it) || self.is_there(it));
+        all.retain(|&it| !self.settings.without.contains(&it) || self.has_reported(it));
         all
     }
 
-    /// The servers that have not answered yet.
+    /// The expected servers that have not reported yet.
     #[must_use]
     pub fn silent(&self) -> Vec<ServerId> {
         let mut silent = self.expected();
-        silent.retain(|&it| !self.is_there(it));
+        silent.retain(|&it| !self.has_reported(it));
         silent
     }
 
-    /// Whether a server has reported everything. If it runs, its own report counts, and not that of
-    /// a copy of its disk that asks to be registered.
-    fn is_there(&self, server: ServerId) -> bool {
-        match self.witnesses.get(&server) {
-            Some(witness) => witness.is_complete(),
+    /// Whether a server's report is complete. A running server's own report takes precedence over a
+    /// registration from a copy of its disk.
+    fn has_reported(&self, server: ServerId) -> bool {
+        match self.running.get(&server) {
+            Some(running) => running.is_complete(),
             None => self.newcomers.contains_key(&server),
         }
     }
 
-    /// The restarted processes of servers that have no registered process.
-    fn started_anew(&self) -> impl Iterator<Item = &Newcomer> {
-        let alone = |it: &&Newcomer| !self.witnesses.contains_key(&it.registration.server);
+    /// The restarted processes of servers that have no running incarnation.
+    fn restarted(&self) -> impl Iterator<Item = &Newcomer> {
+        let alone = |it: &&Newcomer| !self.running.contains_key(&it.registration.server);
         self.newcomers.values().filter(alone)
     }
 
-    /// Whether the same servers reported the same on all key sets in an earlier round.
+    /// Whether the same servers reported the same epochs in an earlier round.
     #[must_use]
     pub fn repeats(&self, earlier: &Rebuild) -> bool {
-        let same = |(mine, its): (&Witness, &Witness)| {
-            let known = |it: &Witness| self.all_sets().map(|set| it.epoch(set)).collect::<Vec<_>>();
-            mine.member == its.member && known(mine) == known(its)
+        let same = |(current, earlier): (&RunningServer, &RunningServer)| {
+            let known =
+                |it: &RunningServer| self.key_sets().map(|set| it.epoch(set)).collect::<Vec<_>>();
+            current.member == earlier.member && known(current) == known(earlier)
         };
         self.newcomers == earlier.newcomers
-            && self.witnesses.len() == earlier.witnesses.len()
-            && self.witnesses.values().zip(earlier.witnesses.values()).all(same)
+            && self.running.len() == earlier.running.len()
+            && self.running.values().zip(earlier.running.values()).all(same)
     }
 
-    fn words(&self) -> impl Iterator<Item = &StateReport> {
-        self.witnesses.values().flat_map(|it| it.words.values())
+    fn reports(&self) -> impl Iterator<Item = &StateReport> {
+        self.running.values().flat_map(|it| it.reports.values())
     }
 
-    /// All key sets: as many as running servers report, or else as many as `cluster.toml` says.
-    fn all_sets(&self) -> impl Iterator<Item = KeySet> + use<> {
-        let most = self.words().map(|it| it.sets.len()).max();
+    /// All key sets. Their number comes from the running servers, or else from `cluster.toml`.
+    fn key_sets(&self) -> impl Iterator<Item = KeySet> + use<> {
+        let most = self.reports().map(|it| it.sets.len()).max();
         let known = most.map(|most| u16::try_from(most).unwrap_or(u16::MAX));
-        let stored = || self.started_anew().any(|it| it.reach() > 0);
+        let stored = || self.restarted().any(|it| it.key_sets_min() > 0);
         (0..known.unwrap_or_else(|| if stored() { self.settings.key_sets } else { 0 })).map(KeySet)
     }
 
-    /// The newest report on each key set: that of the highest epoch, and among those of the newest
-    /// view.
+    /// The newest report on each key set: the highest epoch, and within it the newest view.
     fn newest(&self) -> Vec<Option<SetEntry>> {
         let newest = |set: KeySet| {
-            let said = self.words().filter_map(|it| Some((it.sets.get(usize::from(set.0))?, it)));
+            let said = self.reports().filter_map(|it| Some((it.sets.get(usize::from(set.0))?, it)));
             let epoch = |it: &SetEntry| it.configuration.as_ref().map(|known| known.epoch);
-            let told = said.max_by_key(|(entry, word)| (epoch(entry), word.version));
-            let told = told.map(|(entry, _)| entry);
-            let stored =
-                self.started_anew().filter_map(|it| it.stored(set)?.configuration.as_ref());
+            let reported = said.max_by_key(|(entry, report)| (epoch(entry), report.version));
+            let reported = reported.map(|(entry, _)| entry);
+            let stored = self.restarted().filter_map(|it| it.stored(set)?.configuration.as_ref());
             // A sealed replica stores a loss epoch that other members may lack (rule 31).
             match stored.max_by_key(|it| (it.epoch, std::cmp::Reverse(it.loss_epoch))) {
-                Some(stored) if told.and_then(epoch) < Some(stored.epoch) => {
+                Some(stored) if reported.and_then(epoch) < Some(stored.epoch) => {
                     let (configuration, state) = (Some(stored.clone()), SetState::Available);
                     Some(SetEntry { set, configuration, state })
                 }
-                Some(_) | None => told.cloned(),
+                Some(_) | None => reported.cloned(),
             }
         };
-        self.all_sets().map(newest).collect()
+        self.key_sets().map(newest).collect()
     }
 
     /// Whether any server knows a later incarnation of the server of `member`.
     fn is_superseded(&self, member: Member) -> bool {
         let later =
             |it: &ServerEntry| it.id == member.server && it.incarnation > member.incarnation;
-        self.words().any(|it| it.servers.iter().any(later))
+        self.reports().any(|it| it.servers.iter().any(later))
     }
 
-    /// Whether any server knows this incarnation as declared dead or superseded.
-    fn is_called_dead(&self, member: Member) -> bool {
-        self.words().any(|it| it.dead.contains(&member)) || self.is_superseded(member)
+    /// Whether any server knows that this incarnation was declared dead or superseded.
+    fn is_known_dead(&self, member: Member) -> bool {
+        self.reports().any(|it| it.dead.contains(&member)) || self.is_superseded(member)
     }
 
-    /// The rows to start with, or all gaps.
+    /// The rebuilt state, if it is safe.
     ///
     /// # Errors
-    /// Every reason why it is not safe, each of them once.
+    /// Every reason why it is not safe, without duplicates.
     pub fn judge(&self) -> Result<Rebuilt, Vec<Gap>> {
         let disagreements = self.disagreements();
         if !disagreements.is_empty() {
@@ -365,18 +372,18 @@ impl Rebuild {
         for server in self.silent() {
             gaps.add(Gap::Silent { server, sets: Vec::new() });
         }
-        for (set, entry) in self.all_sets().zip(self.newest()) {
+        for (set, entry) in self.key_sets().zip(self.newest()) {
             match entry.map(|it| (it.state, it.configuration)) {
                 None | Some((_, None)) => gaps.at(Gap::Unknown { sets: Vec::new() }, set),
                 Some((SetState::Lost, Some(_))) => {}
-                Some((_, Some(configuration))) => self.judge_set(set, &configuration, &mut gaps),
+                Some((_, Some(configuration))) => self.check_set(set, &configuration, &mut gaps),
             }
         }
         gaps.into_result().map(|()| self.rows())
     }
 
-    /// Adds to `gaps` what is missing for `set`.
-    fn judge_set(&self, set: KeySet, configuration: &Configuration, gaps: &mut gaps::Gaps) {
+    /// Adds everything that is missing for `set` to `gaps`.
+    fn check_set(&self, set: KeySet, configuration: &Configuration, gaps: &mut gaps::Gaps) {
         for (member, gap) in self.missing(set, configuration) {
             if !self.settings.without.contains(&member.server) {
                 gaps.at(gap, set);
@@ -384,78 +391,79 @@ impl Rebuild {
         }
     }
 
-    /// The members that `set` needs and that do not count, each with the reason.
+    /// The required members of `set` whose data is not accounted for, each with the reason.
     fn missing(&self, set: KeySet, configuration: &Configuration) -> Vec<(Member, Gap)> {
         let needed: Vec<Member> =
             configuration.members().chain(self.proposed(set, configuration)).collect();
-        let lacks = |&member: &Member| Some((member, self.lacks(set, member)?));
-        let mut missing: Vec<(Member, Gap)> = needed.iter().filter_map(lacks).collect();
+        let gap_for = |&member: &Member| Some((member, self.gap_for(set, member)?));
+        let mut missing: Vec<(Member, Gap)> = needed.iter().filter_map(gap_for).collect();
         missing.retain(|(member, gap)| {
-            !self.has_memory_of(set, *member, gap, |found| found > *member)
+            !self.has_equivalent_replica(set, *member, gap, |found| found > *member)
         });
         if missing.len() < needed.len() {
-            missing.retain(|(member, gap)| !self.has_memory_of(set, *member, gap, |_| true));
+            missing
+                .retain(|(member, gap)| !self.has_equivalent_replica(set, *member, gap, |_| true));
         }
         missing
     }
 
-    /// Whether the copy on the disk of `member` counts for it, although that disk has the memory of
-    /// another incarnation. `may` tells whether that incarnation can stand for `member`.
-    fn has_memory_of(
+    /// Whether the replica on the disk of `member` counts, although another incarnation wrote it.
+    /// `may_substitute` decides whether that incarnation can stand in for `member`.
+    fn has_equivalent_replica(
         &self,
         set: KeySet,
         member: Member,
         gap: &Gap,
-        may: impl Fn(Member) -> bool,
+        may_substitute: impl Fn(Member) -> bool,
     ) -> bool {
         let Gap::OtherMemory { found, .. } = *gap else { return false };
         let stored = self.newcomers.get(&member.server).and_then(|it| it.stored(set));
         let whole = stored.is_some_and(|it| it.end.is_some());
-        whole && may(found) && !self.is_superseded(found.max(member))
+        whole && may_substitute(found) && !self.is_superseded(found.max(member))
     }
 
-    /// The learner that the primary of this very configuration asked to be added.
+    /// The learner that the primary has proposed in exactly this configuration.
     fn proposed(&self, set: KeySet, configuration: &Configuration) -> Option<Member> {
-        let witness = self.witnesses.get(&configuration.primary.server)?;
-        let current = witness.member == configuration.primary
-            && witness.epoch(set) == Some(configuration.epoch);
-        witness.replica(set).filter(|_| current)?.proposed
+        let running = self.running.get(&configuration.primary.server)?;
+        let current = running.member == configuration.primary
+            && running.epoch(set) == Some(configuration.epoch);
+        running.replica(set).filter(|_| current)?.proposed
     }
 
-    /// Why `member` does not count for `set`, if it does not.
-    fn lacks(&self, set: KeySet, member: Member) -> Option<Gap> {
+    /// Why the data of `member` for `set` is not accounted for, if it is not.
+    fn gap_for(&self, set: KeySet, member: Member) -> Option<Gap> {
         let (server, sets) = (member.server, Vec::new());
-        let Some(witness) = self.witnesses.get(&server) else {
+        let Some(running) = self.running.get(&server) else {
             return match self.newcomers.get(&server) {
-                Some(newcomer) => newcomer.lacks(set, member, self.is_superseded(member)),
+                Some(newcomer) => newcomer.gap_for(set, member, self.is_superseded(member)),
                 None => Some(Gap::Silent { server, sets }),
             };
         };
-        if !witness.is_complete() {
+        if !running.is_complete() {
             return Some(Gap::Silent { server, sets });
         }
-        if witness.member != member {
-            return Some(Gap::Replaced { member, by: witness.member, sets });
+        if running.member != member {
+            return Some(Gap::Replaced { member, by: running.member, sets });
         }
-        if self.is_called_dead(member) {
+        if self.is_known_dead(member) {
             return Some(Gap::CalledDead { member, sets });
         }
-        let whole = witness.replica(set).is_some_and(|it| it.whole);
+        let whole = running.replica(set).is_some_and(|it| it.whole);
         (!whole).then_some(Gap::NoCopy { member, sets })
     }
 
-    /// The facts that all servers have to agree on, where they do not.
+    /// The contradictions among the servers' reports and `cluster.toml`.
     fn disagreements(&self) -> Vec<Gap> {
         let mut clusters: BTreeMap<ClusterId, Vec<ServerId>> = BTreeMap::new();
         let mut counts: BTreeMap<usize, Vec<ServerId>> = BTreeMap::new();
-        let told = self.witnesses.iter().flat_map(|(&server, it)| {
-            it.words.values().map(move |word| (server, word.cluster, word.sets.len()))
+        let reported = self.running.iter().flat_map(|(&server, it)| {
+            it.reports.values().map(move |report| (server, report.cluster, report.sets.len()))
         });
-        for (server, cluster, count) in told {
+        for (server, cluster, count) in reported {
             clusters.entry(cluster).or_default().push(server);
             counts.entry(count).or_default().push(server);
         }
-        for Newcomer { registration, .. } in self.started_anew() {
+        for Newcomer { registration, .. } in self.restarted() {
             let cluster = registration.cluster.unwrap_or_default();
             clusters.entry(cluster).or_default().push(registration.server);
         }
@@ -467,23 +475,25 @@ impl Rebuild {
         if clusters.len() > 1 {
             found.push(Gap::Clusters { clusters: clusters.into_iter().collect() });
         }
-        // The disk of a server knows every key set once it was registered.
-        let reach = self.started_anew().map(Newcomer::reach).max().unwrap_or(0);
-        let said = self.all_sets().count();
+        // The disk of a server that has ever registered knows every key set.
+        let key_sets_min = self.restarted().map(Newcomer::key_sets_min).max().unwrap_or(0);
+        let said = self.key_sets().count();
         if counts.len() > 1 {
             found.push(Gap::KeySets { counts: counts.into_iter().collect() });
-        } else if reach > said || counts.is_empty() && reach > 0 && reach < said {
-            found.push(Gap::KeySetsSaid { said, found: reach });
+        } else if key_sets_min > said
+            || counts.is_empty() && key_sets_min > 0 && key_sets_min < said
+        {
+            found.push(Gap::KeySetsSaid { said, found: key_sets_min });
         }
         let configurations: Vec<Configuration> =
             self.newest().into_iter().flatten().filter_map(|it| it.configuration).collect();
         let fewest = configurations.iter().map(|it| it.copies()).min();
         match fewest {
             None => {
-                let knowing = self.started_anew().map(|it| &it.registration).filter(|it| {
+                let with_state = self.restarted().map(|it| &it.registration).filter(|it| {
                     it.cluster.is_some() || it.inherits.is_some() || it.highest_epoch > Epoch(0)
                 });
-                let anew = knowing.map(|it| it.server).collect();
+                let anew = with_state.map(|it| it.server).collect();
                 found.push(Gap::Nothing { silent: self.silent(), anew });
             }
             Some(fewest) if fewest > usize::from(self.settings.copies) => {
@@ -496,21 +506,21 @@ impl Rebuild {
 
     /// The highest incarnation that any server reported.
     fn incarnation_last(&self) -> Incarnation {
-        let words = self.words();
-        let heard = words.flat_map(|it| {
+        let reports = self.reports();
+        let reported = reports.flat_map(|it| {
             let servers = it.servers.iter().map(|it| it.incarnation);
             let dead = it.dead.iter().map(|it| it.incarnation);
             let sets = it.sets.iter().filter_map(|it| it.configuration.as_ref());
             let members = sets.flat_map(|it| it.members().map(|it| it.incarnation));
             servers.chain(dead).chain(members)
         });
-        let own = self.witnesses.values().map(|it| it.member.incarnation);
+        let own = self.running.values().map(|it| it.member.incarnation);
         let stored = self.newcomers.values().flat_map(Newcomer::incarnations);
-        heard.chain(own).chain(stored).max().unwrap_or_default()
+        reported.chain(own).chain(stored).max().unwrap_or_default()
     }
 }
 
-/// Checks what every correct sender of a state report ensures.
+/// Checks the properties that every valid state report has.
 fn check(member: Member, worker: WorkerId, it: &StateReport) -> Result<(), &'static str> {
     let ordered = it.sets.iter().zip(0..).all(|(entry, set)| entry.set.0 == set);
     if !ordered || it.sets.len() > usize::from(u16::MAX) {
@@ -530,14 +540,16 @@ fn check(member: Member, worker: WorkerId, it: &StateReport) -> Result<(), &'sta
         return Err("state report has a counter out of range");
     }
     let mut configurations = it.sets.iter().filter_map(|it| it.configuration.as_ref());
-    if configurations.any(|it| names_twice(it) || it.members().any(|it| high(it.incarnation.0))) {
+    if configurations
+        .any(|it| has_duplicate_server(it) || it.members().any(|it| high(it.incarnation.0)))
+    {
         return Err("state report has an invalid configuration");
     }
     Ok(())
 }
 
-/// Whether it names a server more than once.
-fn names_twice(configuration: &Configuration) -> bool {
+/// Whether a server appears more than once in the configuration.
+fn has_duplicate_server(configuration: &Configuration) -> bool {
     let mut servers: Vec<_> = configuration.members().map(|it| it.server).collect();
     servers.sort_unstable();
     servers.windows(2).any(|pair| pair[0] == pair[1])

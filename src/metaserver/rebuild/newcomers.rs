@@ -1,21 +1,21 @@
-//! Servers that have restarted: what their disks hold.
+//! Restarted servers, and the contents of their disks.
 
 use tandem_protocol::message::{Disk, Registration, StoredSet};
 use tandem_protocol::types::{Configuration, Incarnation, KeySet, Member};
 
 use super::Gap;
 
-/// A process that asks to be registered.
+/// A restarted process that is waiting to register.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct Newcomer {
     pub registration: Registration,
-    /// None if the server keeps nothing, or is of an older version that does not report it.
+    /// `None` if the server persists nothing, or runs an older version that does not report it.
     pub memory: Option<(Disk, Vec<StoredSet>)>,
 }
 
 impl Newcomer {
     /// # Errors
-    /// Its report is impossible: the server broke the protocol.
+    /// The report is invalid, which is a protocol violation.
     pub fn check(&self) -> Result<(), &'static str> {
         let sets = self.memory.iter().flat_map(|(_, sets)| sets);
         if !sets.clone().is_sorted_by(|one, next| one.set < next.set) {
@@ -28,13 +28,13 @@ impl Newcomer {
         {
             return Err("disk report has a counter out of range");
         }
-        if configurations.clone().any(super::names_twice) {
+        if configurations.clone().any(super::has_duplicate_server) {
             return Err("disk report has an invalid configuration");
         }
         Ok(())
     }
 
-    /// Every incarnation that its disk knows.
+    /// Every incarnation that appears on the disk.
     pub(super) fn incarnations(&self) -> impl Iterator<Item = Incarnation> {
         let sets = self.memory.iter().flat_map(|(_, sets)| sets);
         let members =
@@ -47,22 +47,22 @@ impl Newcomer {
         sets.get(sets.binary_search_by_key(&set, |it| it.set).ok()?)
     }
 
-    /// How many key sets the cluster has at least.
-    pub(super) fn reach(&self) -> usize {
+    /// A lower bound on the cluster's number of key sets.
+    pub(super) fn key_sets_min(&self) -> usize {
         let mut sets = self.memory.iter().flat_map(|(_, sets)| sets);
         let last = sets.rfind(|it| it.configuration.is_some());
         last.map_or(0, |it| usize::from(it.set.0) + 1)
     }
 
-    /// The member whose memory it has, if it reports that.
+    /// The member whose data the process has, if it reports one.
     pub(super) fn member(&self) -> Option<Member> {
         let Registration { server, inherits, .. } = self.registration;
         let incarnation = inherits.filter(|_| self.memory.is_some())?;
         Some(Member { server, incarnation })
     }
 
-    /// Why it does not stand for `member` in `set`, if it does not.
-    pub(super) fn lacks(&self, set: KeySet, member: Member, superseded: bool) -> Option<Gap> {
+    /// Why the process cannot stand in for `member` in `set`, if it cannot.
+    pub(super) fn gap_for(&self, set: KeySet, member: Member, superseded: bool) -> Option<Gap> {
         let sets = Vec::new();
         match self.member() {
             None => Some(Gap::StartedAnew { member, sets }),

@@ -1,4 +1,4 @@
-//! The rows of a rebuilt state that is safe.
+//! Builds the rows of a rebuilt state, once it is known to be safe.
 
 use std::collections::BTreeMap;
 
@@ -14,16 +14,15 @@ use tandem_protocol::view::{ServerEntry, SetEntry, SetState};
 
 use super::{JUMP, Newcomer, Rebuild, Rebuilt};
 
-/// A key set that needs the memory of a missing server, and the member that had it.
+/// A key set that needs the data of a missing server, and the member that had the data.
 type GivenUp = (KeySet, Member);
 
 impl Rebuild {
     /// Reserves loss epochs for a lost or sealed key set. An unknown server may have been asked to
-    /// keep its old replica in one of the next few, and a sealed replica has stored a higher one.
+    /// keep its stale replica in one of the next few, and a sealed replica has stored a higher one.
     fn offered(&self, row: &SetRow) -> Option<LossRow> {
         let known = row.configuration.as_ref()?.loss_epoch;
-        let stored =
-            self.started_anew().filter_map(|it| it.stored(row.set)?.configuration.as_ref());
+        let stored = self.restarted().filter_map(|it| it.stored(row.set)?.configuration.as_ref());
         let sealed = stored.map(|it| it.loss_epoch).chain(self.seals.get(&row.set).copied());
         let highest = sealed.fold(known, LossEpoch::max);
         if row.state != SetState::Lost && highest == known {
@@ -33,18 +32,18 @@ impl Rebuild {
         Some(LossRow { set: row.set, offered: Some((ServerId(0), last)), ..LossRow::default() })
     }
 
-    /// All rows, with numbers far above those that were reported.
+    /// All rows, with counters far above the reported ones.
     pub(super) fn rows(&self) -> Rebuilt {
         let given_up = self.given_up();
         let sets = self.set_rows(&given_up);
         let incarnation_last = Incarnation(self.settings.unused(self.incarnation_last().0));
         let count = u16::try_from(sets.len()).unwrap_or(u16::MAX);
         let (copies, floor) = (self.settings.copies, self.settings.min_write_copies);
-        let few = |row: &&SetRow| {
+        let is_below_floor = |row: &&SetRow| {
             let copies = row.configuration.as_ref().map_or(0, |it| it.copies());
             row.state != SetState::Lost && copies < usize::from(floor)
         };
-        let below_floor = sets.iter().filter(few).map(|row| row.set).collect();
+        let below_floor = sets.iter().filter(is_below_floor).map(|row| row.set).collect();
         let lost = sets.iter().filter(|it| it.state == SetState::Lost).map(|it| it.set).collect();
         let mut records = vec![MetaRecord::Cluster(ClusterRow {
             cluster: self.cluster(),
@@ -63,7 +62,7 @@ impl Rebuild {
         if let Some(settings) = self.stored_settings.get(&self.cluster()) {
             records.push(MetaRecord::Settings(Box::new(SettingsRow::new(settings.clone(), None))));
         }
-        let mut servers: Vec<Member> = self.witnesses.values().map(|it| it.member).collect();
+        let mut servers: Vec<Member> = self.running.values().map(|it| it.member).collect();
         servers.extend(self.recovered(&given_up).map(|(member, _)| member));
         servers.sort_unstable();
         let cluster = self.cluster();
@@ -72,17 +71,18 @@ impl Rebuild {
     }
 
     fn cluster(&self) -> ClusterId {
-        let stored = self.started_anew().filter_map(|it| it.registration.cluster);
-        self.words().map(|it| it.cluster).chain(stored).max().unwrap_or_default()
+        let stored = self.restarted().filter_map(|it| it.registration.cluster);
+        self.reports().map(|it| it.cluster).chain(stored).max().unwrap_or_default()
     }
 
-    /// A version above that of every view that was given out. Disks do not keep these versions.
+    /// A version above that of every view that was ever published. Disks do not store view
+    /// versions.
     fn version(&self, incarnation: Incarnation) -> ViewVersion {
-        let said = self.words().map(|it| it.version.0).max();
+        let said = self.reports().map(|it| it.version.0).max();
         ViewVersion(said.map_or(incarnation.0, |said| self.settings.unused(said)))
     }
 
-    /// The key sets that an administrator gives up, because they need a server that is missing.
+    /// The key sets that the administrator gives up, because they need a missing server.
     fn given_up(&self) -> Vec<GivenUp> {
         let entries = self.newest().into_iter().flatten();
         let served = entries.filter(|it| it.state != SetState::Lost);
@@ -94,7 +94,7 @@ impl Rebuild {
         missing.collect()
     }
 
-    /// Servers that restarted with their memory, and the latest incarnation of each.
+    /// The servers that restarted with their data, each with its latest incarnation.
     fn recovered(&self, given_up: &[GivenUp]) -> impl Iterator<Item = (Member, &Newcomer)> {
         let mut latest: BTreeMap<ServerId, Member> = BTreeMap::new();
         let served = self.newest().into_iter().flatten().filter(|it| it.state != SetState::Lost);
@@ -108,16 +108,16 @@ impl Rebuild {
         let counts = |&(member, _): &(Member, _)| {
             !self.is_superseded(member) && given_up.iter().all(|it| it.1.server != member.server)
         };
-        self.started_anew().filter_map(move |it| Some((latest(it.member()?)?, it))).filter(counts)
+        self.restarted().filter_map(move |it| Some((latest(it.member()?)?, it))).filter(counts)
     }
 
-    /// Rows of the incarnations whose recovered servers the restarted servers are about to become.
+    /// The rows of the incarnations that the restarted processes are about to succeed.
     fn stored_rows(&self, given_up: &[GivenUp]) -> impl Iterator<Item = ServerRow> {
         self.recovered(given_up).map(|(Member { server: id, incarnation }, it)| {
             let (workers, process) = (it.registration.workers.clone(), it.registration.process);
             let entry = ServerEntry { id, incarnation, workers };
             let (dead, fenced, leaving) = (false, false, false);
-            // A later incarnation that never wrote to the disk had the same memory.
+            // A later incarnation that never wrote to the disk had the same data.
             let inherits = it.registration.inherits.filter(|&it| it < incarnation);
             let inherits = inherits.into_iter().collect();
             ServerRow { entry, dead, fenced, leaving, process, inherits }
@@ -131,18 +131,18 @@ impl Rebuild {
         })
     }
 
-    /// Rows of the running servers. Which incarnation they recovered does not matter any more: each
-    /// of them has stored its own.
+    /// The rows of the running servers. Which incarnation each of them recovered no longer matters,
+    /// because each has stored its own.
     fn server_rows(&self) -> impl Iterator<Item = ServerRow> {
-        self.witnesses.values().filter_map(|witness| {
-            let word = witness.words.get(&WorkerId(0))?;
-            let entry = word.servers.iter().find(|it| it.member() == witness.member)?.clone();
+        self.running.values().filter_map(|running| {
+            let report = running.reports.get(&WorkerId(0))?;
+            let entry = report.servers.iter().find(|it| it.member() == running.member)?.clone();
             Some(ServerRow {
                 entry,
                 dead: false,
                 fenced: false,
                 leaving: false,
-                process: word.process,
+                process: report.process,
                 inherits: Vec::new(),
             })
         })
@@ -152,10 +152,10 @@ impl Rebuild {
         let latest: BTreeMap<ServerId, Member> =
             self.recovered(given_up).map(|(member, _)| (member.server, member)).collect();
         let row = |mut entry: SetEntry| {
-            let place = given_up.binary_search_by_key(&entry.set, |(set, _)| *set);
-            if let (Ok(place), Some(configuration)) = (place, &mut entry.configuration) {
-                // The other members keep their copies, for `admin recover`.
-                let (primary, secondaries) = (given_up[place].1, Vec::new());
+            let index = given_up.binary_search_by_key(&entry.set, |(set, _)| *set);
+            if let (Ok(index), Some(configuration)) = (index, &mut entry.configuration) {
+                // The other members keep their replicas for `admin recover`.
+                let (primary, secondaries) = (given_up[index].1, Vec::new());
                 *configuration = Configuration { primary, secondaries, ..*configuration };
                 entry.state = SetState::Lost;
             }
@@ -165,9 +165,8 @@ impl Rebuild {
             let target: Vec<ServerId> = members.map(|it| it.server).collect();
             if let Some(Configuration { epoch, primary, secondaries, .. }) = &mut configuration {
                 *epoch = Epoch(self.settings.unused(epoch.0));
-                // The next process of each server becomes the recovered server of its latest
-                // incarnation. The members of a lost set stay dead: a later incarnation does not
-                // have their data, and would reopen the set without a new loss epoch.
+                // The next process of each server succeeds its latest incarnation. The members of a
+                // lost key set stay dead: a later incarnation does not have their data.
                 for member in [primary].into_iter().chain(secondaries).filter(|_| !lost) {
                     *member = latest.get(&member.server).copied().unwrap_or(*member);
                 }

@@ -1,6 +1,6 @@
-//! Goal: rows are made only if every member of the newest configuration of every key set, and its
-//! proposed learner, answer with their copies; everything that is missing is named once.
-//! Method: reports of two to four servers, written by hand, with one thing changed.
+//! Goal: a rebuild succeeds only if every member of each key set's newest configuration, and its
+//! proposed learner, report their replicas; everything that is missing is listed once.
+//! Method: handwritten reports of two to four servers, with one change per test.
 
 use tandem_protocol::message::{Activity, Disk, LogEnd, Registration, StoredSet};
 use tandem_protocol::records::SetRow;
@@ -35,8 +35,8 @@ fn set_entry(configuration: Option<Configuration>) -> SetEntry {
     SetEntry { set: SET, configuration, state: SetState::Available }
 }
 
-/// The report of a server that holds a copy and knows this configuration of the only key set.
-fn word(server: u16, known: Configuration) -> StateReport {
+/// The report of a server that holds a replica of the only key set, in this configuration.
+fn state_report(server: u16, known: Configuration) -> StateReport {
     let replica = ReplicaStateReport {
         set: SET,
         activity: Some(Activity::Secondary),
@@ -56,15 +56,15 @@ fn word(server: u16, known: Configuration) -> StateReport {
 }
 
 /// Servers 1 and 2 hold the key set in epoch 5; server 3 holds nothing.
-fn all_well() -> BTreeMap<u16, StateReport> {
+fn healthy_reports() -> BTreeMap<u16, StateReport> {
     let known = || configuration(5, 1, &[2]);
-    let mut words: BTreeMap<_, _> = (1..=3).map(|it| (it, word(it, known()))).collect();
-    let spare = words.get_mut(&3).expect("it is there");
+    let mut reports: BTreeMap<_, _> = (1..=3).map(|it| (it, state_report(it, known()))).collect();
+    let spare = reports.get_mut(&3).expect("it is there");
     spare.replicas[0] = ReplicaStateReport { activity: None, whole: false, ..spare.replicas[0] };
-    words
+    reports
 }
 
-fn heard(words: BTreeMap<u16, StateReport>) -> Rebuild {
+fn with_reports(reports: BTreeMap<u16, StateReport>) -> Rebuild {
     let mut rebuild = Rebuild::new(RebuildSettings {
         servers: (1..=3).map(ServerId).collect(),
         key_sets: 1,
@@ -73,14 +73,16 @@ fn heard(words: BTreeMap<u16, StateReport>) -> Rebuild {
         without: Vec::new(),
         calendar_ms: 0,
     });
-    for (server, word) in words {
-        rebuild.on_state_report(member(server), WorkerId(0), word).expect("it makes sense");
+    for (server, state_report) in reports {
+        rebuild
+            .on_state_report(member(server), WorkerId(0), state_report)
+            .expect("the report is valid");
     }
     rebuild
 }
 
-fn judge(words: BTreeMap<u16, StateReport>) -> Result<Rebuilt, Vec<Gap>> {
-    heard(words).judge()
+fn judge(reports: BTreeMap<u16, StateReport>) -> Result<Rebuilt, Vec<Gap>> {
+    with_reports(reports).judge()
 }
 
 fn set_row(rebuilt: &Rebuilt) -> &SetRow {
@@ -104,7 +106,7 @@ fn newcomer(server: u16) -> Newcomer {
     Newcomer { registration, memory: None }
 }
 
-/// A restarted process that found its memory: a copy of the only key set, and this configuration.
+/// A restarted process that recovered a replica of the only key set, in this configuration.
 fn recovered(server: u16, known: Configuration) -> Newcomer {
     let end = Some(LogEnd { set: SET, epoch: Epoch(3), op: Op(9) });
     let disk = Disk { place: Place([server as u8; 16]), age: Age(70) };
@@ -114,16 +116,16 @@ fn recovered(server: u16, known: Configuration) -> Newcomer {
 
 /// A rebuild to which only these restarted processes have reported.
 fn started(newcomers: Vec<Newcomer>) -> Rebuild {
-    let mut rebuild = heard(BTreeMap::new());
+    let mut rebuild = with_reports(BTreeMap::new());
     for newcomer in newcomers {
-        rebuild.on_newcomer(newcomer).expect("it makes sense");
+        rebuild.on_newcomer(newcomer).expect("the report is valid");
     }
     rebuild
 }
 
 #[test]
-fn all_well_makes_rows_far_above_everything_heard() {
-    let rebuilt = judge(all_well()).expect("all is well");
+fn rebuilt_counters_are_far_above_the_reported_ones() {
+    let rebuilt = judge(healthy_reports()).expect("all is well");
     let MetaRecord::Cluster(cluster) = &rebuilt.records[0] else { panic!("{rebuilt:?}") };
     assert_eq!((cluster.cluster, cluster.sets, cluster.copies), (CLUSTER, 1, 2));
     assert!(cluster.born);
@@ -138,8 +140,8 @@ fn all_well_makes_rows_far_above_everything_heard() {
 }
 
 #[test]
-fn the_loss_epoch_of_a_running_replica_s_seal_is_reserved() {
-    let mut rebuild = heard(all_well());
+fn a_sealed_loss_epoch_is_reserved() {
+    let mut rebuild = with_reports(healthy_reports());
     rebuild.on_sealed(Seal { set: SET, epoch: Epoch(5), loss_epoch: LossEpoch(1_000) });
     let reserved = rebuild
         .judge()
@@ -151,9 +153,9 @@ fn the_loss_epoch_of_a_running_replica_s_seal_is_reserved() {
 }
 
 #[test]
-fn numbers_go_on_from_the_calendar() {
+fn counters_continue_from_the_unix_time() {
     let calendar_ms = 1_795_000_000_000;
-    let mut rebuild = heard(all_well());
+    let mut rebuild = with_reports(healthy_reports());
     rebuild.settings.calendar_ms = calendar_ms;
     let rebuilt = rebuild.judge().expect("all is well");
     let MetaRecord::Cluster(cluster) = &rebuilt.records[0] else { panic!("{rebuilt:?}") };
@@ -163,28 +165,29 @@ fn numbers_go_on_from_the_calendar() {
 }
 
 #[test]
-fn nothing_is_made_while_a_server_is_missing() {
-    let mut words = all_well();
-    words.remove(&2);
+fn a_missing_server_blocks_the_rebuild() {
+    let mut reports = healthy_reports();
+    reports.remove(&2);
     let gap = Gap::Silent { server: ServerId(2), sets: vec![SET] };
-    assert_eq!(judge(words), Err(vec![gap.clone()]));
+    assert_eq!(judge(reports), Err(vec![gap.clone()]));
     assert!(gap.may_pass() && gap.to_string().contains("server 2 did not respond"), "{gap}");
-    // The same if it holds nothing: only it may know of a later configuration.
-    let mut words = all_well();
-    words.remove(&3);
-    assert_eq!(judge(words), Err(vec![Gap::Silent { server: ServerId(3), sets: Vec::new() }]));
-    // The same if one of its two workers did not answer.
-    let mut words = all_well();
+    // The same applies if it holds nothing: it may be the only one that knows a later
+    // configuration.
+    let mut reports = healthy_reports();
+    reports.remove(&3);
+    assert_eq!(judge(reports), Err(vec![Gap::Silent { server: ServerId(3), sets: Vec::new() }]));
+    // The same applies if one of its two workers did not respond.
+    let mut reports = healthy_reports();
     let second = ([127, 0, 0, 1], 8_000).into();
-    words.get_mut(&2).expect("it is there").servers[1].workers.push(second);
-    assert_eq!(judge(words), Err(vec![Gap::Silent { server: ServerId(2), sets: vec![SET] }]));
+    reports.get_mut(&2).expect("it is there").servers[1].workers.push(second);
+    assert_eq!(judge(reports), Err(vec![Gap::Silent { server: ServerId(2), sets: vec![SET] }]));
 }
 
 #[test]
-fn a_server_that_no_configuration_names_but_the_newest_is_asked_for_too() {
-    let mut words = all_well();
-    words.get_mut(&1).expect("it is there").sets[0] = set_entry(Some(configuration(6, 1, &[4])));
-    let rebuild = heard(words);
+fn an_unlisted_member_of_the_newest_configuration_is_required() {
+    let mut reports = healthy_reports();
+    reports.get_mut(&1).expect("it is there").sets[0] = set_entry(Some(configuration(6, 1, &[4])));
+    let rebuild = with_reports(reports);
     assert_eq!(rebuild.expected(), (1..=4).map(ServerId).collect::<Vec<_>>());
     assert_eq!(rebuild.silent(), [ServerId(4)]);
     let gap = Gap::Silent { server: ServerId(4), sets: vec![SET] };
@@ -192,14 +195,14 @@ fn a_server_that_no_configuration_names_but_the_newest_is_asked_for_too() {
 }
 
 #[test]
-fn a_member_without_its_memory_does_not_count() {
-    let mut words = all_well();
-    words.get_mut(&2).expect("it is there").replicas[0].whole = false;
-    assert_eq!(judge(words), Err(vec![Gap::NoCopy { member: member(2), sets: vec![SET] }]));
-    // A process that was started since and reports no disk does not count either.
+fn a_member_without_its_data_does_not_count() {
+    let mut reports = healthy_reports();
+    reports.get_mut(&2).expect("it is there").replicas[0].whole = false;
+    assert_eq!(judge(reports), Err(vec![Gap::NoCopy { member: member(2), sets: vec![SET] }]));
+    // A new process that reports no disk does not count either.
     let after = |gone: u16| {
-        let mut rebuild = heard(all_well());
-        rebuild.on_newcomer(newcomer(gone)).expect("it makes sense");
+        let mut rebuild = with_reports(healthy_reports());
+        rebuild.on_newcomer(newcomer(gone)).expect("the report is valid");
         rebuild.on_gone(member(gone), WorkerId(0));
         assert!(rebuild.silent().is_empty());
         rebuild.judge()
@@ -211,7 +214,7 @@ fn a_member_without_its_memory_does_not_count() {
 }
 
 #[test]
-fn disks_are_enough() {
+fn disk_reports_are_sufficient() {
     let known = || configuration(5, 1, &[2]);
     let older = configuration(4, 2, &[1]);
     let all = || vec![recovered(1, known()), recovered(2, older.clone()), recovered(3, known())];
@@ -224,12 +227,12 @@ fn disks_are_enough() {
         _ => None,
     });
     assert!(disks.eq([(1, Age(70)), (2, Age(70)), (3, Age(70))]), "{rebuilt:?}");
-    // Some servers may have run all the time.
-    let mut rebuild = heard(all_well());
+    // Some servers may have kept running.
+    let mut rebuild = with_reports(healthy_reports());
     rebuild.on_gone(member(2), WorkerId(0));
-    rebuild.on_newcomer(recovered(2, known())).expect("it makes sense");
+    rebuild.on_newcomer(recovered(2, known())).expect("the report is valid");
     assert!(rebuild.judge().is_ok());
-    // Only server 3 itself has heard that it became the only member: its copy is needed.
+    // Only server 3 knows that it became the only member, so its replica is needed.
     let mut later = all();
     later[2] = recovered(3, configuration(6, 3, &[]));
     assert!(started(later.clone()).judge().is_ok());
@@ -239,7 +242,7 @@ fn disks_are_enough() {
 }
 
 /// The disk of server 2 has an earlier incarnation than the others know.
-fn with_earlier_memory(known: &Configuration) -> (Vec<Newcomer>, Member) {
+fn with_earlier_disk(known: &Configuration) -> (Vec<Newcomer>, Member) {
     let mut old = recovered(2, configuration(4, 1, &[2]));
     old.registration.inherits = Some(Incarnation(3));
     let found = Member { incarnation: Incarnation(3), ..member(2) };
@@ -247,8 +250,8 @@ fn with_earlier_memory(known: &Configuration) -> (Vec<Newcomer>, Member) {
 }
 
 #[test]
-fn an_earlier_memory_counts_beside_another_member() {
-    let (all, found) = with_earlier_memory(&configuration(5, 1, &[2]));
+fn an_earlier_disk_counts_together_with_another_member() {
+    let (all, found) = with_earlier_disk(&configuration(5, 1, &[2]));
     let rebuilt = started(all).judge().expect("server 1 has everything");
     let row = rebuilt.records.iter().find_map(|record| match record {
         MetaRecord::Server(row) if row.entry.id == ServerId(2) => Some(row),
@@ -274,11 +277,11 @@ fn a_recovered_server_counts_before_any_other_knows_its_incarnation() {
 }
 
 #[test]
-fn an_earlier_memory_of_the_only_member_does_not_count() {
-    let (all, found) = with_earlier_memory(&configuration(5, 2, &[]));
+fn an_earlier_disk_of_the_only_member_does_not_count() {
+    let (all, found) = with_earlier_disk(&configuration(5, 2, &[]));
     let gap = Gap::OtherMemory { member: member(2), found, sets: vec![SET] };
     assert_eq!(started(all.clone()).judge(), Err(vec![gap]));
-    // An administrator may give up what only that memory held.
+    // An administrator may give up the data that only that disk held.
     let mut rebuild = started(all);
     rebuild.settings.without = vec![ServerId(2)];
     let rebuilt = rebuild.judge().expect("that is accepted");
@@ -299,16 +302,16 @@ fn a_missing_server_may_be_given_up() {
     assert!(rebuild(&[]).judge().is_err());
     let rebuilt = rebuild(&[3]).judge().expect("no key set needs it");
     assert!(rebuilt.given_up.is_empty());
-    // To give up a server that answers changes nothing.
+    // Giving up a server that responds changes nothing.
     assert!(rebuild(&[2, 3]).judge().is_ok_and(|it| it.given_up.is_empty()));
 }
 
 #[test]
-fn a_copy_of_a_disk_does_not_take_the_place_of_a_server_that_runs() {
-    let first = heard(all_well());
+fn a_cloned_disk_does_not_replace_a_running_server() {
+    let first = with_reports(healthy_reports());
     let mut next = first.again();
     let copy = recovered(2, configuration(1, 2, &[]));
-    next.on_newcomer(copy).expect("it makes sense");
+    next.on_newcomer(copy).expect("the report is valid");
     assert_eq!(next.silent().len(), 3, "server 2 runs, and has not answered yet");
     next.on_gone(member(2), WorkerId(0));
     assert_eq!(next.silent(), [ServerId(1), ServerId(3)]);
@@ -327,73 +330,73 @@ fn disks_and_cluster_toml_agree_on_the_number_of_key_sets() {
 }
 
 #[test]
-fn another_incarnation_or_one_called_dead_is_not_the_member() {
+fn a_different_or_dead_incarnation_does_not_count() {
     let later = Member { server: ServerId(2), incarnation: Incarnation(99) };
-    let mut words = all_well();
-    let mut second = words.remove(&2).expect("it is there");
+    let mut reports = healthy_reports();
+    let mut second = reports.remove(&2).expect("it is there");
     second.servers[1].incarnation = later.incarnation;
-    let mut rebuild = heard(words);
-    rebuild.on_state_report(later, WorkerId(0), second).expect("it makes sense");
+    let mut rebuild = with_reports(reports);
+    rebuild.on_state_report(later, WorkerId(0), second).expect("the report is valid");
     let gap = Gap::Replaced { member: member(2), by: later, sets: vec![SET] };
     assert_eq!(rebuild.judge(), Err(vec![gap]));
-    let mut words = all_well();
-    words.get_mut(&3).expect("it is there").dead.push(member(2));
-    assert_eq!(judge(words), Err(vec![Gap::CalledDead { member: member(2), sets: vec![SET] }]));
+    let mut reports = healthy_reports();
+    reports.get_mut(&3).expect("it is there").dead.push(member(2));
+    assert_eq!(judge(reports), Err(vec![Gap::CalledDead { member: member(2), sets: vec![SET] }]));
 }
 
 #[test]
 fn a_proposed_learner_counts_as_a_member() {
     let proposing = || {
-        let mut words = all_well();
-        words.get_mut(&1).expect("it is there").replicas[0].proposed = Some(member(4));
-        words
+        let mut reports = healthy_reports();
+        reports.get_mut(&1).expect("it is there").replicas[0].proposed = Some(member(4));
+        reports
     };
     let gap = Gap::Silent { server: ServerId(4), sets: vec![SET] };
     assert_eq!(judge(proposing()), Err(vec![gap]));
-    let mut words = proposing();
-    words.insert(4, word(4, configuration(5, 1, &[2])));
-    let rebuilt = judge(words).expect("the learner is there");
+    let mut reports = proposing();
+    reports.insert(4, state_report(4, configuration(5, 1, &[2])));
+    let rebuilt = judge(reports).expect("the learner is there");
     assert_eq!(set_row(&rebuilt).configuration, Some(configuration(5 + JUMP, 1, &[2])));
     // Only the primary of the newest configuration proposes.
-    let mut words = all_well();
-    words.get_mut(&2).expect("it is there").replicas[0].proposed = Some(member(4));
-    assert!(judge(words).is_ok());
+    let mut reports = healthy_reports();
+    reports.get_mut(&2).expect("it is there").replicas[0].proposed = Some(member(4));
+    assert!(judge(reports).is_ok());
 }
 
 #[test]
-fn the_newest_configuration_counts_whoever_knows_it() {
-    // Only server 3, which is no member, heard that server 2 became primary alone.
+fn the_newest_configuration_counts_even_from_a_non_member() {
+    // Only server 3, which is not a member, knows that server 2 became the sole primary.
     let newest = configuration(9, 2, &[]);
-    let mut words = all_well();
-    words.get_mut(&3).expect("it is there").sets[0] = set_entry(Some(newest));
-    let rebuilt = judge(words.clone()).expect("its only member is there");
+    let mut reports = healthy_reports();
+    reports.get_mut(&3).expect("it is there").sets[0] = set_entry(Some(newest));
+    let rebuilt = judge(reports.clone()).expect("its only member is there");
     assert_eq!(set_row(&rebuilt).configuration, Some(configuration(9 + JUMP, 2, &[])));
     assert_eq!(set_row(&rebuilt).target, [ServerId(2)]);
-    words.get_mut(&2).expect("it is there").replicas[0].whole = false;
-    assert_eq!(judge(words), Err(vec![Gap::NoCopy { member: member(2), sets: vec![SET] }]));
+    reports.get_mut(&2).expect("it is there").replicas[0].whole = false;
+    assert_eq!(judge(reports), Err(vec![Gap::NoCopy { member: member(2), sets: vec![SET] }]));
 }
 
 #[test]
-fn servers_agree_on_cluster_key_sets_and_copies() {
+fn servers_must_agree_on_cluster_key_sets_and_replicas() {
     let other = ClusterId([8; 16]);
-    let mut words = all_well();
-    words.get_mut(&3).expect("it is there").cluster = other;
+    let mut reports = healthy_reports();
+    reports.get_mut(&3).expect("it is there").cluster = other;
     let both = vec![(CLUSTER, vec![ServerId(1), ServerId(2)]), (other, vec![ServerId(3)])];
-    assert_eq!(judge(words), Err(vec![Gap::Clusters { clusters: both }]));
-    let mut rebuild = heard(all_well());
+    assert_eq!(judge(reports), Err(vec![Gap::Clusters { clusters: both }]));
+    let mut rebuild = with_reports(healthy_reports());
     let mut foreign = newcomer(3);
     foreign.registration.cluster = Some(other);
-    rebuild.on_newcomer(foreign).expect("it makes sense");
+    rebuild.on_newcomer(foreign).expect("the report is valid");
     rebuild.on_gone(member(3), WorkerId(0));
     let gaps = rebuild.judge().expect_err("two clusters");
     assert!(matches!(gaps[..], [Gap::Clusters { .. }]), "{gaps:?}");
-    let mut words = all_well();
+    let mut reports = healthy_reports();
     let more = SetEntry { set: KeySet(1), ..set_entry(None) };
-    words.get_mut(&3).expect("it is there").sets.push(more);
-    let gaps = judge(words).expect_err("they differ");
+    reports.get_mut(&3).expect("it is there").sets.push(more);
+    let gaps = judge(reports).expect_err("they differ");
     assert!(matches!(gaps[..], [Gap::KeySets { .. }]), "{gaps:?}");
     let copies = |it: u16| {
-        let mut rebuild = heard(all_well());
+        let mut rebuild = with_reports(healthy_reports());
         rebuild.settings.copies = it;
         rebuild.judge()
     };
@@ -402,32 +405,32 @@ fn servers_agree_on_cluster_key_sets_and_copies() {
 }
 
 #[test]
-fn unborn_and_unknown_key_sets_are_not_made_up() {
-    let mut words = all_well();
-    words.values_mut().for_each(|it| it.sets[0] = set_entry(None));
+fn uninitialized_and_unknown_key_sets_are_not_invented() {
+    let mut reports = healthy_reports();
+    reports.values_mut().for_each(|it| it.sets[0] = set_entry(None));
     let nothing = Gap::Nothing { silent: Vec::new(), anew: Vec::new() };
-    assert_eq!(judge(words), Err(vec![nothing]));
-    // If all servers were started since and report nothing, their disks may hold everything.
+    assert_eq!(judge(reports), Err(vec![nothing]));
+    // If all servers have restarted and report nothing, their disks may still hold everything.
     let rebuild = started((1..=3).map(newcomer).collect());
     let gaps = rebuild.judge().expect_err("nobody has a standing");
     let anew = (1..=3).map(ServerId).collect();
     assert_eq!(gaps, [Gap::Nothing { silent: Vec::new(), anew }]);
     assert!(!gaps[0].may_pass() && !gaps[0].to_string().contains("aside"), "{}", gaps[0]);
-    let mut words = all_well();
+    let mut reports = healthy_reports();
     let unknown = SetEntry { set: KeySet(1), ..set_entry(None) };
-    words.values_mut().for_each(|it| it.sets.push(unknown.clone()));
-    assert_eq!(judge(words), Err(vec![Gap::Unknown { sets: vec![KeySet(1)] }]));
+    reports.values_mut().for_each(|it| it.sets.push(unknown.clone()));
+    assert_eq!(judge(reports), Err(vec![Gap::Unknown { sets: vec![KeySet(1)] }]));
 }
 
 #[test]
-fn a_lost_key_set_stays_lost_and_needs_nobody() {
+fn a_lost_key_set_stays_lost_and_requires_no_member() {
     let mut lost = set_entry(Some(configuration(5, 4, &[])));
     lost.state = SetState::Lost;
-    let mut words = all_well();
-    words.values_mut().for_each(|it| it.sets[0] = lost.clone());
-    // The newest view counts: server 1 has not heard of the loss.
-    words.get_mut(&1).expect("it is there").sets[0].state = SetState::Available;
-    let rebuilt = judge(words).expect("its members are proven dead");
+    let mut reports = healthy_reports();
+    reports.values_mut().for_each(|it| it.sets[0] = lost.clone());
+    // The newest view counts, although server 1 does not know of the loss.
+    reports.get_mut(&1).expect("it is there").sets[0].state = SetState::Available;
+    let rebuilt = judge(reports).expect("its members are proven dead");
     assert_eq!(set_row(&rebuilt).state, SetState::Lost);
     assert_eq!(set_row(&rebuilt).configuration, Some(configuration(5 + JUMP, 4, &[])));
     assert_eq!(rebuilt.lost, [SET]);
@@ -440,11 +443,11 @@ fn a_restarted_server_does_not_become_a_member_of_a_lost_key_set() {
         let dead = Member { incarnation, ..member(2) };
         let known = Configuration { primary: dead, ..configuration(5, 2, &[]) };
         let lost = SetEntry { state: SetState::Lost, ..set_entry(Some(known.clone())) };
-        let mut words = all_well();
-        words.remove(&2);
-        words.values_mut().for_each(|it| it.sets[0] = lost.clone());
-        let mut rebuild = heard(words);
-        rebuild.on_newcomer(recovered(2, known)).expect("it makes sense");
+        let mut reports = healthy_reports();
+        reports.remove(&2);
+        reports.values_mut().for_each(|it| it.sets[0] = lost.clone());
+        let mut rebuild = with_reports(reports);
+        rebuild.on_newcomer(recovered(2, known)).expect("the report is valid");
         let rebuilt = rebuild.judge().expect("a lost key set needs no member");
         let row = set_row(&rebuilt);
         assert_eq!(row.state, SetState::Lost);
@@ -454,26 +457,28 @@ fn a_restarted_server_does_not_become_a_member_of_a_lost_key_set() {
 }
 
 #[test]
-fn who_leaves_is_missing_and_what_changes_is_asked_again() {
-    let first = heard(all_well());
+fn disconnects_and_changed_reports_require_another_round() {
+    let first = with_reports(healthy_reports());
     let mut again = first.again();
     assert_eq!(again.silent().len(), 3, "a new round begins with nobody");
-    let (me, old) = (member(1), word(1, configuration(5, 1, &[2])));
+    let (me, old) = (member(1), state_report(1, configuration(5, 1, &[2])));
     again.on_state_report(me, WorkerId(0), old).expect("an answer of the first round");
     assert_eq!(again.silent().len(), 3);
-    let said = |words: BTreeMap<u16, StateReport>| {
+    let said = |reports: BTreeMap<u16, StateReport>| {
         let mut again = first.again();
-        for (server, word) in words {
-            let word = StateReport { round: 2, ..word };
-            again.on_state_report(member(server), WorkerId(0), word).expect("it makes sense");
+        for (server, state_report) in reports {
+            let state_report = StateReport { round: 2, ..state_report };
+            again
+                .on_state_report(member(server), WorkerId(0), state_report)
+                .expect("the report is valid");
         }
         again
     };
-    assert!(said(all_well()).repeats(&first));
-    let mut words = all_well();
-    words.get_mut(&2).expect("it is there").sets[0] = set_entry(Some(configuration(6, 2, &[])));
-    assert!(!said(words).repeats(&first));
-    let mut gone = said(all_well());
+    assert!(said(healthy_reports()).repeats(&first));
+    let mut reports = healthy_reports();
+    reports.get_mut(&2).expect("it is there").sets[0] = set_entry(Some(configuration(6, 2, &[])));
+    assert!(!said(reports).repeats(&first));
+    let mut gone = said(healthy_reports());
     gone.on_gone(member(2), WorkerId(0));
     assert_eq!(gone.silent(), [ServerId(2)]);
 }
@@ -481,9 +486,9 @@ fn who_leaves_is_missing_and_what_changes_is_asked_again() {
 #[test]
 fn contradicting_reports_are_an_error() {
     let breach = |change: fn(&mut StateReport)| {
-        let mut it = word(1, configuration(5, 1, &[2]));
+        let mut it = state_report(1, configuration(5, 1, &[2]));
         change(&mut it);
-        let mut rebuild = heard(BTreeMap::new());
+        let mut rebuild = with_reports(BTreeMap::new());
         rebuild.on_state_report(member(1), WorkerId(0), it)
     };
     assert!(breach(|_| {}).is_ok());
@@ -494,16 +499,16 @@ fn contradicting_reports_are_an_error() {
     assert!(breach(twice).is_err());
     let high = |it: &mut StateReport| it.sets[0] = set_entry(Some(configuration(u64::MAX, 1, &[])));
     assert!(breach(high).is_err());
-    let mut rebuild = heard(BTreeMap::new());
-    let it = word(1, configuration(5, 1, &[2]));
+    let mut rebuild = with_reports(BTreeMap::new());
+    let it = state_report(1, configuration(5, 1, &[2]));
     assert!(rebuild.on_state_report(member(1), WorkerId(1), it).is_err(), "it has one worker");
 }
 
 #[test]
-fn below_the_write_floor_is_said() {
-    let mut words = all_well();
-    words.values_mut().for_each(|it| it.sets[0] = set_entry(Some(configuration(6, 1, &[]))));
-    let mut rebuild = heard(words);
+fn key_sets_below_min_write_copies_are_reported() {
+    let mut reports = healthy_reports();
+    reports.values_mut().for_each(|it| it.sets[0] = set_entry(Some(configuration(6, 1, &[]))));
+    let mut rebuild = with_reports(reports);
     rebuild.settings.min_write_copies = 2;
     let rebuilt = rebuild.judge().expect("its only member is there");
     assert_eq!(rebuilt.below_floor, [SET]);
@@ -511,9 +516,9 @@ fn below_the_write_floor_is_said() {
 }
 
 #[test]
-fn key_sets_are_named_in_runs() {
-    let words =
+fn consecutive_key_sets_are_formatted_as_ranges() {
+    let reports =
         |sets: &[u16]| sets_in_words(&sets.iter().map(|&it| KeySet(it)).collect::<Vec<_>>());
-    assert_eq!(words(&[4]), "key set 4");
-    assert_eq!(words(&[0, 1, 2, 3, 7, 9, 10]), "key sets 0 to 3, 7, 9, 10");
+    assert_eq!(reports(&[4]), "key set 4");
+    assert_eq!(reports(&[0, 1, 2, 3, 7, 9, 10]), "key sets 0 to 3, 7, 9, 10");
 }

@@ -1,6 +1,6 @@
 //! Goal: the ages of disks cause at most one transaction every 5 s, however many servers are busy,
 //! and a rollback is still detected within the limits of rule 10.
-//! Method: fake durable servers report ages in virtual time, and the stage counts transactions.
+//! Method: fake durable servers report ages in virtual time, and the harness counts transactions.
 
 use tandem_protocol::message::{ClusterRequest, ToMeta};
 use tandem_protocol::records::MetaRecord;

@@ -1,5 +1,6 @@
-//! Goal: planned work is never a failure and a crash always is, also across metaserver versions.
-//! Method: fake servers that stop, crash or move replicas; the disk as other versions leave it.
+//! Goal: planned work never counts as a failure and a crash always does, also across metaserver
+//! versions.
+//! Method: fake servers stop, crash or move replicas; the rows are edited to match other versions.
 
 use tandem_protocol::message::{CausesReport, ClusterAnswer, ClusterRequest, Registration, ToMeta};
 use tandem_protocol::records::{Cause, MetaRecord};
@@ -66,7 +67,7 @@ fn each_kind_of_move_has_its_cause() {
 }
 
 #[test]
-fn a_stopped_server_stays_visible_and_is_no_failure() {
+fn a_stopped_server_stays_visible_and_is_not_a_failure() {
     let mut cluster = Cluster::born(settings(3, 6, 2));
     hand_over(&mut cluster, 1);
     cluster.say(1, ToMeta::Left);
@@ -96,7 +97,7 @@ fn a_crash_at_the_end_of_a_handover_is_one_failure() {
 }
 
 #[test]
-fn a_worker_that_has_left_is_not_silent() {
+fn a_worker_that_has_shut_down_does_not_time_out() {
     let mut cluster = Cluster::born(settings(3, 6, 2));
     hand_over(&mut cluster, 1);
     cluster.say(1, ToMeta::Left);

@@ -65,7 +65,7 @@ fn a_restarted_metaserver_waits_for_a_survivor_that_reconnects_late() {
 
 #[test]
 fn the_wait_ends_without_a_report() {
-    // Server 1 runs an older version, or is gone.
+    // Server 1 runs an older version, or is down.
     for (is_up, wait_ms) in [(true, 650), (false, 2_650)] {
         let mut cluster = pair();
         cluster.fake(1).up = is_up;

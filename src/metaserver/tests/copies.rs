@@ -1,6 +1,6 @@
-//! Goal: missing copies are made again, a few at a time and under their own recovery; late requests
-//! of an older recovery are refused.
-//! Method: servers die and return once or twice, or never obey orders.
+//! Goal: missing replicas are copied again, a few at a time and under their own recovery; delayed
+//! requests of an older recovery are refused.
+//! Method: servers die and restart once or twice, or ignore commands.
 
 use tandem_protocol::message::{ChangeKind, ChangeRefusal, ClusterRequest, ToServer};
 use tandem_protocol::records::Step;
@@ -9,7 +9,7 @@ use tandem_protocol::types::{KeySet, Member, ServerId};
 
 use super::cluster::{Cluster, settings};
 
-fn all_whole(cluster: &mut Cluster) -> bool {
+fn all_replicated(cluster: &mut Cluster) -> bool {
     cluster.status().sets.iter().all(|set| set.redundant)
 }
 
@@ -31,7 +31,7 @@ fn a_stale_recovery_is_refused() {
     cluster.run(Span::from_millis(200));
     let stale = cluster.recovery().id;
     cluster.start(ServerId(1));
-    cluster.until("whole again", all_whole);
+    cluster.until("whole again", all_replicated);
     cluster.until("the recovery is over", all_done);
     kill(&mut cluster, 1);
     cluster.run(Span::from_millis(200));
@@ -56,7 +56,7 @@ fn a_second_failure_of_the_same_server_in_its_recovery() {
     let mut cluster = Cluster::born(settings(3, 6, 2));
     kill(&mut cluster, 1);
     cluster.run(Span::from_millis(200));
-    // Its sets get copies one by one; it dies when it is a member of some of them again.
+    // Its key sets are copied one at a time. It dies after it has rejoined some of them.
     for server in 2..=3 {
         cluster.fake(server).obeys = false;
     }
@@ -71,7 +71,7 @@ fn a_second_failure_of_the_same_server_in_its_recovery() {
     for server in 2..=3 {
         cluster.fake(server).obeys = true;
     }
-    cluster.until("whole again", all_whole);
+    cluster.until("whole again", all_replicated);
     cluster.until("all recoveries are over", all_done);
     assert_eq!(cluster.status().recoveries.len(), 2);
     assert_eq!(cluster.configuration(0).primary, cluster.member(1));

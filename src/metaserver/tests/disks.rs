@@ -1,6 +1,6 @@
-//! Goal: a process stands for its predecessor only with the newest disk of its server, and never
-//! while that predecessor may run elsewhere (rules 10 and 11).
-//! Method: two durable servers that enroll with disks made by hand: older, and in other places.
+//! Goal: a process succeeds its predecessor only with the server's latest disk, and never while the
+//! predecessor may run elsewhere (rules 10 and 11).
+//! Method: two durable servers register with disks that are older or in other locations.
 
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, Delay, Disk, LogEnd, Registration, StoredSet,
@@ -37,7 +37,7 @@ pub(super) fn enroll(
     cluster.start_with(server, process, ToMeta::Enroll { registration, disk, logs });
 }
 
-/// Two durable servers with one key set on both; the disks are of age 5.
+/// Two durable servers that both hold the only key set. Their disks have age 5.
 pub(super) fn pair() -> Cluster {
     let mut cluster = Cluster::empty(MetaSettings { durable: true, ..settings(2, 1, 2) });
     enroll(&mut cluster, 1, None, (HERE, 1), 0);
@@ -62,7 +62,7 @@ fn delays(cluster: &Cluster) -> Vec<Delay> {
 }
 
 #[test]
-fn the_same_place_proves_the_predecessor_dead() {
+fn the_same_disk_location_proves_the_predecessor_dead() {
     let mut cluster = pair();
     let before = cluster.member(2);
     enroll(&mut cluster, 2, Some(before), (HERE, 5), 0);
@@ -72,13 +72,13 @@ fn the_same_place_proves_the_predecessor_dead() {
 }
 
 #[test]
-fn a_copy_waits_while_the_original_is_heard() {
+fn a_cloned_disk_waits_while_the_original_responds() {
     let mut cluster = pair();
     let original = cluster.member(1);
     let fake = cluster.servers.remove(&ServerId(1)).expect("it was started");
     enroll(&mut cluster, 1, Some(original), (ELSEWHERE, 5), 0);
     assert_eq!(delays(&cluster), [Delay::Alive { member: original }]);
-    // The original goes on, and the copy only waits.
+    // The original keeps serving, and the clone only waits.
     cluster.servers.insert(ServerId(1), fake);
     cluster.run(Span::from_millis(3_000));
     assert_eq!(cluster.member(1), original);
@@ -87,7 +87,7 @@ fn a_copy_waits_while_the_original_is_heard() {
 }
 
 #[test]
-fn a_copy_waits_while_promises_to_the_original_may_hold() {
+fn a_cloned_disk_waits_while_the_original_may_hold_a_lease() {
     for restarts in [false, true] {
         let mut cluster = pair();
         let original = cluster.configuration(0).primary;
@@ -107,7 +107,7 @@ fn a_copy_waits_while_promises_to_the_original_may_hold() {
 }
 
 #[test]
-fn a_moved_disk_is_taken_once_the_server_is_silent_elsewhere() {
+fn a_moved_disk_is_admitted_once_the_old_process_times_out() {
     let mut cluster = pair();
     let members = [cluster.member(1), cluster.member(2)];
     cluster.fake(1).up = false;
@@ -120,7 +120,7 @@ fn a_moved_disk_is_taken_once_the_server_is_silent_elsewhere() {
 }
 
 #[test]
-fn an_older_disk_is_no_memory_and_waits_for_the_newest() {
+fn a_rolled_back_disk_does_not_count_and_waits_for_the_latest() {
     let mut cluster = pair();
     let members = [cluster.member(1), cluster.member(2)];
     cluster.fake(1).up = false;
@@ -132,7 +132,7 @@ fn an_older_disk_is_no_memory_and_waits_for_the_newest() {
     let needed =
         MetaNote::Delayed { server: ServerId(1), delay: Delay::Needed { member: members[0] } };
     assert!(cluster.notes.contains(&needed), "{:?}", cluster.notes);
-    // The honest copy comes back: it leads, and the older disk gets a new copy.
+    // The server with the latest disk returns and becomes the primary. The older disk is resynced.
     enroll(&mut cluster, 2, Some(members[1]), (HERE, 5), 9);
     cluster.until("the honest copy serves", |it| it.status().sets[0].open);
     let leader = cluster.member(2);
@@ -142,7 +142,7 @@ fn an_older_disk_is_no_memory_and_waits_for_the_newest() {
 }
 
 #[test]
-fn of_recovered_members_the_longest_log_leads() {
+fn the_restarted_member_with_the_longest_log_becomes_primary() {
     let mut cluster = pair();
     let members = [cluster.member(1), cluster.member(2)];
     assert_eq!(cluster.configuration(0).primary, members[0]);
@@ -158,7 +158,7 @@ fn of_recovered_members_the_longest_log_leads() {
 }
 
 #[test]
-fn a_member_that_ran_all_the_time_leads_before_a_recovered_one() {
+fn a_surviving_member_is_preferred_to_a_restarted_one() {
     let mut cluster = pair();
     let members = [cluster.member(1), cluster.member(2)];
     cluster.fake(1).up = false;
@@ -169,7 +169,7 @@ fn a_member_that_ran_all_the_time_leads_before_a_recovered_one() {
 }
 
 #[test]
-fn an_empty_disk_does_not_take_the_place_of_the_only_copy() {
+fn an_empty_disk_does_not_replace_the_only_replica() {
     let mut cluster = Cluster::empty(MetaSettings { durable: true, ..settings(1, 1, 1) });
     enroll(&mut cluster, 1, None, (HERE, 1), 0);
     cluster.until("the key set is open", |it| it.status().sets.iter().all(|set| set.open));
@@ -185,7 +185,7 @@ fn an_empty_disk_does_not_take_the_place_of_the_only_copy() {
 }
 
 #[test]
-fn a_process_that_went_back_in_time_has_to_start_again() {
+fn a_rolled_back_process_has_to_restart() {
     let mut cluster = pair();
     cluster.sent.clear();
     cluster.say(1, ToMeta::Aged { age: Age(4) });
@@ -193,7 +193,7 @@ fn a_process_that_went_back_in_time_has_to_start_again() {
 }
 
 #[test]
-fn a_metaserver_with_an_old_state_decides_nothing() {
+fn an_outdated_metaserver_decides_nothing() {
     let mut cluster = pair();
     let mut older = Cluster::empty(cluster.settings.clone());
     older.disk = cluster.disk.clone();
@@ -211,7 +211,7 @@ fn a_metaserver_with_an_old_state_decides_nothing() {
 }
 
 #[test]
-fn an_old_state_is_brought_up_to_date_once_every_server_has_told_its_own() {
+fn catch_up_completes_once_every_server_has_reported() {
     let mut cluster = pair();
     let mut older = Cluster::empty(cluster.settings.clone());
     older.disk = cluster.disk.clone();
@@ -229,7 +229,7 @@ fn an_old_state_is_brought_up_to_date_once_every_server_has_told_its_own() {
     let silent = |it: &MetaNote| matches!(it, MetaNote::StaysOutdated { gaps } if gaps.len() == 1);
     assert_eq!(older.notes.iter().filter(|it| silent(it)).count(), 1, "{:?}", older.notes);
     older.fake(2).reports_state = true;
-    // Over a new link the server is asked again.
+    // The server is asked again on a new link.
     let (link, member) = (older.new_link(), older.member(2));
     older.fake(2).link = link;
     older.input(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
@@ -246,7 +246,7 @@ fn an_old_state_is_brought_up_to_date_once_every_server_has_told_its_own() {
 }
 
 #[test]
-fn an_old_state_is_brought_up_to_date_from_the_disks_of_servers_that_start_with_it() {
+fn catch_up_uses_the_disks_of_restarting_servers() {
     let mut cluster = pair();
     let mut older = Cluster::empty(cluster.settings.clone());
     older.disk = cluster.disk.clone();
@@ -256,7 +256,7 @@ fn an_old_state_is_brought_up_to_date_from_the_disks_of_servers_that_start_with_
     let newest = cluster.configuration(0);
     older.restart_meta();
     for (id, process) in [(1, 71), (2, 72)] {
-        assert!(!is_proven_old(&older) || id == 2);
+        assert!(!is_proven_outdated(&older) || id == 2);
         let registration = Registration {
             cluster: Some(CLUSTER),
             inherits: Some(cluster.member(id).incarnation),
@@ -274,22 +274,22 @@ fn an_old_state_is_brought_up_to_date_from_the_disks_of_servers_that_start_with_
     assert!(older.configuration(0).epoch.0 > JUMP);
 }
 
-fn is_proven_old(cluster: &Cluster) -> bool {
+fn is_proven_outdated(cluster: &Cluster) -> bool {
     let proof =
         |it: &MetaNote| matches!(it, MetaNote::Outdated { .. } | MetaNote::NeverIssued { .. });
     cluster.notes.iter().any(proof)
 }
 
 #[test]
-fn a_server_with_a_number_that_was_never_given_proves_the_state_old() {
+fn an_incarnation_that_was_never_issued_proves_the_state_outdated() {
     let mut older = pair();
     let member = Member { server: ServerId(1), incarnation: Incarnation(99) };
     let link = older.new_link();
     older.input(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
-    assert!(!is_proven_old(&older), "a greeting alone is a claim");
+    assert!(!is_proven_outdated(&older), "a greeting alone is a claim");
     let message = ToMeta::Heartbeat { sequence: 1, sets: Vec::new() };
     older.input(MetaInput::FromServer { link, message });
-    assert!(is_proven_old(&older));
+    assert!(is_proven_outdated(&older));
     let asked = |(it, message): &(_, ToServer)| {
         *it == link && matches!(message, ToServer::ReportState { .. })
     };
@@ -297,7 +297,7 @@ fn a_server_with_a_number_that_was_never_given_proves_the_state_old() {
 }
 
 #[test]
-fn a_member_that_is_needed_is_not_fenced_by_a_wrong_number() {
+fn fencing_a_responsive_member_is_refused() {
     let mut cluster = pair();
     let member = cluster.member(1);
     let refused = cluster.ask(ClusterRequest::Fence { member });

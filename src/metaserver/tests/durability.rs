@@ -1,6 +1,6 @@
 //! Goal: nothing is announced before it is durable, and a restart of the metaserver in any step
-//! loses nothing that was promised.
-//! Method: a disk that is slow, and metaservers rebuilt from what the disk holds.
+//! loses nothing that was announced.
+//! Method: a slow disk, and metaservers that restart from its content.
 
 use tandem_protocol::message::{ChangeKind, ChangeRefusal, ClusterRequest, ToServer};
 use tandem_protocol::records::{MetaRecord, Step};
@@ -35,7 +35,7 @@ fn nothing_is_announced_before_it_is_durable() {
 }
 
 #[test]
-fn an_intent_is_durable_before_its_first_question() {
+fn a_recovery_is_durable_before_its_first_probe() {
     let mut cluster = Cluster::born(settings(3, 3, 2));
     cluster.fake(1).up = false;
     cluster.slow_disk = true;
@@ -70,21 +70,21 @@ fn a_refusal_is_final_across_a_restart() {
     assert_eq!(cluster.change(1, 0, 4, kind), Err(ChangeRefusal::RefusedBefore));
     assert_eq!(cluster.change(1, 0, 5, kind), Err(ChangeRefusal::RefusedBefore));
     assert_eq!(cluster.change(1, 0, 6, kind).map(|it| it.epoch), Ok(Epoch(2)));
-    // In a new epoch, after another restart, the same number is not refused any more.
+    // In a new epoch, after another restart, the same request number is no longer refused.
     cluster.restart_meta();
     let back = ChangeKind::HandOver { to: cluster.member(1) };
     assert_eq!(cluster.change(2, 0, 1, back).map(|it| it.epoch), Ok(Epoch(3)));
 }
 
 #[test]
-fn views_do_not_go_back_in_version() {
+fn view_versions_never_decrease() {
     let mut cluster = Cluster::born(settings(3, 3, 2));
     let before = cluster.status().version;
     cluster.restart_meta();
     assert_eq!(cluster.status().version, before);
 }
 
-/// Server 1 dies and returns; the metaserver is restarted once the recovery stands at `step`.
+/// Server 1 dies and restarts. The metaserver restarts when the recovery reaches `step`.
 fn restarted_in(step: Step) {
     let mut cluster = Cluster::born(settings(3, 6, 2));
     let failed = cluster.member(1);
@@ -107,7 +107,7 @@ fn restarted_in(step: Step) {
         cluster.start(ServerId(1));
     }
     if step == Step::CopySecondary {
-        // Only the sets that 1 was primary of get their copies.
+        // Only the key sets that server 1 led are copied.
         let sets = cluster.recovery().primary_of;
         let recovery = cluster.recovery().id;
         for set in sets {
@@ -168,11 +168,11 @@ fn a_restart_in_resume_resumes() {
 }
 
 #[test]
-fn after_a_restart_nobody_is_suspected_before_a_grace() {
+fn no_server_is_suspected_during_the_grace_period() {
     let mut cluster = Cluster::born(settings(3, 3, 2));
     cluster.restart_meta();
     cluster.step();
-    // Every server is heard once, and then falls silent.
+    // Every server sends one heartbeat, and no more.
     for server in 1..=3 {
         cluster.fake(server).up = false;
     }

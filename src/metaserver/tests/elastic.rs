@@ -1,6 +1,6 @@
-//! Goal: the number of servers and the primaries follow a load that lasts, and come to rest; a plan
-//! changes nothing, and tells what its command does.
-//! Method: fake servers report a load for each key set, second by second.
+//! Goal: the number of active servers and the primaries follow a sustained load, and converge; a
+//! dry run changes nothing, and predicts what its command does.
+//! Method: fake servers report a load for each key set every second.
 
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticReport, ElasticRequest, Load,
@@ -12,7 +12,7 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, ServerId};
 
 use super::cluster::{Cluster, settings};
-use super::targets::{assert_even, is_whole, kill, share};
+use super::targets::{assert_even, is_settled, kill, share};
 use crate::MetaSettings;
 
 const SETS: u16 = 24;
@@ -28,7 +28,7 @@ fn born(servers: u16, elastic: Elastic) -> Cluster {
     Cluster::born(MetaSettings { elastic, ..settings(servers, SETS, 2) })
 }
 
-/// Lets time pass while each key set has the load that `requests` gives it.
+/// Advances time while each key set has the load that `requests` returns.
 fn serve(cluster: &mut Cluster, seconds: u32, requests: impl Fn(u16) -> u64) {
     for _ in 0..seconds {
         for set in 0..SETS {
@@ -53,7 +53,7 @@ fn in_use(cluster: &mut Cluster) -> Vec<u16> {
 }
 
 #[test]
-fn servers_follow_a_load_that_lasts() {
+fn active_servers_follow_a_sustained_load() {
     let mut cluster = born(6, SCALING);
     serve(&mut cluster, 3, |_| 1_000);
     serve(&mut cluster, 10, |_| 100);
@@ -67,20 +67,20 @@ fn servers_follow_a_load_that_lasts() {
     serve(&mut cluster, 40, |_| 100);
     assert_eq!(in_use(&mut cluster), [1, 2, 3]);
     assert_eq!(report(&mut cluster).decisions.len(), 2);
-    assert!(is_whole(&mut cluster));
+    assert!(is_settled(&mut cluster));
 }
 
 #[test]
-fn a_spare_takes_the_place_of_a_dead_server_also_in_a_dry_run() {
+fn a_spare_replaces_a_dead_server_even_in_dry_run_mode() {
     let mut cluster = born(5, Elastic { is_dry: true, ..SCALING });
     kill(&mut cluster, 2);
     cluster.run(Span::from_millis(30_000));
     assert_eq!(in_use(&mut cluster), [1, 3, 4]);
-    assert!(is_whole(&mut cluster));
+    assert!(is_settled(&mut cluster));
 }
 
 #[test]
-fn servers_that_fill_up_get_help_and_keep_it() {
+fn a_spare_that_is_activated_for_space_stays_active() {
     let mut cluster = born(4, SCALING);
     let space =
         |level, used| ToMeta::Space(Space { level, of: Resource::Disk, used, capacity: 100 });
@@ -92,7 +92,7 @@ fn servers_that_fill_up_get_help_and_keep_it() {
 }
 
 #[test]
-fn a_dry_run_tells_decisions_and_moves_nothing() {
+fn dry_run_mode_reports_decisions_and_moves_nothing() {
     let mut cluster = born(5, Elastic { is_dry: true, ..SCALING });
     let before = cluster.status().sets;
     serve(&mut cluster, 20, |_| 1_000);
@@ -146,7 +146,7 @@ fn with_manual_balance_key_sets_move_by_command_and_as_planned() {
 }
 
 #[test]
-fn a_spare_takes_the_copies_for_which_others_have_no_room() {
+fn a_spare_receives_the_replicas_that_fit_nowhere_else() {
     let mut cluster = born(5, SCALING);
     let space =
         |level, used| ToMeta::Space(Space { level, of: Resource::Disk, used, capacity: 100 });
@@ -161,7 +161,7 @@ fn a_spare_takes_the_copies_for_which_others_have_no_room() {
 }
 
 #[test]
-fn a_plan_counts_on_as_many_spares_as_it_needs() {
+fn a_plan_activates_as_many_spares_as_it_needs() {
     let mut cluster = born(5, SCALING);
     let plan = ElasticRequest::Plan(MoveCommand::SetCopies { copies: 5 });
     let ClusterAnswer::Plan(moves) = cluster.ask(ClusterRequest::Elastic(plan)) else {
@@ -171,7 +171,7 @@ fn a_plan_counts_on_as_many_spares_as_it_needs() {
 }
 
 #[test]
-fn a_dry_run_moves_no_hot_key_set_when_a_spare_steps_in() {
+fn dry_run_mode_moves_no_hot_key_set_when_a_spare_is_activated() {
     let mut cluster = born(4, Elastic { is_dry: true, ..SCALING });
     let led = (0..SETS).filter(|&set| cluster.configuration(set).primary.server == ServerId(1));
     let hot: Vec<u16> = led.take(4).collect();

@@ -1,7 +1,7 @@
-//! Goal: a suspicion leads only to questions, a proof to changes; promotion and removal follow
-//! rules 7 and 8.
-//! Method: three fake servers fall silent, die, or miss each other, and the configurations that
-//! result are read from the status.
+//! Goal: a suspicion leads only to probes, and a proof of death to changes; promotion and removal
+//! follow rules 7 and 8.
+//! Method: three fake servers time out, die or are partitioned, and the test reads the resulting
+//! configurations from the status.
 
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest, ToMeta, ToServer};
 use tandem_protocol::records::Step;
@@ -14,7 +14,7 @@ use super::cluster::{Cluster, settings};
 use crate::MetaSettings;
 use crate::effect::{MetaInput, MetaNote};
 
-/// Three servers, three sets, two copies: set 0 is on servers 1 and 2.
+/// Three servers, three key sets and two replicas. Key set 0 is on servers 1 and 2.
 fn cluster() -> Cluster {
     let mut cluster = Cluster::born(settings(3, 3, 2));
     let configuration = cluster.configuration(0);
@@ -39,8 +39,8 @@ fn promotion_waits_while_a_member_hears_the_primary() {
 #[test]
 fn no_promotion_while_heartbeats_name_the_primary_as_serving() {
     let mut cluster = cluster();
-    // The server is suspected because one of its two registered workers never sent anything. The
-    // sets of the other worker are served all the time.
+    // The server is suspected because one of its two workers never sent a heartbeat. The other
+    // worker serves its key sets throughout.
     let mut registration = cluster.registration(ServerId(1), 77);
     let second = registration.workers[0];
     registration.workers.push(second);
@@ -88,7 +88,7 @@ fn a_proof_of_death_promotes_at_once() {
     assert_eq!(cluster.ask(ClusterRequest::FenceAlive { member: dead }), ClusterAnswer::Fenced);
     cluster.run(Span::from_millis(100));
     assert_eq!(cluster.configuration(0).primary, cluster.member(2));
-    // As a secondary it is removed without a question.
+    // As a secondary, it is removed without a confirmation.
     assert!(!cluster.configuration(2).contains(dead));
     assert!(cluster.fake(2).view.is_dead(dead));
 }
@@ -124,7 +124,7 @@ fn a_primary_that_never_serves_is_replaced() {
 }
 
 #[test]
-fn removal_needs_the_primarys_word() {
+fn removal_needs_the_confirmation_of_the_primary() {
     let mut cluster = cluster();
     cluster.fake(2).up = false;
     cluster.run(Span::from_millis(3_000));
@@ -135,7 +135,7 @@ fn removal_needs_the_primarys_word() {
 }
 
 #[test]
-fn a_late_or_strange_confirmation_is_ignored() {
+fn a_late_or_unexpected_confirmation_is_ignored() {
     let mut cluster = cluster();
     cluster.fake(2).up = false;
     let question = |cluster: &Cluster| {
@@ -156,11 +156,11 @@ fn a_late_or_strange_confirmation_is_ignored() {
     cluster.say(1, confirm(nonce, Epoch(2)));
     cluster.say(3, confirm(nonce, Epoch(1)));
     assert!(cluster.configuration(0).contains(member));
-    // The question is older than the bound.
+    // The query has expired.
     cluster.run(cluster.settings.timing.retry + cluster.settings.timing.heartbeat);
     cluster.say(1, confirm(nonce, Epoch(1)));
     assert!(cluster.configuration(0).contains(member));
-    // The question is recent, but the answer comes over another link.
+    // The query is recent, but the reply arrives on another link.
     let fresh = question(&cluster);
     cluster.until("the primary is asked again", |it| question(it).is_some() || fresh.is_some());
     let fresh = fresh.or(question(&cluster)).expect("just seen");
@@ -172,7 +172,7 @@ fn a_late_or_strange_confirmation_is_ignored() {
     assert_ne!(old, link);
 }
 
-/// Server 1 complains of `member` for long enough.
+/// Server 1 complains about `member` for long enough.
 fn complain(cluster: &mut Cluster, member: Member) {
     for _ in 0..3 {
         cluster.say(1, ToMeta::Complaint { member, sets: vec![(KeySet(0), Epoch(1))] });
@@ -195,15 +195,14 @@ fn a_complaint_is_only_a_reason_to_ask() {
     assert!(cluster.configuration(0).contains(member), "the metaserver hears it");
     complain(&mut cluster, member);
     cluster.until("2 is removed", |it| !it.configuration(0).contains(member));
-    // Both servers live: the removed one is to become a member again, and the orders for that cost
-    // no epochs.
+    // Both servers are alive, so the removed one should rejoin. The copy commands cost no epochs.
     let epoch = cluster.configuration(0).epoch;
     cluster.run(Span::from_millis(5_000));
     assert_eq!(cluster.configuration(0).epoch, epoch);
 }
 
 #[test]
-fn when_all_servers_fall_silent_nothing_changes() {
+fn nothing_changes_when_all_servers_time_out() {
     let mut cluster = cluster();
     for server in 1..=3 {
         cluster.fake(server).up = false;
@@ -230,7 +229,7 @@ fn a_server_that_never_heartbeats_is_suspected() {
 }
 
 #[test]
-fn a_stall_of_the_metaserver_is_held_against_nobody() {
+fn a_metaserver_stall_causes_no_suspicion() {
     let mut cluster = cluster();
     cluster.now += Span::from_millis(5_000);
     cluster.input(MetaInput::Tick);
@@ -287,14 +286,14 @@ fn a_set_is_lost_if_its_ex_member_stays_behind() {
 }
 
 #[test]
-fn below_the_floor_an_ex_member_that_holds_everything_saves_the_set() {
+fn an_ex_member_with_all_writes_saves_the_key_set() {
     let (mut cluster, member) = with_a_lagging_ex_member();
     cluster.fake(2).last_op = Op(9);
     cluster.until("2 is primary", |it| it.configuration(0).primary == member);
 }
 
 #[test]
-fn who_is_often_late_is_given_more_time() {
+fn a_server_that_is_often_late_gets_a_longer_timeout() {
     let mut cluster = cluster();
     cluster.run(Span::from_millis(1_000));
     let is_suspected = |cluster: &mut Cluster, silence| {
@@ -311,7 +310,7 @@ fn who_is_often_late_is_given_more_time() {
 }
 
 #[test]
-fn a_silent_server_at_whose_address_nobody_listens_is_suspected_at_once() {
+fn an_overdue_server_with_a_closed_port_is_suspected_at_once() {
     let mut cluster = cluster();
     cluster.run(Span::from_millis(1_000));
     let member = cluster.member(1);

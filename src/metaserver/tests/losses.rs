@@ -1,7 +1,7 @@
-//! Goal: a lost set is reopened from an old copy only if an administrator asks for it, and only
-//! after its server has confirmed that it keeps the copy; lost writes are reported until an
-//! administrator takes note.
-//! Method: two durable servers, one of which comes back with a disk that is too old.
+//! Goal: a lost key set is reopened from a stale replica only at an administrator's request, and
+//! only after the server has confirmed that it keeps the replica; lost writes are reported until an
+//! administrator acknowledges them.
+//! Method: two durable servers, one of which restarts with a disk that is too old.
 
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, LogEnd, OldCopy, SetLoss, ToMeta, ToServer,
@@ -23,7 +23,7 @@ const COPY: OldCopy =
 fn losses(cluster: &mut Cluster) -> Vec<SetLoss> {
     match cluster.ask(ClusterRequest::Losses) {
         ClusterAnswer::Losses(losses) => losses,
-        other => panic!("losses were asked for, this came: {other:?}"),
+        other => panic!("unexpected reply instead of losses: {other:?}"),
     }
 }
 
@@ -31,7 +31,7 @@ fn take_back(cluster: &mut Cluster, server: u16) -> ClusterAnswer {
     cluster.ask(ClusterRequest::TakeBack { set: SET, from: ServerId(server) })
 }
 
-/// The set was committed up to op 9 when both its members went down.
+/// The key set was committed up to op 9 when both members went down.
 fn down() -> (Cluster, [Member; 2]) {
     let mut cluster = pair();
     let members = [cluster.member(1), cluster.member(2)];
@@ -45,7 +45,7 @@ fn down() -> (Cluster, [Member; 2]) {
     (cluster, members)
 }
 
-/// The set was committed up to op 9 and is lost; server 1 is back with its copy as of op 7.
+/// The key set was committed up to op 9 and is lost. Server 1 is back with a replica as of op 7.
 fn lost() -> Cluster {
     let (mut cluster, members) = down();
     for member in members {
@@ -58,7 +58,7 @@ fn lost() -> Cluster {
     cluster
 }
 
-/// The loss epoch that server 1 is asked to keep its copy for.
+/// The loss epoch for which server 1 is asked to keep its replica.
 fn offered(cluster: &mut Cluster) -> LossEpoch {
     cluster.sent.clear();
     for _ in 0..100 {
@@ -75,7 +75,7 @@ fn offered(cluster: &mut Cluster) -> LossEpoch {
 }
 
 #[test]
-fn a_lost_set_goes_on_from_an_old_copy_once_that_is_kept() {
+fn a_lost_key_set_reopens_once_the_stale_replica_is_kept() {
     let mut cluster = lost();
     let copies = vec![(ServerId(1), COPY)];
     let loss = SetLoss { set: SET, lost: true, committed: Op(9), copies, gone: None };
@@ -98,25 +98,25 @@ fn a_lost_set_goes_on_from_an_old_copy_once_that_is_kept() {
 }
 
 #[test]
-fn a_copy_that_was_kept_in_vain_is_in_no_later_configuration() {
+fn the_loss_epoch_of_an_aborted_recover_is_never_reused() {
     let mut cluster = lost();
     take_back(&mut cluster, 1);
-    let in_vain = offered(&mut cluster);
-    // The metaserver forgets what it asked for, but not the number.
+    let aborted = offered(&mut cluster);
+    // The metaserver forgets its request, but not the reserved loss epoch.
     cluster.restart_meta();
     cluster.until("server 1 is heard", |it| it.status().servers[0].state == ServerState::Up);
     cluster.say(1, ToMeta::OldCopies { copies: vec![COPY] });
-    cluster.say(1, ToMeta::Kept { set: SET, loss_epoch: in_vain });
+    cluster.say(1, ToMeta::Kept { set: SET, loss_epoch: aborted });
     assert_eq!(cluster.status().sets[0].state, SetState::Lost);
     let revived = cluster.ask(ClusterRequest::Revive { sets: vec![SET] });
     assert_eq!(revived, ClusterAnswer::Revived { sets: vec![SET] });
-    assert!(cluster.configuration(0).loss_epoch > in_vain);
+    assert!(cluster.configuration(0).loss_epoch > aborted);
 }
 
 #[test]
-fn acknowledged_writes_that_are_gone_are_named_until_somebody_takes_note() {
+fn lost_writes_are_reported_until_an_administrator_accepts_them() {
     let (mut cluster, members) = down();
-    // The disk was put back by less than a second, which its age does not show.
+    // The disk was rolled back by less than a second, which its age does not show.
     enroll(&mut cluster, 1, Some(members[0]), (HERE, 5), 7);
     cluster.fake(1).last_op = Op(7);
     cluster.ask(ClusterRequest::FenceAlive { member: members[1] });
@@ -135,7 +135,7 @@ fn acknowledged_writes_that_are_gone_are_named_until_somebody_takes_note() {
 }
 
 #[test]
-fn a_secondary_that_is_heard_before_its_primary_tells_of_no_loss() {
+fn reordered_reports_do_not_indicate_a_loss() {
     let mut cluster = pair();
     let primary = cluster.configuration(0).primary.server.0;
     for (server, op) in [(primary, 7), (3 - primary, 9)] {

@@ -1,20 +1,21 @@
-//! Goal: a server joins without the file, and stays out while an administrator wants that.
-//! Method: fake servers, and restarts of the metaserver after each step.
+//! Goal: a server can join without being in the file, and stays out while an administrator excludes
+//! it.
+//! Method: fake servers, with a restart of the metaserver after each step.
 
 use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, Membership};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 
 use super::cluster::{Cluster, settings};
-use super::targets::{is_whole, share};
+use super::targets::{is_settled, share};
 
 const NEW: ServerId = ServerId(7);
 
-/// How many servers are listed, and the copies of the new one, once all moves are over.
+/// The number of listed servers and the new server's replica count, once all moves have ended.
 fn settled(cluster: &mut Cluster) -> (usize, usize) {
     cluster.restart_meta();
     cluster.run(Span::from_millis(20_000));
-    assert!(is_whole(cluster));
+    assert!(is_settled(cluster));
     (cluster.status().servers.len(), share(cluster, NEW.0).1)
 }
 
@@ -39,7 +40,7 @@ fn only_an_empty_server_is_removed_and_it_may_join_again() {
 }
 
 #[test]
-fn a_forbidden_server_gives_its_copies_away_until_it_is_allowed() {
+fn a_forbidden_server_holds_no_replicas_until_it_is_allowed() {
     let mut cluster = joined();
     cluster.wish(7, Membership::Forbidden);
     assert_eq!(settled(&mut cluster), (3, 0));

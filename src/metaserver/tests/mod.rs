@@ -1,27 +1,24 @@
-//! Tests of the metaserver machine, with fake servers.
-//!
-//! `stage` has the metaserver, a disk that holds what was persisted, and fake servers that send
-//! heartbeats, answer probes and obey orders as each test wants them to.
+//! Tests of the metaserver's state machine, with the fake disk and fake servers of `stage`.
 
 use super::stage as cluster;
 
 mod ages;
 mod causes;
 mod clock;
+mod cluster_stop;
 mod copies;
 mod disks;
 mod durability;
 mod elastic;
 mod failures;
-mod full;
-mod halting;
+mod full_disk;
 mod losses;
 mod membership;
-mod moves;
+mod offload;
 mod raise;
-mod registering;
+mod registration;
 mod settings;
+mod shutdown;
 mod sizes;
 mod space;
-mod stopping;
 mod targets;

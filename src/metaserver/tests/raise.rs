@@ -1,6 +1,6 @@
 //! Goal: a loss epoch is raised only when all members are sealed at one commit point, and a failed
 //! attempt loses nothing (rule 31).
-//! Method: one key set on two fake servers, whose answers the test sends by hand.
+//! Method: one key set on two fake servers, whose replies the test sends itself.
 
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, Seal, ToMeta, ToServer,

@@ -1,5 +1,6 @@
-//! Goal: an edit of the active metaserver's file applies, and no stale file or old state undoes a
-//! change (rule 34). Method: files and servers' reports by hand, with restarts in between.
+//! Goal: an edit of the active metaserver's file applies, and no stale file or outdated state
+//! reverts a change (rule 34).
+//! Method: handwritten files and server reports, with restarts in between.
 
 use tandem_protocol::message::{
     CertificateId, ClusterAnswer, ClusterRefusal, ClusterRequest, Revocations, RevokedCertificate,
@@ -78,7 +79,7 @@ fn an_edit_of_a_stale_file_applies_alone() {
 }
 
 #[test]
-fn an_old_copy_of_the_file_is_no_edit_but_new_content_with_an_old_time_is() {
+fn a_restored_file_is_not_an_edit_but_new_content_with_an_old_time_is() {
     let mut cluster = edited();
     cluster.read_file(file(&cluster, (1, 10), &["a", "b"]));
     assert_eq!(clients(&cluster), (2, "a c".to_owned()));

@@ -1,6 +1,6 @@
 //! Goal: placement follows the reported sizes of key sets and not the other files on the disks, and
 //! a missing size does not prevent a repair (rule 36).
-//! Method: fake servers with disks of 1,000 bytes report space and sizes by hand.
+//! Method: the test reports space and sizes for fake servers with disks of 1,000 bytes.
 
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRequest, ElasticRequest, MoveCommand, ToMeta,
@@ -26,7 +26,7 @@ fn report_size(cluster: &mut Cluster, server: u16, set: u16, bytes: u64) {
     cluster.say(server, ToMeta::SetSizes(vec![(KeySet(set), DataSize { keys: 0, bytes })]));
 }
 
-/// A cluster whose key sets have these sizes, on disks with so many bytes in use.
+/// A cluster whose key sets have these sizes, on disks with these numbers of used bytes.
 fn sized(copies: u16, used: &[u64], sizes: &[u64]) -> Cluster {
     let mut cluster = Cluster::born(settings(used.len() as u16, sizes.len() as u16, copies));
     report_space(&mut cluster, used);
@@ -50,7 +50,7 @@ fn kill(cluster: &mut Cluster, server: u16) {
 }
 
 #[test]
-fn a_repair_goes_to_the_server_with_room_for_the_real_size() {
+fn a_repair_chooses_the_server_with_space_for_the_real_size() {
     for (bytes, expected) in [(50, vec![2, 3]), (150, vec![2, 4]), (250, vec![2])] {
         let mut cluster = sized(2, &[700, 700, 800, 700], &[bytes]);
         kill(&mut cluster, 1);
@@ -91,7 +91,7 @@ fn more_replicas_are_placed_only_where_they_fit() {
 }
 
 #[test]
-fn a_full_server_gives_away_the_key_set_that_frees_its_space() {
+fn a_full_server_offloads_the_key_set_that_frees_its_space() {
     let mut cluster = sized(1, &[920, 500], &[1, 1, 1, 1, 200, 1]);
     cluster.run(Span::from_millis(8_000));
     assert_eq!([0, 2, 4].map(|set| holders(&mut cluster, set)), [[1], [1], [2]]);
@@ -114,8 +114,8 @@ fn a_plan_and_the_balance_move_only_key_sets_that_fit() {
 
 #[test]
 fn scaling_retires_a_server_if_its_key_sets_fit_elsewhere() {
-    // The third server's key set fits in the first case. In the second case the others have enough
-    // room only together.
+    // The third server's key set fits in the first case. In the second case, the others have enough
+    // space only in total.
     for (bytes, expected) in [(100, false), (320, true)] {
         let mut cluster = sized(1, &[600, 600, 800], &[400, 400, bytes]);
         let scaling = Some(Scaling { min: 2, max: 2, low: 0, high: u64::MAX });

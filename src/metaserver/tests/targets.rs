@@ -1,8 +1,7 @@
-//! Goal: copies of a server that is gone are made again on servers with room, evenly; a server that
-//! is new, or comes back, gets its share; a server that was taken out of `cluster.toml` is emptied
-//! first.
-//! Method: fake servers die for good, join, or leave the settings; what each holds is read from the
-//! status.
+//! Goal: the replicas of a failed server are spread evenly over servers with space; a new or
+//! returning server gets its share; a server that is dropped from `cluster.toml` is drained first.
+//! Method: fake servers die permanently, join, or leave the settings, and the test reads their
+//! replicas from the status.
 
 use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, Next, ToMeta};
 use tandem_protocol::space::Space;
@@ -14,7 +13,7 @@ use super::cluster::{Cluster, settings};
 use crate::MetaSettings;
 use crate::effect::MetaNote;
 
-/// Key sets that a server leads, and those that it holds.
+/// A server's number of primaries, and its number of replicas.
 pub(super) fn share(cluster: &mut Cluster, server: u16) -> (usize, usize) {
     let status = cluster.status();
     let configurations = status.sets.iter().filter_map(|it| it.configuration.as_ref());
@@ -25,8 +24,8 @@ pub(super) fn share(cluster: &mut Cluster, server: u16) -> (usize, usize) {
     })
 }
 
-/// Every key set serves, with as many copies as it should have and no more.
-pub(super) fn is_whole(cluster: &mut Cluster) -> bool {
+/// Every key set is open, and has exactly as many replicas as it should.
+pub(super) fn is_settled(cluster: &mut Cluster) -> bool {
     let copies = usize::from(cluster.settings.copies);
     let whole = |it: &SetStatus| {
         let members = it.configuration.as_ref().map(|it| it.copies());
@@ -55,14 +54,14 @@ fn replaced(cluster: &Cluster) -> usize {
 }
 
 #[test]
-fn servers_that_are_left_take_over_from_each_that_dies_until_there_are_too_few() {
+fn survivors_replace_each_dead_server_until_there_are_too_few() {
     let mut cluster = Cluster::born(settings(6, 24, 2));
     for dead in 1..=4 {
         kill(&mut cluster, dead);
         cluster.run(Span::from_millis(5_000));
         assert_eq!(replaced(&cluster), usize::from(dead) - 1, "it may come back");
-        cluster.until("all is whole", is_whole);
-        // Roles are evened out a few at a time.
+        cluster.until("all is whole", is_settled);
+        // Primaries are rebalanced a few at a time.
         cluster.run(Span::from_millis(5_000));
         let left: Vec<_> = (dead + 1..=6).collect();
         assert_even(&mut cluster, &left);
@@ -73,7 +72,7 @@ fn servers_that_are_left_take_over_from_each_that_dies_until_there_are_too_few()
 }
 
 #[test]
-fn shortages_say_what_happens_next_and_an_administrator_need_not_wait() {
+fn shortages_show_the_next_action_and_replace_skips_the_wait() {
     let mut cluster = Cluster::born(settings(3, 18, 2));
     let shortages = |cluster: &mut Cluster| match cluster.ask(ClusterRequest::Shortages) {
         ClusterAnswer::Shortages(found) => found,
@@ -96,22 +95,22 @@ fn shortages_say_what_happens_next_and_an_administrator_need_not_wait() {
     );
     cluster.run(Span::from_millis(1_000));
     assert_eq!(replaced(&cluster), 1);
-    cluster.until("all is whole", is_whole);
+    cluster.until("all is whole", is_settled);
     assert_eq!(shortages(&mut cluster), []);
-    // Each of the two others has everything, so neither can take the place of another server.
+    // Each of the two others holds every key set, so neither can replace another server.
     kill(&mut cluster, 2);
     cluster.run(Span::from_millis(15_000));
     assert!(shortages(&mut cluster).iter().all(|it| it.next == Next::NoRoom));
 }
 
 #[test]
-fn whoever_comes_back_late_gets_its_share_and_nothing_moves_after_that() {
+fn a_server_that_returns_late_gets_its_share_and_moves_then_stop() {
     let mut cluster = Cluster::born(settings(3, 18, 2));
     kill(&mut cluster, 1);
-    cluster.until("all is whole", is_whole);
+    cluster.until("all is whole", is_settled);
     assert_eq!(share(&mut cluster, 1).1, 0);
     cluster.start(ServerId(1));
-    cluster.until("it has its share", |it| share(it, 1).1 == 12 && is_whole(it));
+    cluster.until("it has its share", |it| share(it, 1).1 == 12 && is_settled(it));
     cluster.run(Span::from_millis(20_000));
     assert_even(&mut cluster, &[1, 2, 3]);
     let before = cluster.status().sets;
@@ -120,13 +119,13 @@ fn whoever_comes_back_late_gets_its_share_and_nothing_moves_after_that() {
 }
 
 #[test]
-fn a_server_that_is_back_in_time_keeps_its_places() {
+fn a_server_that_returns_in_time_stays_in_its_targets() {
     let mut cluster = Cluster::born(settings(4, 16, 2));
     let before = share(&mut cluster, 1);
     kill(&mut cluster, 1);
     cluster.run(Span::from_millis(8_000));
     cluster.start(ServerId(1));
-    cluster.until("it leads again what it led", |it| is_whole(it) && share(it, 1) == before);
+    cluster.until("it leads again what it led", |it| is_settled(it) && share(it, 1) == before);
     assert_eq!(replaced(&cluster), 0);
 }
 
@@ -136,13 +135,13 @@ fn a_new_server_gets_its_share() {
     cluster.settings = settings(4, 24, 2);
     cluster.restart_meta();
     cluster.start(ServerId(4));
-    cluster.until("it has its share", |it| share(it, 4).1 == 12 && is_whole(it));
+    cluster.until("it has its share", |it| share(it, 4).1 == 12 && is_settled(it));
     cluster.run(Span::from_millis(20_000));
     assert_even(&mut cluster, &[1, 2, 3, 4]);
 }
 
 #[test]
-fn a_server_that_the_configuration_has_no_more_serves_until_others_have_its_copies() {
+fn an_unlisted_server_serves_until_its_replicas_have_moved() {
     let mut cluster = Cluster::born(settings(4, 16, 2));
     let left =
         MetaSettings { servers: settings(4, 16, 2).servers[1..].to_vec(), ..settings(4, 16, 2) };
@@ -162,7 +161,7 @@ fn a_server_that_the_configuration_has_no_more_serves_until_others_have_its_copi
     }
     assert_eq!((share(&mut cluster, 1), fewest), ((0, 0), 2));
     assert_eq!(state(&mut cluster), None, "nobody needs it any more");
-    assert!(is_whole(&mut cluster));
+    assert!(is_settled(&mut cluster));
     assert_even(&mut cluster, &[2, 3, 4]);
 }
 
@@ -178,14 +177,14 @@ fn a_drained_server_is_emptied_and_gets_its_share_again() {
     let needed = ClusterAnswer::Refused(ClusterRefusal::Needed(ServerId(2)));
     assert_eq!(drain(&mut cluster, 2, true), needed, "two copies need two servers");
     cluster.restart_meta();
-    cluster.until("it is empty", |cluster| share(cluster, 1).1 == 0 && is_whole(cluster));
+    cluster.until("it is empty", |cluster| share(cluster, 1).1 == 0 && is_settled(cluster));
     assert_eq!(drain(&mut cluster, 1, true), ClusterAnswer::Moving { left: 0 });
     assert_eq!(drain(&mut cluster, 1, false), ClusterAnswer::Moving { left: 0 });
-    cluster.until("it has its share", |cluster| share(cluster, 1).1 == 12 && is_whole(cluster));
+    cluster.until("it has its share", |cluster| share(cluster, 1).1 == 12 && is_settled(cluster));
 }
 
 #[test]
-fn the_number_of_copies_changes_while_all_is_served() {
+fn the_replication_factor_changes_online() {
     let mut cluster = Cluster::born(settings(4, 20, 2));
     let set = |cluster: &mut Cluster, copies| cluster.ask(ClusterRequest::SetCopies { copies });
     let too_few = ClusterAnswer::Refused(ClusterRefusal::TooFewServers { servers: 4 });
@@ -195,22 +194,22 @@ fn the_number_of_copies_changes_while_all_is_served() {
     for copies in [3, 4, 1, 2] {
         assert_eq!(set(&mut cluster, copies), ClusterAnswer::Moving { left: 20 });
         cluster.settings.copies = copies;
-        cluster.until("all have them", is_whole);
+        cluster.until("all have them", is_settled);
         assert_eq!(set(&mut cluster, copies), ClusterAnswer::Moving { left: 0 });
         cluster.run(Span::from_millis(20_000));
         assert_even(&mut cluster, &[1, 2, 3, 4]);
     }
 }
 
-/// Settings with the servers 1 to `zones.len()` in these zones.
+/// Options for the servers 1 to `zones.len()`, in these zones.
 fn zoned(zones: &[u16], key_sets: u16, copies: u16) -> MetaSettings {
     let servers = (1..).map(ServerId).zip(zones.iter().copied());
     let count = zones.len() as u16;
     MetaSettings { zones: servers.collect(), ..settings(count, key_sets, copies) }
 }
 
-/// Key sets with two copies in one zone.
-fn crowded(cluster: &mut Cluster) -> usize {
+/// The number of key sets with two replicas in one zone.
+fn zone_conflicts(cluster: &mut Cluster) -> usize {
     let zones = cluster.settings.zones.clone();
     let sets = cluster.status().sets;
     let is_crowded = |it: &&SetStatus| {
@@ -223,46 +222,46 @@ fn crowded(cluster: &mut Cluster) -> usize {
 }
 
 #[test]
-fn copies_are_in_different_zones() {
+fn replicas_are_in_different_zones() {
     let mut cluster = Cluster::born(zoned(&[1, 1, 2, 2], 16, 2));
-    assert_eq!(crowded(&mut cluster), 0);
-    // One server is left of zone 2: it takes all that its neighbour had.
+    assert_eq!(zone_conflicts(&mut cluster), 0);
+    // One server of zone 2 is left, and receives all replicas of the other.
     kill(&mut cluster, 4);
-    cluster.until("all is whole", is_whole);
-    assert_eq!((crowded(&mut cluster), share(&mut cluster, 3).1), (0, 16));
+    cluster.until("all is whole", is_settled);
+    assert_eq!((zone_conflicts(&mut cluster), share(&mut cluster, 3).1), (0, 16));
     cluster.run(Span::from_millis(20_000));
-    assert_eq!((crowded(&mut cluster), share(&mut cluster, 3).1), (0, 16));
+    assert_eq!((zone_conflicts(&mut cluster), share(&mut cluster, 3).1), (0, 16));
 }
 
 #[test]
-fn copies_in_a_shared_zone_are_the_first_to_go() {
+fn replicas_in_a_shared_zone_are_dropped_first() {
     let mut cluster = Cluster::born(settings(3, 12, 3));
     cluster.settings = zoned(&[1, 2, 2], 12, 3);
     cluster.restart_meta();
-    assert_eq!(crowded(&mut cluster), 12);
+    assert_eq!(zone_conflicts(&mut cluster), 12);
     cluster.ask(ClusterRequest::SetCopies { copies: 2 });
     cluster.until("one copy fewer is left", |it| {
         let two = |set: &u16| it.configuration(*set).copies() == 2;
         let left: Vec<u16> = (0..12).filter(two).collect();
-        let crowded = crowded(it);
-        assert_eq!(crowded, 12 - left.len(), "the copies that are left are apart");
+        let zone_conflicts = zone_conflicts(it);
+        assert_eq!(zone_conflicts, 12 - left.len(), "the copies that are left are apart");
         left.len() == 12
     });
 }
 
 #[test]
-fn zones_that_are_named_later_part_the_copies() {
+fn adding_zones_later_separates_the_replicas() {
     let mut cluster = Cluster::born(settings(4, 16, 2));
     cluster.settings = zoned(&[1, 1, 2, 2], 16, 2);
-    assert!(crowded(&mut cluster) > 0);
+    assert!(zone_conflicts(&mut cluster) > 0);
     cluster.restart_meta();
-    cluster.until("no zone has two copies", |it| crowded(it) == 0 && is_whole(it));
+    cluster.until("no zone has two copies", |it| zone_conflicts(it) == 0 && is_settled(it));
     cluster.run(Span::from_millis(20_000));
-    assert_eq!(crowded(&mut cluster), 0);
+    assert_eq!(zone_conflicts(&mut cluster), 0);
 }
 
 #[test]
-fn every_server_has_every_key_set_if_that_is_wanted() {
+fn everywhere_places_every_key_set_on_every_server() {
     let everywhere = |servers| MetaSettings { everywhere: true, ..settings(servers, 8, servers) };
     let is_served =
         |cluster: &mut Cluster| cluster.status().sets.iter().all(|it| it.open && it.redundant);
@@ -308,6 +307,6 @@ fn several_new_servers_get_their_share_on_a_disk_with_other_data() {
     let space = Space { used: 360, capacity: 1_000, ..Space::default() };
     (1..=6).for_each(|id| cluster.say(id, ToMeta::Space(space)));
     cluster.until("shares are even", |it| {
-        is_whole(it) && (1..=6).all(|server| share(it, server).1 == 8)
+        is_settled(it) && (1..=6).all(|server| share(it, server).1 == 8)
     });
 }

@@ -1,7 +1,7 @@
 //! Cluster settings: the parts of `cluster.toml` that apply to the whole cluster and can change
 //! while it runs (rule 34).
 //!
-//! The metaserver stores them with a version (`meta/settings.rs`), and every server keeps a copy
+//! The metaserver stores them with a version, and every server keeps a copy
 //! (`cache`). A file is only a source of edits (`merge`).
 
 mod cache;

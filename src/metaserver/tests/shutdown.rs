@@ -1,5 +1,6 @@
-//! Goal: a planned stop never costs the last copy, and each process is started once.
-//! Method: servers report that they leave and ask to be removed; a spawner's inputs by hand.
+//! Goal: a graceful shutdown never removes the last replica, and each process is spawned once.
+//! Method: servers request a shutdown and their removal; the test delivers the process events
+//! itself.
 
 use tandem_protocol::message::{ClusterRequest, ToMeta};
 use tandem_protocol::status::ServerState;
@@ -30,7 +31,7 @@ fn a_leaving_server_hands_over_and_is_removed() {
 }
 
 #[test]
-fn the_last_copy_does_not_leave_before_another_holds_it() {
+fn the_last_replica_does_not_leave_before_a_substitute_exists() {
     let mut cluster = Cluster::born(settings(3, 1, 2));
     let dead = cluster.member(2);
     cluster.fake(2).up = false;
@@ -47,7 +48,7 @@ fn the_last_copy_does_not_leave_before_another_holds_it() {
 }
 
 #[test]
-fn a_secondary_may_not_leave_to_servers_that_leave_too() {
+fn a_secondary_stays_if_all_other_members_are_leaving() {
     let mut cluster = Cluster::born(settings(2, 1, 2));
     cluster.say(1, ToMeta::Leaving);
     cluster.say(2, ToMeta::Leaving);
@@ -56,7 +57,7 @@ fn a_secondary_may_not_leave_to_servers_that_leave_too() {
 }
 
 #[test]
-fn a_secondary_may_not_leave_to_a_primary_that_gives_no_sign_of_life() {
+fn a_secondary_stays_until_its_primary_confirms() {
     let mut cluster = Cluster::born(settings(2, 1, 2));
     let primary = cluster.configuration(0).primary.server.0;
     // The primary is dead, and not suspected yet.
@@ -81,7 +82,7 @@ fn a_process_is_spawned_once_and_again_after_its_exit() {
     let process = cluster.process(1);
     cluster.input(MetaInput::ProcessStarted { server: ServerId(1), process });
     cluster.run(Span::from_millis(6_000));
-    // Silence starts no process.
+    // A suspicion spawns no process.
     cluster.fake(1).up = false;
     cluster.run(Span::from_millis(6_000));
     assert_eq!(cluster.spawned.len(), 1);
@@ -94,10 +95,10 @@ fn a_process_is_spawned_once_and_again_after_its_exit() {
 }
 
 #[test]
-fn a_process_that_dies_young_waits_longer_each_time() {
+fn crashes_at_startup_back_off_exponentially() {
     let mut cluster = Cluster::empty(spawning());
     cluster.step();
-    // After the first process that died young there is no wait.
+    // There is no backoff after the first crash at startup.
     cluster.input(MetaInput::ProcessExited { server: ServerId(1), process: 0 });
     let waits = [1_000, 2_000, 4_000, 8_000, 16_000, 30_000, 30_000];
     for (spawned, wait) in (2..).zip(waits) {
@@ -110,7 +111,7 @@ fn a_process_that_dies_young_waits_longer_each_time() {
 }
 
 #[test]
-fn a_word_of_a_process_that_is_gone_is_not_heard() {
+fn a_registration_from_an_exited_process_is_ignored() {
     let mut cluster = Cluster::empty(spawning());
     cluster.step();
     cluster.input(MetaInput::ProcessStarted { server: ServerId(1), process: 40 });
@@ -125,8 +126,8 @@ fn running_processes_are_adopted_after_a_restart() {
     let mut cluster = Cluster::born(spawning());
     let process = cluster.process(1);
     cluster.spawned.clear();
-    // A registered server that is not proven dead is not started, whether its process is known or
-    // not.
+    // A registered server that is not proven dead is not spawned, whether or not its process is
+    // known.
     cluster.restart_meta();
     cluster.run(Span::from_millis(3_000));
     assert!(cluster.spawned.is_empty());
@@ -134,7 +135,7 @@ fn running_processes_are_adopted_after_a_restart() {
     cluster.input(MetaInput::ProcessStarted { server: ServerId(1), process });
     cluster.run(Span::from_millis(3_000));
     assert!(cluster.spawned.is_empty());
-    // A process that died while the metaserver was away is proven gone, and replaced.
+    // A process that exited while the metaserver was down is proven dead, and is replaced.
     cluster.fake(1).up = false;
     cluster.restart_meta();
     cluster.input(MetaInput::ProcessExited { server: ServerId(1), process });

@@ -1,7 +1,7 @@
-//! Goal: a server that is nearly full gives away as many key sets as needed and no more, and only
-//! to servers that stay well below their thresholds; no set has a copy less at any time, and
-//! nothing moves back.
-//! Method: fake servers whose bytes in use follow from the key sets that name them.
+//! Goal: a nearly full server gives up as many key sets as necessary and no more, and only to
+//! servers that stay well below their thresholds; no key set ever has fewer replicas, and nothing
+//! moves back.
+//! Method: fake servers whose used space follows from the key sets that they hold.
 
 use tandem_protocol::message::{ToMeta, ToServer};
 use tandem_protocol::space::{Level, Space, Thresholds};
@@ -10,19 +10,19 @@ use tandem_protocol::types::{Epoch, KeySet, ServerId};
 use super::cluster::{Cluster, settings};
 use crate::effect::MetaNote;
 
-/// Bytes of a key set.
+/// The size of each key set.
 const SET_BYTES: u64 = 100;
 
-/// Servers, and how much each can hold.
+/// A cluster whose servers have capacities.
 struct Measured {
     cluster: Cluster,
     capacities: Vec<u64>,
     levels: Vec<Level>,
-    /// The bytes that the first server has in use, whatever it gives away.
+    /// The first server's used bytes, regardless of what it gives up.
     stuck_at: Option<u64>,
-    /// The servers that were told that a key set belongs elsewhere, with that set.
-    told: Vec<(ServerId, KeySet)>,
-    /// The fewest members that a key set had.
+    /// Each `NotInTarget` notice, as a server and a key set.
+    notified: Vec<(ServerId, KeySet)>,
+    /// The lowest number of members that any key set has had.
     copies_min: usize,
 }
 
@@ -34,14 +34,14 @@ impl Measured {
             capacities: capacities.to_vec(),
             levels: vec![Level::Ok; capacities.len()],
             stuck_at: None,
-            told: Vec::new(),
+            notified: Vec::new(),
             copies_min: usize::from(copies),
         };
         measured.step();
         measured
     }
 
-    /// Key sets that name a server.
+    /// The key sets of which a server is a member.
     fn held(&mut self, server: u16) -> Vec<u16> {
         let status = self.cluster.status();
         let named = |it: &&tandem_protocol::status::SetStatus| {
@@ -55,7 +55,7 @@ impl Measured {
         self.levels[usize::from(server) - 1]
     }
 
-    /// Every server measures itself, and half a heartbeat passes.
+    /// Every server reports its space, and half a heartbeat passes.
     fn step(&mut self) {
         for server in 1..=self.capacities.len() as u16 {
             let used = self.held(server).len() as u64 * SET_BYTES;
@@ -73,7 +73,7 @@ impl Measured {
             if let ToServer::NotInTarget { sets } = message {
                 let server = self.cluster.servers.iter().find(|it| it.1.link == *link);
                 let server = *server.expect("it is sent to a server").0;
-                self.told.extend(sets.iter().map(|it| (server, it.0)));
+                self.notified.extend(sets.iter().map(|it| (server, it.0)));
             }
         }
         self.cluster.step();
@@ -95,7 +95,7 @@ impl Measured {
             }
             self.step();
         }
-        panic!("waited in vain until {what}: {:#?}", self.cluster.status());
+        panic!("timed out waiting until {what}: {:#?}", self.cluster.status());
     }
 
     fn moves(&self) -> usize {
@@ -103,8 +103,8 @@ impl Measured {
         moves.filter(|it| matches!(it, MetaNote::Moving { .. })).count()
     }
 
-    /// Every key set has its copies, no more, on servers that should have them, and serves.
-    fn is_whole(&mut self) -> bool {
+    /// Every key set is open, and has exactly its replicas, on its target servers.
+    fn is_settled(&mut self) -> bool {
         let copies = usize::from(self.cluster.settings.copies);
         self.cluster.status().sets.iter().all(|it| {
             let members = it.configuration.as_ref().map(|it| it.copies());
@@ -114,12 +114,12 @@ impl Measured {
 }
 
 #[test]
-fn as_many_sets_move_as_it_takes_and_none_comes_back() {
-    // Eight sets each; the first server has room for six of them below its threshold.
+fn only_the_necessary_key_sets_move_and_none_returns() {
+    // Each server has eight key sets. The first has space for six below its threshold.
     let mut measured = Measured::born(12, 2, &[750, 10_000, 10_000]);
     assert_eq!((measured.held(1).len(), measured.level(1)), (8, Level::Hard));
     measured.until("the first server has room", |it| it.level(1) < Level::High);
-    measured.until("all is whole", Measured::is_whole);
+    measured.until("all is whole", Measured::is_settled);
     assert_eq!((measured.held(1).len(), measured.moves()), (6, 2));
     assert_eq!(measured.copies_min, 2, "the new copy comes before the old one goes");
     let before = measured.cluster.status().sets;
@@ -128,19 +128,19 @@ fn as_many_sets_move_as_it_takes_and_none_comes_back() {
 }
 
 #[test]
-fn a_primary_hands_its_role_over_before_it_goes() {
+fn a_primary_hands_over_before_it_is_removed() {
     let mut measured = Measured::born(4, 1, &[150, 10_000, 10_000, 10_000]);
     assert_eq!(measured.held(1), [0], "as the only copy");
     measured.capacities[0] = 100;
     measured.until("the first server holds nothing", |it| it.held(1).is_empty());
-    measured.until("all is whole", Measured::is_whole);
+    measured.until("all is whole", Measured::is_settled);
     let handed = |it: &&MetaNote| matches!(it, MetaNote::HandedOver { .. });
     assert_eq!(measured.cluster.notes.iter().filter(handed).count(), 1);
 }
 
 #[test]
-fn where_nobody_has_room_nothing_moves() {
-    // In the second case one set more would take 90 % of a receiver's capacity.
+fn nothing_moves_if_no_server_has_space() {
+    // In the second case, one more key set would fill a receiver to 90 %.
     for capacities in [[850, 850, 850], [850, 1_000, 1_000]] {
         let mut measured = Measured::born(12, 2, &capacities);
         measured.run(200);
@@ -149,21 +149,21 @@ fn where_nobody_has_room_nothing_moves() {
 }
 
 #[test]
-fn room_below_the_first_threshold_comes_first() {
-    // A set more is 88 % of the second's capacity, and 30 % of the third's.
+fn receivers_below_the_soft_threshold_are_preferred() {
+    // One more key set fills the second server to 88 %, and the third to 30 %.
     let mut measured = Measured::born(12, 2, &[850, 1_020, 3_000]);
     measured.until("the first server has room", |it| it.level(1) < Level::High);
-    measured.until("all is whole", Measured::is_whole);
+    measured.until("all is whole", Measured::is_settled);
     assert_eq!((measured.held(2).len(), measured.held(3).len()), (8, 9));
     let mut tight = Measured::born(12, 2, &[850, 1_020, 850]);
-    tight.until("all is whole below", |it| it.level(2) == Level::Soft && it.is_whole());
+    tight.until("all is whole below", |it| it.level(2) == Level::Soft && it.is_settled());
     assert_eq!(tight.held(2).len(), 9, "where there is no other, that will do");
 }
 
 #[test]
-fn few_move_until_their_space_is_free() {
+fn moves_are_limited_until_their_space_is_freed() {
     let mut measured = Measured::born(48, 2, &[10_000, 100_000, 100_000]);
-    // The server stays full, whatever it gives away.
+    // The server stays full, regardless of what it gives up.
     measured.stuck_at = Some(9_900);
     measured.until("sets move", |it| it.moves() > 0);
     measured.run(350);
@@ -173,7 +173,7 @@ fn few_move_until_their_space_is_free() {
 }
 
 #[test]
-fn who_is_asked_to_go_goes_at_its_own_request_only() {
+fn a_surplus_replica_is_removed_only_at_its_own_request() {
     let mut measured = Measured::born(12, 2, &[850, 10_000, 10_000]);
     measured.cluster.fake(1).departs = false;
     measured.run(200);
@@ -197,7 +197,7 @@ fn who_is_asked_to_go_goes_at_its_own_request_only() {
 }
 
 #[test]
-fn nobody_goes_while_one_that_should_hold_the_set_is_silent() {
+fn no_replica_is_removed_while_a_target_server_is_suspected() {
     let mut measured = Measured::born(12, 2, &[850, 10_000, 10_000]);
     measured.cluster.fake(1).departs = false;
     let has_three = |it: &mut Measured| {
@@ -218,23 +218,27 @@ fn nobody_goes_while_one_that_should_hold_the_set_is_silent() {
 }
 
 #[test]
-fn a_removed_server_is_told_once_per_link() {
+fn a_removed_server_is_notified_once_per_link() {
     let mut measured = Measured::born(2, 1, &[10_000, 10_000, 10_000]);
     let (third, first) = (ServerId(3), ServerId(1));
     let expected = [(third, KeySet(0)), (third, KeySet(1)), (first, KeySet(1))];
     for _ in 0..2 {
         measured.cluster.restart_meta();
-        measured.told.clear();
+        measured.notified.clear();
         measured.run(40);
-        for told in expected {
-            assert_eq!(measured.told.iter().filter(|it| **it == told).count(), 1, "{told:?}");
+        for notified in expected {
+            assert_eq!(
+                measured.notified.iter().filter(|it| **it == notified).count(),
+                1,
+                "{notified:?}"
+            );
         }
-        assert_eq!(measured.told.len(), 4);
+        assert_eq!(measured.notified.len(), 4);
     }
 }
 
 #[test]
-fn a_move_to_a_server_that_fills_up_is_given_up() {
+fn a_move_to_a_server_that_fills_up_is_cancelled() {
     let mut measured = Measured::born(12, 2, &[850, 3_000, 10_000]);
     for server in 1..=3 {
         measured.cluster.fake(server).obeys = false;
@@ -250,12 +254,12 @@ fn a_move_to_a_server_that_fills_up_is_given_up() {
     for server in 1..=3 {
         measured.cluster.fake(server).obeys = true;
     }
-    measured.until("others have it", |it| it.level(1) < Level::High && it.is_whole());
+    measured.until("others have it", |it| it.level(1) < Level::High && it.is_settled());
     assert!(!measured.held(receiver).contains(&set), "it had no room for it");
 }
 
 #[test]
-fn nobody_goes_before_the_new_copy_is_a_member() {
+fn no_replica_is_removed_before_its_replacement_is_a_member() {
     let mut measured = Measured::born(12, 2, &[850, 10_000, 10_000]);
     for server in 1..=3 {
         measured.cluster.fake(server).obeys = false;

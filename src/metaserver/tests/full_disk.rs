@@ -1,6 +1,6 @@
-//! Goal: a metaserver whose disk is full takes no step, reports only what is durable, refuses every
-//! request for a change, and goes on by itself when there is room.
-//! Method: a disk that takes nothing, with a server that dies meanwhile.
+//! Goal: a metaserver whose disk is full takes no step, reports only durable state, refuses every
+//! change, and resumes by itself when there is space.
+//! Method: a server dies while the disk accepts no writes.
 
 use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, ToMeta};
 use tandem_protocol::status::ServerState;
@@ -13,7 +13,7 @@ use crate::effect::MetaInput;
 
 fn fill_up(cluster: &mut Cluster) {
     cluster.slow_disk = true;
-    // The first row that is to become durable finds no room.
+    // The first write finds no space.
     cluster.say(1, ToMeta::Left);
     assert!(!cluster.writing.is_empty(), "a death is written down");
     cluster.fake(1).up = false;
@@ -22,7 +22,7 @@ fn fill_up(cluster: &mut Cluster) {
 }
 
 #[test]
-fn on_a_full_disk_nothing_is_decided_and_what_is_durable_is_told() {
+fn a_full_disk_blocks_decisions_and_queries_show_durable_state() {
     let mut cluster = Cluster::born(MetaSettings { durable: true, ..settings(3, 6, 2) });
     let before = cluster.status();
     fill_up(&mut cluster);
@@ -55,7 +55,7 @@ fn on_a_full_disk_nothing_is_decided_and_what_is_durable_is_told() {
 }
 
 #[test]
-fn with_room_again_the_recovery_happens_by_itself() {
+fn the_recovery_resumes_when_the_disk_has_space() {
     let mut cluster = Cluster::born(settings(3, 6, 2));
     fill_up(&mut cluster);
     cluster.run(Span::from_millis(5_000));

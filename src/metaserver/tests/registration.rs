@@ -1,5 +1,5 @@
-//! Goal: identities are issued once, and clusters do not mix.
-//! Method: registrations of every kind, and the answers over their links.
+//! Goal: each incarnation is issued once, and servers of different clusters do not mix.
+//! Method: send registrations of every kind, and check the replies on their links.
 
 use tandem_protocol::message::{
     ClusterRequest, Membership, Registration, RegistrationRefusal, ToMeta, ToServer,
@@ -27,7 +27,7 @@ fn refusal(cluster: &mut Cluster, change: impl Fn(&mut Registration)) -> Registr
 }
 
 #[test]
-fn birth_names_live_incarnations_once_all_have_registered() {
+fn key_sets_are_created_once_all_servers_have_registered() {
     let mut cluster = Cluster::empty(settings(3, 6, 2));
     cluster.start(ServerId(1));
     cluster.start(ServerId(2));
@@ -42,7 +42,7 @@ fn birth_names_live_incarnations_once_all_have_registered() {
 }
 
 #[test]
-fn birth_goes_on_without_a_missing_server_after_a_while() {
+fn key_sets_are_created_without_a_missing_server_after_a_timeout() {
     let mut cluster = Cluster::empty(settings(3, 6, 2));
     cluster.start(ServerId(1));
     cluster.run(crate::placement::CREATION_WAIT + Span::from_millis(1_000));
@@ -71,7 +71,7 @@ fn an_empty_metaserver_refuses_a_known_cluster() {
 }
 
 #[test]
-fn strangers_are_refused() {
+fn unknown_and_foreign_servers_are_refused() {
     let mut cluster = Cluster::born(settings(2, 2, 2));
     let foreign = Some(ClusterId([9; 16]));
     assert_eq!(
@@ -86,7 +86,7 @@ fn strangers_are_refused() {
 }
 
 #[test]
-fn a_server_that_is_registered_elsewhere_is_told_that_this_metaserver_knows_too_little() {
+fn a_server_that_registered_with_another_metaserver_is_refused() {
     let told = |cluster: &mut Cluster, incarnation: u64| {
         let (link, server) = (cluster.new_link(), ServerId(1));
         let member = Member { server, incarnation: Incarnation(incarnation) };
@@ -111,7 +111,7 @@ fn a_server_that_is_registered_elsewhere_is_told_that_this_metaserver_knows_too_
 }
 
 #[test]
-fn a_superseded_incarnation_is_not_heard() {
+fn a_superseded_incarnation_is_ignored() {
     let mut cluster = Cluster::born(settings(2, 2, 2));
     let (old, link) = (cluster.member(1), cluster.fake(1).link);
     cluster.start(ServerId(1));
@@ -134,9 +134,9 @@ fn a_superseded_incarnation_is_not_heard() {
 }
 
 #[test]
-fn a_server_that_learned_its_identity_over_an_older_link_has_to_dial_anew() {
-    // The server dials before it learns that it is registered. If the metaserver did not close that
-    // link, the server would send on it for ever without having registered there.
+fn a_server_that_registered_on_an_older_link_has_to_reconnect() {
+    // The server connects before it learns that it is registered. If the metaserver did not close
+    // that link, the server would keep sending on it without ever registering there.
     let mut cluster = Cluster::born(settings(2, 2, 2));
     let (link, server) = (cluster.new_link(), ServerId(1));
     let member = Member { server, incarnation: Incarnation(0) };
@@ -162,7 +162,7 @@ fn a_registration_repeated_on_its_link_gives_the_same_identity() {
 }
 
 #[test]
-fn a_recovered_server_stands_for_its_predecessor_an_epoch_later() {
+fn a_restarted_server_replaces_its_predecessor_in_the_next_epoch() {
     let mut cluster = Cluster::born(settings(2, 2, 2));
     let predecessor = cluster.member(1);
     let mut registration = cluster.registration(ServerId(1), 60);
@@ -200,9 +200,8 @@ fn a_fenced_incarnation_does_not_return() {
     ));
 }
 
-/// Server 1 starts again with the memory of `inherits`, and may end before it learns its
-/// incarnation.
-fn come_back(cluster: &mut Cluster, process: u32, inherits: Incarnation) -> Member {
+/// Server 1 restarts with the data of `inherits`, and may exit before it learns its incarnation.
+fn restart_with_data(cluster: &mut Cluster, process: u32, inherits: Incarnation) -> Member {
     let mut registration = cluster.registration(ServerId(1), process);
     registration.inherits = Some(inherits);
     cluster.start_as(ServerId(1), registration);
@@ -211,35 +210,35 @@ fn come_back(cluster: &mut Cluster, process: u32, inherits: Incarnation) -> Memb
 
 #[test]
 fn a_crash_before_the_registration_reply_keeps_recovery_possible() {
-    // The power fails between the durable registration and its answer, several times in a row.
+    // The power fails between the durable registration and its reply, several times in a row.
     let mut cluster = Cluster::born(settings(2, 2, 2));
     let memory = cluster.member(1).incarnation;
     for process in 60..63 {
-        let recovered = come_back(&mut cluster, process, memory);
+        let recovered = restart_with_data(&mut cluster, process, memory);
         assert!(
             cluster.configuration(0).contains(recovered),
             "{recovered} stands for its predecessor"
         );
         cluster.restart_meta();
     }
-    // Once a process has shown that it stored its incarnation, the older memory does not count.
+    // Once a process has shown that it stored its incarnation, the older data does not count.
     let known = cluster.member(1).incarnation;
-    let recovered = come_back(&mut cluster, 63, known);
+    let recovered = restart_with_data(&mut cluster, 63, known);
     assert!(cluster.configuration(0).contains(recovered));
-    let stale = come_back(&mut cluster, 64, memory);
+    let stale = restart_with_data(&mut cluster, 64, memory);
     assert!(!cluster.configuration(0).contains(stale), "{stale} has an older memory");
-    let again = come_back(&mut cluster, 65, memory);
+    let again = restart_with_data(&mut cluster, 65, memory);
     assert!(!cluster.configuration(0).contains(again), "repeating it proves nothing");
 }
 
 #[test]
 fn a_late_registration_does_not_invalidate_newer_data() {
-    // A process registers and dies. The next one registers and lives. Then a late registration of
-    // the dead process supersedes the living one.
+    // A process registers and dies. The next one registers and keeps running. Then a delayed
+    // registration of the dead process supersedes the running one.
     let mut cluster = Cluster::born(settings(2, 2, 2));
     let memory = cluster.member(1).incarnation;
-    let living = come_back(&mut cluster, 61, memory);
-    come_back(&mut cluster, 60, memory);
-    let again = come_back(&mut cluster, 62, living.incarnation);
+    let living = restart_with_data(&mut cluster, 61, memory);
+    restart_with_data(&mut cluster, 60, memory);
+    let again = restart_with_data(&mut cluster, 62, living.incarnation);
     assert!(cluster.configuration(0).contains(again), "{again} stands for its predecessor");
 }

@@ -1,6 +1,6 @@
-//! Goal: the stop of a whole cluster changes no key set, starts no server again, and ends when all
-//! servers have, or names those that have not.
-//! Method: servers that send their usual messages during the stop, and end at different times.
+//! Goal: a cluster stop changes no key set, restarts no server, and finishes when all servers have
+//! exited, or lists those that have not.
+//! Method: servers keep sending their usual messages during the stop, and exit at different times.
 
 use tandem_protocol::message::{
     ChangeId, ChangeKind, ClusterAnswer, ClusterRefusal, ClusterRequest, Registration, StopPhase,
@@ -33,12 +33,12 @@ fn state(cluster: &mut Cluster, server: u16) -> StopState {
     servers.iter().find(|it| it.0 == ServerId(server)).expect("it is listed").2
 }
 
-fn was_told(cluster: &Cluster, server: u16, message: &ToServer) -> bool {
+fn was_sent(cluster: &Cluster, server: u16, message: &ToServer) -> bool {
     let link = cluster.servers[&ServerId(server)].link;
     cluster.sent.iter().any(|(to, sent)| *to == link && sent == message)
 }
 
-/// The server reports that it ends, and does.
+/// The server announces its exit, and exits.
 fn end(cluster: &mut Cluster, server: u16) {
     cluster.say(server, ToMeta::Halted);
     let link = cluster.fake(server).link;
@@ -46,7 +46,7 @@ fn end(cluster: &mut Cluster, server: u16) {
     cluster.input(MetaInput::ServerDown { link });
 }
 
-/// After the first `before` records, nothing about a key set became durable.
+/// Asserts that no key set row was persisted after the first `before` records.
 fn only_deaths(cluster: &Cluster, before: usize) {
     for record in &cluster.disk[before..] {
         match record {
@@ -63,14 +63,14 @@ fn begin(cluster: &mut Cluster) {
 }
 
 #[test]
-fn a_stop_leaves_all_that_is_durable_as_it_is() {
+fn a_stop_changes_no_key_set() {
     let mut cluster = Cluster::born(durable(3));
     let before = cluster.disk.len();
     begin(&mut cluster);
     for server in 1..=3 {
-        assert!(was_told(&cluster, server, &ToServer::Quiesce));
+        assert!(was_sent(&cluster, server, &ToServer::Quiesce));
     }
-    // At any other time these would lead to answers, questions, promotions or removals.
+    // At any other time, these messages would cause replies, probes, promotions or removals.
     let configuration = cluster.configuration(0);
     let (primary, secondary) = (configuration.primary, configuration.secondaries[0]);
     let (set, epoch) = (KeySet(0), configuration.epoch);
@@ -88,7 +88,7 @@ fn a_stop_leaves_all_that_is_durable_as_it_is() {
     cluster.say(3, ToMeta::Quiet);
     assert_eq!(report(&mut cluster).phase, StopPhase::Ending);
     for server in 1..=3 {
-        assert!(was_told(&cluster, server, &ToServer::Halt));
+        assert!(was_sent(&cluster, server, &ToServer::Halt));
         end(&mut cluster, server);
     }
     assert_eq!(report(&mut cluster).phase, StopPhase::Over);
@@ -96,7 +96,7 @@ fn a_stop_leaves_all_that_is_durable_as_it_is() {
     cluster.run(Span::from_millis(10_000));
     assert_eq!(cluster.ended, Some(Vec::new()));
     only_deaths(&cluster, before);
-    // The roles of all are kept for their recovered servers.
+    // All roles are reserved for the restarted servers.
     let servers = cluster.disk[before..].iter().filter_map(|record| match record {
         MetaRecord::Server(row) => Some((row.entry.id, row.dead, row.fenced)),
         _ => None,
@@ -108,7 +108,7 @@ fn a_stop_leaves_all_that_is_durable_as_it_is() {
 }
 
 #[test]
-fn what_is_under_way_for_too_long_is_not_waited_for() {
+fn quiescing_times_out() {
     let mut cluster = Cluster::born(durable(2));
     begin(&mut cluster);
     cluster.say(1, ToMeta::Quiet);
@@ -119,7 +119,7 @@ fn what_is_under_way_for_too_long_is_not_waited_for() {
 }
 
 #[test]
-fn who_does_not_end_is_named() {
+fn a_server_that_does_not_exit_is_reported() {
     let mut cluster = Cluster::born(durable(2));
     begin(&mut cluster);
     cluster.say(1, ToMeta::Quiet);
@@ -132,7 +132,7 @@ fn who_does_not_end_is_named() {
 }
 
 #[test]
-fn who_has_no_link_is_waited_for_a_while_and_named() {
+fn a_disconnected_server_is_awaited_and_then_reported() {
     let mut cluster = Cluster::born(durable(3));
     let gone = cluster.fake(3).link;
     cluster.fake(3).up = false;
@@ -144,19 +144,19 @@ fn who_has_no_link_is_waited_for_a_while_and_named() {
         cluster.say(server, ToMeta::Quiet);
         end(&mut cluster, server);
     }
-    // A server whose link broke dials again: then it is told to end, and does.
+    // A server whose link broke reconnects, is told to exit, and does.
     assert_eq!(report(&mut cluster).phase, StopPhase::Ending);
     let (link, member) = (cluster.new_link(), cluster.member(3));
     cluster.fake(3).link = link;
     cluster.input(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
-    assert!(was_told(&cluster, 3, &ToServer::Halt));
+    assert!(was_sent(&cluster, 3, &ToServer::Halt));
     cluster.input(MetaInput::ServerDown { link });
     cluster.run(Span::from_millis(3_000));
     assert_eq!(cluster.ended, Some(vec![ServerId(3)]), "nobody knows whether it runs");
 }
 
 #[test]
-fn spawned_servers_are_over_when_the_kernel_says_so_and_start_no_more() {
+fn spawned_servers_are_awaited_until_they_exit_and_are_not_restarted() {
     let servers = vec![(ServerId(1), true), (ServerId(2), true)];
     let mut cluster = Cluster::born(MetaSettings { servers, ..durable(2) });
     for server in [1, 2] {
@@ -182,7 +182,7 @@ fn spawned_servers_are_over_when_the_kernel_says_so_and_start_no_more() {
 }
 
 #[test]
-fn who_starts_meanwhile_is_told_as_well_and_not_registered() {
+fn a_server_that_starts_during_a_stop_is_stopped_and_not_registered() {
     let mut cluster = Cluster::born(durable(2));
     begin(&mut cluster);
     let (link, server) = (cluster.new_link(), ServerId(2));
@@ -195,7 +195,7 @@ fn who_starts_meanwhile_is_told_as_well_and_not_registered() {
 }
 
 #[test]
-fn only_with_consent_or_durable_servers_and_only_an_administrator_stops_a_cluster() {
+fn a_stop_needs_an_administrator_and_durable_servers_or_consent() {
     let mut cluster = Cluster::born(settings(2, 2, 2));
     assert_eq!(cluster.ask(STOP), ClusterAnswer::Refused(ClusterRefusal::WouldLoseAll));
     let ticket = Ticket { link: LinkId(9_999), request: 2 };
@@ -206,9 +206,9 @@ fn only_with_consent_or_durable_servers_and_only_an_administrator_stops_a_cluste
         cluster.replies.pop(),
         Some(ClusterAnswer::Refused(ClusterRefusal::NotAdministrator))
     );
-    assert!(!was_told(&cluster, 1, &ToServer::Quiesce));
+    assert!(!was_sent(&cluster, 1, &ToServer::Quiesce));
     assert!(matches!(cluster.ask(request), ClusterAnswer::Stopping(_)));
-    assert!(was_told(&cluster, 1, &ToServer::Quiesce));
+    assert!(was_sent(&cluster, 1, &ToServer::Quiesce));
     let fenced = cluster.ask(ClusterRequest::Fence { member: cluster.member(1) });
     assert_eq!(fenced, ClusterAnswer::Refused(ClusterRefusal::Stopping));
 }
@@ -235,7 +235,7 @@ fn first_server_back_after_a_cluster_stop_does_not_evict_the_others() {
     };
     cluster.run(Span::from_millis(4_500));
     assert_eq!(copies(&mut cluster), [2; 6]);
-    // In the end the servers that do not come back are removed.
+    // Eventually, the servers that do not restart are removed.
     cluster.run(Span::from_millis(3_500));
     assert!(copies(&mut cluster).contains(&1));
 }
