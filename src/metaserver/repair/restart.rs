@@ -79,6 +79,9 @@ impl Repair {
     }
 
     /// Substitutes `restarted` for its predecessor, in a new epoch of each of its key sets.
+    ///
+    /// A lost key set stays lost (rule 12). Its last configuration can name the predecessor, because
+    /// a rebuild does not know which servers were fenced.
     pub(crate) fn replace_predecessor(
         &mut self,
         cx: &mut Context,
@@ -88,7 +91,7 @@ impl Repair {
         let substitute = |member: Member| if member == predecessor { restarted } else { member };
         for set in cx.ledger.key_sets() {
             let Some(row) = cx.ledger.set(set) else { continue };
-            let Some(old) = &row.configuration else { continue };
+            let Some(old) = cx.ledger.configuration(set) else { continue };
             let was_ex_member = row.ex_member.is_some_and(|(member, _)| member == predecessor);
             if old.contains(predecessor) {
                 let secondaries = old.secondaries.iter().copied().map(substitute).collect();

@@ -6,7 +6,7 @@
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, LogEnd, OldCopy, SetLoss, ToMeta, ToServer,
 };
-use tandem_protocol::records::Gone;
+use tandem_protocol::records::{Gone, MetaRecord};
 use tandem_protocol::status::ServerState;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Epoch, KeySet, LossEpoch, Member, Op, ServerId};
@@ -144,4 +144,34 @@ fn reordered_reports_do_not_indicate_a_loss() {
     cluster.run(Span::from_millis(500));
     assert!(cluster.status().sets[0].open);
     assert_eq!(losses(&mut cluster), []);
+}
+
+#[test]
+fn a_fenced_member_does_not_reopen_a_lost_key_set_after_a_rebuild() {
+    let (mut cluster, members) = down();
+    for member in members {
+        cluster.ask(ClusterRequest::FenceAlive { member });
+    }
+    cluster.until("the set is lost", |it| it.status().sets[0].state == SetState::Lost);
+    let lost = cluster.configuration(0);
+    // A rebuild learns that the key set is lost, but not which servers were fenced.
+    for record in &mut cluster.disk {
+        if let MetaRecord::Server(row) = record {
+            (row.dead, row.fenced) = (false, false);
+        }
+    }
+    cluster.restart_meta();
+    enroll(&mut cluster, 1, Some(members[0]), (HERE, 5), 9);
+    cluster.until("server 1 is registered", |it| is_registered(it, 1));
+    cluster.run(Span::from_millis(1_000));
+    assert_eq!(cluster.status().sets[0].state, SetState::Lost);
+    assert_eq!(cluster.configuration(0), lost);
+
+    // An administrator can still reopen the key set from that replica.
+    cluster.say(1, ToMeta::OldCopies { copies: vec![COPY] });
+    assert_eq!(take_back(&mut cluster, 1), ClusterAnswer::TakingBack { done: false });
+    let loss_epoch = offered(&mut cluster);
+    cluster.say(1, ToMeta::Kept { set: SET, loss_epoch });
+    cluster.until("it is served", |it| it.status().sets[0].open);
+    assert!(cluster.configuration(0).loss_epoch > lost.loss_epoch);
 }
