@@ -9,8 +9,8 @@ use crate::effect::MetaEffect;
 use crate::repair::Repair;
 use crate::state::{Greeting, Ledger};
 
-/// Sends the view delta to every routed link, and the full view to new links. With `to_clients`, also
-/// publishes the view to clients if it has changed.
+/// Sends the view delta to every routed link, and the full view to new links. With `to_clients`,
+/// also publishes the view to clients if it has changed.
 pub(crate) fn announce(cx: &mut Context, clock: &ClockRelay, repair: &Repair, to_clients: bool) {
     let delta = std::mem::take(cx.outbox.view_delta());
     let mut effects = Vec::new();

@@ -4,7 +4,8 @@
 //! knows one that this metaserver never issued, the metaserver was started from an old snapshot of
 //! its state, and its decisions could undo newer ones.
 //!
-//! Catch-up polls the servers in rounds, under the rules that `rebuild` explains. It completes when:
+//! Catch-up polls the servers in rounds, under the rules that `rebuild` explains. It completes
+//! when:
 //!
 //! - all running servers have given the same reports in two consecutive rounds,
 //! - all other servers have reported the contents of their disks, and

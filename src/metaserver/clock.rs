@@ -81,8 +81,8 @@ impl ClockRelay {
         cx.outbox.push_urgent(MetaEffect::Send { link, message });
     }
 
-    /// Whether registrations must wait, because a server that survived this metaserver's restart may
-    /// still report the clock.
+    /// Whether registrations must wait, because a server that survived this metaserver's restart
+    /// may still report the clock.
     pub(crate) fn awaits_survivor(&self, state: ClusterState) -> bool {
         let predates_start = |incarnation| incarnation <= self.incarnation_at_start;
         let has_clock = self.followed.is_some_and(|it| predates_start(it.origin));

@@ -2,8 +2,8 @@
 //!
 //! [`ClusterState`] is a read-only view that combines the ledger (what was decided), the registry
 //! (which servers belong to the cluster and are connected) and the failure detector (which servers
-//! are responsive). [`Context`] adds write access to the ledger and the outbox, and to nothing else:
-//! only a component's own methods can change its state.
+//! are responsive). [`Context`] adds write access to the ledger and the outbox, and to nothing
+//! else: only a component's own methods can change its state.
 
 use tandem_protocol::message::{Activity, SetReport};
 use tandem_protocol::records::SetRow;

@@ -13,8 +13,8 @@
 //! Safety depends only on the compare-and-set of epochs and on proofs of death. Suspicions, which
 //! depend on clocks, only determine when the metaserver asks.
 //!
-//! [`MetaServer`], in `coordinator/`, owns these components. Each has private state. It can write the
-//! ledger and the outbox, and can read the other components that it is passed (`context`).
+//! [`MetaServer`], in `coordinator/`, owns these components. Each has private state. It can write
+//! the ledger and the outbox, and can read the other components that it is passed (`context`).
 //!
 //! | module | type | responsibility |
 //! |---|---|---|
@@ -28,7 +28,7 @@
 //! | `settings` | `SettingsSync` | versioned cluster settings and revocations |
 //! | `clock` | `ClockRelay` | the TTL clock |
 //! | `raise` | `RevisionRaise` | raising revisions before a restore |
-//! | `catch_up`, `rebuild/` | `CatchUp`, `Rebuild` | recovering outdated or lost state from the servers |
+//! | `catch_up`, `rebuild/` | `CatchUp`, `Rebuild` | recovering outdated or lost state |
 //! | `stop` | `ClusterStop` | a planned stop of the whole cluster |
 //!
 //! `announce` and `status` have no state: they turn the components' state into updates and replies.

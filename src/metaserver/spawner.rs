@@ -2,8 +2,8 @@
 //!
 //! A process that keeps crashing at startup is restarted with exponential backoff.
 //!
-//! Invariant: a process is spawned only if none is known to run and no registered incarnation can be
-//! alive. A suspicion is not a reason to spawn.
+//! Invariant: a process is spawned only if none is known to run and no registered incarnation can
+//! be alive. A suspicion is not a reason to spawn.
 
 use std::collections::BTreeMap;
 
@@ -64,8 +64,8 @@ impl Supervised {
 }
 
 impl Spawner {
-    /// Supervises `servers` too. A server that is later unlisted keeps its process, and serves until
-    /// its replicas have moved, but is not restarted.
+    /// Supervises `servers` too. A server that is later unlisted keeps its process, and serves
+    /// until its replicas have moved, but is not restarted.
     pub(crate) fn supervise(&mut self, servers: impl Iterator<Item = ServerId>) {
         for server in servers {
             self.servers.entry(server).or_default();

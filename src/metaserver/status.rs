@@ -1,8 +1,8 @@
 //! The replies to read-only requests: the view, the status, and the sections of the overview.
 //!
-//! Replies pass through the outbox like every other message, so they never show a change that is not
-//! durable. Liveness, such as a suspected server or an unavailable key set, is derived here and stored
-//! nowhere.
+//! Replies pass through the outbox like every other message, so they never show a change that is
+//! not durable. Liveness, such as a suspected server or an unavailable key set, is derived here and
+//! stored nowhere.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! A planned stop of the whole cluster: every server exits with its roles intact, and the metaserver
-//! exits last.
+//! A planned stop of the whole cluster: every server exits with its roles intact, and the
+//! metaserver exits last.
 //!
 //! ```text
 //!   Quiescing: servers reject new requests and finish the rest -- all quiet, or timeout -->
@@ -8,8 +8,8 @@
 //! ```
 //!
 //! At the end, the metaserver records which servers are dead, so that their roles are reserved for
-//! them after the restart. The stop itself is not durable: a metaserver that crashes during the stop
-//! forgets it, and lets the servers run.
+//! them after the restart. The stop itself is not durable: a metaserver that crashes during the
+//! stop forgets it, and lets the servers run.
 //!
 //! Invariant: during a stop, the metaserver sends no probe, installs no configuration and spawns no
 //! process. So every server is still a member of its key sets when it restarts.

@@ -189,22 +189,6 @@ pub struct Recovery {
     pub dropped: u16,
 }
 
-impl Recovery {
-    /// Whether it covers `set`. Its lists are in order, because every pass asks this for every set.
-    pub fn lists(&self, set: KeySet) -> bool {
-        self.leads(set) || self.secondary_of.binary_search(&set).is_ok()
-    }
-
-    /// Whether the failed server was primary of `set`.
-    pub fn leads(&self, set: KeySet) -> bool {
-        self.primary_of.binary_search(&set).is_ok()
-    }
-
-    pub fn sets(&self) -> impl Iterator<Item = KeySet> + '_ {
-        self.primary_of.iter().chain(&self.secondary_of).copied()
-    }
-}
-
 /// Which recoveries are planned work (rule 37). This is an extension row.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct CausesRow {

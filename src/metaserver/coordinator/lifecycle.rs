@@ -1,5 +1,5 @@
-//! The events in the life of a server that concern several components: connecting, registering, being
-//! suspected, and dying.
+//! The events in the life of a server that concern several components: connecting, registering,
+//! being suspected, and dying.
 
 use tandem_protocol::message::{Registration, RegistrationRefusal};
 use tandem_protocol::mutants::{Mutant, planted};
@@ -46,8 +46,8 @@ impl MetaServer {
         self.ledger.release_ages();
     }
 
-    /// A process that is not a live incarnation has sent a message. If this metaserver never issued the
-    /// incarnation, the ledger is outdated. The handshake alone does not prove that, because a
+    /// A process that is not a live incarnation has sent a message. If this metaserver never issued
+    /// the incarnation, the ledger is outdated. The handshake alone does not prove that, because a
     /// connection that ends after the handshake may come from any process.
     pub(super) fn on_unknown_sender(&mut self, now: Time, link: LinkId, member: Member) {
         self.registry.close_if_unregistered(&mut self.outbox, link);
@@ -110,8 +110,8 @@ impl MetaServer {
         true
     }
 
-    /// Returns whether the process at `link` may register. If not, it is sent the reason, unless it has
-    /// exited.
+    /// Returns whether the process at `link` may register. If not, it is sent the reason, unless it
+    /// has exited.
     fn check_registration(&mut self, now: Time, link: LinkId, registration: &Registration) -> bool {
         if self.registry.peer(link).is_none() {
             return false;
@@ -142,7 +142,8 @@ impl MetaServer {
         false
     }
 
-    /// Repeats the reply to a process that has already registered on `link`. Returns whether it has.
+    /// Repeats the reply to a process that has already registered on `link`. Returns whether it
+    /// has.
     fn repeat_registered(&mut self, link: LinkId) -> bool {
         let Some(member) = self.registry.sender(&self.ledger, link) else { return false };
         self.outbox.view_delta().new_links.insert(link, Greeting::Registered(member));
@@ -172,8 +173,8 @@ impl MetaServer {
         }
     }
 
-    /// Gives a process its incarnation. `has_data` is whether it has recovered the data of the server's
-    /// previous incarnation, which is dead from now on.
+    /// Gives a process its incarnation. `has_data` is whether it has recovered the data of the
+    /// server's previous incarnation, which is dead from now on.
     fn register(&mut self, now: Time, link: LinkId, registration: Registration, has_data: bool) {
         let server = registration.server;
         if self.registry.join(&mut self.ledger, server) {
@@ -203,7 +204,8 @@ impl MetaServer {
                 cx.outbox.log(MetaNote::Dead { member: predecessor });
             }
         }
-        // A death without an outcome was recorded by an earlier version, and may have been graceful.
+        // A death without an outcome was recorded by an earlier version, and may have been
+        // graceful.
         if !previous.dead || cx.ledger.causes().outcomes.contains_key(&predecessor) {
             repair::record_failure(cx, predecessor);
         }
@@ -253,8 +255,8 @@ impl MetaServer {
         }
     }
 
-    /// Acts on a proof that a server's latest incarnation is dead. `is_fenced` means that the proof is
-    /// an administrator's statement, which also discards the incarnation's data.
+    /// Acts on a proof that a server's latest incarnation is dead. `is_fenced` means that the proof
+    /// is an administrator's statement, which also discards the incarnation's data.
     pub(super) fn declare_dead(&mut self, now: Time, member: Member, is_fenced: bool) {
         if registry::mark_dead(&mut self.ledger, &mut self.outbox, member, is_fenced) {
             let cx = &mut context!(self, now);

@@ -1,4 +1,5 @@
-//! The coordinator: owns the components, routes each input to them, and runs the reconciliation pass.
+//! The coordinator: owns the components, routes each input to them, and runs the reconciliation
+//! pass.
 //!
 //! | file | subject |
 //! |---|---|
@@ -8,11 +9,11 @@
 //! | `requests` | routes the requests of clients and administrators |
 //! | `queries` | read-only access for the driver and the simulator |
 //!
-//! Components never call each other's mutating methods. They return what happened, and the coordinator
-//! passes it on.
+//! Components never call each other's mutating methods. They return what happened, and the
+//! coordinator passes it on.
 //!
-//! Invariant: every input ends with one announcement and one flush of the outbox, so all rows that an
-//! input changes are persisted in one transaction.
+//! Invariant: every input ends with one announcement and one flush of the outbox, so all rows that
+//! an input changes are persisted in one transaction.
 
 /// Borrows a `Context` from a `MetaServer`. Unlike a method, it leaves the other fields borrowable.
 macro_rules! context {
@@ -83,8 +84,8 @@ pub struct MetaServer {
 }
 
 impl MetaServer {
-    /// Starts a metaserver at `now` from `records`: everything that was ever persisted, in order, or
-    /// nothing for a new cluster.
+    /// Starts a metaserver at `now` from `records`: everything that was ever persisted, in order,
+    /// or nothing for a new cluster.
     ///
     /// # Panics
     /// If the options have no servers, no key sets or no replicas.

@@ -1,5 +1,5 @@
-//! Read-only access for the driver and the simulator. Unlike replies, these may show decisions that are
-//! not durable yet.
+//! Read-only access for the driver and the simulator. Unlike replies, these may show decisions that
+//! are not durable yet.
 
 use std::net::SocketAddr;
 
@@ -37,8 +37,8 @@ impl MetaServer {
         self.ledger.configuration(set)
     }
 
-    /// Whether `member` could be removed from `set` although it is alive: it is suspected, its primary
-    /// has been asked to confirm its removal, or it is a primary that is being replaced.
+    /// Whether `member` could be removed from `set` although it is alive: it is suspected, its
+    /// primary has been asked to confirm its removal, or it is a primary that is being replaced.
     #[must_use]
     pub fn doubts(&self, set: KeySet, member: Member) -> bool {
         self.detector.is_suspected(&self.ledger, member)
@@ -63,8 +63,8 @@ impl MetaServer {
         Some((row.entry.member(), row.process))
     }
 
-    /// The servers that are believed to run, each with its address and whether it has missed more than
-    /// one heartbeat.
+    /// The servers that are believed to run, each with its address and whether it has missed more
+    /// than one heartbeat.
     #[must_use]
     pub fn running(&self, now: Time) -> Vec<(Member, SocketAddr, bool)> {
         self.detector.running(now, &self.ledger)

@@ -1,8 +1,8 @@
 //! Routes the requests of clients and administrators.
 //!
-//! Replies pass through the outbox, so they never show a decision that a restart could undo. While the
-//! disk is full, earlier decisions wait in the outbox, queries are answered from the rows on the disk,
-//! and every other request is refused without effect.
+//! Replies pass through the outbox, so they never show a decision that a restart could undo. While
+//! the disk is full, earlier decisions wait in the outbox, queries are answered from the rows on
+//! the disk, and every other request is refused without effect.
 
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, Membership, SettingsRequest,
@@ -95,8 +95,8 @@ impl MetaServer {
             ClusterRequest::LostWrites => {
                 (ClusterAnswer::LostWrites(self.repair.lost_writes()), false)
             }
-            // The driver knows its disk, its certificates and its child processes. Servers know their
-            // keys.
+            // The driver knows its disk, its certificates and its child processes. Servers know
+            // their keys.
             ClusterRequest::OwnSpace
             | ClusterRequest::Credentials
             | ClusterRequest::Endings

@@ -210,8 +210,8 @@ impl ServerHealth {
         self.left.len()
     }
 
-    /// Stores a replica report, and returns whether it differs from the previous one. Returns `None`
-    /// if a later heartbeat has already reported on the replica.
+    /// Stores a replica report, and returns whether it differs from the previous one. Returns
+    /// `None` if a later heartbeat has already reported on the replica.
     pub(super) fn record_report(
         &mut self,
         now: Time,
@@ -230,8 +230,8 @@ impl ServerHealth {
         Some(previous.is_none_or(|it| !it.report.is_as_before(&report)))
     }
 
-    /// Renews the reports from `link` that were at most `age_max` old at the time `valid_at`. An idle
-    /// worker does not repeat its reports.
+    /// Renews the reports from `link` that were at most `age_max` old at the time `valid_at`. An
+    /// idle worker does not repeat its reports.
     pub(super) fn renew_reports(
         &mut self,
         link: LinkId,

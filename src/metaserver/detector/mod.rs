@@ -5,10 +5,10 @@
 //!   suspected  -- every worker sends heartbeats again --> responsive
 //! ```
 //!
-//! The state is one [`ServerHealth`] for the latest incarnation of each server: its heartbeat times,
-//! its adaptive timeout, and its latest report on each replica. None of it is durable. The timeout
-//! of any one worker makes the server suspected, because each worker serves its own key sets. Time
-//! during which the metaserver itself was stalled does not count toward a timeout.
+//! The state is one [`ServerHealth`] for the latest incarnation of each server: its heartbeat
+//! times, its adaptive timeout, and its latest report on each replica. None of it is durable. The
+//! timeout of any one worker makes the server suspected, because each worker serves its own key
+//! sets. Time during which the metaserver itself was stalled does not count toward a timeout.
 //!
 //! Invariant: a suspicion is never treated as a proof of death. It only determines when repair asks
 //! the members of a key set, so safety does not depend on any timeout in this module.
@@ -248,8 +248,8 @@ impl FailureDetector {
         if planted(Mutant::SuspectsAtOnce) { self.started } else { self.grace_ends }
     }
 
-    /// How long to wait for a report that `member` sends when it connects to a restarted metaserver.
-    /// A responsive server that has not sent the report runs an older version.
+    /// How long to wait for a report that `member` sends when it connects to a restarted
+    /// metaserver. A responsive server that has not sent the report runs an older version.
     pub(crate) fn first_report_deadline(&self, ledger: &Ledger, member: Member) -> Time {
         let wait =
             if self.is_responsive(ledger, member) { Span::ZERO } else { IDLE_RECONNECT_WAIT };

@@ -1,9 +1,10 @@
 //! Rebalancing: evens out the servers' replica counts, primary counts and loads (rule 26).
 //!
-//! The algorithm is greedy, and moves a few key sets at a time while all target servers are available.
+//! The algorithm is greedy, and moves a few key sets at a time while all target servers are
+//! available.
 //!
-//! Invariant: a move for load makes the loads more even, and no move for counts makes them less even.
-//! So under a steady load, rebalancing terminates.
+//! Invariant: a move for load makes the loads more even, and no move for counts makes them less
+//! even. So under a steady load, rebalancing terminates.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -80,7 +81,8 @@ impl Placement {
         }
     }
 
-    /// Changes the targets of at most `limit` of the `movable` key sets. Returns how many it changed.
+    /// Changes the targets of at most `limit` of the `movable` key sets. Returns how many it
+    /// changed.
     pub(super) fn even_out(
         &mut self,
         pass: &mut Pass,
@@ -111,7 +113,8 @@ impl Placement {
         limit
     }
 
-    /// Moves one replica from the server with the most to the server with the fewest that has space.
+    /// Moves one replica from the server with the most to the server with the fewest that has
+    /// space.
     fn even_replicas(
         &self,
         pass: &mut Pass,
@@ -183,7 +186,8 @@ impl Placement {
         Some(sets.find(|&set| moves_primary(set) == prefers_primary).unwrap_or(first))
     }
 
-    /// Makes another server of one target the preferred primary, if it has at least two fewer primaries.
+    /// Makes another server of one target the preferred primary, if it has at least two fewer
+    /// primaries.
     fn even_primaries(
         &self,
         ledger: &mut Ledger,

@@ -1,7 +1,7 @@
 //! Administrators' commands that change placement.
 //!
-//! Each command is idempotent, and replies with the number of key sets that still have to change. The
-//! client repeats it to poll for completion.
+//! Each command is idempotent, and replies with the number of key sets that still have to change.
+//! The client repeats it to poll for completion.
 
 use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, MoveCommand};
 use tandem_protocol::records::SetRow;

@@ -1,7 +1,7 @@
 //! The initial placement, and epoch 1 of every key set.
 //!
-//! Only two kinds of configuration may have members without data: epoch 1 of a new cluster, and a new
-//! loss epoch that an administrator has requested.
+//! Only two kinds of configuration may have members without data: epoch 1 of a new cluster, and a
+//! new loss epoch that an administrator has requested.
 
 use tandem_protocol::records::{ClusterRow, SetRow};
 use tandem_protocol::time::Span;
@@ -17,8 +17,8 @@ use crate::effect::MetaNote;
 pub(crate) const CREATION_WAIT: Span = Span::from_millis(5_000);
 
 impl Placement {
-    /// Creates the key sets of a new cluster once enough servers have registered. Returns whether it
-    /// did.
+    /// Creates the key sets of a new cluster once enough servers have registered. Returns whether
+    /// it did.
     pub(crate) fn create_key_sets(&mut self, cx: &mut Context) -> bool {
         let ClusterRow { born, sets, copies, .. } = *cx.ledger.cluster();
         if born {

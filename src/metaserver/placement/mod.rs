@@ -4,7 +4,7 @@
 //! | file | changes a target when |
 //! |---|---|
 //! | `creation` | the cluster is new |
-//! | `targets` | the replication factor changes, or a server is down, drained, unlisted or a spare |
+//! | `targets` | the replication factor changes, or a server must be vacated |
 //! | `offload` | a server is nearly full |
 //! | `zones` | two replicas are in the same zone |
 //! | `balance` | servers differ in their number of replicas or in their load |
@@ -15,8 +15,8 @@
 //! projects onto the targets. Only the targets are durable. After a restart, usage and load are
 //! reported again, and the targets show which servers are spares.
 //!
-//! Invariant: apart from epoch 1, placement never changes a configuration and never sends a message.
-//! Repair moves the data wherever a target differs from the configuration.
+//! Invariant: apart from epoch 1, placement never changes a configuration and never sends a
+//! message. Repair moves the data wherever a target differs from the configuration.
 
 mod balance;
 mod commands;
@@ -101,7 +101,8 @@ impl Placement {
         (self.zones, self.elastic) = (Zones::new(zones), elastic);
     }
 
-    /// Updates the targets of the key sets on the agenda, and starts further moves if few are running.
+    /// Updates the targets of the key sets on the agenda, and starts further moves if few are
+    /// running.
     pub(crate) fn run_pass(&mut self, cx: Context, agenda: &mut Agenda, repair: &Repair) {
         if cx.state().in_grace_period() || cx.state().is_mass_failure() {
             return;
@@ -235,8 +236,8 @@ impl Pass<'_> {
         MOVES_MAX.max(usize::from(self.cx.ledger.cluster().sets) / SETS_PER_MOVE)
     }
 
-    /// Whether it is worth looking for optional moves: few are in progress, and this pass is a sweep or
-    /// includes a key set that has just settled.
+    /// Whether it is worth looking for optional moves: few are in progress, and this pass is a
+    /// sweep or includes a key set that has just settled.
     fn may_start_moves(&self) -> bool {
         let in_progress = self.unsettled().take(self.moves_max()).count();
         in_progress < self.moves_max() && self.rows().nth(in_progress).is_some()

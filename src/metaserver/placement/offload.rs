@@ -1,9 +1,10 @@
 //! Offloading: a nearly full server gives up key sets, a few at a time, until it has space again
 //! (rule 16).
 //!
-//! A key set moves only to a server that will not become nearly full, even with all replicas that are
-//! in transit to it. Otherwise the key set would have to move again. A released replica counts as
-//! freed before the server reports the space, so that the server gives up no more than necessary.
+//! A key set moves only to a server that will not become nearly full, even with all replicas that
+//! are in transit to it. Otherwise the key set would have to move again. A released replica counts
+//! as freed before the server reports the space, so that the server gives up no more than
+//! necessary.
 
 use std::cmp::Reverse;
 
@@ -64,8 +65,8 @@ impl Placement {
         })
     }
 
-    /// Cancels the moves whose receiver has become full or stays down. The target returns to a member
-    /// that still holds the key set.
+    /// Cancels the moves whose receiver has become full or stays down. The target returns to a
+    /// member that still holds the key set.
     pub(super) fn cancel_stuck_moves(&self, pass: &mut Pass) {
         let state = pass.state();
         let is_stuck = |server: ServerId| {

@@ -1,7 +1,8 @@
 //! Autoscaling: the number of active servers follows the load and the used space (rule 26).
 //!
 //! The other servers are **spares**: they run but hold nothing, like drained servers. One server is
-//! activated or retired at a time. The hold time until the next step starts when all moves have ended.
+//! activated or retired at a time. The hold time until the next step starts when all moves have
+//! ended.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -141,8 +142,8 @@ impl Placement {
         })
     }
 
-    /// Whether each replica of `server` with a known size fits on another server. Enough total space is
-    /// not sufficient for a large key set, and the server would only be activated again.
+    /// Whether each replica of `server` with a known size fits on another server. Enough total
+    /// space is not sufficient for a large key set, and the server would only be activated again.
     fn has_receivers(&self, state: ClusterState, server: ServerId) -> bool {
         let mut shares = self.shares(state);
         let has_size = |&set: &KeySet| self.usage.size_of(state.ledger, set).is_some();
@@ -155,7 +156,8 @@ impl Placement {
         })
     }
 
-    /// The footprint of the target replicas of `server`. `None` unless all of their sizes are known.
+    /// The footprint of the target replicas of `server`. `None` unless all of their sizes are
+    /// known.
     fn data_on(&self, ledger: &Ledger, server: ServerId) -> Option<u64> {
         ledger.sets_placed_on(server).try_fold(0, |sum: u64, set| {
             Some(sum.saturating_add(self.usage.size_of(ledger, set)?.footprint()))

@@ -1,4 +1,5 @@
-//! Shares: a projection of each server's replicas, primaries and space once all targets are reached.
+//! Shares: a projection of each server's replicas, primaries and space once all targets are
+//! reached.
 //!
 //! Replicas in transit count as if they had arrived, and a pass updates the projection with each of
 //! its decisions. So many simultaneous decisions cannot overfill one disk.
@@ -127,9 +128,9 @@ impl Shares {
         best.map(|it| it.server)
     }
 
-    /// Whether a server may receive a missing replica of `set`. An estimated size may be far too high,
-    /// and must not prevent a repair. So a server below all thresholds receives one such replica at a
-    /// time, and its measured space decides about the next.
+    /// Whether a server may receive a missing replica of `set`. An estimated size may be far too
+    /// high, and must not prevent a repair. So a server below all thresholds receives one such
+    /// replica at a time, and its measured space decides about the next.
     pub(super) fn may_repair(&self, share: &Share, set: KeySet) -> bool {
         let is_estimate = self.footprints.known(set).is_none();
         let is_free = !share.is_receiving && share.space.is_none_or(|it| it.level == Level::Ok);

@@ -2,8 +2,8 @@
 //!
 //! The replicas of a server are spread evenly over the others when it has been down for
 //! `replace_after`, when an administrator replaces or drains it, when it is unlisted, and when it
-//! becomes a spare. A key set whose members are all down keeps its target, because it can only return
-//! with one of them.
+//! becomes a spare. A key set whose members are all down keeps its target, because it can only
+//! return with one of them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,8 +55,8 @@ impl Placement {
         }
     }
 
-    /// Shortens the long targets of settled key sets. It drops a server whose zone has another replica,
-    /// or else the one with the most replicas.
+    /// Shortens the long targets of settled key sets. It drops a server whose zone has another
+    /// replica, or else the one with the most replicas.
     pub(super) fn shrink_targets(&self, pass: &mut Pass) {
         let replicas = usize::from(pass.cx.ledger.cluster().copies);
         let long = pass.rows().filter(|row| row.target.len() > replicas).map(|row| row.set);

@@ -1,7 +1,8 @@
 //! Space usage: how full each server is, and how large each key set is (rules 16 and 36).
 //!
-//! Nothing here is durable, because servers repeat their reports on every new link. A key set has no
-//! size while its members run an older version or are still counting. Placement then uses an estimate.
+//! Nothing here is durable, because servers repeat their reports on every new link. A key set has
+//! no size while its members run an older version or are still counting. Placement then uses an
+//! estimate.
 
 use std::collections::BTreeMap;
 
@@ -199,8 +200,8 @@ impl Usage {
         Footprints { known, estimate, largest }
     }
 
-    /// The used space of the servers that hold replicas, divided by the number of those replicas. It
-    /// includes all other files on their disks.
+    /// The used space of the servers that hold replicas, divided by the number of those replicas.
+    /// It includes all other files on their disks.
     fn used_per_replica(&self, ledger: &Ledger) -> u64 {
         let configurations = ledger.sets().filter_map(|row| row.configuration.as_ref());
         let mut holders: Vec<_> =

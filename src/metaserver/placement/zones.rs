@@ -1,7 +1,7 @@
 //! Zone awareness: the replicas of a key set are in different zones wherever possible (rule 19).
 //!
-//! A zone is a failure domain, such as a rack or a building. A server without a zone shares it with no
-//! other server.
+//! A zone is a failure domain, such as a rack or a building. A server without a zone shares it with
+//! no other server.
 
 use std::collections::BTreeMap;
 

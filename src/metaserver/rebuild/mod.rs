@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   ReportState --> StateReport from each worker of a running server --+
-//!   EnrollWith: the disk of a restarted server -------------------------+--> judge --> rows or gaps
+//!   EnrollWith: the disk of a restarted server ------------------------+--> judge --> rows or gaps
 //! ```
 //!
 //! # Why the reports are sufficient

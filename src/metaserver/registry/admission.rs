@@ -11,8 +11,8 @@
 //!                     +--> admit as an empty server
 //! ```
 //!
-//! An incarnation number proves nothing by itself, because a snapshot of the disk has it too. So the
-//! ledger also stores each disk's location, and its age, a counter that grows while the disk is
+//! An incarnation number proves nothing by itself, because a snapshot of the disk has it too. So
+//! the ledger also stores each disk's location, and its age, a counter that grows while the disk is
 //! written to. A process that holds the lock of the same directory on the same running machine
 //! proves its predecessor dead. A process from any other location waits while the predecessor
 //! responds.

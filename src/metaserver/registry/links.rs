@@ -27,8 +27,8 @@ impl Registry {
         self.links.insert(link, peer);
     }
 
-    /// Checks the incarnation that a new link claims. If it is live, routes the worker's messages to
-    /// the link, queues the full view for it, and returns true.
+    /// Checks the incarnation that a new link claims. If it is live, routes the worker's messages
+    /// to the link, queues the full view for it, and returns true.
     pub(crate) fn accept_link(
         &mut self,
         ledger: &Ledger,

@@ -1,9 +1,9 @@
 //! Classifies recoveries as failures or planned work, for `status` and the metrics (rule 37).
 //!
 //! Moves and graceful shutdowns use the steps of a recovery, but are not failures. The end of an
-//! incarnation is planned only if all of its workers announced it. A shutdown request is not enough,
-//! because the process may still crash during the handover. No decision about a key set depends on
-//! this classification.
+//! incarnation is planned only if all of its workers announced it. A shutdown request is not
+//! enough, because the process may still crash during the handover. No decision about a key set
+//! depends on this classification.
 
 use std::collections::BTreeMap;
 

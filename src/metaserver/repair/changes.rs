@@ -1,8 +1,8 @@
 //! Configuration changes that primaries request: the compare-and-set of rule 4.
 //!
 //! A request is decided immediately, in the epoch that it names, so nothing of it is left when its
-//! link closes. A refusal is final for its ID, and durable before it is sent. In any other epoch the
-//! request fails the epoch check, so stored refusals are dropped with their epoch.
+//! link closes. A refusal is final for its ID, and durable before it is sent. In any other epoch
+//! the request fails the epoch check, so stored refusals are dropped with their epoch.
 
 use tandem_protocol::message::{ChangeId, ChangeKind, ChangeRefusal, ToServer};
 use tandem_protocol::mutants::{Mutant, planted};

@@ -5,9 +5,9 @@
 //!     --> the learner catches up --> the primary requests `Add` --> the learner is a member
 //! ```
 //!
-//! A key set has at most one learner, and a learner receives at most `copies_max` key sets at a time.
-//! The two steps decide which queued copies start. A learner that makes no progress costs messages,
-//! but never an epoch.
+//! A key set has at most one learner, and a learner receives at most `copies_max` key sets at a
+//! time. The two steps decide which queued copies start. A learner that makes no progress costs
+//! messages, but never an epoch.
 
 use std::collections::BTreeMap;
 

@@ -9,8 +9,8 @@
 //!
 //! When a key set is reopened, every replica drops its data, unless it already knows the new loss
 //! epoch. So the chosen server stores that number with its replica before the configuration is
-//! installed, and from then on no crash loses the replica. No loss epoch is reserved twice, because a
-//! server that was chosen in an aborted attempt remembers it.
+//! installed, and from then on no crash loses the replica. No loss epoch is reserved twice, because
+//! a server that was chosen in an aborted attempt remembers it.
 
 use tandem_protocol::message::{
     Activity, ClusterAnswer, ClusterRefusal, OldCopy, SetLoss, SetReport, ToServer,
@@ -39,8 +39,8 @@ impl Repair {
         cx.outbox.log(MetaNote::Lost { set });
     }
 
-    /// Tracks the commit point in a member's report. If an open primary started its epoch with fewer
-    /// ops than had been committed before, acknowledged writes are lost.
+    /// Tracks the commit point in a member's report. If an open primary started its epoch with
+    /// fewer ops than had been committed before, acknowledged writes are lost.
     ///
     /// The reports of two members arrive in any order, so reports of one epoch are not compared.
     pub(super) fn track_commit_point(
@@ -123,8 +123,8 @@ impl Repair {
         ClusterAnswer::Revived { sets }
     }
 
-    /// An administrator reopens a lost key set from the stale replica on `from`. Repeating the request
-    /// polls for its completion.
+    /// An administrator reopens a lost key set from the stale replica on `from`. Repeating the
+    /// request polls for its completion.
     pub(crate) fn take_back(
         &mut self,
         cx: &mut Context,

@@ -1,7 +1,7 @@
 //! Counts the writes with primary-only acknowledgement that failovers have lost (rule 20).
 //!
-//! Only the dead primary and its clients knew of these writes, so each is counted when a client asks
-//! for its status. The counts are not durable, but each write is logged.
+//! Only the dead primary and its clients knew of these writes, so each is counted when a client
+//! asks for its status. The counts are not durable, but each write is logged.
 
 use std::collections::{BTreeMap, VecDeque};
 

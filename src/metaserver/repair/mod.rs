@@ -180,8 +180,8 @@ impl Repair {
         new
     }
 
-    /// Installs the next epoch of `set` with the same members, in a loss epoch that all of them have
-    /// been sealed for (rule 31).
+    /// Installs the next epoch of `set` with the same members, in a loss epoch that all of them
+    /// have been sealed for (rule 31).
     pub(crate) fn raise_loss_epoch(
         &mut self,
         cx: &mut Context,
@@ -242,7 +242,8 @@ impl Repair {
             || self.epoch(set).has_work(state.now, &state.options.timing)
     }
 
-    /// Whether a pending removal or promotion could take `member` out of `set` although it is alive.
+    /// Whether a pending removal or promotion could take `member` out of `set` although it is
+    /// alive.
     pub(crate) fn is_invalidating(&self, ledger: &Ledger, set: KeySet, member: Member) -> bool {
         let Some(SetRepair { epoch, .. }) = self.sets.get(usize::from(set.0)) else { return true };
         let is_primary = ledger.configuration(set).is_some_and(|it| it.primary == member);

@@ -1,8 +1,9 @@
 //! Recoveries: the durable intent log of the four steps (see "A recovery" in docs/protocol.md).
 //!
-//! A row is written before the first step that acts on a suspicion or a death. Each step derives its
-//! completion from the configurations, so neither a restart nor a step that another change happened
-//! to complete needs a special case. Steps only advance: a later failure opens another recovery.
+//! A row is written before the first step that acts on a suspicion or a death. Each step derives
+//! its completion from the configurations, so neither a restart nor a step that another change
+//! happened to complete needs a special case. Steps only advance: a later failure opens another
+//! recovery.
 
 use std::collections::BTreeSet;
 
@@ -103,7 +104,8 @@ pub(super) fn record(cx: &mut Context, failed: Member, set: KeySet, role: Role) 
     if open().any(|it| covers(it, set) && (it.step == Step::Invalidate || !is_member)) {
         return;
     }
-    // A server that shuts down leaves its key sets one at a time. That is one recovery, not hundreds.
+    // A server that shuts down leaves its key sets one at a time. That is one recovery, not
+    // hundreds.
     let is_leaving = cx.ledger.is_leaving(failed.server);
     let extensible_until = if is_leaving { Step::CopySecondary } else { Step::Invalidate };
     let extensible = open().find(|it| it.step <= extensible_until).map(|it| it.id);

@@ -2,8 +2,8 @@
 //!
 //! With durable servers, a proof of death concerns only a process: the next process may recover its
 //! data, until the server registers without that data or is fenced. Until then, the dead member is
-//! not removed without its primary's confirmation, and its key sets are not lost. A process that has
-//! recovered the data takes its predecessor's place in every configuration, without a copy.
+//! not removed without its primary's confirmation, and its key sets are not lost. A process that
+//! has recovered the data takes its predecessor's place in every configuration, without a copy.
 
 use tandem_protocol::message::{LogEnd, StoredSet};
 use tandem_protocol::mutants::{Mutant, planted};
@@ -40,9 +40,9 @@ impl Repair {
         self.awaits_restart(state, secondary) && state.ledger.server_ids().all(was_dead)
     }
 
-    /// Whether `member`, whose death is not proven, may still serve requests. Other members may reach
-    /// it while the metaserver cannot. So each key set that it leads needs a failover first, which
-    /// probes those members, unless none of them is up.
+    /// Whether `member`, whose death is not proven, may still serve requests. Other members may
+    /// reach it while the metaserver cannot. So each key set that it leads needs a failover first,
+    /// which probes those members, unless none of them is up.
     pub(crate) fn may_still_serve(&self, state: ClusterState, member: Member) -> bool {
         let awaits_failover = |set| {
             state.ledger.configuration(set).is_some_and(|it| {
@@ -80,8 +80,8 @@ impl Repair {
 
     /// Substitutes `restarted` for its predecessor, in a new epoch of each of its key sets.
     ///
-    /// A lost key set stays lost (rule 12). Its last configuration can name the predecessor, because
-    /// a rebuild does not know which servers were fenced.
+    /// A lost key set stays lost (rule 12). Its last configuration can name the predecessor,
+    /// because a rebuild does not know which servers were fenced.
     pub(crate) fn replace_predecessor(
         &mut self,
         cx: &mut Context,
@@ -105,10 +105,10 @@ impl Repair {
         }
     }
 
-    /// The primary of `set` after `restarted` has taken its predecessor's place. A restarted primary
-    /// regains its role only if no other member can have more writes, because a disk can be slightly
-    /// older than its age shows. Members that kept running have every acknowledged write. Among
-    /// restarted members, the one with the longest log has them.
+    /// The primary of `set` after `restarted` has taken its predecessor's place. A restarted
+    /// primary regains its role only if no other member can have more writes, because a disk can be
+    /// slightly older than its age shows. Members that kept running have every acknowledged write.
+    /// Among restarted members, the one with the longest log has them.
     fn primary_after_restart(
         &self,
         state: ClusterState,

@@ -2,9 +2,9 @@
 //! moves the role away from a server that shuts down.
 //!
 //! The command is only a request: the primary drains its queue, requests the configuration change
-//! itself, and continues to serve if it gets no reply. A key set is paused from the command until its
-//! new primary has opened. Changes that become durable together are announced together, so only a few
-//! handovers run at a time.
+//! itself, and continues to serve if it gets no reply. A key set is paused from the command until
+//! its new primary has opened. Changes that become durable together are announced together, so only
+//! a few handovers run at a time.
 
 use tandem_protocol::message::Activity;
 use tandem_protocol::records::Recovery;

@@ -111,8 +111,8 @@ impl Repair {
         }
     }
 
-    /// Whether `server` may delete its data of `set`: all replicas are elsewhere, and this one cannot
-    /// become necessary.
+    /// Whether `server` may delete its data of `set`: all replicas are elsewhere, and this one
+    /// cannot become necessary.
     fn may_delete(&self, state: ClusterState, set: KeySet, server: ServerId) -> bool {
         let Some(row) = state.ledger.set(set) else { return false };
         row.state == SetState::Available

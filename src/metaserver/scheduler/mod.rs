@@ -6,7 +6,8 @@
 //! ```
 //!
 //! An input that may enable a step requests a pass, and all inputs of one driver turn share that
-//! pass. The [`Agenda`] keeps the cost of a pass proportional to the number of key sets that change.
+//! pass. The [`Agenda`] keeps the cost of a pass proportional to the number of key sets that
+//! change.
 //!
 //! Invariant: scheduling affects only latency. Every key set is examined at least once per sweep
 //! interval, so a missed wakeup delays a step but never loses it.

@@ -4,8 +4,9 @@
 //! in one transaction at the end of each handler. Decisions see the changed rows immediately; the
 //! outbox ensures that nothing is announced before it is durable.
 //!
-//! The ages of disks are the one exception (rule 10). Every busy server reports a new age each second,
-//! so those writes are batched: they join the next transaction, or share one every `AGES_INTERVAL`.
+//! The ages of disks are the one exception (rule 10). Every busy server reports a new age each
+//! second, so those writes are batched: they join the next transaction, or share one every
+//! `AGES_INTERVAL`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,12 +24,13 @@ use tandem_protocol::view::{SetEntry, SetState, View};
 use super::ByServer;
 use crate::MetaSettings;
 
-/// The finished recoveries that are kept for `status`: this many failures, and as many planned ones.
+/// The finished recoveries that are kept for `status`: this many failures, and as many planned
+/// ones.
 const FINISHED_MAX: usize = 32;
 
-/// The minimum interval between two transactions that contain only ages, and so the longest time for
-/// which an age is not persisted. It widens the window in which a rollback goes unnoticed after the
-/// metaserver and a server have crashed together.
+/// The minimum interval between two transactions that contain only ages, and so the longest time
+/// for which an age is not persisted. It widens the window in which a rollback goes unnoticed after
+/// the metaserver and a server have crashed together.
 const AGES_INTERVAL: Span = Span::from_millis(5_000);
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
@@ -263,8 +265,8 @@ impl Ledger {
         self.dirty.extend(std::mem::take(&mut self.deferred_ages).into_iter().map(RowKey::Disk));
     }
 
-    /// The rows that a catch-up starts from, because the servers' reports either replace them or know
-    /// nothing of them. The locations of disks are cleared, because they may have changed.
+    /// The rows that a catch-up starts from, because the servers' reports either replace them or
+    /// know nothing of them. The locations of disks are cleared, because they may have changed.
     pub(crate) fn rows_to_carry_over(&self) -> Vec<MetaRecord> {
         let without_location = |row: &DiskRow| DiskRow { place: Place::default(), ..row.clone() };
         let servers = self.servers.values().cloned().map(MetaRecord::Server);

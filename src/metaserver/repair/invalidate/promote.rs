@@ -2,9 +2,10 @@
 //! (rule 7).
 //!
 //! The metaserver repeatedly probes the secondaries: whether they still hear from the primary, and
-//! where their logs end. It promotes no member while the primary's heartbeats report that it serves,
-//! or while a secondary still hears from it. Any member is a safe choice, because every member has
-//! every acknowledged write. The member whose log ends with the highest `(epoch, op)` is preferred.
+//! where their logs end. It promotes no member while the primary's heartbeats report that it
+//! serves, or while a secondary still hears from it. Any member is a safe choice, because every
+//! member has every acknowledged write. The member whose log ends with the highest `(epoch, op)` is
+//! preferred.
 
 use std::cmp::Reverse;
 
@@ -162,8 +163,8 @@ impl Repair {
         }
     }
 
-    /// All secondaries are dead. If the primary is dead too, the key set waits for members whose data
-    /// may return. If there are none, only an ex-member with all writes can prevent its loss.
+    /// All secondaries are dead. If the primary is dead too, the key set waits for members whose
+    /// data may return. If there are none, only an ex-member with all writes can prevent its loss.
     fn fail_over_without_secondaries(
         &mut self,
         cx: &mut Context,
@@ -280,8 +281,8 @@ impl Repair {
         is_expected
     }
 
-    /// Records and broadcasts a primary's statement that it has stopped serving an epoch. Any server
-    /// may relay it. Returns whether it concerns the current epoch.
+    /// Records and broadcasts a primary's statement that it has stopped serving an epoch. Any
+    /// server may relay it. Returns whether it concerns the current epoch.
     pub(crate) fn on_resigned(
         &mut self,
         cx: &mut Context,

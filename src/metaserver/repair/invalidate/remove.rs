@@ -1,11 +1,11 @@
 //! Removes a secondary (rule 8): when the primary has just confirmed the removal, or when the
 //! secondary is proven dead and its data cannot return.
 //!
-//! A suspicion or a complaint is only a reason to ask the primary. The confirmation counts only if it
-//! answers a recent query, on the same link and in the same epoch. Otherwise the delayed confirmation
-//! of a partitioned primary could arrive after the partition heals, and make that primary the only
-//! member. A secondary that shuts down is removed in the same way: its primary may be dead and not
-//! yet suspected, in which case the secondary has the last replica.
+//! A suspicion or a complaint is only a reason to ask the primary. The confirmation counts only if
+//! it answers a recent query, on the same link and in the same epoch. Otherwise the delayed
+//! confirmation of a partitioned primary could arrive after the partition heals, and make that
+//! primary the only member. A secondary that shuts down is removed in the same way: its primary may
+//! be dead and not yet suspected, in which case the secondary has the last replica.
 
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{Configuration, Epoch, KeySet, Member, Op};
@@ -20,9 +20,9 @@ use crate::retry::QueryId;
 use crate::scheduler::Agenda;
 use crate::state::Ledger;
 
-/// After this many consecutive complaints, the primary is asked about a secondary that the metaserver
-/// does not suspect. Fewer may result from a short scheduling delay of the secondary. If only the link
-/// between the two is down, writes stall for this many complaint intervals.
+/// After this many consecutive complaints, the primary is asked about a secondary that the
+/// metaserver does not suspect. Fewer may result from a short scheduling delay of the secondary. If
+/// only the link between the two is down, writes stall for this many complaint intervals.
 const COMPLAINTS_MIN: u64 = 3;
 
 impl Repair {
@@ -176,8 +176,8 @@ impl Repair {
         let configuration = cx.ledger.configuration(set).expect("only members are removed");
         let (primary, mut secondaries) = (configuration.primary, configuration.secondaries.clone());
         secondaries.retain(|it| !members.contains(it));
-        // The secondaries' logs are prefixes of the primary's only once it has opened in this epoch.
-        // Before that, an op number does not identify what the removed member holds.
+        // The secondaries' logs are prefixes of the primary's only once it has opened in this
+        // epoch. Before that, an op number does not identify what the removed member holds.
         let has_opened = self.epoch(set).has_opened;
         let new = self.install(cx, set, primary, secondaries);
         if new.copies() < usize::from(cx.options.min_write_copies)
