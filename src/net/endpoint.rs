@@ -1,7 +1,7 @@
-//! An endpoint: one UDP port, which dials and accepts.
+//! A QUIC endpoint: one UDP port that dials and accepts connections.
 //!
-//! A packet that asks for a handshake costs its sender next to nothing, and the accepting side a
-//! thousand times as much. So `admission` decides when a handshake begins.
+//! An initial packet is nearly free for its sender, but its handshake costs the receiver a thousand
+//! times as much. Incoming attempts therefore pass through `admission`.
 
 use std::cell::Cell;
 use std::fmt;
@@ -14,42 +14,35 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{Incoming, ValidationTokenConfig};
-use tandem_os::clock;
+
 use tandem_protocol::identity::{Identity, NODE_NAME, PartyRole};
 use tandem_protocol::message::{Hello, HelloAck, Purpose};
-use tandem_protocol::time::Span;
+
 use tandem_protocol::wire::{HelloRefusal, Limits};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use crate::admission::dial_mode::Patience;
-use crate::admission::queue::{Door, Place};
+use crate::admission::dial_mode::DialMode;
+use crate::admission::queue::{AdmissionQueue, HandshakePermit};
 use crate::connection::error::{CloseReason, HandshakeError};
 use crate::connection::handle::Connection;
 use crate::connection::handshake::Handshake;
-use crate::connection::quic_config::{self as transport, ConnectionProfile};
-use crate::socket::backlog;
-use crate::socket::udp as socket;
+use crate::connection::quic_config::{self, ConnectionProfile};
+
+use crate::socket::udp;
 use crate::tls::credentials::Credentials;
 use crate::tls::reload::LiveCredentials;
 use crate::tls::verifier::RejectionRecorder;
 
-/// Failed handshakes that are logged in a second; further ones are only counted.
-const REFUSALS_LOGGED_MAX: u32 = 10;
+/// The failed handshakes that are logged per second. Further failures are only counted.
+const FAILURES_LOGGED_MAX: u32 = 10;
 
-/// Diallers that are put in line or refused in one turn.
-const TURN_DIALLERS_MAX: usize = 64;
+/// The incoming attempts that are queued or rejected before the accept loop yields.
+const TURN_DIALS_MAX: usize = 64;
 
-/// The longest time for which handshakes begin in one turn.
-const TURN_MAX: Span = Span::from_millis(10);
-
-/// While many packets are unread, one handshake begins in this time. The dialler of a packet that
-/// is read late has given up, and its handshake is wasted.
-const BEHIND_EVERY: Span = Span::from_millis(25);
-
-/// How long `shutdown` waits for the other sides.
+/// How long `shutdown` waits for the peers' acknowledgements.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(1);
 
-/// Bytes buffered for a waiting dialler beyond its first packet, and for all of them together.
+/// The bytes buffered per queued attempt beyond its first packet, and for all attempts together.
 const INCOMING_BYTES_MAX: u64 = 16 << 10;
 const INCOMING_BYTES_TOTAL_MAX: u64 = 16 << 20;
 
@@ -57,29 +50,28 @@ const INCOMING_BYTES_TOTAL_MAX: u64 = 16 << 20;
 #[derive(Clone, Debug)]
 pub struct EndpointOptions {
     pub limits: Limits,
-    /// Packet size at the start; probes find larger sizes. Every path takes 1,200 bytes. If the
-    /// first packets were too large, each new connection would lose several of them and wait.
+    /// The initial packet size, which path MTU discovery increases. Every QUIC path supports 1,200
+    /// bytes. With a larger value, a new connection could lose its first packets and stall.
     pub mtu: u16,
-    /// Largest packet size. For a short connection, probes for larger packets cost more than they
-    /// gain.
+    /// The upper bound of path MTU discovery. Probing does not pay off for short connections.
     pub packet_bytes_max: u16,
-    /// Bytes that may be queued for a peer that does not read.
+    /// The limit of a connection's send queues.
     pub queue_bytes_max: usize,
-    /// Key sets that may have a stream of their own on a connection.
+    /// The number of key set streams per connection.
     pub lanes_max: u32,
-    /// Handshakes under way; further diallers wait. From half of this number on, diallers have to
-    /// prove their address first.
+    /// The limit of handshakes in progress. From half of this number, diallers must validate their
+    /// address with a QUIC Retry.
     pub handshakes_max: usize,
-    /// Open connections in both directions.
+    /// The limit of open connections, incoming and outgoing.
     pub connections_max: usize,
-    /// Time limit from the first packet to `HelloAck`. It is long, because a dialler that gives up
-    /// and starts again makes a busy machine busier.
+    /// The timeout from the first response to `HelloAck`. It is long, because a retry makes a busy
+    /// machine busier.
     pub handshake_time_max: Duration,
-    /// Silence after which a connection counts as dead.
+    /// The idle timeout.
     pub silence_max: Duration,
-    /// Secret that is stored beside the state, so that others notice a restart at once. The
-    /// endpoints of a process share it, and each derives its own key from it and its address. None
-    /// = a new one.
+    /// The persistent secret for stateless resets, by which peers detect a restart immediately.
+    /// Each endpoint derives its own key from this secret and its address. `None` uses a random
+    /// key.
     pub reset_seed: Option<[u8; 32]>,
 }
 
@@ -88,46 +80,46 @@ impl Default for EndpointOptions {
         EndpointOptions {
             limits: Limits::default(),
             mtu: 1_200,
-            packet_bytes_max: transport::PACKET_BYTES_MAX,
+            packet_bytes_max: quic_config::PACKET_BYTES_MAX,
             queue_bytes_max: 32 << 20,
             lanes_max: 256,
             handshakes_max: 256,
             connections_max: 16_384,
             handshake_time_max: Duration::from_secs(10),
-            silence_max: transport::SILENCE_MAX,
+            silence_max: quic_config::SILENCE_MAX,
             reset_seed: None,
         }
     }
 }
 
-/// Decides which diallers are admitted, and takes the connections.
+/// Authorizes incoming connections, and takes ownership of them.
 pub trait Acceptor: 'static {
-    /// Judges a `Hello` that fits the dialler's certificate; see `wire::Local::admit`.
+    /// Checks a `Hello` that is consistent with the dialler's certificate; see `wire::Local::admit`.
     ///
     /// # Errors
-    /// The dialler is refused, and gets this reason.
+    /// The reason for the refusal, which is sent to the dialler.
     fn judge(&self, party: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal>;
 
-    /// Takes a connection whose handshake is done. To receive its frames, the acceptor spawns its
-    /// `run`.
+    /// Takes an established connection. The acceptor must spawn its `run` to receive frames.
     fn on_connection(&self, connection: Connection);
 
-    /// Whether diallers can be admitted yet; until then they wait.
+    /// Whether handshakes may start. Until then, incoming attempts are queued.
     fn is_ready(&self) -> bool {
         true
     }
 
-    /// Whether this is the address of a party that must get a connection before all others.
+    /// Whether the address belongs to a cluster member, whose handshakes have priority.
     fn knows(&self, _remote: SocketAddr) -> bool {
         false
     }
 
-    /// Whether a client may dial from this address. Its connection then gets cheaper settings.
+    /// Whether a client may dial from this address. If so, the connection gets the transport
+    /// parameters for clients.
     fn may_be_client(&self, remote: SocketAddr) -> bool {
         !self.knows(remote)
     }
 
-    /// Counts a failed handshake, which is logged already.
+    /// Reports a failed handshake, which has already been logged.
     fn on_failed(&self, _error: &HandshakeError) {}
 }
 
@@ -151,12 +143,12 @@ impl fmt::Display for BindError {
 
 impl std::error::Error for BindError {}
 
-/// One UDP port. It belongs to one thread, and runs in one `LocalSet`.
+/// One UDP port. An endpoint belongs to one thread.
 pub struct Endpoint {
     quinn: quinn::Endpoint,
     credentials: LiveCredentials,
     options: Rc<EndpointOptions>,
-    /// The settings of all accepted connections; the TLS part is replaced for each.
+    /// The base configuration of incoming connections. Each gets its own TLS configuration.
     accepted: quinn::ServerConfig,
 }
 
@@ -172,17 +164,17 @@ impl Endpoint {
     ) -> Result<Endpoint, BindError> {
         let failed = |cause| BindError { address, cause };
         let credentials = credentials.into();
-        let at_first = credentials.now();
-        let ground = socket::bind(address, options.packet_bytes_max).map_err(failed)?;
-        let accepted = server_config(&at_first, &options).map_err(failed)?;
-        let bound = ground.socket.local_addr().map_err(failed)?;
-        let mut config = transport::endpoint(at_first.provider(), &options, bound);
-        config.rng_seed(ground.seed);
+        let initial = credentials.now();
+        let socket = udp::bind(address, options.packet_bytes_max).map_err(failed)?;
+        let accepted = server_config(&initial, &options).map_err(failed)?;
+        let bound = socket.socket.local_addr().map_err(failed)?;
+        let mut config = quic_config::endpoint(initial.provider(), &options, bound);
+        config.rng_seed(socket.seed);
         let quinn = quinn::Endpoint::new_with_abstract_socket(
             config,
             Some(accepted.clone()),
-            ground.socket,
-            ground.runtime,
+            socket.socket,
+            socket.runtime,
         )
         .map_err(failed)?;
         Ok(Endpoint { quinn, credentials, accepted, options: Rc::new(options) })
@@ -196,20 +188,20 @@ impl Endpoint {
         self.quinn.local_addr()
     }
 
-    /// Connects to `expected` at `address`.
+    /// Connects to `expected` at `address`, in `DialMode::Quick`.
     ///
     /// # Errors
-    /// There is no answer, another party answers, or this side is refused.
+    /// The peer does not respond, has a different identity, or refuses the connection.
     pub async fn dial(
         &self,
         address: SocketAddr,
         expected: &Identity,
         hello: Hello,
     ) -> Result<Connection, HandshakeError> {
-        self.dial_with(address, expected, hello, Patience::Brief).await
+        self.dial_with(address, expected, hello, DialMode::Quick).await
     }
 
-    /// Like `dial`, with more patience if the other side is known to run and to be busy.
+    /// Like `dial`, in the given mode.
     ///
     /// # Errors
     /// As for `dial`.
@@ -218,11 +210,11 @@ impl Endpoint {
         address: SocketAddr,
         expected: &Identity,
         hello: Hello,
-        patience: Patience,
+        mode: DialMode,
     ) -> Result<Connection, HandshakeError> {
         let credentials = self.credentials.now();
         let rejections = RejectionRecorder::new(expected.to_string());
-        let not_started = |words: String| HandshakeError::NotStarted(words);
+        let not_started = |message: String| HandshakeError::NotStarted(message);
         let own = self.address().map_err(|error| not_started(error.to_string()))?;
         if !can_reach(own, address) {
             return Err(not_started(format!(
@@ -236,36 +228,26 @@ impl Endpoint {
         let tls = QuicClientConfig::try_from(tls).map_err(|e| not_started(e.to_string()))?;
         let mut config = quinn::ClientConfig::new(Arc::new(tls));
         let client = hello.purpose == Purpose::Client;
-        // A client asks the metaserver now and then. That is not worth a lasting connection.
+        // A client rarely contacts the metaserver, so that connection may expire when idle.
         let keep_alive = !(client && expected.role == PartyRole::Meta);
-        let path = ConnectionProfile { remote: address, client, patience, streams: 0, keep_alive };
+        let path = ConnectionProfile { remote: address, client, mode, streams: 0, keep_alive };
         config.transport_config(path.settings(&self.options));
-        patience.tell(&mut config);
+        mode.announce(&mut config);
         let connecting = self
             .quinn
             .connect_with(config, address, NODE_NAME)
             .map_err(|error| not_started(error.to_string()))?;
         let (live, options) = (&self.credentials, &*self.options);
         let handshake = Handshake { live, credentials: &credentials, options, rejections };
-        // The wait in the other side's line must not use up the time of the handshake itself.
-        let in_line =
-            if patience == Patience::Brief { Duration::ZERO } else { patience.answer_max() };
-        timeout(
-            in_line + self.options.handshake_time_max,
-            handshake.dial(connecting, patience, expected, hello),
-        )
-        .await
-        .unwrap_or(Err(HandshakeError::TimedOut))
+        handshake.dial(connecting, mode, expected, hello).await
     }
 
-    /// Accepts connections until the endpoint is shut down. Must run where `spawn_local` works.
+    /// Accepts connections until the endpoint is shut down. Requires support for `spawn_local`.
     pub async fn serve(&self, acceptor: Rc<impl Acceptor>) {
-        let log = Rc::new(RefusalLog::default());
-        let mut door = Door::new(self.options.clone());
+        let log = Rc::new(HandshakeFailureLog::default());
+        let mut queue = AdmissionQueue::new(self.options.clone());
         let mut seconds = interval(Duration::from_secs(1));
         seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // How long other tasks took after the last turn of this one.
-        let (mut others, mut admitted) = (Span::ZERO, clock::now());
         loop {
             let first = tokio::select! {
                 biased;
@@ -277,32 +259,23 @@ impl Endpoint {
                     let Some(incoming) = incoming else { return };
                     Some(incoming)
                 }
-                () = door.change(acceptor.is_ready()) => None,
+                () = queue.wait(acceptor.is_ready()) => None,
             };
             let more = std::iter::from_fn(|| self.quinn.accept().now_or_never().flatten());
-            for incoming in first.into_iter().chain(more).take(TURN_DIALLERS_MAX) {
-                let known = acceptor.knows(remote_of(&incoming));
-                if !door.receive(incoming, known, self.quinn.open_connections()) {
-                    log.on_turned_away(1);
+            for incoming in first.into_iter().chain(more).take(TURN_DIALS_MAX) {
+                let is_member = acceptor.knows(remote_of(&incoming));
+                if !queue.offer(incoming, is_member, self.quinn.open_connections()) {
+                    log.on_rejected(1);
                 }
             }
-            log.on_turned_away(door.turn_away());
-            // Handshakes get as much time as all other work. With one in each turn, the clients
-            // that are connected would keep the others out.
-            let until = clock::now() + others.min(TURN_MAX);
-            while acceptor.is_ready()
-                && !(backlog::is_deep() && clock::now() < admitted + BEHIND_EVERY)
-                && let Some((incoming, place)) = door.next()
+            log.on_rejected(queue.expire());
+            // One handshake per turn, so that heartbeats and established connections keep running.
+            if acceptor.is_ready()
+                && let Some((incoming, permit)) = queue.next()
             {
-                self.admit(incoming, place, acceptor.clone(), log.clone());
-                admitted = clock::now();
-                if admitted >= until {
-                    break;
-                }
+                self.admit(incoming, permit, acceptor.clone(), log.clone());
             }
-            let ended = clock::now();
             tokio::task::yield_now().await;
-            others = clock::now().since(ended);
         }
     }
 
@@ -310,11 +283,11 @@ impl Endpoint {
     fn admit(
         &self,
         incoming: Incoming,
-        place: Place,
+        permit: HandshakePermit,
         acceptor: Rc<impl Acceptor>,
-        log: Rc<RefusalLog>,
+        log: Rc<HandshakeFailureLog>,
     ) {
-        let (remote, patience) = (remote_of(&incoming), Patience::of(&incoming));
+        let (remote, mode) = (remote_of(&incoming), DialMode::of(&incoming));
         let credentials = self.credentials.now();
         let cluster = &credentials.identity().cluster;
         let rejections = RejectionRecorder::new(format!(
@@ -328,20 +301,15 @@ impl Endpoint {
                 let mut config = self.accepted.clone();
                 config.crypto = Arc::new(tls);
                 let client = acceptor.may_be_client(remote);
-                let patience = if client && place.is_crowded {
-                    Patience::Long { waited: Span::ZERO }
-                } else {
-                    patience
-                };
-                // Of a client's connection, only the client knows whether it should last.
+                // Only a client knows whether its connection should be kept alive.
                 let path =
-                    ConnectionProfile { remote, client, patience, streams: 1, keep_alive: !client };
+                    ConnectionProfile { remote, client, mode, streams: 1, keep_alive: !client };
                 config.transport_config(path.settings(&self.options));
                 incoming.accept_with(Arc::new(config)).map_err(|error| error.to_string())
             });
         let connecting = match started {
             Ok(connecting) => connecting,
-            Err(words) => return log.on_failed(remote, &HandshakeError::NotStarted(words)),
+            Err(message) => return log.on_failed(remote, &HandshakeError::NotStarted(message)),
         };
         let (live, options) = (self.credentials.clone(), self.options.clone());
         tokio::task::spawn_local(async move {
@@ -350,7 +318,7 @@ impl Endpoint {
             let judge = |party: &Identity, hello: &Hello| acceptor.judge(party, hello);
             let accepted =
                 timeout(options.handshake_time_max, handshake.accept(connecting, judge)).await;
-            drop(place);
+            drop(permit);
             match accepted.unwrap_or(Err(HandshakeError::TimedOut)) {
                 Ok(connection) => acceptor.on_connection(connection),
                 Err(error) => {
@@ -361,11 +329,11 @@ impl Endpoint {
         });
     }
 
-    /// Closes all connections and waits, for a limited time, until the other sides know.
+    /// Closes all connections, and waits briefly until the peers have been notified.
     pub async fn shutdown(&self) {
         let reason = CloseReason::Shutdown;
         self.quinn.close(reason.code(), reason.to_string().as_bytes());
-        // A peer that has not answered by then notices the silence.
+        // A peer that misses the notification runs into its idle timeout.
         let _ = timeout(SHUTDOWN_MAX, self.quinn.wait_idle()).await;
     }
 }
@@ -379,7 +347,7 @@ fn server_config(
     let tls = QuicServerConfig::try_from(tls).map_err(io::Error::other)?;
     let mut config = quinn::ServerConfig::with_crypto(Arc::new(tls));
     let mut tokens = ValidationTokenConfig::default();
-    // Diallers keep no tokens between connections.
+    // Diallers do not store address validation tokens.
     tokens.sent(0);
     config
         .validation_token_config(tokens)
@@ -395,23 +363,23 @@ fn can_reach(own: SocketAddr, remote: SocketAddr) -> bool {
         || own.is_ipv6() && own.ip().is_unspecified()
 }
 
-/// The dialler's address. A socket for both versions of IP reports IPv4 addresses as IPv6.
+/// The dialler's address. A dual-stack socket reports IPv4 addresses as IPv4-mapped IPv6.
 fn remote_of(incoming: &Incoming) -> SocketAddr {
     let remote = incoming.remote_address();
     SocketAddr::new(remote.ip().to_canonical(), remote.port())
 }
 
-/// Logs failed handshakes, up to `REFUSALS_LOGGED_MAX` in a second.
+/// A rate-limited log of failed handshakes.
 #[derive(Default)]
-struct RefusalLog {
+struct HandshakeFailureLog {
     logged: Cell<u32>,
     unlogged: Cell<u64>,
     turned_away: Cell<u64>,
 }
 
-impl RefusalLog {
+impl HandshakeFailureLog {
     fn on_failed(&self, remote: SocketAddr, error: &HandshakeError) {
-        if self.logged.get() < REFUSALS_LOGGED_MAX {
+        if self.logged.get() < FAILURES_LOGGED_MAX {
             self.logged.set(self.logged.get() + 1);
             tracing::warn!(%remote, "handshake failed: {error}");
         } else {
@@ -419,7 +387,7 @@ impl RefusalLog {
         }
     }
 
-    fn on_turned_away(&self, count: u64) {
+    fn on_rejected(&self, count: u64) {
         self.turned_away.set(self.turned_away.get() + count);
     }
 

@@ -27,7 +27,7 @@ mod tests;
 mod thread;
 mod tls;
 
-pub use admission::dial_mode::Patience;
+pub use admission::dial_mode::DialMode;
 pub use connection::error::{CloseReason, HandshakeError};
 pub use connection::handle::{Connection, FrameHandler, Lane, SendError};
 pub use connection::quic_config::SILENCE_MAX;

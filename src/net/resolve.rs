@@ -13,7 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::Hello;
 
-use super::{Connection, Endpoint, HandshakeError, Patience};
+use super::{Connection, Endpoint, HandshakeError};
 
 /// The "Connection Attempt Delay" that RFC 8305 recommends.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
@@ -104,12 +104,8 @@ impl Endpoint {
         addresses: &[String],
         expected: &Identity,
         hello: Hello,
-        patience: Patience,
     ) -> Result<Connection, HandshakeError> {
-        dial_names(addresses, async |it| {
-            self.dial_with(it, expected, hello.clone(), patience).await
-        })
-        .await
+        dial_names(addresses, async |it| self.dial(it, expected, hello.clone()).await).await
     }
 
     /// Connects to `expected` at `address`, which may be a name.
@@ -121,9 +117,8 @@ impl Endpoint {
         address: &str,
         expected: &Identity,
         hello: Hello,
-        patience: Patience,
     ) -> Result<Connection, HandshakeError> {
-        self.dial_any(&[address.to_owned()], expected, hello, patience).await
+        self.dial_any(&[address.to_owned()], expected, hello).await
     }
 }
 

@@ -12,26 +12,44 @@ const HALF_LIFE: Span = Span::from_millis(600_000);
 /// The allowed silence is at most this many times the usual one.
 const PATIENCE_MAX: u64 = 8;
 
+/// A maximum with exponential decay: the largest sample, halved for every half-life since. It
+/// estimates scheduling lag, which comes in rare spikes that an average would hide.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash)]
+pub struct DecayingMax {
+    peak: Span,
+    peak_at: Time,
+}
+
+impl DecayingMax {
+    /// Adds a sample.
+    pub fn record(&mut self, now: Time, sample: Span, half_life: Span) {
+        if sample >= self.get(now, half_life) {
+            *self = DecayingMax { peak: sample, peak_at: now };
+        }
+    }
+
+    /// The current estimate.
+    #[must_use]
+    pub fn get(&self, now: Time, half_life: Span) -> Span {
+        let halvings = now.since(self.peak_at).0 / half_life.0;
+        Span(self.peak.0.checked_shr(u32::try_from(halvings).unwrap_or(u32::MAX)).unwrap_or(0))
+    }
+}
+
 /// How late one process has been.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash)]
-pub struct Lateness {
-    worst: Span,
-    seen_at: Time,
-}
+pub struct Lateness(DecayingMax);
 
 impl Lateness {
     /// Notes that a message came `late` later than it would on an idle machine.
     pub fn note(&mut self, now: Time, late: Span) {
-        if late >= self.worst(now) {
-            *self = Lateness { worst: late, seen_at: now };
-        }
+        self.0.record(now, late, HALF_LIFE);
     }
 
     /// The longest delay, halved for every half-life that has passed since.
     #[must_use]
     pub fn worst(&self, now: Time) -> Span {
-        let halvings = now.since(self.seen_at).0 / HALF_LIFE.0;
-        Span(self.worst.0.checked_shr(u32::try_from(halvings).unwrap_or(u32::MAX)).unwrap_or(0))
+        self.0.get(now, HALF_LIFE)
     }
 
     /// How long the process may be silent: `usual`, which is enough for a process that is never

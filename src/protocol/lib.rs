@@ -15,6 +15,7 @@ pub mod lateness;
 pub mod limits;
 pub mod message;
 pub mod mutants;
+pub mod overload;
 pub mod placement;
 pub mod records;
 pub mod session;

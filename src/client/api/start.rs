@@ -12,7 +12,7 @@ use tandem_os::clock;
 use super::handle::{Client, Shared};
 use super::options::{CONNECTIONS_MAX, ClientOptions, ConnectError};
 use crate::connect::transport::{Events, Transport};
-use crate::runtime::event_loop::Shell;
+use crate::runtime::event_loop::EventLoop;
 use crate::runtime::mailbox::{Mailbox, Reader};
 
 impl Client {
@@ -106,8 +106,8 @@ async fn serve<T: Transport>(
     events: Events,
     inbox: Reader,
 ) {
-    let shell = Shell::new(transport, options, random as usize, events.restraint.clone());
-    shell.run(&inbox.0, &events, clock::now).await;
+    let event_loop = EventLoop::new(transport, options, random as usize, events.overload.clone());
+    event_loop.run(&inbox.0, &events, clock::now).await;
 }
 
 /// A random number, which no other client has.

@@ -1,33 +1,28 @@
-//! Finds out whether the other side of a link is still there, while answers are awaited.
+//! Pings a link while responses are outstanding, to detect a dead peer.
 //!
-//! A quiet link has a packet only every 20 s. That is too late for a watch, whose answer may take
-//! long, and for a request on a link that was cut: QUIC repeats it at ever longer intervals. A
-//! probe is new data, so it leaves at once, and its acknowledgement has the request repeated.
+//! QUIC's keepalive of 20 s is too slow for a watch, whose response may take long, and for a request
+//! during a partition, which QUIC retransmits with exponential backoff. A ping is new data, so it
+//! is sent immediately, and its acknowledgement triggers the retransmission of the request.
 
 use std::cell::Cell;
 use std::mem::replace;
-use std::time::Duration;
 
 use tandem_net::{Connection, Lane};
 use tandem_protocol::message::ClusterRequest;
+use tandem_protocol::overload::OVERLOAD;
 use tandem_protocol::wire;
 
-/// Between two looks at a link, and the looks without a packet after which the other side may be
-/// gone.
-const EVERY: Duration = Duration::from_millis(2_500);
-const SILENCES_MAX: u32 = 3;
+/// The request ID of pings. No other request has it.
+pub(crate) const PING_ID: u64 = u64::MAX;
 
-/// The id of probes, which no other question has.
-pub(crate) const PROBE: u64 = u64::MAX;
-
-/// The requests of a link, and their answers.
+/// Counts the requests and responses of a link, excluding pings and long polls.
 #[derive(Default)]
-pub(crate) struct Traffic {
+pub(crate) struct Keepalive {
     sent: Cell<u64>,
     answered: Cell<u64>,
 }
 
-impl Traffic {
+impl Keepalive {
     pub(crate) fn on_sent(&self) {
         self.sent.update(|it| it + 1);
     }
@@ -36,30 +31,35 @@ impl Traffic {
         self.answered.update(|it| it + 1);
     }
 
-    /// Waits until the other side owes an answer, and has sent nothing for too long. `on_silence`
-    /// may keep the link then. It is asked again as long as probes leave: they do not while lost
-    /// data fills the congestion window.
+    /// Returns when the link should be closed: a response is outstanding, and the peer has been
+    /// silent for too long. `on_silence` may return true to keep the link, and is then called again
+    /// after each interval. The link is closed regardless if no ping could be sent, which happens
+    /// when lost data fills the congestion window.
     pub(crate) async fn until_dead(&self, connection: &Connection, on_silence: impl Fn() -> bool) {
-        let (mut silences, mut packets, mut bytes) = (0, 0, 0);
+        let (mut misses, mut packets, mut bytes) = (0, 0, 0);
         loop {
             let (sent, answered) = (self.sent.get(), self.answered.get());
-            tokio::time::sleep(EVERY).await;
+            tokio::time::sleep(OVERLOAD.ping.interval.into()).await;
             if self.answered.get() >= self.sent.get() {
-                silences = 0;
+                misses = 0;
                 continue;
             }
-            let has_heard = replace(&mut packets, connection.received_packets()) != packets;
+            let has_received = replace(&mut packets, connection.received_packets()) != packets;
             let has_sent = replace(&mut bytes, connection.sent_bytes()) != bytes;
-            silences = if has_heard { 0 } else { silences + 1 };
-            if silences >= SILENCES_MAX && !(on_silence() && has_sent) {
+            misses = if has_received { 0 } else { misses + 1 };
+            if misses >= OVERLOAD.ping.misses_max && !(on_silence() && has_sent) {
                 return;
             }
             if (sent, answered) == (self.sent.get(), self.answered.get()) {
-                // Every version answers this in a few bytes. A closed link reports its end itself.
-                let _ = connection.send(Lane::Control, |buffer, limits| {
-                    wire::encode_cluster_request(buffer, limits, PROBE, &ClusterRequest::OwnSpace)
-                });
+                ping(connection);
             }
         }
     }
+}
+
+fn ping(connection: &Connection) {
+    // A closed connection is reported by its own task.
+    let _ = connection.send(Lane::Control, |buffer, limits| {
+        wire::encode_cluster_request(buffer, limits, PING_ID, &ClusterRequest::OwnSpace)
+    });
 }

@@ -1,7 +1,7 @@
 //! Connections to servers: the `Transport` interface, its QUIC implementation, and the pool.
 
 pub(crate) mod addresses;
-pub(crate) mod dialer;
+pub(crate) mod dialler;
 pub(crate) mod keepalive;
 pub(crate) mod pool;
 pub(crate) mod quic;

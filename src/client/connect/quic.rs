@@ -29,8 +29,8 @@ use super::sockets::Sockets;
 use super::transport::{Endpoint, Event, Events, Report, Transport};
 use crate::compat::{self, MetaRequest};
 use crate::connect::addresses::Resolver;
-use crate::connect::dialer::Dials;
-use crate::connect::keepalive::{PROBE, Traffic};
+use crate::connect::dialler::Dialler;
+use crate::connect::keepalive::{Keepalive, PING_ID};
 use crate::runtime::failover_polls::FAILOVER_POLL;
 
 /// If a connection has more unsent bytes than this, further requests are refused as busy and
@@ -48,7 +48,7 @@ type Links = Rc<RefCell<Vec<(LinkId, OpenLink)>>>;
 
 struct OpenLink {
     connection: Connection,
-    traffic: Rc<Traffic>,
+    keepalive: Rc<Keepalive>,
 }
 
 /// Since when a question waits on a link.
@@ -71,7 +71,7 @@ pub(crate) struct QuicTransport {
     sockets: Rc<Sockets>,
     limits: Limits,
     events: Events,
-    dials: Dials,
+    dialler: Rc<Dialler>,
     links: Links,
     questions: Questions,
 }
@@ -84,7 +84,7 @@ impl QuicTransport {
         random: u64,
         events: Events,
     ) -> QuicTransport {
-        let dials = Dials::new(random, events.restraint.clone());
+        let dialler = Rc::new(Dialler::new(random, events.overload.clone()));
         // Twice this side's limit, plus the request that exceeded it: so this side never closes a
         // connection for being slow.
         let usual = EndpointOptions::default();
@@ -96,7 +96,7 @@ impl QuicTransport {
         };
         let sockets = Rc::new(Sockets::new(credentials, options));
         let (links, questions) = (Links::default(), Questions::default());
-        QuicTransport { options: Rc::new(quic), sockets, limits, events, dials, links, questions }
+        QuicTransport { options: Rc::new(quic), sockets, limits, events, dialler, links, questions }
     }
 }
 
@@ -116,15 +116,15 @@ impl Transport for QuicTransport {
         let addresses = options.resolver.find(endpoint);
         let sockets = self.sockets.clone();
         let (events, links, endpoint) = (self.events.clone(), self.links.clone(), endpoint.clone());
-        let (dials, questions) = (self.dials.clone(), self.questions.clone());
+        let (dialler, questions) = (self.dialler.clone(), self.questions.clone());
         let names: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         tokio::task::spawn_local(async move {
-            let (identity, door) = (&endpoint.identity, endpoint.address);
-            let dial = async |patience| {
+            let (identity, address) = (&endpoint.identity, endpoint.address);
+            let dial = async |mode| {
                 let dial_address = async |to| {
                     // The hello names no incarnation. The answer names the one that was reached.
                     let hello = Hello { features: options.features, ..wire::client_hello(None) };
-                    sockets.towards(to)?.dial_with(to, identity, hello, patience).await
+                    sockets.towards(to)?.dial_with(to, identity, hello, mode).await
                 };
                 match addresses.as_slice() {
                     [address] if let Some(ip) = address.ip() => dial_address(ip).await,
@@ -136,8 +136,9 @@ impl Transport for QuicTransport {
                 format!("{identity} at {names}: {error}")
             };
             let shown = sockets.certificate();
-            let dialled =
-                dials.dial(door, peer.is_none(), dial, |error| events.delay(say(error))).await;
+            let dialled = dialler
+                .dial(address, peer.is_none(), dial, |error| events.on_dial_rejected(say(error)))
+                .await;
             let reason = match dialled {
                 // This server has an earlier version, and is not registered yet.
                 Ok(connection) if peer.is_some() && connection.ack().from.is_none() => {
@@ -158,16 +159,16 @@ impl Transport for QuicTransport {
                     }
                     let ack = connection.ack();
                     let (from, bases) = (ack.from, ack.bases.clone());
-                    let traffic = Rc::new(Traffic::default());
+                    let keepalive = Rc::new(Keepalive::default());
                     let open =
-                        OpenLink { connection: connection.clone(), traffic: traffic.clone() };
+                        OpenLink { connection: connection.clone(), keepalive: keepalive.clone() };
                     note(&mut links.borrow_mut(), link, open);
                     events.push(Event::Up { link, peer: from, bases });
                     let handler = Handler {
                         link,
                         events: events.clone(),
                         questions: questions.clone(),
-                        traffic: traffic.clone(),
+                        keepalive: keepalive.clone(),
                         connection: connection.clone(),
                     };
                     // The link to a server that has not moved is kept through a cut, which saves
@@ -182,7 +183,7 @@ impl Transport for QuicTransport {
                         () = until_silent(link, &questions), if names.len() > 1 => {
                             CloseReason::TimedOut
                         }
-                        () = traffic.until_dead(&connection, &on_silence) => CloseReason::TimedOut,
+                        () = keepalive.until_dead(&connection, &on_silence) => CloseReason::TimedOut,
                     };
                     connection.close(CloseReason::Done);
                     reason.to_string()
@@ -209,7 +210,7 @@ impl Transport for QuicTransport {
 
     fn send_command(&mut self, link: LinkId, id: u64, request: &Request) -> Result<(), Refusal> {
         let links = self.links.borrow();
-        let Some(OpenLink { connection, traffic }) = find(&links, link) else { return Ok(()) };
+        let Some(OpenLink { connection, keepalive }) = find(&links, link) else { return Ok(()) };
         let refused = |refusal| Report::Reply { link, id, reply: Reply::Refused(refusal) };
         tracing::debug!(request = connection.request_name(id),
             operation = request.command.name(), to = %connection.party(), "sent");
@@ -234,7 +235,7 @@ impl Transport for QuicTransport {
         };
         match sent {
             // The task of a closed connection reports its end.
-            Ok(()) | Err(SendError::Closed(_)) => traffic.on_sent(),
+            Ok(()) | Err(SendError::Closed(_)) => keepalive.on_sent(),
             Err(SendError::Frame(_) | SendError::DatagramTooLarge { .. }) => {
                 self.events.report(refused(too_large(request, &self.limits)));
             }
@@ -248,7 +249,7 @@ impl Transport for QuicTransport {
 
     fn request(&mut self, link: LinkId, id: u64, request: &ClusterRequest) {
         let links = self.links.borrow();
-        let Some(OpenLink { connection, traffic }) = find(&links, link) else { return };
+        let Some(OpenLink { connection, keepalive }) = find(&links, link) else { return };
         let refused = |refusal| self.events.answer(link, id, ClusterAnswer::Refused(refusal));
         let Some(request) = wire::compat::request_for(connection.ack().features, request) else {
             return refused(ClusterRefusal::Older);
@@ -262,7 +263,7 @@ impl Transport for QuicTransport {
             wire::encode_cluster_request(buffer, limits, id, &request)
         });
         match sent {
-            Ok(()) | Err(SendError::Closed(_)) if is_awaited => traffic.on_sent(),
+            Ok(()) | Err(SendError::Closed(_)) if is_awaited => keepalive.on_sent(),
             Ok(()) | Err(SendError::Closed(_)) => {}
             Err(SendError::Frame(_) | SendError::DatagramTooLarge { .. }) => {
                 // Only a request with absurdly many key sets is that large.
@@ -324,18 +325,18 @@ struct Handler {
     link: LinkId,
     events: Events,
     questions: Questions,
-    traffic: Rc<Traffic>,
+    keepalive: Rc<Keepalive>,
     connection: Connection,
 }
 
 impl FrameHandler for Handler {
     fn on_frame(&mut self, _: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let (link, id) = (self.link, frame.request);
-        if id == PROBE {
+        if id == PING_ID {
             return Ok(());
         }
         if id != FAILOVER_POLL {
-            self.traffic.on_answer();
+            self.keepalive.on_answer();
         }
         match frame.kind {
             Kind::Reply => {
@@ -385,7 +386,7 @@ impl FrameHandler for Handler {
 
     fn on_batch_end(&mut self) {
         if let Some(from) = self.connection.ack().from {
-            self.events.restraint.on_queueing(from.server, self.connection.queueing());
+            self.events.queueing.borrow_mut().record(from.server, self.connection.queueing());
         }
     }
 }

@@ -37,7 +37,7 @@ impl Sockets {
         Ok(socket.get_or_init(|| bound))
     }
 
-    /// The ID of the certificate that a dial would show now.
+    /// The ID of the certificate that the next dial will present.
     pub(crate) fn certificate(&self) -> CertificateId {
         self.credentials.now().certificate().id
     }

@@ -1,7 +1,7 @@
-//! What the client library needs of the network: dial, send, and events that come back.
+//! The interface between the client's event loop and the network.
 //!
-//! One thread owns a transport. Its tasks report into `Events`, and the client's loop takes all
-//! events since its last turn, so that one wake-up serves many answers.
+//! A transport belongs to one thread. Its tasks push into `Events`, and the event loop drains all
+//! events in each turn, so that one wakeup serves many responses.
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -13,7 +13,8 @@ use tandem_protocol::types::{ClusterId, KeySet, LinkId, Member, Revision, Server
 use tokio::sync::Notify;
 
 use crate::compat::{self, Answer, MetaAnswer, MetaRequest, Request};
-use crate::overload::detector::Restraint;
+use crate::overload::detector::OverloadDetector;
+use crate::overload::queueing_delay::QueueingDelay;
 
 /// A network address, and the identity that the peer at that address must present.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -109,15 +110,17 @@ pub(crate) enum Report {
 #[derive(Clone, Debug, Default)]
 pub struct Events {
     queue: Rc<(RefCell<Vec<Report>>, Notify)>,
-    delay: Rc<RefCell<Option<String>>>,
+    rejection: Rc<RefCell<Option<String>>>,
     answers: Rc<RefCell<Vec<(LinkId, u64, ClusterAnswer)>>>,
     silence: Rc<Cell<bool>>,
     revocation: Rc<RefCell<Option<String>>>,
-    /// The certificate of the metaserver in a new connection, until the client's loop takes it.
+    /// The metaserver's certificate on a new connection, until the event loop takes it.
     pub(crate) metaserver_certificate: Rc<Cell<Option<CertificateId>>>,
     /// The cluster of the client's first view.
     pub(crate) cluster: Rc<Cell<Option<ClusterId>>>,
-    pub(crate) restraint: Restraint,
+    /// The transport feeds these two, and the event loop reads them.
+    pub(crate) overload: Rc<RefCell<OverloadDetector>>,
+    pub(crate) queueing: Rc<RefCell<QueueingDelay>>,
 }
 
 impl Events {
@@ -146,14 +149,15 @@ impl Events {
         self.answers.take()
     }
 
-    /// Reports why a dial takes longer. `Client::last_failure` shows the reason.
-    pub(crate) fn delay(&self, reason: String) {
-        *self.delay.borrow_mut() = Some(reason);
+    /// Reports that a server rejected a dial, which will be retried. `Client::last_failure` returns
+    /// the reason.
+    pub(crate) fn on_dial_rejected(&self, reason: String) {
+        *self.rejection.borrow_mut() = Some(reason);
         self.queue.1.notify_one();
     }
 
-    pub(crate) fn take_delay(&self) -> Option<String> {
-        self.delay.borrow_mut().take()
+    pub(crate) fn take_rejection(&self) -> Option<String> {
+        self.rejection.borrow_mut().take()
     }
 
     /// Reports that a dial was refused because this client is revoked. Its `Event::Down` follows.
@@ -165,7 +169,7 @@ impl Events {
         self.revocation.borrow_mut().take()
     }
 
-    /// Reports that a link has owed an answer for long, and is silent.
+    /// Reports that a link with outstanding requests has stopped responding to pings.
     pub(crate) fn on_silence(&self) {
         self.silence.set(true);
         self.queue.1.notify_one();
@@ -175,7 +179,7 @@ impl Events {
         self.silence.take()
     }
 
-    /// Takes all events, oldest first, into an empty `into`.
+    /// Moves all events, oldest first, into `into`, which must be empty.
     pub(crate) fn take(&self, into: &mut Vec<Report>) {
         std::mem::swap(&mut *self.queue.0.borrow_mut(), into);
     }

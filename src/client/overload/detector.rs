@@ -1,195 +1,230 @@
-//! How much a client holds back while the cluster, or its own machine, is overloaded.
+//! Overload detection: distinguishes a slow cluster from a failed server.
 //!
-//! A call that waits makes its client ask for views and dial other servers, because its server may
-//! have failed. In a crowd all calls wait, and that work makes them wait longer. Two signs tell a
-//! crowd from a failure: a server turns a dial away, or the client's own timer is late.
+//! When a call takes long, a client refreshes its view and dials other servers, because its server
+//! may have failed. Under overload all calls take long, and that reaction would add load. Two
+//! signals indicate overload: a server rejects a dial, or the client's own timer fires late.
+//!
+//! ```text
+//!   +--------+  a timer fires late  +---------+
+//!   | Normal | -------------------> | Lagging |
+//!   |        | <------------------- |         |
+//!   +--------+  the lag has decayed +---------+
+//!     |   ^                            ^   |
+//!     |   +------- storm is over ------+   |
+//!     |                  |                 |
+//!     |              +-------+             |
+//!     +------------> | Storm | <-----------+
+//!     dial rejected  +-------+  dial rejected
+//! ```
+//!
+//! A storm is over when no queued dial is in progress, and `storm_time` has passed since the last
+//! dial that was rejected or had to wait.
 
-use std::cell::Cell;
-use std::rc::Rc;
-
-use tandem_net::Patience;
+use tandem_net::DialMode;
+use tandem_protocol::lateness::DecayingMax;
+use tandem_protocol::overload::{DetectionPolicy, OVERLOAD};
 use tandem_protocol::session::Waits;
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::ServerId;
 
-/// How long a client counts as part of a crowd after the last sign.
-const CROWDED: Span = Span::from_millis(8_000);
+const POLICY: DetectionPolicy = OVERLOAD.detection;
 
-/// How long a late timer counts.
-const LATE_FOR: Span = Span::from_millis(8_000);
-
-/// In a crowd a link and an answer are late after this long.
-const IN_CROWD: Waits = Waits { link: Span::from_millis(4_000), answer: Span::from_millis(1_000) };
-
-/// A timer that is this late is a sign of an overloaded machine.
-pub(crate) const LATE: Span = Span::from_millis(30);
-
-/// One late timer counts for no more than this, or four times the last one: the process may have
-/// been stopped.
-const LATE_AT_FIRST: Span = Span::from_millis(125);
-
-/// A client that is this late cannot end a handshake within the time of a brief dial.
-const TOO_LATE: Span = Span::from_millis(200);
-
-/// A request and a handshake take this many steps, each of which may be as late as the timer.
-const ANSWER_STEPS: u64 = 8;
-const LINK_STEPS: u64 = 24;
-
-/// A client that has had no answer yet counts as having waited this much longer. So it does not
-/// queue behind all those that return to a restarted server.
-const HEAD_START: Span = Span::from_millis(20_000);
-
-/// The client is congested if so many samples in a row show it.
-const QUEUEING_SAMPLES: usize = 16;
-
-/// The signs of overload that a client has seen. Clones share them.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Restraint(Rc<Signs>);
-
-#[derive(Debug, Default)]
-struct Signs {
-    crowded_until: Cell<Time>,
-    /// Dials under way that a crowd has made patient.
-    in_line: Cell<usize>,
-    /// How late the last timers were, and until when that counts.
-    late: Cell<(Span, Time)>,
-    /// The first dial since the last answer.
-    waits_since: Cell<Option<Time>>,
-    was_served: Cell<bool>,
-    /// How long packets queue on the links that brought the last answers.
-    queueing: [Cell<Span>; QUEUEING_SAMPLES],
-    /// The index of the newest sample, and its server.
-    newest: Cell<(usize, Option<ServerId>)>,
+/// The load that a client observes.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) enum OverloadState {
+    #[default]
+    Normal,
+    /// The client's thread is starved of CPU time: its timers fire `lag` late.
+    Lagging { lag: Span },
+    /// A server has recently rejected a dial. `lag` is zero unless the client is also starved.
+    Storm { lag: Span },
 }
 
-impl Restraint {
-    /// A server has turned a dial away, or has let it wait in line.
-    pub(crate) fn on_crowd(&self, now: Time) {
-        self.0.crowded_until.set(now + CROWDED);
+impl OverloadState {
+    pub(crate) fn is_storm(self) -> bool {
+        matches!(self, OverloadState::Storm { .. })
     }
 
-    /// The client's timer fired, so much too late.
-    pub(crate) fn on_timer(&self, now: Time, late: Span) {
-        let before = self.late(now);
-        let most = before.scaled(4, 1).clamp(LATE_AT_FIRST, LATE_FOR);
-        let late = late.min(most).max(before.scaled(3, 4));
-        self.0.late.set((late, now + LATE_FOR));
-    }
-
-    /// A server has answered an operation.
-    pub(crate) fn on_answer(&self) {
-        self.0.waits_since.set(None);
-        self.0.was_served.set(true);
-    }
-
-    /// Packets to a server that has just answered wait so long in queues. The sample replaces the
-    /// newest one if that is of the same server, so one server alone cannot fill them all.
-    pub(crate) fn on_queueing(&self, server: ServerId, span: Span) {
-        let (newest, from) = self.0.newest.get();
-        let index = (newest + usize::from(from != Some(server))) % QUEUEING_SAMPLES;
-        self.0.queueing[index].set(span);
-        self.0.newest.set((index, Some(server)));
-    }
-
-    /// How long packets wait in queues on the best link in use. So one slow server delays no
-    /// request to another.
-    pub(crate) fn queueing(&self) -> Span {
-        self.0.queueing.iter().map(Cell::get).min().unwrap_or_default()
-    }
-
-    pub(crate) fn is_in_crowd(&self, now: Time) -> bool {
-        now < self.0.crowded_until.get() || self.0.in_line.get() > 0
-    }
-
-    /// Awaits an attempt of a dial. If it begins in a crowd, the client stays in it meanwhile.
-    pub(crate) async fn wait<T>(&self, now: Time, attempt: impl Future<Output = T>) -> T {
-        let count = usize::from(now < self.0.crowded_until.get());
-        self.0.in_line.update(|it| it + count);
-        let outcome = attempt.await;
-        self.0.in_line.update(|it| it - count);
-        outcome
-    }
-
-    fn late(&self, now: Time) -> Span {
-        let (late, until) = self.0.late.get();
-        if late >= LATE && now < until { late } else { Span::ZERO }
-    }
-
-    /// How long a wait is no sign of a failure. It is zero without overload.
-    pub(crate) fn waits(&self, now: Time) -> Waits {
-        let least = if self.is_in_crowd(now) { IN_CROWD } else { Waits::default() };
-        let after = |steps| self.late(now).scaled(steps, 1).min(IN_CROWD.link);
+    /// How long a connection and a response may take before a failure is suspected. Zero leaves
+    /// the sessions' normal timeouts in effect.
+    pub(crate) fn timeouts(self) -> Waits {
+        let (lag, minimum) = match self {
+            OverloadState::Normal => return Waits::default(),
+            OverloadState::Lagging { lag } => (lag, Waits::default()),
+            OverloadState::Storm { lag } => (
+                lag,
+                Waits { link: POLICY.storm_link_timeout, answer: POLICY.storm_response_timeout },
+            ),
+        };
+        let scale = |steps| lag.scaled(steps, 1).min(POLICY.storm_link_timeout);
         Waits {
-            link: after(LINK_STEPS).max(least.link),
-            answer: after(ANSWER_STEPS).max(least.answer),
+            link: scale(POLICY.link_lags).max(minimum.link),
+            answer: scale(POLICY.response_lags).max(minimum.answer),
+        }
+    }
+}
+
+/// The result of one dial attempt.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum DialOutcome {
+    Connected {
+        took: Span,
+    },
+    /// The server's admission control rejected the attempt.
+    Rejected,
+    Failed,
+}
+
+/// Derives the `OverloadState` and the mode of each dial from the signals that a client observes.
+#[derive(Debug, Default)]
+pub(crate) struct OverloadDetector {
+    storm_until: Time,
+    queued_dials: usize,
+    lag: DecayingMax,
+    /// The start of the first dial since the last response.
+    waiting_since: Option<Time>,
+    was_served: bool,
+}
+
+impl OverloadDetector {
+    pub(crate) fn state(&self, now: Time) -> OverloadState {
+        let lag = self.lag.get(now, POLICY.lag_half_life);
+        let lag = if lag >= POLICY.lag_min { lag } else { Span::ZERO };
+        match lag {
+            lag if now < self.storm_until || self.queued_dials > 0 => OverloadState::Storm { lag },
+            Span::ZERO => OverloadState::Normal,
+            lag => OverloadState::Lagging { lag },
         }
     }
 
-    /// The patience for an attempt of a dial that has `begun`. Only a recent sign makes it long,
-    /// because a patient dial notices late that its server is gone or back.
-    pub(crate) fn patience(&self, now: Time, begun: Time) -> Patience {
-        let since = self.0.waits_since.get().unwrap_or(begun).min(begun);
-        self.0.waits_since.set(Some(since));
-        if now >= self.0.crowded_until.get() && self.late(now) < TOO_LATE {
-            return Patience::Brief;
+    /// The event loop's timer has fired `lag` after its deadline.
+    pub(crate) fn on_timer(&mut self, now: Time, lag: Span) {
+        let estimate = self.lag.get(now, POLICY.lag_half_life);
+        let cap = estimate.scaled(4, 1).clamp(POLICY.lag_first_max, POLICY.storm_link_timeout);
+        self.lag.record(now, lag.min(cap), POLICY.lag_half_life);
+    }
+
+    /// A server has responded to an operation.
+    pub(crate) fn on_response(&mut self) {
+        self.waiting_since = None;
+        self.was_served = true;
+    }
+
+    /// Starts an attempt of a dial that began at `started`, and chooses its mode. Only a recent
+    /// signal makes it a queued dial, which is slow to notice that its server has failed or
+    /// returned. `on_dial_finished` must follow.
+    pub(crate) fn on_dial_attempt(&mut self, now: Time, started: Time) -> DialMode {
+        let since = self.waiting_since.unwrap_or(started).min(started);
+        self.waiting_since = Some(since);
+        if now >= self.storm_until {
+            return DialMode::Quick;
         }
-        let head_start = if self.0.was_served.get() { Span::ZERO } else { HEAD_START };
-        Patience::Long { waited: now.since(since) + head_start }
+        self.queued_dials += 1;
+        let bonus = if self.was_served { Span::ZERO } else { OVERLOAD.dial.new_client_bonus };
+        DialMode::Queued { waited: now.since(since) + bonus }
+    }
+
+    /// An attempt in `mode` has finished.
+    pub(crate) fn on_dial_finished(&mut self, now: Time, mode: DialMode, outcome: DialOutcome) {
+        let was_queued = mode != DialMode::Quick;
+        self.queued_dials -= usize::from(was_queued);
+        let is_storm = match outcome {
+            DialOutcome::Rejected => true,
+            // A quick dial would have been rejected.
+            DialOutcome::Connected { took } => {
+                was_queued && took >= OVERLOAD.admission.quick_wait_max
+            }
+            DialOutcome::Failed => false,
+        };
+        if is_storm {
+            self.storm_until = now + POLICY.storm_time;
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a client holds back only under overload, and tells a server how long it has waited.
-    //! Method: signs at times that the test chooses.
+    //! Goal: each signal causes its transition and expires, and a dial reports the client's wait.
+    //! Method: signals at fixed times.
 
     use super::*;
 
-    fn at(ms: u64) -> Time {
-        Time(0) + Span::from_millis(ms)
+    fn ms(millis: u64) -> Span {
+        Span::from_millis(millis)
+    }
+
+    fn at(millis: u64) -> Time {
+        Time(0) + ms(millis)
     }
 
     #[test]
-    fn a_dial_tells_the_wait_since_the_last_answer() {
-        let restraint = Restraint::default();
-        let long = |ms| Patience::Long { waited: Span::from_millis(ms) };
-        assert_eq!(restraint.patience(at(0), at(0)), Patience::Brief);
-        restraint.on_crowd(at(100));
-        assert_eq!(restraint.patience(at(3_000), at(2_900)), long(23_000), "with a head start");
-        restraint.on_answer();
-        assert_eq!(restraint.patience(at(5_000), at(4_900)), long(100));
-        assert_eq!(restraint.patience(at(8_100), at(8_100)), Patience::Brief, "the crowd is over");
+    fn a_rejection_starts_a_storm_that_expires() {
+        let mut detector = OverloadDetector::default();
+        assert_eq!(detector.state(at(0)), OverloadState::Normal);
+        detector.on_dial_finished(at(100), DialMode::Quick, DialOutcome::Rejected);
+        let storm = detector.state(at(8_099));
+        assert_eq!(storm, OverloadState::Storm { lag: Span::ZERO });
+        assert_eq!(storm.timeouts(), Waits { link: ms(4_000), answer: ms(1_000) });
+        assert_eq!(detector.state(at(8_100)), OverloadState::Normal);
     }
 
     #[test]
-    fn one_slow_server_is_no_congestion() {
-        let restraint = Restraint::default();
-        let queueing = |answers: &[(u16, u64)]| {
-            for &(server, ms) in answers.iter().cycle().take(2 * QUEUEING_SAMPLES) {
-                restraint.on_queueing(ServerId(server), Span::from_millis(ms));
-            }
-            restraint.queueing().as_millis()
-        };
-        assert_eq!(queueing(&[(1, 20), (2, 3), (3, 20)]), 3);
-        assert_eq!(queueing(&[(1, 20), (2, 0), (3, 0)]), 0);
-        assert_eq!(queueing(&[(1, 20)]), 0, "only the slow server has answered for a while");
+    fn a_storm_ends_in_lagging_if_timers_are_late() {
+        let mut detector = OverloadDetector::default();
+        detector.on_timer(at(0), ms(100));
+        detector.on_dial_finished(at(0), DialMode::Quick, DialOutcome::Rejected);
+        assert_eq!(detector.state(at(0)), OverloadState::Storm { lag: ms(100) });
+        detector.on_timer(at(7_900), ms(100));
+        assert_eq!(detector.state(at(8_000)), OverloadState::Lagging { lag: ms(100) });
     }
 
     #[test]
-    fn one_stop_of_the_process_counts_little() {
-        let restraint = Restraint::default();
-        restraint.on_timer(at(60_000), Span::from_millis(60_000));
-        assert_eq!(restraint.waits(at(60_000)).answer, Span::from_millis(1_000));
-        assert_eq!(restraint.patience(at(60_000), at(60_000)), Patience::Brief);
-        (0..5).for_each(|_| restraint.on_timer(at(61_000), Span::ZERO));
-        assert_eq!(restraint.waits(at(61_000)), Waits::default());
+    fn a_dial_reports_the_wait_since_the_last_response() {
+        let mut detector = OverloadDetector::default();
+        let queued = |millis| DialMode::Queued { waited: ms(millis) };
+        assert_eq!(detector.on_dial_attempt(at(0), at(0)), DialMode::Quick);
+        detector.on_dial_finished(at(100), DialMode::Quick, DialOutcome::Rejected);
+        assert_eq!(detector.on_dial_attempt(at(3_000), at(2_900)), queued(23_000), "a new client");
+        detector.on_response();
+        assert_eq!(detector.on_dial_attempt(at(5_000), at(4_900)), queued(100));
+        assert_eq!(detector.on_dial_attempt(at(8_100), at(8_100)), DialMode::Quick);
     }
 
     #[test]
-    fn a_client_that_stays_late_dials_patiently() {
-        let restraint = Restraint::default();
-        (0..2).for_each(|_| restraint.on_timer(at(1_000), Span::from_millis(400)));
-        assert_ne!(restraint.patience(at(1_000), at(1_000)), Patience::Brief);
-        assert_eq!(restraint.waits(at(9_000)), Waits::default());
+    fn a_queued_dial_extends_the_storm() {
+        let connected = |millis| DialOutcome::Connected { took: ms(millis) };
+        let cases = [(connected(700), true), (connected(699), false), (DialOutcome::Failed, false)];
+        for (outcome, continues) in cases {
+            let mut detector = OverloadDetector::default();
+            detector.on_dial_finished(at(0), DialMode::Quick, DialOutcome::Rejected);
+            let mode = detector.on_dial_attempt(at(7_900), at(0));
+            assert!(detector.state(at(8_500)).is_storm(), "the dial is in progress");
+            detector.on_dial_finished(at(8_600), mode, outcome);
+            assert_eq!(detector.state(at(16_000)).is_storm(), continues, "{outcome:?}");
+        }
+    }
+
+    #[test]
+    fn a_short_lag_is_ignored() {
+        let mut detector = OverloadDetector::default();
+        detector.on_timer(at(0), ms(29));
+        assert_eq!(detector.state(at(0)).timeouts(), Waits::default());
+    }
+
+    #[test]
+    fn one_suspension_of_the_process_has_a_limited_effect() {
+        let mut detector = OverloadDetector::default();
+        detector.on_timer(at(60_000), ms(60_000));
+        assert_eq!(detector.state(at(60_000)).timeouts().answer, ms(1_000));
+        assert_eq!(detector.on_dial_attempt(at(60_000), at(60_000)), DialMode::Quick);
+        assert_eq!(detector.state(at(66_000)), OverloadState::Normal);
+    }
+
+    #[test]
+    fn persistent_lag_scales_the_timeouts_up_to_a_limit() {
+        let mut detector = OverloadDetector::default();
+        (0..2).for_each(|_| detector.on_timer(at(1_000), ms(400)));
+        let timeouts = detector.state(at(1_000)).timeouts();
+        assert_eq!(timeouts, Waits { link: ms(4_000), answer: ms(3_200) });
+        assert_eq!(detector.state(at(9_000)), OverloadState::Normal);
     }
 }

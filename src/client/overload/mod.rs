@@ -3,3 +3,5 @@
 
 pub(crate) mod batching;
 pub(crate) mod detector;
+pub(crate) mod queueing_delay;
+pub(crate) mod view_discovery;

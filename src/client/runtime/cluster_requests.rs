@@ -1,7 +1,7 @@
-//! Questions to the metaserver: the status of the cluster, and what only administrators may ask.
+//! Status and administrative requests, for the metaserver or a key set's primary.
 //!
-//! A question that changes nothing is asked again until its deadline. One that changes the
-//! cluster is sent at most once: if its answer does not come, its outcome is unknown.
+//! An idempotent request is retried until its deadline. Any other request is sent at most once, and
+//! its outcome is unknown if no response arrives.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,11 +11,11 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::LinkId;
 use tokio::sync::oneshot;
 
-use crate::connect::pool::{Pool, Wish};
+use crate::connect::pool::{LinkStatus, Pool};
 use crate::connect::transport::{Endpoint, Transport};
 
-/// Pause between two dials to the metaserver.
-const REDIAL: Span = Span::from_millis(100);
+/// The delay before a failed link is dialled again.
+const REDIAL_DELAY: Span = Span::from_millis(100);
 
 /// The error of a status or administrative request.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -43,121 +43,131 @@ impl fmt::Display for AskError {
     }
 }
 
-/// Where the answer goes.
+/// Receives the result of a request.
 pub(crate) type AskReply = oneshot::Sender<Result<ClusterAnswer, AskError>>;
 
 #[derive(Debug)]
-struct Ask {
+struct PendingRequest {
     request: ClusterRequest,
-    whom: Endpoint,
+    target: Endpoint,
     deadline: Time,
     reply: AskReply,
-    state: State,
+    state: RequestState,
     failure: String,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum State {
+enum RequestState {
     /// Needs a link, which is dialled no earlier than `due`.
     Idle {
         due: Time,
     },
     Dialling(LinkId),
-    /// A harmless question goes first: a quiet link may lead to a process that has ended.
+    /// A read-only request tests the link first, because the peer of an idle link may have exited.
     Testing(LinkId),
     Sent(LinkId),
 }
 
-/// All questions in flight.
+/// All cluster requests in flight.
 #[derive(Debug)]
-pub(crate) struct Asks {
+pub(crate) struct ClusterRequests {
     metaserver: Endpoint,
-    asks: BTreeMap<u64, Ask>,
+    pending: BTreeMap<u64, PendingRequest>,
     last: u64,
 }
 
-impl Asks {
-    pub(crate) fn new(metaserver: Endpoint) -> Asks {
-        Asks { metaserver, asks: BTreeMap::new(), last: 0 }
+impl ClusterRequests {
+    pub(crate) fn new(metaserver: Endpoint) -> ClusterRequests {
+        ClusterRequests { metaserver, pending: BTreeMap::new(), last: 0 }
     }
 
-    /// Asks `whom`; none = the metaserver.
+    /// Adds a request for `target`, or for the metaserver if `target` is `None`.
     pub(crate) fn add(
         &mut self,
         now: Time,
-        (request, whom): (ClusterRequest, Option<Endpoint>),
+        request: ClusterRequest,
+        target: Option<Endpoint>,
         by: Time,
         reply: AskReply,
     ) {
-        let whom = whom.unwrap_or_else(|| self.metaserver.clone());
+        let target = target.unwrap_or_else(|| self.metaserver.clone());
         self.last += 1;
         let failure = "no connection could be established".to_owned();
-        let state = State::Idle { due: now };
-        self.asks.insert(self.last, Ask { request, whom, deadline: by, reply, state, failure });
+        let state = RequestState::Idle { due: now };
+        self.pending.insert(
+            self.last,
+            PendingRequest { request, target, deadline: by, reply, state, failure },
+        );
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
-        let due = |ask: &Ask| match ask.state {
-            State::Idle { due } => due.min(ask.deadline),
-            State::Dialling(_) | State::Testing(_) | State::Sent(_) => ask.deadline,
+        let due = |ask: &PendingRequest| match ask.state {
+            RequestState::Idle { due } => due.min(ask.deadline),
+            RequestState::Dialling(_) | RequestState::Testing(_) | RequestState::Sent(_) => {
+                ask.deadline
+            }
         };
-        self.asks.values().map(due).min()
+        self.pending.values().map(due).min()
     }
 
-    /// Ends overdue questions, and dials for waiting ones.
+    /// Fails overdue requests, and finds links for waiting requests.
     pub(crate) fn step(&mut self, now: Time, pool: &mut Pool, transport: &mut impl Transport) {
-        let overdue = self.asks.extract_if(.., |_, ask| ask.deadline <= now);
+        let overdue = self.pending.extract_if(.., |_, ask| ask.deadline <= now);
         for (_, ask) in overdue {
-            let sent = matches!(ask.state, State::Sent(_));
+            let sent = matches!(ask.state, RequestState::Sent(_));
             let reason =
                 if sent { "the request timed out".to_owned() } else { ask.failure.clone() };
             ask.fail(reason);
         }
-        for (&id, ask) in &mut self.asks {
-            if !matches!(ask.state, State::Idle { due } if due <= now) {
+        for (&id, ask) in &mut self.pending {
+            if !matches!(ask.state, RequestState::Idle { due } if due <= now) {
                 continue;
             }
-            match pool.want_any(transport, &ask.whom) {
-                Wish::Up(link) if !ask.request.is_idempotent() => {
-                    ask.state = State::Testing(link);
+            match pool.connect_any(transport, &ask.target) {
+                LinkStatus::Up(link) if !ask.request.is_idempotent() => {
+                    ask.state = RequestState::Testing(link);
                     transport.request(link, id, &ClusterRequest::View);
                 }
-                Wish::Up(link) => {
-                    ask.state = State::Sent(link);
+                LinkStatus::Up(link) => {
+                    ask.state = RequestState::Sent(link);
                     transport.request(link, id, &ask.request);
                 }
-                Wish::Dialling(link) => ask.state = State::Dialling(link),
+                LinkStatus::Dialling(link) => ask.state = RequestState::Dialling(link),
             }
         }
     }
 
     pub(crate) fn on_up(&mut self, link: LinkId, transport: &mut impl Transport) {
-        for (&id, ask) in &mut self.asks {
-            if ask.state == State::Dialling(link) {
-                ask.state = State::Sent(link);
+        for (&id, ask) in &mut self.pending {
+            if ask.state == RequestState::Dialling(link) {
+                ask.state = RequestState::Sent(link);
                 transport.request(link, id, &ask.request);
             }
         }
     }
 
     pub(crate) fn on_down(&mut self, now: Time, link: LinkId, reason: &str) {
-        let hit = |ask: &Ask| ask.state == State::Sent(link) && ask.is_sent_once();
-        for (_, ask) in self.asks.extract_if(.., |_, ask| hit(ask)) {
+        let hit =
+            |ask: &PendingRequest| ask.state == RequestState::Sent(link) && ask.is_sent_once();
+        for (_, ask) in self.pending.extract_if(.., |_, ask| hit(ask)) {
             ask.fail(reason.to_owned());
         }
-        for ask in self.asks.values_mut() {
-            if [State::Dialling(link), State::Testing(link), State::Sent(link)].contains(&ask.state)
+        for ask in self.pending.values_mut() {
+            if [RequestState::Dialling(link), RequestState::Testing(link), RequestState::Sent(link)]
+                .contains(&ask.state)
             {
                 reason.clone_into(&mut ask.failure);
-                ask.state = State::Idle { due: now + REDIAL };
+                ask.state = RequestState::Idle { due: now + REDIAL_DELAY };
             }
         }
     }
 
-    /// Ends the questions that have no link, because this client is revoked.
+    /// Fails the requests that have no link, because this client is revoked.
     pub(crate) fn on_revoked(&mut self, reason: &str) {
-        let has_no_link = |ask: &Ask| matches!(ask.state, State::Idle { .. } | State::Dialling(_));
-        for (_, ask) in self.asks.extract_if(.., |_, ask| has_no_link(ask)) {
+        let has_no_link = |ask: &PendingRequest| {
+            matches!(ask.state, RequestState::Idle { .. } | RequestState::Dialling(_))
+        };
+        for (_, ask) in self.pending.extract_if(.., |_, ask| has_no_link(ask)) {
             ask.fail(reason.to_owned());
         }
     }
@@ -168,26 +178,26 @@ impl Asks {
         answer: ClusterAnswer,
         transport: &mut impl Transport,
     ) {
-        if let Some(ask) = self.asks.get_mut(&id)
-            && let State::Testing(link) = ask.state
+        if let Some(ask) = self.pending.get_mut(&id)
+            && let RequestState::Testing(link) = ask.state
         {
-            ask.state = State::Sent(link);
+            ask.state = RequestState::Sent(link);
             transport.request(link, id, &ask.request);
-        } else if let Some(ask) = self.asks.remove(&id) {
+        } else if let Some(ask) = self.pending.remove(&id) {
             // The caller may have dropped its future.
             let _ = ask.reply.send(Ok(answer));
         }
     }
 }
 
-impl Ask {
+impl PendingRequest {
     fn is_sent_once(&self) -> bool {
-        // A metaserver that does not know this question closes the link each time.
+        // A metaserver that does not support this request closes the link on every attempt.
         !self.request.is_idempotent() || self.request == ClusterRequest::Credentials
     }
 
     fn fail(self, reason: String) {
-        let unknown = !self.request.is_idempotent() && matches!(self.state, State::Sent(_));
+        let unknown = !self.request.is_idempotent() && matches!(self.state, RequestState::Sent(_));
         let error =
             if unknown { AskError::Unknown { reason } } else { AskError::Unanswered { reason } };
         let _ = self.reply.send(Err(error));
@@ -196,29 +206,30 @@ impl Ask {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a link that died while it was quiet leaves no change unknown.
-    //! Method: the link ends before, or after, its first answer.
+    //! Goal: a link that died while idle does not cause an unknown outcome.
+    //! Method: the link closes before or after its first response.
 
     use tandem_protocol::types::ServerId;
 
     use super::*;
-    use crate::connect::pool::tests::Dials;
+    use crate::connect::pool::tests::CountingTransport;
 
     #[test]
-    fn a_change_is_sent_only_on_a_link_that_answers() {
+    fn a_change_is_sent_only_on_a_responsive_link() {
         for answers in [false, true] {
             let endpoint = Endpoint::server("demo", ServerId(1), ([127, 0, 0, 1], 1).into());
-            let (mut pool, mut dials) = (Pool::new(1), Dials::default());
-            pool.want_any(&mut dials, &endpoint);
+            let (mut pool, mut dials) = (Pool::new(1), CountingTransport::default());
+            pool.connect_any(&mut dials, &endpoint);
             pool.up(LinkId(1), None, Vec::new());
-            let (mut asks, (reply, mut outcome)) = (Asks::new(endpoint), oneshot::channel());
+            let (mut cluster_requests, (reply, mut outcome)) =
+                (ClusterRequests::new(endpoint), oneshot::channel());
             let revive = ClusterRequest::Revive { sets: Vec::new() };
-            asks.add(Time(0), (revive, None), Time(9), reply);
-            asks.step(Time(0), &mut pool, &mut dials);
+            pending.add(Time(0), revive, None, Time(9), reply);
+            pending.step(Time(0), &mut pool, &mut dials);
             if answers {
-                asks.on_answer(1, ClusterAnswer::Noted, &mut dials);
+                pending.on_answer(1, ClusterAnswer::Noted, &mut dials);
             }
-            asks.on_down(Time(1), LinkId(1), "reset");
+            pending.on_down(Time(1), LinkId(1), "reset");
             let unknown = Err(AskError::Unknown { reason: "reset".to_owned() });
             assert_eq!(outcome.try_recv().ok(), answers.then_some(unknown));
         }

@@ -1,15 +1,15 @@
-//! The client's loop: session machines on one side, the transport on the other.
+//! The client's event loop, which connects the session state machines to the transport.
 //!
 //! ```text
-//!   any thread --Command--> Mailbox --+                    +--> replies (oneshot, pipelines)
-//!                                     +--> Shell::turn ----+
-//!   network ----Event-----> Events ---+   (all that came)  +--> Transport
+//!   any thread --Command--> Mailbox --+                  +--> replies (oneshot, pipelines)
+//!                                     +--> EventLoop ----+
+//!   network ----Event-----> Events ---+                  +--> Transport
 //! ```
 //!
-//! One turn takes everything that has come since the last one, up to a limit, so that the requests
-//! of many tasks leave in one write. An answer finds its session by the request's id, which holds
-//! the session's slot and the attempt.
+//! Each turn drains both queues, up to a limit, so that the requests of many tasks leave in one
+//! write. A request ID contains the session's slot and the attempt, which routes the response.
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -17,10 +17,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tandem_protocol::Machine;
-use tandem_protocol::message::{self, ClusterAnswer, Reply, Request};
+use tandem_protocol::message::{self, ClusterAnswer, ClusterRequest, Reply, Request};
 use tandem_protocol::session::{
-    AttemptId, CallId, Failure, Outcome, SessionHost, SessionInput, SessionMachine,
-    SessionSettings, Waits,
+    AttemptId, CallId, Failure, Outcome, SessionHost, SessionInput, SessionMachine, SessionSettings,
 };
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, LinkId, Member, WorkerId};
@@ -34,127 +33,125 @@ use crate::api::answers::result_of;
 use crate::api::options::ClientOptions;
 use crate::api::pipeline::{Pipes, Submitted};
 use crate::compat::transport::{ATTEMPTS_MAX, upgrade};
-use crate::connect::pool::{Asker, Pool, SessionSlot, Wish};
+use crate::connect::pool::{LinkStatus, LinkUser, Pool, SessionSlot};
 use crate::connect::transport::{Endpoint, Event, Events, Report, Transport};
-use crate::overload::batching::Batches;
-use crate::overload::detector::Restraint;
-use crate::runtime::cluster_requests::{AskError, Asks};
+use crate::overload::batching::Batcher;
+use crate::overload::detector::{OverloadDetector, OverloadState};
+use crate::overload::view_discovery::{VIEW_QUERY_ID, ViewDiscovery};
+use crate::runtime::cluster_requests::{AskError, ClusterRequests};
 use crate::runtime::failover_polls::{FAILOVER_POLL, FailoverPolls};
-use crate::runtime::view_discovery::{Finder, VIEW_QUESTION};
 
 /// The low bits of a request's ID are the attempt, and the other bits are the session's slot.
 const ATTEMPT_BITS: u32 = 40;
 
-/// The most sessions that a client opens in its life.
+/// The number of sessions that a client can open in total.
 pub(crate) const SLOTS_MAX: u32 = 1 << (64 - ATTEMPT_BITS);
 
 /// A session and its pending replies.
-struct Hosted {
+struct SessionEntry {
     machine: SessionMachine,
     pending_replies: PendingReplies,
     used_for: SessionUse,
 }
 
-/// A turn begins this many operations, and the rest of the batch that exceeds the limit. Their
-/// requests leave before the next operations begin.
+/// A turn starts this many operations, rounded up to a whole pipeline batch. Their requests are
+/// flushed before further operations start.
 const TURN_OPERATIONS_MAX: usize = 256;
 
-/// The state of the loop.
-pub(crate) struct Shell<T: Transport> {
+/// The state of the event loop.
+pub(crate) struct EventLoop<T: Transport> {
     transport: T,
     cluster: String,
     pool: Pool,
-    finder: Finder,
+    discovery: ViewDiscovery,
     failovers: FailoverPolls,
     metaserver: Endpoint,
-    /// Why the client stops: the metaserver runs another cluster than the client has used.
+    /// Set when the cluster has been re-created, which stops the client. This is the error message.
     replaced: Option<String>,
-    asks: Asks,
-    restraint: Restraint,
-    /// What `restraint` says in this turn.
-    waits: Waits,
-    /// By slot; none once a session is closed.
-    sessions: Vec<Option<Box<Hosted>>>,
-    batches: Batches,
+    cluster_requests: ClusterRequests,
+    overload: Rc<RefCell<OverloadDetector>>,
+    /// The overload state at the start of this turn.
+    overload_state: OverloadState,
+    /// Indexed by slot. `None` for a closed session.
+    sessions: Vec<Option<Box<SessionEntry>>>,
+    batcher: Batcher,
     pipes: Pipes,
-    /// Shared with the sessions while they know the same.
+    /// Shared with the sessions that have the same view.
     view: Rc<View>,
     views: Vec<(Time, ViewReply)>,
     alarms: Vec<(Time, oneshot::Sender<()>)>,
-    /// No session wants a tick before this time; it may be earlier than needed.
+    /// A lower bound of the sessions' deadlines.
     sessions_due: Option<Time>,
-    /// A buffer for `Host::found`, kept between inputs.
-    found: Vec<SessionInput>,
+    /// A reusable buffer for `SessionEffects::follow_ups`.
+    follow_ups: Vec<SessionInput>,
 }
 
-/// Tells all pending operations that the client is closed.
-impl<T: Transport> Drop for Shell<T> {
+/// Fails all pending operations, because the client is closed.
+impl<T: Transport> Drop for EventLoop<T> {
     fn drop(&mut self) {
         self.slots().into_iter().for_each(|slot| self.close(slot));
         self.pipes.land();
     }
 }
 
-impl<T: Transport> Shell<T> {
-    /// A loop for the cluster of `options`. It asks the endpoints for a view, beginning with number
-    /// `turn`.
+impl<T: Transport> EventLoop<T> {
+    /// An event loop for the cluster of `options`. `offset` is random, and spreads the view queries
+    /// and long polls of many clients over the servers.
     pub(crate) fn new(
         transport: T,
         options: &ClientOptions,
-        turn: usize,
-        restraint: Restraint,
-    ) -> Shell<T> {
-        Shell {
+        offset: usize,
+        overload: Rc<RefCell<OverloadDetector>>,
+    ) -> EventLoop<T> {
+        EventLoop {
             transport,
             cluster: options.cluster.clone(),
             pool: Pool::new(options.connections),
-            finder: Finder::new(options.endpoints.clone(), turn, restraint.clone()),
-            failovers: FailoverPolls::new(turn),
+            discovery: ViewDiscovery::new(options.endpoints.clone(), offset),
+            failovers: FailoverPolls::new(offset),
             metaserver: options.metaserver.clone(),
             replaced: None,
-            restraint,
-            waits: Waits::default(),
-            asks: Asks::new(options.metaserver.clone()),
+            overload,
+            overload_state: OverloadState::Normal,
+            cluster_requests: ClusterRequests::new(options.metaserver.clone()),
             sessions: Vec::new(),
-            batches: Batches::new(options.connections),
+            batcher: Batcher::new(options.connections),
             pipes: Pipes::default(),
             view: Rc::default(),
             views: Vec::new(),
             alarms: Vec::new(),
             sessions_due: None,
-            found: Vec::new(),
+            follow_ups: Vec::new(),
         }
     }
 
-    /// Runs until a command stops it. `now` is its clock.
-    ///
-    /// The clock is read once for everything that one turn takes. The time is used to end what is
-    /// overdue, and answers that have arrived are handled before that.
+    /// Runs until `Command::Stop`. `now` is the clock, which is read once per turn. Responses that
+    /// have arrived are handled before timeouts.
     pub(crate) async fn run(mut self, mailbox: &Mailbox, events: &Events, now: fn() -> Time) {
         let (mut posted, mut reported) = (Vec::new(), Vec::new());
         let mut commands = VecDeque::new();
-        // Most turns leave the deadline as it is, and setting a timer may cost a system call.
-        let (mut timer, mut set_for) = (pin!(sleep(Duration::ZERO)), None);
+        // Most turns do not change the deadline, and resetting a timer may cost a system call.
+        let (mut timer, mut timer_due) = (pin!(sleep(Duration::ZERO)), None);
         loop {
             mailbox.take(&mut posted);
             events.take(&mut reported);
             let turn = now();
-            if let Some(due) = set_for.take_if(|due| timer.is_elapsed() || *due <= turn) {
-                self.restraint.on_timer(turn, turn.since(due));
+            if let Some(due) = timer_due.take_if(|due| timer.is_elapsed() || *due <= turn) {
+                self.overload.borrow_mut().on_timer(turn, turn.since(due));
             }
-            self.waits = self.restraint.waits(turn);
-            if let Some(reason) = events.take_delay() {
+            self.overload_state = self.overload.borrow().state(turn);
+            if let Some(reason) = events.take_rejection() {
                 mailbox.set_failure(Some(reason));
-                self.finder.on_turned_away(&self.pool);
+                self.discovery.on_dial_rejected(&self.pool);
             }
             if events.take_silence() {
                 // Servers of older versions do not notify a watch of a failover.
-                self.finder.begin(turn);
+                self.discovery.start(turn);
             }
             if let Some(id) = events.metaserver_certificate.take() {
                 mailbox.set_metaserver_certificate(id);
             }
-            // Before the events, because one of them may be the end of the answer's link.
+            // Handle responses first, because an event may close their link.
             for (link, id, answer) in events.take_answers() {
                 self.on_answer(turn, link, id, answer);
             }
@@ -183,7 +180,8 @@ impl<T: Transport> Shell<T> {
                 return self.transport.shutdown().await;
             }
             events.cluster.set((!self.view.sets.is_empty()).then_some(self.view.cluster));
-            self.batches.pass((turn, self.restraint.queueing()), posted.drain(..), &mut commands);
+            let queueing = events.queueing.borrow().min();
+            self.batcher.release_ready(turn, queueing, posted.drain(..), &mut commands);
             let mut operations = 0;
             while operations < TURN_OPERATIONS_MAX
                 && let Some(command) = commands.pop_front()
@@ -204,32 +202,32 @@ impl<T: Transport> Shell<T> {
                 continue;
             }
             let deadline = self.deadline();
-            if let Some(due) = deadline.filter(|_| deadline != set_for) {
+            if let Some(due) = deadline.filter(|_| deadline != timer_due) {
                 timer.set(sleep(due.since(now()).into()));
             }
-            set_for = deadline;
+            timer_due = deadline;
             tokio::select! {
                 biased;
                 () = mailbox.notify.notified() => {}
                 () = events.wait() => {}
-                () = &mut timer, if set_for.is_some() => {}
+                () = &mut timer, if timer_due.is_some() => {}
             }
         }
     }
 
-    /// Fails everything that waits for a link. The client keeps running, so that it recovers with a
-    /// new certificate, or when its identity is restored.
+    /// Fails everything that waits for a link. The client keeps running, so that it recovers when
+    /// it gets a new certificate or its identity is restored.
     fn on_revoked(&mut self, now: Time, reason: &str) {
         for slot in self.slots() {
             self.feed(now, slot, SessionInput::Revoked);
         }
-        self.asks.on_revoked(reason);
+        self.cluster_requests.on_revoked(reason);
         for (_, reply) in self.views.drain(..) {
             let _ = reply.send(Err(reason.to_owned()));
         }
     }
 
-    /// Keeps the reason why a dial failed, to show it to people. A refused certificate is reported
+    /// Records why a dial failed, for `Client::last_failure`. A rejected certificate is reported
     /// nowhere else.
     fn note_failure(&self, mailbox: &Mailbox, event: &Event) {
         if let Event::Up { .. } = event {
@@ -246,10 +244,10 @@ impl<T: Transport> Shell<T> {
         let views = self.views.iter().map(|&(by, _)| by);
         let others = [
             self.sessions_due,
-            self.finder.deadline(),
+            self.discovery.deadline(),
             self.failovers.deadline(),
-            self.asks.deadline(),
-            self.batches.deadline(),
+            self.cluster_requests.deadline(),
+            self.batcher.deadline(),
             self.alarms.iter().map(|&(at, _)| at).min(),
         ];
         views.chain(others.into_iter().flatten()).min()
@@ -274,13 +272,15 @@ impl<T: Transport> Shell<T> {
                 self.pool.forget(slot);
             }
             Command::Ask { request, set: None, by, reply } => {
-                self.asks.add(now, (request, None), by, reply);
+                self.cluster_requests.add(now, request, None, by, reply);
             }
             Command::Ask { request, set: Some(set), by, reply } => {
                 match primary(&self.view, &self.cluster, set) {
-                    Some(whom) => self.asks.add(now, (request, Some(whom)), by, reply),
+                    Some(target) => {
+                        self.cluster_requests.add(now, request, Some(target), by, reply)
+                    }
                     None => {
-                        self.finder.begin(now);
+                        self.discovery.start(now);
                         let reason = "the key set currently has no primary".to_owned();
                         let _ = reply.send(Err(AskError::Unanswered { reason }));
                     }
@@ -288,7 +288,7 @@ impl<T: Transport> Shell<T> {
             }
             Command::View { by, reply } if self.view.sets.is_empty() => {
                 self.views.push((by, reply));
-                self.finder.begin(now);
+                self.discovery.start(now);
             }
             Command::View { reply, .. } => {
                 let _ = reply.send(Ok(View::clone(&self.view)));
@@ -318,20 +318,20 @@ impl<T: Transport> Shell<T> {
             self.sessions.resize_with(index + 1, || None);
         }
         let pending_replies = PendingReplies::default();
-        self.sessions[index] = Some(Box::new(Hosted { machine, pending_replies, used_for }));
+        self.sessions[index] = Some(Box::new(SessionEntry { machine, pending_replies, used_for }));
     }
 
-    /// Ends a session, and what it has in flight.
+    /// Closes a session, and fails its pending operations.
     fn close(&mut self, slot: SessionSlot) {
-        let hosted = self.sessions.get_mut(slot.0 as usize).and_then(Option::take);
-        let Some(hosted) = hosted else { return };
-        if hosted.used_for == SessionUse::Watch {
+        let entry = self.sessions.get_mut(slot.0 as usize).and_then(Option::take);
+        let Some(entry) = entry else { return };
+        if entry.used_for == SessionUse::Watch {
             self.failovers.on_watch_closed();
         }
-        for (call, reply_to) in hosted.pending_replies.into_all() {
-            let Some(operation) = hosted.machine.command(call) else { continue };
-            self.batches.on_end(slot, operation);
-            // A dropped reply tells its receiver the same.
+        for (call, reply_to) in entry.pending_replies.into_all() {
+            let Some(operation) = entry.machine.command(call) else { continue };
+            self.batcher.on_end(slot, operation);
+            // For `ReplyTo::One`, dropping the sender reports the same error.
             if let ReplyTo::Piped { pipe, tag } = reply_to {
                 self.pipes.end(pipe, tag, result_of(operation, None));
             }
@@ -346,14 +346,14 @@ impl<T: Transport> Shell<T> {
         by: Time,
         reply_to: ReplyTo,
     ) {
-        let hosted = self.sessions.get_mut(slot.0 as usize).and_then(Option::as_mut);
-        match (hosted, reply_to) {
-            (Some(hosted), reply_to) => {
-                let call = hosted.pending_replies.register(reply_to);
-                self.batches.on_begin(slot, &request.command);
+        let entry = self.sessions.get_mut(slot.0 as usize).and_then(Option::as_mut);
+        match (entry, reply_to) {
+            (Some(entry), reply_to) => {
+                let call = entry.pending_replies.register(reply_to);
+                self.batcher.on_begin(slot, &request.command);
                 self.feed(now, slot, SessionInput::Submit { call, request, deadline: by });
             }
-            // The session is closed, and has no handles. A dropped reply tells its receiver that.
+            // The session is closed. Dropping the sender reports that.
             (None, ReplyTo::One(_)) => {}
             (None, ReplyTo::Piped { pipe, tag }) => {
                 self.pipes.end(pipe, tag, result_of(&request.command, None));
@@ -364,24 +364,26 @@ impl<T: Transport> Shell<T> {
     fn on_event(&mut self, now: Time, event: Event) {
         match event {
             Event::Up { link, peer, bases } => {
-                let (meant, others) = self.pool.up(link, peer, bases.clone());
-                for Asker { slot, peer, worker } in meant {
+                let (matching, others) = self.pool.up(link, peer, bases.clone());
+                for LinkUser { slot, peer, worker } in matching {
                     let bases = bases.clone();
                     self.feed(now, slot, SessionInput::LinkUp { peer, worker, link, bases });
                 }
                 if !others.is_empty() {
-                    self.finder.on_restarted(now, link);
+                    self.discovery.on_restarted(now, link);
                 }
-                for Asker { slot, peer, worker } in others {
+                for LinkUser { slot, peer, worker } in others {
                     self.feed(now, slot, SessionInput::ConnectFailed { peer, worker });
                 }
-                self.finder.on_up(now, link, &mut self.transport);
+                if self.discovery.on_link_up(now, self.overload_state, link) {
+                    self.transport.request(link, VIEW_QUERY_ID, &ClusterRequest::View);
+                }
                 self.failovers.on_up(now, link);
-                self.asks.on_up(link, &mut self.transport);
+                self.cluster_requests.on_up(link, &mut self.transport);
             }
             Event::Down { link, reason } => {
-                let (was_up, askers) = self.pool.down(link);
-                for Asker { slot, peer, worker } in askers {
+                let (was_up, users) = self.pool.down(link);
+                for LinkUser { slot, peer, worker } in users {
                     let input = if was_up {
                         SessionInput::LinkDown { link }
                     } else {
@@ -390,17 +392,17 @@ impl<T: Transport> Shell<T> {
                     self.feed(now, slot, input);
                 }
                 if !was_up {
-                    self.finder.on_dial_failed(now, &self.pool);
+                    self.discovery.on_dial_failed(self.overload_state, &self.pool);
                 }
-                self.finder.on_down(now, link, &reason);
+                self.discovery.on_query_failed(link, &reason);
                 self.failovers.on_down(now, link);
-                self.asks.on_down(now, link, &reason);
+                self.cluster_requests.on_down(now, link, &reason);
             }
             Event::Answer { link, id, answer } => {
                 let (slot, attempt) = split_id(id);
-                let hosted = self.sessions.get_mut(slot.0 as usize).and_then(Option::as_mut);
-                let Some(hosted) = hosted else { return };
-                let (attempt, answer) = upgrade(&mut hosted.machine, attempt, answer);
+                let entry = self.sessions.get_mut(slot.0 as usize).and_then(Option::as_mut);
+                let Some(entry) = entry else { return };
+                let (attempt, answer) = upgrade(&mut entry.machine, attempt, answer);
                 self.feed(now, slot, SessionInput::Answer { link, attempt, answer });
             }
             Event::MetaAnswer { link, id, answer } => self.on_answer(now, link, id, answer.into()),
@@ -412,25 +414,28 @@ impl<T: Transport> Shell<T> {
             answer if id == FAILOVER_POLL => {
                 self.failovers.on_answer(now, link, matches!(answer, ClusterAnswer::View(_)));
                 if let ClusterAnswer::View(view) = answer {
-                    self.on_answer(now, link, VIEW_QUESTION, ClusterAnswer::View(view));
+                    self.on_answer(now, link, VIEW_QUERY_ID, ClusterAnswer::View(view));
                 }
             }
-            answer if id != VIEW_QUESTION => self.asks.on_answer(id, answer, &mut self.transport),
+            answer if id != VIEW_QUERY_ID => {
+                self.cluster_requests.on_answer(id, answer, &mut self.transport)
+            }
             ClusterAnswer::View(view) if !view.sets.is_empty() => {
                 if self.view.sets.is_empty() || view.cluster == self.view.cluster {
                     self.on_view(now, view);
                 } else {
-                    self.on_other_cluster(now, link, &view);
+                    self.on_other_cluster(link, &view);
                 }
             }
-            // This endpoint knows no view yet. The next one may.
-            _ => self.finder.on_down(now, link, "the cluster is not initialized yet"),
+            // This endpoint has no view yet. Another endpoint may have one.
+            _ => self.discovery.on_query_failed(link, "the cluster is not initialized yet"),
         }
     }
 
-    /// An endpoint has a view of another cluster. A metaserver that merely lost its state has none:
-    /// the servers refuse it, so it creates no key sets.
-    fn on_other_cluster(&mut self, now: Time, link: LinkId, view: &View) {
+    /// Handles a view with a different cluster ID. Only a metaserver with initialized key sets
+    /// proves that the cluster was re-created: one that merely lost its state is refused by the
+    /// servers, and creates no key sets.
+    fn on_other_cluster(&mut self, link: LinkId, view: &View) {
         let (old, new) = (self.view.cluster, view.cluster);
         let reason = format!(
             "the cluster was re-created (its ID changed from {old} to {new}); restart this client"
@@ -439,15 +444,16 @@ impl<T: Transport> Shell<T> {
         if is_created && self.pool.is_metaserver(link, &self.metaserver) {
             self.replaced = Some(reason);
         } else {
-            self.finder.on_down(now, link, &reason);
+            self.discovery.on_query_failed(link, &reason);
         }
     }
 
     fn on_view(&mut self, now: Time, view: View) {
         self.failovers.on_view(now);
-        self.finder.on_view(now, self.view.sets.is_empty() || view.version > self.view.version);
+        let is_newer = self.view.sets.is_empty() || view.version > self.view.version;
+        self.discovery.on_view(now, self.overload_state, is_newer);
         if *self.view == view {
-            // The view is not new. Sessions that share it notice that at once.
+            // Unchanged. Sessions that share the view detect that by pointer comparison.
         } else if self.view.sets.is_empty() || view.covers(&self.view) {
             self.view = Rc::new(view);
         } else {
@@ -455,14 +461,13 @@ impl<T: Transport> Shell<T> {
         }
         for server in &self.view.servers {
             if let Some(&address) = server.workers.first() {
-                self.finder.learn(Endpoint::server(&self.cluster, server.id, address));
+                self.discovery.add_endpoint(Endpoint::server(&self.cluster, server.id, address));
             }
         }
         for (_, reply) in self.views.drain(..) {
             let _ = reply.send(Ok(View::clone(&self.view)));
         }
-        // Sessions get the whole view that is known, not only its new part, so that all of them can
-        // share it.
+        // Sessions get the merged view instead of the update, so that they can all share it.
         for slot in self.slots() {
             self.feed(now, slot, SessionInput::ViewLearned(self.view.clone()));
         }
@@ -473,8 +478,8 @@ impl<T: Transport> Shell<T> {
         if self.sessions_due.is_some_and(|due| due <= now) {
             self.sessions_due = None;
             for index in 0..self.sessions.len() {
-                let Some(hosted) = &self.sessions[index] else { continue };
-                let due = hosted.machine.deadline();
+                let Some(entry) = &self.sessions[index] else { continue };
+                let due = entry.machine.deadline();
                 if due.is_some_and(|due| due <= now) {
                     self.feed(now, SessionSlot(index as u32), SessionInput::Tick);
                 } else {
@@ -483,23 +488,34 @@ impl<T: Transport> Shell<T> {
             }
         }
         if !self.views.is_empty() {
-            self.finder.begin(now);
+            self.discovery.start(now);
         }
-        self.finder.step(now, &mut self.pool, &mut self.transport);
+        self.query_view(now);
         self.failovers.step(now, &self.cluster, &self.view, &mut self.pool, &mut self.transport);
-        self.asks.step(now, &mut self.pool, &mut self.transport);
+        self.cluster_requests.step(now, &mut self.pool, &mut self.transport);
         if self.views.is_empty() {
             return;
         }
         let failure =
-            self.finder.failure().unwrap_or("no server or metaserver responded").to_owned();
+            self.discovery.failure().unwrap_or("no server or metaserver responded").to_owned();
         for (_, reply) in self.views.extract_if(.., |(by, _)| *by <= now) {
             let _ = reply.send(Err(failure.clone()));
         }
     }
 
+    /// Sends the next query of the view search, if one is due.
+    fn query_view(&mut self, now: Time) {
+        let Some(endpoint) = self.discovery.poll(now, self.overload_state, &self.pool) else {
+            return;
+        };
+        let status = self.pool.connect_any(&mut self.transport, endpoint);
+        if let Some(link) = self.discovery.on_link_chosen(now, status) {
+            self.transport.request(link, VIEW_QUERY_ID, &ClusterRequest::View);
+        }
+    }
+
     fn slots(&self) -> Vec<SessionSlot> {
-        let open = self.sessions.iter().enumerate().filter(|(_, hosted)| hosted.is_some());
+        let open = self.sessions.iter().enumerate().filter(|(_, entry)| entry.is_some());
         open.map(|(index, _)| SessionSlot(index as u32)).collect()
     }
 
@@ -510,28 +526,29 @@ impl<T: Transport> Shell<T> {
         };
     }
 
-    /// Passes an input to a session, and performs its effects. If a dial finds its link already up,
-    /// the session learns that right after this input.
+    /// Passes an input to a session and performs its effects, including the inputs that follow
+    /// immediately from those effects.
     fn feed(&mut self, now: Time, slot: SessionSlot, input: SessionInput) {
-        let hosted = self.sessions.get_mut(slot.0 as usize).and_then(Option::as_mut);
-        let Some(hosted) = hosted else { return };
-        let Hosted { machine, pending_replies, .. } = &mut **hosted;
-        let mut host = Host {
+        let entry = self.sessions.get_mut(slot.0 as usize).and_then(Option::as_mut);
+        let Some(entry) = entry else { return };
+        let SessionEntry { machine, pending_replies, .. } = &mut **entry;
+        let mut host = SessionEffects {
             now,
             slot,
             cluster: &self.cluster,
             transport: &mut self.transport,
             pool: &mut self.pool,
-            finder: &mut self.finder,
-            restraint: &self.restraint,
-            batches: &mut self.batches,
+            discovery: &mut self.discovery,
+            overload: &self.overload,
+            overload_state: self.overload_state,
+            batcher: &mut self.batcher,
             pipes: &mut self.pipes,
             pending_replies,
-            found: &mut self.found,
+            follow_ups: &mut self.follow_ups,
         };
-        machine.expect(self.waits);
+        machine.expect(self.overload_state.timeouts());
         machine.feed(now, input, &mut host);
-        while let Some(input) = host.found.pop() {
+        while let Some(input) = host.follow_ups.pop() {
             machine.feed(now, input, &mut host);
         }
         let due = machine.deadline();
@@ -544,41 +561,42 @@ fn split_id(id: u64) -> (SessionSlot, AttemptId) {
     (SessionSlot((id >> ATTEMPT_BITS) as u32), AttemptId(id & ((1 << ATTEMPT_BITS) - 1)))
 }
 
-/// The worker that is primary of a key set.
+/// The endpoint of a key set's primary.
 fn primary(view: &View, cluster: &str, set: KeySet) -> Option<Endpoint> {
     let primary = view.configuration(set)?.primary;
     let (_, address) = view.server(primary.server)?.address(set)?;
     Some(Endpoint::server(cluster, primary.server, address))
 }
 
-/// What a session's effects need.
-struct Host<'a, T> {
+/// Performs the effects of one session.
+struct SessionEffects<'a, T> {
     now: Time,
     slot: SessionSlot,
     cluster: &'a str,
     transport: &'a mut T,
     pool: &'a mut Pool,
-    finder: &'a mut Finder,
-    restraint: &'a Restraint,
-    batches: &'a mut Batches,
+    discovery: &'a mut ViewDiscovery,
+    overload: &'a RefCell<OverloadDetector>,
+    overload_state: OverloadState,
+    batcher: &'a mut Batcher,
     pipes: &'a mut Pipes,
     pending_replies: &'a mut PendingReplies,
     /// Inputs that effects produce immediately: a link that is already up, or a local refusal.
-    found: &'a mut Vec<SessionInput>,
+    follow_ups: &'a mut Vec<SessionInput>,
 }
 
-impl<T: Transport> SessionHost for Host<'_, T> {
+impl<T: Transport> SessionHost for SessionEffects<'_, T> {
     fn connect(&mut self, peer: Member, worker: WorkerId, address: SocketAddr) {
         if self.pool.is_superseded(peer) {
-            return self.found.push(SessionInput::ConnectFailed { peer, worker });
+            return self.follow_ups.push(SessionInput::ConnectFailed { peer, worker });
         }
         let to = Endpoint::server(self.cluster, peer.server, address);
-        let asker = Asker { slot: self.slot, peer, worker };
-        match self.pool.want(self.transport, &to, asker) {
-            Wish::Dialling(_) => {}
-            Wish::Up(link) => {
+        let user = LinkUser { slot: self.slot, peer, worker };
+        match self.pool.connect(self.transport, &to, user) {
+            LinkStatus::Dialling(_) => {}
+            LinkStatus::Up(link) => {
                 let bases = self.pool.bases(link);
-                self.found.push(SessionInput::LinkUp { peer, worker, link, bases });
+                self.follow_ups.push(SessionInput::LinkUp { peer, worker, link, bases });
             }
         }
     }
@@ -587,7 +605,7 @@ impl<T: Transport> SessionHost for Host<'_, T> {
         assert!(attempt.0 < ATTEMPTS_MAX, "a session has fewer attempts");
         let id = u64::from(self.slot.0) << ATTEMPT_BITS | attempt.0;
         if let Err(refusal) = self.transport.send_command(link, id, request) {
-            self.found.push(SessionInput::Answer {
+            self.follow_ups.push(SessionInput::Answer {
                 link,
                 attempt,
                 answer: Reply::Refused(refusal),
@@ -596,15 +614,15 @@ impl<T: Transport> SessionHost for Host<'_, T> {
     }
 
     fn fetch_view(&mut self) {
-        self.finder.want(self.now);
+        self.discovery.request(self.now, self.overload_state);
     }
 
     fn complete(&mut self, call: CallId, operation: &message::Command, outcome: Outcome) {
-        // A call that has timed out keeps its client's place in the servers' lines.
+        // A timeout does not count, so that the client keeps its priority in admission queues.
         if let Outcome::Done(_) | Outcome::NotDone(Failure::Refused(_)) = outcome {
-            self.restraint.on_answer();
+            self.overload.borrow_mut().on_response();
         }
-        self.batches.on_end(self.slot, operation);
+        self.batcher.on_end(self.slot, operation);
         match self.pending_replies.settle(call) {
             // The caller may have dropped its future.
             Some(ReplyTo::One(reply)) => drop(reply.send(outcome)),

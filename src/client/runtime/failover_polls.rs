@@ -13,7 +13,7 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{LinkId, Member, ServerId};
 use tandem_protocol::view::View;
 
-use crate::connect::pool::{Pool, Wish};
+use crate::connect::pool::{LinkStatus, Pool};
 use crate::connect::transport::{Endpoint, Transport};
 
 /// The request id of the long polls. No other request has it.
@@ -26,7 +26,7 @@ const START_DELAY: Span = Span::from_millis(100);
 const RETRY_DELAY: Span = Span::from_millis(2_000);
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Poll {
+enum PollState {
     Dialling(LinkId),
     Sent(LinkId),
     /// The server is of an older version. Another link may reach a newer one.
@@ -42,7 +42,7 @@ pub(crate) struct FailoverPolls {
     /// The number of open sessions that belong to watches.
     watches: usize,
     /// By incarnation, because a link to a killed process looks alive for seconds.
-    polls: BTreeMap<Member, Poll>,
+    polls: BTreeMap<Member, PollState>,
     due: Option<Time>,
 }
 
@@ -76,23 +76,24 @@ impl FailoverPolls {
     }
 
     pub(crate) fn on_up(&mut self, now: Time, link: LinkId) {
-        if self.polls.values().any(|it| *it == Poll::Dialling(link)) {
+        if self.polls.values().any(|it| *it == PollState::Dialling(link)) {
             self.schedule(now);
         }
     }
 
     pub(crate) fn on_down(&mut self, now: Time, link: LinkId) {
-        let polls = [Poll::Dialling(link), Poll::Sent(link), Poll::Unsupported(link)];
+        let polls =
+            [PollState::Dialling(link), PollState::Sent(link), PollState::Unsupported(link)];
         if let Some(poll) = self.polls.values_mut().find(|it| polls.contains(it)) {
-            *poll = Poll::RetryAt(now + RETRY_DELAY);
+            *poll = PollState::RetryAt(now + RETRY_DELAY);
             self.schedule(now + RETRY_DELAY);
         }
     }
 
     /// A poll was answered with a view, or refused.
     pub(crate) fn on_answer(&mut self, now: Time, link: LinkId, is_view: bool) {
-        if let Some(poll) = self.polls.values_mut().find(|it| **it == Poll::Sent(link)) {
-            *poll = if is_view { Poll::RetryAt(now) } else { Poll::Unsupported(link) };
+        if let Some(poll) = self.polls.values_mut().find(|it| **it == PollState::Sent(link)) {
+            *poll = if is_view { PollState::RetryAt(now) } else { PollState::Unsupported(link) };
             self.schedule(now);
         }
     }
@@ -113,21 +114,21 @@ impl FailoverPolls {
         for entry in self.choose(view).into_iter().filter_map(|it| view.server(it)) {
             let member = entry.member();
             match self.polls.get(&member) {
-                Some(Poll::Sent(_) | Poll::Unsupported(_)) => continue,
-                Some(&Poll::RetryAt(at)) if at > now => {
+                Some(PollState::Sent(_) | PollState::Unsupported(_)) => continue,
+                Some(&PollState::RetryAt(at)) if at > now => {
                     self.schedule(at);
                     continue;
                 }
-                Some(Poll::Dialling(_) | Poll::RetryAt(_)) | None => {}
+                Some(PollState::Dialling(_) | PollState::RetryAt(_)) | None => {}
             }
             let Some(&address) = entry.workers.first() else { continue };
             let endpoint = Endpoint::server(cluster, member.server, address);
-            let poll = match pool.want_since(transport, &endpoint, member) {
-                Wish::Dialling(link) => Poll::Dialling(link),
-                Wish::Up(link) => {
+            let poll = match pool.connect_since(transport, &endpoint, member) {
+                LinkStatus::Dialling(link) => PollState::Dialling(link),
+                LinkStatus::Up(link) => {
                     let request = ClusterRequest::AwaitFailover { after: view.version };
                     transport.request(link, FAILOVER_POLL, &request);
-                    Poll::Sent(link)
+                    PollState::Sent(link)
                 }
             };
             self.polls.insert(member, poll);

@@ -5,4 +5,3 @@ pub(crate) mod event_loop;
 pub(crate) mod failover_polls;
 pub(crate) mod mailbox;
 pub(crate) mod pending_replies;
-pub(crate) mod view_discovery;

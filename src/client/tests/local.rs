@@ -1,20 +1,21 @@
-//! Goal: a client on its caller's thread does what any client does, and never keeps that thread for
-//! long.
-//! Method: the tiny cluster, its client's loop and the test side by side in one `LocalSet`.
+//! Goal: a client on its caller's thread behaves like any other client, and never blocks that thread
+//! for long.
+//! Method: the mock cluster, the event loop and the test share one `LocalSet`.
 
 use std::sync::mpsc;
 
-use tandem_net::Patience;
+use tandem_net::DialMode;
 use tandem_protocol::time::{Span, Time};
 use tokio::task::{JoinHandle, LocalSet, spawn_local, yield_now};
 
 use super::*;
+use crate::overload::detector::DialOutcome;
 
-/// Operations begun at once, and the most that may leave between two turns of other tasks.
+/// The operations that are started at once, and the limit of requests per turn of the event loop.
 const BEGUN: usize = 2_000;
 const TURN_MAX: usize = 256;
 
-/// A client, and its loop.
+/// A client, and the task of its event loop.
 fn client_here(tiny: &Tiny) -> (Client, JoinHandle<()>) {
     let cluster = tiny.clone();
     let options = ClientOptions { outstanding_max: BEGUN, ..options() };
@@ -29,7 +30,7 @@ fn on_this_thread(test: impl Future<Output = ()>) {
 }
 
 #[test]
-fn operations_are_done_and_a_closed_client_ends_its_loop() {
+fn operations_complete_and_closing_stops_the_event_loop() {
     on_this_thread(async {
         let (client, running) = client_here(&Tiny::default());
         let session = client.session();
@@ -44,36 +45,37 @@ fn operations_are_done_and_a_closed_client_ends_its_loop() {
 }
 
 #[test]
-fn only_an_answer_ends_a_client_s_wait() {
+fn only_a_response_resets_the_reported_wait() {
     on_this_thread(async {
         let (tiny, (sender, receiver)) = (Tiny::default(), mpsc::channel());
         tiny.state().silent = true;
         let cluster = tiny.clone();
         let transport = move |events: Events| {
-            sender.send(events.restraint.clone()).expect("the test listens");
+            sender.send(events.overload.clone()).expect("the test listens");
             Ok(TinyTransport { cluster, events })
         };
         let (client, body) = Client::start_local(&options(), 1, transport).expect("good options");
         spawn_local(body);
-        let restraint = receiver.recv().expect("the transport was made");
-        let told = |ms| {
+        let overload = receiver.recv().expect("the transport was made");
+        let dial_mode = |ms| {
             let now = Time(0) + Span::from_millis(ms);
-            restraint.on_crowd(now);
-            restraint.patience(now, now)
+            let mut overload = overload.borrow_mut();
+            overload.on_dial_finished(now, DialMode::Quick, DialOutcome::Rejected);
+            overload.on_dial_attempt(now, now)
         };
-        let long = |ms| Patience::Long { waited: Span::from_millis(ms) };
-        assert_eq!(told(0), long(20_000), "the head start");
+        let queued = |ms| DialMode::Queued { waited: Span::from_millis(ms) };
+        assert_eq!(dial_mode(0), queued(20_000), "the bonus of a new client");
         let hasty = client.session().with_timeout(Duration::from_millis(20));
         hasty.get("a").await.expect_err("no answer comes");
-        assert_eq!(told(3_000), long(23_000));
+        assert_eq!(dial_mode(3_000), queued(23_000));
         tiny.state().silent = false;
         client.session().get("a").await.expect("the tiny cluster answers");
-        assert_eq!(told(4_000), long(0));
+        assert_eq!(dial_mode(4_000), queued(0));
     });
 }
 
 #[test]
-fn a_dropped_loop_ends_what_is_in_flight() {
+fn dropping_the_event_loop_fails_operations_in_flight() {
     on_this_thread(async {
         let tiny = Tiny::default();
         tiny.state().silent = true;
@@ -90,7 +92,7 @@ fn a_dropped_loop_ends_what_is_in_flight() {
 }
 
 #[test]
-fn many_operations_leave_in_turns() {
+fn the_event_loop_yields_between_batches_of_requests() {
     on_this_thread(async {
         let tiny = Tiny::default();
         let (client, _running) = client_here(&tiny);

@@ -1,22 +1,17 @@
-//! Admission: decides when a handshake begins. Handshakes under way are finished first, and other
-//! diallers wait before any cryptography is done for them.
+//! The admission queue: incoming dials wait here, before any cryptography is done for them.
 //!
-//! All clients dial a restarted server at once. It has a few handshakes under way at a time, beside
-//! its other work. The others wait in three lines:
+//! After a restart, all clients dial a server at once. The server limits the handshakes in
+//! progress to a window, and queues the other dials by class:
 //!
-//! | line | diallers | order | wait for at most |
+//! | Class | Diallers | Order | Scheduling |
 //! |---|---|---|---|
-//! | known | other servers; they go first, beyond the limit of handshakes | arrival | 0.7 s |
-//! | brief | those that expect an answer at once; only `BRIEF_MAX` may wait | arrival | 0.7 s |
-//! | patient | those that know of a crowd | the longest wait of a client | 14 s |
+//! | `Member` | cluster members | arrival | strict priority, outside the window |
+//! | `Quick` | `DialMode::Quick` | arrival | weighted round robin with `Queued` |
+//! | `Queued` | `DialMode::Queued` | longest wait first | weighted round robin with `Quick` |
 //!
-//! The brief and the patient line take turns, so that a new client does not wait for a crowd that
-//! returns. A dialler that waits too long, or finds its line full, is refused, and dials again
-//! later. Each dial costs both sides, also one that is refused, so a crowd should wait rather than
-//! dial again and again.
-//!
-//! A proof of the address (QUIC's retry) costs a round trip too. It is demanded when handshakes do
-//! not end, or the lines are very long: both happen under packets with forged senders.
+//! A dial is rejected if its queue is full or it has waited too long. Address validation (QUIC
+//! Retry) costs a round trip, so it is required only when handshakes fail to complete or the queues
+//! are very long. Packets with spoofed source addresses cause both.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -25,272 +20,267 @@ use std::time::Duration;
 
 use quinn::Incoming;
 use tandem_os::clock;
+use tandem_protocol::overload::{AdmissionPolicy, OVERLOAD};
 use tandem_protocol::time::{Span, Time};
 use tokio::sync::Notify;
 
-use crate::admission::dial_mode::Patience;
+use super::dial_mode::DialMode;
 use crate::endpoint::EndpointOptions;
 
-/// The longest wait of a dialler in its line: shorter than `Patience::answer_max`, because a
-/// handshake with a dialler that gave up is wasted work.
-const WAIT_MAX: [Span; LINES] =
-    [Span::from_millis(700), Span::from_millis(700), Span::from_millis(14_000)];
+const POLICY: AdmissionPolicy = OVERLOAD.admission;
 
-/// Brief diallers that may wait: about as many as a server admits in 0.7 s.
-const BRIEF_MAX: usize = 64;
+/// Address validation is required once the queues hold `connections_max` divided by this.
+const VALIDATION_DIVISOR: usize = 8;
 
-/// The same while a crowd waits. Most of them belong to it, and learn that only from a refusal.
-const BRIEF_MAX_IN_CROWD: usize = 4;
+/// `connections_max` divided by this is reserved for cluster members.
+const RESERVE_DIVISOR: usize = 64;
 
-/// Patient diallers that begin for each brief one.
-const PATIENT_TURNS: usize = 3;
+/// The interval at which queued dials are checked for expiry.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Once one connection in this many waits in a line, diallers must prove their address.
-const UNPROVEN_SHARE: usize = 8;
-
-/// More diallers than this, under way and waiting, are a crowd.
-const CROWDED: usize = 32;
-
-/// No client's handshake begins while so many are under way: more would only make each of them
-/// slower.
-const WINDOW: usize = 32;
-
-/// A handshake counts for the window this long, so that diallers that are slow or gone do not hold
-/// up the others.
-const WINDOW_TIME: Span = Span::from_millis(250);
-
-/// Interval at which waiting diallers are looked at.
-const LOOK: Duration = Duration::from_millis(20);
-
-/// One connection in this many is reserved for known diallers.
-const KEPT_SHARE: usize = 64;
-
-/// Handshakes under way that the other side began.
+/// The incoming handshakes in progress.
 #[derive(Default)]
-pub(crate) struct Places {
-    /// When each began, in order.
-    begun: RefCell<Vec<Time>>,
-    freed: Notify,
+struct ActiveHandshakes {
+    /// The start times, in ascending order.
+    started: RefCell<Vec<Time>>,
+    finished: Notify,
 }
 
-/// One of the handshakes under way; it ends when this is dropped.
-pub(crate) struct Place {
-    places: Rc<Places>,
-    begun: Time,
-    /// So many dial that answers are late rather than lost.
-    pub(crate) is_crowded: bool,
+/// Counts a handshake as in progress until it is dropped.
+pub(crate) struct HandshakePermit {
+    active: Rc<ActiveHandshakes>,
+    started: Time,
 }
 
-impl Drop for Place {
+impl Drop for HandshakePermit {
     fn drop(&mut self) {
-        let mut begun = self.places.begun.borrow_mut();
-        if let Ok(index) = begun.binary_search(&self.begun) {
-            begun.remove(index);
+        let mut started = self.active.started.borrow_mut();
+        if let Ok(index) = started.binary_search(&self.started) {
+            started.remove(index);
         }
-        self.places.freed.notify_one();
+        self.active.finished.notify_one();
     }
 }
 
-/// A line of diallers that wait.
+/// The priority class of an incoming dial.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Line {
-    Known,
-    Brief,
-    Patient,
+enum DialClass {
+    Member,
+    Quick,
+    Queued,
 }
 
-const LINES: usize = 3;
+impl DialClass {
+    const ALL: [DialClass; 3] = [DialClass::Member, DialClass::Quick, DialClass::Queued];
 
-/// A dialler that waits.
-struct Waiting {
+    fn wait_max(self) -> Span {
+        match self {
+            DialClass::Member | DialClass::Quick => POLICY.quick_wait_max,
+            DialClass::Queued => POLICY.queued_wait_max,
+        }
+    }
+}
+
+/// The sort key within a class.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
+struct QueuePosition {
+    /// When the client started to wait, in nanoseconds. This may precede the clock's origin.
+    waiting_since: i64,
+    sequence: u64,
+}
+
+struct PendingDial {
     incoming: Box<Incoming>,
-    since: Time,
+    arrived: Time,
 }
 
-/// What happens to a dialler that arrives.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Reception {
-    Wait,
-    /// The dialler must first prove its address.
-    Prove,
-    TurnAway,
+enum AdmissionDecision {
+    Enqueue,
+    ValidateAddress,
+    Reject,
 }
 
-/// The diallers that wait for their handshake.
-pub(crate) struct Door {
+/// The incoming dials of one endpoint that wait for their handshake.
+pub(crate) struct AdmissionQueue {
     options: Rc<EndpointOptions>,
-    places: Rc<Places>,
-    /// By `Line`, each by the time since which its client waits, and by arrival.
-    lines: [BTreeMap<(i64, u64), Waiting>; LINES],
-    arrivals: u64,
-    /// When the lines were last searched for diallers that waited too long.
-    searched: Time,
-    /// Diallers that were admitted since the last brief one.
-    patient_turns: usize,
+    active: Rc<ActiveHandshakes>,
+    /// Indexed by `DialClass`.
+    queues: [BTreeMap<QueuePosition, PendingDial>; DialClass::ALL.len()],
+    sequence: u64,
+    last_expiry: Time,
+    admitted_since_quick: usize,
 }
 
-impl Door {
-    pub(crate) fn new(options: Rc<EndpointOptions>) -> Door {
-        let (places, lines) = (Rc::default(), Default::default());
-        Door { options, places, lines, arrivals: 0, searched: Time(0), patient_turns: 0 }
+impl AdmissionQueue {
+    pub(crate) fn new(options: Rc<EndpointOptions>) -> AdmissionQueue {
+        AdmissionQueue {
+            options,
+            active: Rc::default(),
+            queues: Default::default(),
+            sequence: 0,
+            last_expiry: Time(0),
+            admitted_since_quick: 0,
+        }
     }
 
-    /// Receives a dialler while `open` connections are open; false = it was refused.
-    pub(crate) fn receive(&mut self, incoming: Incoming, known: bool, open: usize) -> bool {
-        let (line, waited) = match Patience::of(&incoming) {
-            _ if known => (Line::Known, Span::ZERO),
-            Patience::Brief => (Line::Brief, Span::ZERO),
-            Patience::Long { waited } => (Line::Patient, waited),
+    /// Handles an incoming dial while the endpoint has `open` connections. Returns false if the
+    /// dial was rejected.
+    pub(crate) fn offer(&mut self, incoming: Incoming, is_member: bool, open: usize) -> bool {
+        let (class, waited) = match DialMode::of(&incoming) {
+            _ if is_member => (DialClass::Member, Span::ZERO),
+            DialMode::Quick => (DialClass::Quick, Span::ZERO),
+            DialMode::Queued { waited } => (DialClass::Queued, waited),
         };
-        match self.judge(is_proven(&incoming), line, open) {
-            Reception::TurnAway => {
+        match self.decide(is_validated(&incoming), class, open) {
+            AdmissionDecision::Reject => {
                 incoming.refuse();
                 return false;
             }
-            // This fails only if no retry is possible, which was checked above.
-            Reception::Prove => drop(incoming.retry()),
-            Reception::Wait => {
-                let since = clock::now();
-                self.arrivals += 1;
-                let place = (since.0.cast_signed() - waited.0.cast_signed(), self.arrivals);
-                self.lines[line as usize]
-                    .insert(place, Waiting { incoming: Box::new(incoming), since });
+            // This fails only if a Retry is impossible, which `is_validated` has excluded.
+            AdmissionDecision::ValidateAddress => drop(incoming.retry()),
+            AdmissionDecision::Enqueue => {
+                let arrived = clock::now();
+                self.sequence += 1;
+                let waiting_since = arrived.0.cast_signed() - waited.0.cast_signed();
+                self.queues[class as usize].insert(
+                    QueuePosition { waiting_since, sequence: self.sequence },
+                    PendingDial { incoming: Box::new(incoming), arrived },
+                );
             }
         }
         true
     }
 
-    fn judge(&self, proven: bool, line: Line, open: usize) -> Reception {
+    fn decide(&self, is_validated: bool, class: DialClass, open: usize) -> AdmissionDecision {
         let connections_max = self.options.connections_max;
-        let kept = if line == Line::Known { 0 } else { connections_max / KEPT_SHARE };
-        let waiting = self.waiting();
-        // Every dialler that waits will be a connection.
-        if open + waiting >= connections_max - kept {
-            return Reception::TurnAway;
+        let reserved =
+            if class == DialClass::Member { 0 } else { connections_max / RESERVE_DIVISOR };
+        let [members, quick, queued] = self.queues.each_ref().map(BTreeMap::len);
+        let pending = members + quick + queued;
+        // Every pending dial will become a connection.
+        if open + pending >= connections_max - reserved {
+            return AdmissionDecision::Reject;
         }
-        let [_, brief, patient] = self.lines.each_ref().map(BTreeMap::len);
-        let brief_max = if patient > CROWDED { BRIEF_MAX_IN_CROWD } else { BRIEF_MAX };
-        if line == Line::Brief && brief >= brief_max {
-            return Reception::TurnAway;
+        let is_storm = queued > POLICY.window;
+        let quick_max = if is_storm { POLICY.quick_max_in_storm } else { POLICY.quick_max };
+        if class == DialClass::Quick && quick >= quick_max {
+            return AdmissionDecision::Reject;
         }
-        let needs_proof = self.is_stalled() || waiting >= connections_max / UNPROVEN_SHARE;
-        if needs_proof && !proven { Reception::Prove } else { Reception::Wait }
+        let is_suspicious = self.is_stalled() || pending >= connections_max / VALIDATION_DIVISOR;
+        if is_suspicious && !is_validated {
+            AdmissionDecision::ValidateAddress
+        } else {
+            AdmissionDecision::Enqueue
+        }
     }
 
-    /// Whether many handshakes have begun and do not end.
+    /// Whether many handshakes have started but not completed.
     fn is_stalled(&self) -> bool {
-        self.under_way() >= self.options.handshakes_max / 2
+        self.active.started.borrow().len() >= self.options.handshakes_max / 2
     }
 
-    /// The next dialler whose handshake may begin, if the limit allows one.
-    pub(crate) fn next(&mut self) -> Option<(Incoming, Place)> {
+    /// Takes the next dial, if its handshake may start now.
+    pub(crate) fn next(&mut self) -> Option<(Incoming, HandshakePermit)> {
         loop {
-            let line = self.next_line()?;
-            let (_, first) = self.lines[line as usize].pop_first()?;
-            if self.is_stalled() && !is_proven(&first.incoming) {
-                // A real dialler comes again, and tells its wait.
-                drop(first.incoming.retry());
+            let class = self.next_class()?;
+            let (_, dial) = self.queues[class as usize].pop_first()?;
+            if self.is_stalled() && !is_validated(&dial.incoming) {
+                // A genuine dialler returns with the same reported wait.
+                drop(dial.incoming.retry());
                 continue;
             }
-            self.patient_turns = if line == Line::Brief { 0 } else { self.patient_turns + 1 };
-            let (places, begun) = (self.places.clone(), clock::now());
-            places.begun.borrow_mut().push(begun);
-            let is_crowded = self.under_way() + self.waiting() > CROWDED;
-            return Some((*first.incoming, Place { places, begun, is_crowded }));
+            self.admitted_since_quick =
+                if class == DialClass::Quick { 0 } else { self.admitted_since_quick + 1 };
+            let (active, started) = (self.active.clone(), clock::now());
+            active.started.borrow_mut().push(started);
+            return Some((*dial.incoming, HandshakePermit { active, started }));
         }
     }
 
-    fn under_way(&self) -> usize {
-        self.places.begun.borrow().len()
-    }
-
-    fn waiting(&self) -> usize {
-        self.lines.iter().map(BTreeMap::len).sum()
-    }
-
-    /// The line whose first dialler is next.
-    fn next_line(&self) -> Option<Line> {
-        let waits = |line: &Line| !self.lines[*line as usize].is_empty();
-        if waits(&Line::Known) {
-            return Some(Line::Known);
+    fn next_class(&self) -> Option<DialClass> {
+        let has_dials = |class: &DialClass| !self.queues[*class as usize].is_empty();
+        if has_dials(&DialClass::Member) {
+            return Some(DialClass::Member);
         }
-        let order = match self.patient_turns >= PATIENT_TURNS {
-            true => [Line::Brief, Line::Patient],
-            false => [Line::Patient, Line::Brief],
+        let order = match self.admitted_since_quick >= POLICY.queued_weight {
+            true => [DialClass::Quick, DialClass::Queued],
+            false => [DialClass::Queued, DialClass::Quick],
         };
-        order.into_iter().find(waits).filter(|_| self.has_room())
+        order.into_iter().find(has_dials).filter(|_| self.is_window_open())
     }
 
-    fn has_room(&self) -> bool {
-        let (now, begun) = (clock::now(), self.places.begun.borrow());
-        let recent = begun.iter().rev().take_while(|it| now.since(**it) < WINDOW_TIME);
-        begun.len() < self.options.handshakes_max && recent.count() < WINDOW
+    fn is_window_open(&self) -> bool {
+        let (now, started) = (clock::now(), self.active.started.borrow());
+        let recent = started.iter().rev().take_while(|it| now.since(**it) < POLICY.window_time);
+        started.len() < self.options.handshakes_max && recent.count() < POLICY.window
     }
 
-    /// Refuses the diallers that waited too long, and returns how many.
-    pub(crate) fn turn_away(&mut self) -> u64 {
+    /// Rejects the dials that have waited too long, and returns their number.
+    pub(crate) fn expire(&mut self) -> u64 {
         let now = clock::now();
-        if now.since(self.searched) < LOOK.into() {
+        if now.since(self.last_expiry) < EXPIRY_INTERVAL.into() {
             return 0;
         }
-        self.searched = now;
+        self.last_expiry = now;
         let mut count = 0;
-        for (line, wait_max) in self.lines.iter_mut().zip(WAIT_MAX) {
-            for (_, late) in line.extract_if(.., |_, it| now.since(it.since) > wait_max) {
-                late.incoming.refuse();
+        for (queue, class) in self.queues.iter_mut().zip(DialClass::ALL) {
+            for (_, dial) in queue.extract_if(.., |_, it| now.since(it.arrived) > class.wait_max())
+            {
+                dial.incoming.refuse();
                 count += 1;
             }
         }
         count
     }
 
-    /// Waits until a handshake may begin, if the endpoint is `ready`, or a dialler waited too long.
-    pub(crate) async fn change(&self, ready: bool) {
-        if self.lines.iter().all(BTreeMap::is_empty) {
+    /// Waits until `next` or `expire` may have work. `next` counts only if the endpoint `is_ready`.
+    pub(crate) async fn wait(&self, is_ready: bool) {
+        if self.queues.iter().all(BTreeMap::is_empty) {
             return std::future::pending().await;
         }
-        if !(ready && self.next_line().is_some()) {
-            // Either outcome is a reason to look again.
-            let _ = tokio::time::timeout(LOOK, self.places.freed.notified()).await;
+        if !(is_ready && self.next_class().is_some()) {
+            let _ = tokio::time::timeout(EXPIRY_INTERVAL, self.active.finished.notified()).await;
         }
     }
 }
 
-fn is_proven(incoming: &Incoming) -> bool {
+fn is_validated(incoming: &Incoming) -> bool {
     incoming.remote_address_validated() || !incoming.may_retry()
 }
 
 #[cfg(test)]
 mod tests {
-    //! Goal: known diallers get a connection where others find the limit reached, and unknown
-    //! addresses are proven while handshakes do not end.
-    //! Method: judgements at each limit.
+    //! Goal: cluster members can connect when clients have exhausted the limit, and addresses are
+    //! validated while handshakes stall.
+    //! Method: decisions on both sides of each limit.
 
     use super::*;
 
     #[test]
-    fn some_connections_are_reserved_for_known_diallers() {
+    fn some_connections_are_reserved_for_cluster_members() {
         let options = EndpointOptions {
             connections_max: 128,
             handshakes_max: 4,
             ..EndpointOptions::default()
         };
-        let door = Door::new(Rc::new(options));
-        let judge = |line, open| door.judge(true, line, open);
-        for (line, writable) in [(Line::Brief, 126), (Line::Patient, 126), (Line::Known, 128)] {
-            let judged = (judge(line, writable - 1), judge(line, writable));
-            assert_eq!(judged, (Reception::Wait, Reception::TurnAway), "{line:?}");
+        let queue = AdmissionQueue::new(Rc::new(options));
+        for (class, limit) in DialClass::ALL.into_iter().zip([128, 126, 126]) {
+            let decisions = [limit - 1, limit].map(|open| queue.decide(true, class, open));
+            let expected = [AdmissionDecision::Enqueue, AdmissionDecision::Reject];
+            assert_eq!(decisions, expected, "{class:?}");
         }
     }
 
     #[test]
-    fn unknown_diallers_prove_their_address_under_load() {
+    fn addresses_are_validated_while_handshakes_stall() {
         let options = EndpointOptions { handshakes_max: 4, ..EndpointOptions::default() };
-        let door = Door::new(Rc::new(options));
-        for (taken, expected) in [(0, Reception::Wait), (2, Reception::Prove)] {
-            door.places.begun.replace(vec![Time(0); taken]);
-            assert_eq!(door.judge(false, Line::Brief, 0), expected, "{taken} under way");
-            assert_eq!(door.judge(true, Line::Brief, 0), Reception::Wait);
+        let queue = AdmissionQueue::new(Rc::new(options));
+        let cases = [(0, AdmissionDecision::Enqueue), (2, AdmissionDecision::ValidateAddress)];
+        for (active, expected) in cases {
+            queue.active.started.replace(vec![Time(0); active]);
+            assert_eq!(queue.decide(false, DialClass::Quick, 0), expected, "{active} in progress");
+            assert_eq!(queue.decide(true, DialClass::Quick, 0), AdmissionDecision::Enqueue);
         }
     }
 }

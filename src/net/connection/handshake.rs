@@ -1,25 +1,23 @@
-//! The handshake after TLS: checks whose certificate it is, then exchanges `Hello` and its answer.
+//! The connection handshake: TLS, a check of the peer's identity, then `Hello` and `HelloAck`.
 //!
-//! With QUIC, TLS is done on the dialling side before the accepting side has judged its
-//! certificate. So the dialling side may rely on nothing before the accepting side's answer has
-//! arrived.
+//! In TLS 1.3 the client completes its handshake before the server has verified the client's
+//! certificate. The dialler must therefore assume nothing until `HelloAck` arrives.
 
-use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::BytesMut;
 use quinn::{ConnectionError, ReadError, TransportErrorCode};
 use rustls::pki_types::{CertificateDer, UnixTime};
-use tandem_os::clock;
+
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{Hello, HelloAck, Purpose};
+use tandem_protocol::overload::OVERLOAD;
 use tandem_protocol::time::Span;
 use tandem_protocol::wire::{self, Decoder, HelloRefusal, Kind, WireError, check_party};
 use tokio::time::{sleep, timeout};
 
 use super::lanes::{FirstFrameError, read_first_frame};
-use crate::admission::dial_mode::Patience;
+use crate::admission::dial_mode::DialMode;
 use crate::connection::error::{CloseReason, HandshakeError};
 use crate::connection::handle::{Connection, HandshakeResult, LaneStream};
 use crate::endpoint::EndpointOptions;
@@ -29,22 +27,13 @@ use crate::tls::reload::LiveCredentials;
 use crate::tls::trust::PeerTrust;
 use crate::tls::verifier::{self as verify, RejectionRecorder};
 
-/// QUIC takes a wait in the other side's line for a round trip, and repeats lost packets that much
-/// later. The other side drops a `Hello` that overtakes the last packet of the TLS handshake. So
-/// after such a wait, the `Hello` follows that packet only after a pause.
-const WAITED_IN_LINE: Duration = Duration::from_millis(100);
-const HELLO_PAUSE: Duration = Duration::from_millis(2);
-
 /// QUIC's transport errors from this number on carry TLS alerts (RFC 9001, section 4.8).
 const CRYPTO_ERROR_FIRST: u64 = 0x100;
 
 /// TLS alerts that are about a certificate (RFC 8446, section 6.2), or a signature under one.
 const CERTIFICATE_ALERTS: [u8; 9] = [42, 43, 44, 45, 46, 48, 49, 51, 116];
 
-/// A thread that wakes up this much too late may have received the answer without reading it.
-const LATE: Span = Span::from_millis(20);
-
-/// The other side, after its certificate was accepted.
+/// A peer whose certificate has been accepted.
 struct VerifiedPeer {
     party: Identity,
     trust: PeerTrust,
@@ -60,26 +49,30 @@ pub(crate) struct Handshake<'a> {
 }
 
 impl Handshake<'_> {
-    /// Dials: sends `hello` and waits for the answer of `expected`. After its first packet, the
-    /// handshake may use its whole time limit.
+    /// The dialler's side: sends `hello` to `expected`, and waits for the reply. The timeout of
+    /// `mode` covers the first response, including the time in the peer's admission queue. The rest
+    /// of the handshake has its own timeout.
     pub(crate) async fn dial(
         &self,
         mut connecting: quinn::Connecting,
-        patience: Patience,
+        mode: DialMode,
         expected: &Identity,
         hello: Hello,
     ) -> Result<Connection, HandshakeError> {
-        if !has_answer(&mut connecting, patience.answer_max()).await {
+        // A failure counts as a response here, and is reported below.
+        if timeout(mode.response_timeout(), connecting.handshake_data()).await.is_err() {
             return Err(HandshakeError::TimedOut);
         }
-        // The other side gives up after the same time, however long the wait in its line was.
-        let rest = self.greet(connecting, expected, hello);
-        timeout(self.options.handshake_time_max, rest)
-            .await
-            .unwrap_or(Err(HandshakeError::TimedOut))
+        let mut time_max = self.options.handshake_time_max;
+        // Between cluster members, the idle timeout detects a dead peer sooner.
+        if hello.purpose == Purpose::Client {
+            time_max = time_max.min(OVERLOAD.dial.handshake_timeout.into());
+        }
+        let rest = self.exchange_hello(connecting, expected, hello);
+        timeout(time_max, rest).await.unwrap_or(Err(HandshakeError::TimedOut))
     }
 
-    async fn greet(
+    async fn exchange_hello(
         &self,
         connecting: quinn::Connecting,
         expected: &Identity,
@@ -87,8 +80,8 @@ impl Handshake<'_> {
     ) -> Result<Connection, HandshakeError> {
         let quinn = connecting.await.map_err(|error| self.failure(error))?;
         let peer = self.identify(&quinn, |party| party == expected, Fault::WrongParty)?;
-        if quinn.rtt() > WAITED_IN_LINE {
-            sleep(HELLO_PAUSE).await;
+        if Span::from(quinn.rtt()) > OVERLOAD.dial.hello_delay_rtt {
+            sleep(OVERLOAD.dial.hello_delay.into()).await;
         }
         let (mut send, mut recv) = quinn.open_bi().await.map_err(|error| self.failure(error))?;
         let mut frame = BytesMut::new();
@@ -103,20 +96,22 @@ impl Handshake<'_> {
             .await
             .map_err(|error| self.first_failure(&quinn, error))?;
         if answer.kind == Kind::HelloRefused {
-            let refusal = wire::decode_hello_refused(&answer).map_err(|e| wrong(&quinn, e))?;
+            let refusal =
+                wire::decode_hello_refused(&answer).map_err(|e| close_malformed(&quinn, e))?;
             quinn.close(CloseReason::Done.code(), b"");
             return Err(HandshakeError::Refused(refusal));
         }
-        let ack = wire::decode_hello_ack(&answer).map_err(|error| wrong(&quinn, error))?;
+        let ack =
+            wire::decode_hello_ack(&answer).map_err(|error| close_malformed(&quinn, error))?;
         let control = LaneStream { send, recv, received };
         Ok(self.established(quinn, peer, hello, ack, true, control))
     }
 
-    /// Accepts: waits for the `Hello`, lets `judge` decide, and answers.
+    /// The acceptor's side: waits for the `Hello`, and replies with the decision of `authorize`.
     pub(crate) async fn accept(
         &self,
         connecting: quinn::Connecting,
-        judge: impl FnOnce(&Identity, &Hello) -> Result<HelloAck, HelloRefusal>,
+        authorize: impl FnOnce(&Identity, &Hello) -> Result<HelloAck, HelloRefusal>,
     ) -> Result<Connection, HandshakeError> {
         let quinn = connecting.await.map_err(|error| self.failure(error))?;
         let cluster = &self.credentials.identity().cluster;
@@ -127,25 +122,26 @@ impl Handshake<'_> {
         let frame = read_first_frame(&mut recv, &mut received, &decoder, &[Kind::Hello])
             .await
             .map_err(|error| self.first_failure(&quinn, error))?;
-        let hello = wire::decode_hello(&frame).map_err(|error| wrong(&quinn, error))?;
-        let judged = check_party(&peer.party, &hello).and_then(|()| judge(&peer.party, &hello));
+        let hello = wire::decode_hello(&frame).map_err(|error| close_malformed(&quinn, error))?;
+        let decision =
+            check_party(&peer.party, &hello).and_then(|()| authorize(&peer.party, &hello));
         let mut answer = BytesMut::new();
-        let encoded = match &judged {
+        let encoded = match &decision {
             Ok(ack) => wire::encode_hello_ack(&mut answer, &self.options.limits, ack),
             Err(refusal) => wire::encode_hello_refused(&mut answer, &self.options.limits, refusal),
         };
-        encoded.map_err(|error| wrong(&quinn, error))?;
+        encoded.map_err(|error| close_malformed(&quinn, error))?;
         let written = send.write_chunk(answer.freeze()).await;
-        match judged {
+        match decision {
             Ok(ack) => {
                 written.map_err(|error| ended(CloseReason::Transport(error.to_string())))?;
-                quinn.set_max_concurrent_bi_streams(self.options.streams_of(hello.purpose));
+                quinn.set_max_concurrent_bi_streams(self.options.streams_max(hello.purpose));
                 let control = LaneStream { send, recv, received };
                 Ok(self.established(quinn, peer, hello, ack, false, control))
             }
             Err(refusal) => {
-                // An immediate close could drop the answer. The other side closes the connection
-                // once it has the answer, and the handshake's time limit ends the wait.
+                // Closing now could drop the reply. The peer closes the connection when it has the
+                // reply, and the handshake timeout bounds the wait.
                 let _ = send.finish();
                 quinn.closed().await;
                 Err(HandshakeError::Refused(refusal))
@@ -153,8 +149,8 @@ impl Handshake<'_> {
         }
     }
 
-    /// Checks the holder of the certificate that TLS has verified. A holder that is not `wanted` is
-    /// refused with the fault `unwanted`.
+    /// Checks the identity and the revocation status of the certificate that TLS has verified. An
+    /// identity that is not `wanted` is rejected with the fault `unwanted`.
     fn identify(
         &self,
         quinn: &quinn::Connection,
@@ -210,7 +206,7 @@ impl Handshake<'_> {
         HandshakeError::Certificate(refusal)
     }
 
-    /// Explains why a connection failed: what this side refused, or what the other side did.
+    /// Explains a failed handshake, including a rejected certificate of either side.
     fn failure(&self, error: ConnectionError) -> HandshakeError {
         if let Some(refusal) = self.rejections.take() {
             return HandshakeError::Certificate(Box::new(refusal));
@@ -244,34 +240,16 @@ impl Handshake<'_> {
 
     fn first_failure(&self, quinn: &quinn::Connection, error: FirstFrameError) -> HandshakeError {
         match error {
-            FirstFrameError::Wire(error) => wrong(quinn, error),
+            FirstFrameError::Wire(error) => close_malformed(quinn, error),
             FirstFrameError::Read(ReadError::ConnectionLost(error)) => self.failure(error),
             FirstFrameError::Read(error) => ended(CloseReason::Transport(error.to_string())),
         }
     }
 }
 
-/// Waits for the other side's first packet; false = there was none in time.
-async fn has_answer(connecting: &mut quinn::Connecting, mut patience: Duration) -> bool {
-    // `quinn` allows only one call of this.
-    let mut answer = pin!(connecting.handshake_data());
-    loop {
-        let begun = clock::now();
-        // An attempt that failed counts as an answer: the handshake itself reports the failure.
-        if timeout(patience, &mut answer).await.is_ok() {
-            return true;
-        }
-        let late = clock::now().since(begun + Span::from(patience));
-        if late < LATE {
-            return false;
-        }
-        patience = late.scaled(2, 1).into();
-    }
-}
-
 impl EndpointOptions {
-    /// How many streams the dialling side may open, by the purpose of the connection.
-    fn streams_of(&self, purpose: Purpose) -> quinn::VarInt {
+    /// The number of streams that the dialler may open.
+    fn streams_max(&self, purpose: Purpose) -> quinn::VarInt {
         quinn::VarInt::from_u32(match purpose {
             Purpose::Replication | Purpose::Bulk => self.lanes_max.saturating_add(1),
             Purpose::Control | Purpose::Client => 1,
@@ -280,7 +258,7 @@ impl EndpointOptions {
 }
 
 /// Closes a connection whose first frame is not part of a handshake.
-fn wrong(quinn: &quinn::Connection, error: WireError) -> HandshakeError {
+fn close_malformed(quinn: &quinn::Connection, error: WireError) -> HandshakeError {
     let reason = CloseReason::Wire(error);
     quinn.close(reason.code(), reason.to_string().as_bytes());
     HandshakeError::Wire(error)
@@ -290,12 +268,12 @@ fn ended(reason: CloseReason) -> HandshakeError {
     HandshakeError::Ended(reason)
 }
 
-/// The certificate that the other side showed.
+/// The peer's leaf certificate.
 pub(crate) fn certificate_of(quinn: &quinn::Connection) -> Option<PeerCertificate> {
     PeerCertificate::parse(chain_of(quinn)?.first()?)
 }
 
-/// The chain that the other side showed, its own certificate first.
+/// The peer's certificate chain, starting with the leaf.
 pub(crate) fn chain_of(quinn: &quinn::Connection) -> Option<Vec<CertificateDer<'static>>> {
     quinn.peer_identity()?.downcast().ok().map(|chain| *chain)
 }

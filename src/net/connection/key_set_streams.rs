@@ -24,7 +24,6 @@ use tokio::task::JoinSet;
 
 use super::lanes::{TaskResult, read, write_reason};
 use crate::connection::handle::{ConnectionInner, FrameHandler, Lane, LaneStream};
-use crate::socket::backlog;
 
 /// The state that all readers of key set streams share.
 #[derive(Default)]
@@ -158,7 +157,6 @@ async fn write_all(
         if let Err(error) = waited.await {
             return TaskResult::Failed(write_reason(&shared, error));
         }
-        backlog::gather().await;
         shared.take_ready_lanes(&mut ready_lanes);
         let written = poll_fn(|cx| {
             for lane in ready_lanes.drain(..) {

@@ -17,7 +17,6 @@ use tokio::task::JoinSet;
 use crate::connection::error::CloseReason;
 use crate::connection::handle::{ConnectionInner, FrameHandler, Lane, LaneStream};
 use crate::connection::key_set_streams::{FrameBatch, KeySetStreams};
-use crate::socket::backlog;
 
 /// The frames that are delivered before the reader yields to other connections and timers.
 const TURN_FRAMES_MAX: usize = 256;
@@ -147,7 +146,6 @@ async fn write(shared: Rc<ConnectionInner>, mut send: SendStream) -> TaskResult 
     let mut chunks = Vec::new();
     loop {
         poll_fn(|cx| shared.poll_queued(cx)).await;
-        backlog::gather().await;
         shared.take_queued(Lane::Control, &mut chunks);
         let bytes = chunks.iter().map(Bytes::len).sum();
         if let Err(error) = write_chunks(&shared, &mut send, &mut chunks).await {

@@ -17,8 +17,9 @@ use rustls::CipherSuite;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::tls13::{Hkdf, OkmBlock};
 use socket2::{Domain, Protocol, Socket, Type};
+use tandem_protocol::overload::OVERLOAD;
 
-use crate::admission::dial_mode::Patience;
+use crate::admission::dial_mode::DialMode;
 use crate::endpoint::EndpointOptions;
 
 /// The default idle timeout.
@@ -39,10 +40,6 @@ const CLIENT_IDLE_TIMEOUT_FACTOR: u32 = 10;
 /// The RTT estimate before the first sample. A lost handshake packet is retransmitted after three
 /// times this estimate.
 const INITIAL_RTT: Duration = Duration::from_millis(10);
-
-/// As `INITIAL_RTT`, where many dial. Packets that are only late would be repeated otherwise, and
-/// each costs both sides time.
-const INITIAL_RTT_PATIENT: Duration = Duration::from_millis(300);
 
 /// The maximum ACK delay. QUIC's default of 25 ms would delay every retransmission.
 const ACK_DELAY_MAX: Duration = Duration::from_millis(2);
@@ -108,7 +105,7 @@ pub(crate) struct ConnectionProfile {
     pub(crate) remote: SocketAddr,
     /// One side is a client, or may be one.
     pub(crate) client: bool,
-    pub(crate) patience: Patience,
+    pub(crate) mode: DialMode,
     /// The number of streams that the peer may open initially.
     pub(crate) streams: u32,
     /// This side sends keepalives.
@@ -119,8 +116,6 @@ impl ConnectionProfile {
     /// The transport parameters.
     pub(crate) fn settings(self, options: &EndpointOptions) -> Arc<TransportConfig> {
         let mut packets = MtuDiscoveryConfig::default();
-        // A connection that is made in a crowd keeps the smallest packets, and sends no probe.
-        let is_calm = self.patience == Patience::Brief;
         let packet_bytes_max = match (self.client, self.remote.ip().is_loopback()) {
             (false, _) => options.packet_bytes_max,
             (true, true) => {
@@ -137,9 +132,9 @@ impl ConnectionProfile {
             true => (KEEP_ALIVE_CLIENT, options.silence_max * CLIENT_IDLE_TIMEOUT_FACTOR),
             false => (KEEP_ALIVE, options.silence_max),
         };
-        let initial_rtt = match self.patience {
-            Patience::Brief => INITIAL_RTT,
-            Patience::Long { .. } => INITIAL_RTT_PATIENT,
+        let initial_rtt = match self.mode {
+            DialMode::Quick => INITIAL_RTT,
+            DialMode::Queued { .. } => OVERLOAD.dial.queued_initial_rtt.into(),
         };
         let mut acks = AckFrequencyConfig::default();
         let mut config = TransportConfig::default();
@@ -160,7 +155,7 @@ impl ConnectionProfile {
             .initial_rtt(initial_rtt)
             .ack_frequency_config(Some(acks))
             .initial_mtu(options.mtu)
-            .mtu_discovery_config(is_calm.then_some(packets))
+            .mtu_discovery_config(Some(packets))
             .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
             .receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES))
             .send_window(SEND_WINDOW_BYTES)

@@ -1,6 +1,5 @@
 //! The socket under a QUIC endpoint: UDP in production, or an in-memory network in test builds.
 
-pub(crate) mod backlog;
 #[cfg(feature = "hooks")]
 pub mod memory;
 pub(crate) mod send_batch;

@@ -11,10 +11,8 @@ use std::task::{Context, Poll, ready};
 
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
-use tandem_os::scheduler;
 
-use super::backlog;
-use crate::connection::quic_config as transport;
+use crate::connection::quic_config;
 use crate::socket::send_batch::SendBatcher;
 
 /// A socket, and the runtime for its endpoint's tasks.
@@ -34,7 +32,7 @@ pub(crate) fn bind(address: SocketAddr, packet_bytes_max: u16) -> io::Result<Bou
     if let Some(bound) = super::memory::bind(address) {
         return bound;
     }
-    let io = transport::bind(address)?;
+    let io = quic_config::bind(address)?;
     let state = UdpSocketState::new((&io).into())?;
     let batcher = SendBatcher::new(io, address.ip())?;
     let (sent, is_busy, is_full) = Default::default();
@@ -46,8 +44,8 @@ pub(crate) fn bind(address: SocketAddr, packet_bytes_max: u16) -> io::Result<Bou
 /// The largest datagram that generic receive offload (GRO) produces (`GRO_LEGACY_MAX_SIZE`).
 const GRO_BYTES_MAX: usize = 64 << 10;
 
-/// After so many bytes in large sends, the thread gives way and reads what has arrived. Otherwise
-/// small requests would wait until a large value is sent completely.
+/// After this many bytes in large sends, a sender yields so that the socket is read. Otherwise small
+/// requests would wait until a large value has been sent completely.
 const BURST_BYTES_MAX: usize = 48 << 10;
 const LARGE_SEND_BYTES: usize = 12_000;
 
@@ -97,7 +95,7 @@ impl UdpPoller for WritablePoller {
         let WritablePoller { socket, writable } = self.get_mut();
         if socket.sent.load(Relaxed) >= BURST_BYTES_MAX {
             socket.sent.store(0, Relaxed);
-            scheduler::give_way();
+
             // The runtime wakes this task after it has polled its sockets.
             ready!(pin!(tokio::task::yield_now()).poll(cx));
         }
@@ -129,8 +127,6 @@ impl AsyncUdpSocket for BatchingUdpSocket {
         bufs: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        backlog::note(false);
-        backlog::note_deep(false);
         let mut count = 0;
         while count == 0 {
             let mut ready = ready!(self.batcher.io().poll_read_ready(cx))?;
@@ -141,8 +137,6 @@ impl AsyncUdpSocket for BatchingUdpSocket {
                 if count < bufs.len() { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
             });
         }
-        backlog::note(count > 1);
-        backlog::note_deep(count == bufs.len());
         self.is_busy.store(count > 1, Relaxed);
         Poll::Ready(Ok(count))
     }
@@ -177,7 +171,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_receive_buffer_fits_the_largest_gro_datagram() {
-        for largest in [1_200, transport::PACKET_BYTES_MAX] {
+        for largest in [1_200, quic_config::PACKET_BYTES_MAX] {
             let any = SocketAddr::from(([127, 0, 0, 1], 0));
             let segments = bind(any, largest).expect("a free port").socket.max_receive_segments();
             let largest = usize::from(largest);

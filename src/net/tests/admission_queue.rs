@@ -1,6 +1,6 @@
-//! Goal: diallers are admitted in the order that `admission` describes, and a dialler
-//! proves its address only while handshakes do not end.
-//! Method: real first packets arrive at a door that the test opens by hand. It begins no handshake.
+//! Goal: dials are admitted in the order that `admission::queue` describes, and addresses are
+//! validated only while handshakes stall.
+//! Method: real initial packets arrive at a queue that the test drives. No handshake is started.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -10,21 +10,21 @@ use tandem_protocol::identity::NODE_NAME;
 use tandem_protocol::time::Span;
 
 use super::fixture::*;
-use crate::admission::queue::Door;
+use crate::admission::queue::AdmissionQueue;
 use crate::tls::verifier::RejectionRecorder;
 use crate::*;
 
-/// A door, and the endpoints on both sides of it.
-struct Lines {
-    door: Door,
+/// An admission queue, and a server and a client endpoint that feed it.
+struct QueueFixture {
+    queue: AdmissionQueue,
     server: quinn::Endpoint,
     client: quinn::Endpoint,
     config: quinn::ClientConfig,
     dials: Vec<quinn::Connecting>,
 }
 
-impl Lines {
-    fn new(options: EndpointOptions) -> Lines {
+impl QueueFixture {
+    fn new(options: EndpointOptions) -> QueueFixture {
         let (authority, rejections) =
             (TestCa::new("demo"), || RejectionRecorder::new(String::new()));
         let tls =
@@ -34,8 +34,8 @@ impl Lines {
         let tls =
             authority.credentials(CLIENT).client_config(rejections()).expect("a configuration");
         let tls = Arc::new(QuicClientConfig::try_from(tls).expect("QUIC's suite"));
-        Lines {
-            door: Door::new(Rc::new(options)),
+        QueueFixture {
+            queue: AdmissionQueue::new(Rc::new(options)),
             server: server.expect("a free port"),
             client: quinn::Endpoint::client(loopback()).expect("a free port"),
             config: quinn::ClientConfig::new(tls),
@@ -43,68 +43,69 @@ impl Lines {
         }
     }
 
-    /// Returns whether the dialler may wait.
-    async fn dial(&mut self, patience: Patience) -> bool {
+    /// Returns whether the dial was queued.
+    async fn dial(&mut self, mode: DialMode) -> bool {
         let (mut config, address) = (self.config.clone(), self.server.local_addr());
-        patience.tell(&mut config);
+        mode.announce(&mut config);
         let dial = self.client.connect_with(config, address.expect("it is bound"), NODE_NAME);
         self.dials.push(dial.expect("a good address"));
         self.receive().await
     }
 
     async fn receive(&mut self) -> bool {
-        self.door.receive(self.server.accept().await.expect("it is open"), false, 0)
+        self.queue.offer(self.server.accept().await.expect("it is open"), false, 0)
     }
 }
 
 /// Waits differ by more than the test takes.
-fn waited(seconds: u64) -> Patience {
-    Patience::Long { waited: Span::from_millis(seconds * 1_000) }
+fn waited(seconds: u64) -> DialMode {
+    DialMode::Queued { waited: Span::from_millis(seconds * 1_000) }
 }
 
 #[test]
-fn the_longest_wait_goes_first_and_brief_diallers_have_their_turn() {
+fn the_longest_wait_is_first_and_quick_dials_are_interleaved() {
     on_one_thread(async {
-        let mut lines = Lines::new(EndpointOptions::default());
-        for patience in [waited(15), waited(60), Patience::Brief, waited(0), waited(45)] {
-            assert!(lines.dial(patience).await);
+        let mut fixture = QueueFixture::new(EndpointOptions::default());
+        for mode in [waited(15), waited(60), DialMode::Quick, waited(0), waited(45)] {
+            assert!(fixture.dial(mode).await);
         }
-        let order = std::iter::from_fn(|| lines.door.next()).map(|(it, _)| Patience::of(&it));
-        let expected = [waited(60), waited(45), waited(15), Patience::Brief, waited(0)];
+        let order = std::iter::from_fn(|| fixture.queue.next()).map(|(it, _)| DialMode::of(&it));
+        let expected = [waited(60), waited(45), waited(15), DialMode::Quick, waited(0)];
         assert_eq!(order.collect::<Vec<_>>(), expected);
     });
 }
 
 #[test]
-fn few_brief_diallers_wait_beside_a_crowd() {
+fn few_quick_dials_are_queued_during_a_storm() {
     on_one_thread(async {
-        let mut lines = Lines::new(EndpointOptions::default());
+        let mut fixture = QueueFixture::new(EndpointOptions::default());
         for _ in 0..40 {
-            assert!(lines.dial(waited(0)).await);
+            assert!(fixture.dial(waited(0)).await);
         }
         for number in 0..5 {
-            assert_eq!(lines.dial(Patience::Brief).await, number < 4, "number {number}");
+            assert_eq!(fixture.dial(DialMode::Quick).await, number < 4, "number {number}");
         }
     });
 }
 
 #[test]
-fn a_dialler_that_waits_proves_its_address_once_handshakes_stall() {
+fn a_queued_dial_must_validate_its_address_once_handshakes_stall() {
     on_one_thread(async {
-        let mut lines = Lines::new(EndpointOptions { handshakes_max: 2, ..Default::default() });
+        let mut fixture =
+            QueueFixture::new(EndpointOptions { handshakes_max: 2, ..Default::default() });
         for seconds in [45, 15] {
-            assert!(lines.dial(waited(seconds)).await);
+            assert!(fixture.dial(waited(seconds)).await);
         }
-        let (first, _place) = lines.door.next().expect("capacity is available");
+        let (first, _permit) = fixture.queue.next().expect("capacity is available");
         assert!(!first.remote_address_validated());
-        assert!(lines.door.next().is_none(), "the second is asked for a proof");
+        assert!(fixture.queue.next().is_none(), "the second is asked for a proof");
         let second = loop {
-            lines.receive().await;
-            if let Some((second, _)) = lines.door.next() {
+            fixture.receive().await;
+            if let Some((second, _)) = fixture.queue.next() {
                 break second;
             }
         };
         assert!(second.remote_address_validated());
-        assert_eq!(Patience::of(&second), waited(15));
+        assert_eq!(DialMode::of(&second), waited(15));
     });
 }

@@ -19,7 +19,7 @@ use tandem_protocol::wire::{HelloRefusal, Kind, WireError};
 use tokio::task::JoinSet;
 
 use super::fixture::*;
-use crate::admission::queue::Door;
+use crate::admission::queue::AdmissionQueue;
 use crate::tls::verifier::RejectionRecorder;
 use crate::*;
 
@@ -395,9 +395,9 @@ fn dial_many(authority: &TestCa, address: SocketAddr, count: usize) -> JoinSet<b
     let dialler = Rc::new(dialler(authority.credentials(CLIENT), EndpointOptions::default()));
     let mut dials = JoinSet::new();
     for _ in 0..count {
-        let (dialler, patience) = (dialler.clone(), Patience::Long { waited: Span::ZERO });
+        let (dialler, mode) = (dialler.clone(), DialMode::Queued { waited: Span::ZERO });
         dials.spawn_local(async move {
-            dialler.dial_with(address, &identity(SERVER_1), client_hello(), patience).await.is_ok()
+            dialler.dial_with(address, &identity(SERVER_1), client_hello(), mode).await.is_ok()
         });
     }
     dials
@@ -411,12 +411,12 @@ fn waiting_diallers_are_admitted_one_at_a_time() {
         let server = bare_server(&authority);
         let _dials = dial_many(&authority, server.local_addr().expect("a bound socket"), 6);
         let options = EndpointOptions { handshakes_max: 2, ..EndpointOptions::default() };
-        let mut queue = Door::new(Rc::new(options));
+        let mut queue = AdmissionQueue::new(Rc::new(options));
         let mut waiting = 0;
         while waiting < 6 {
             let incoming = server.accept().await.expect("it is open");
             if incoming.remote_address_validated() {
-                assert!(queue.receive(incoming, false, 0));
+                assert!(queue.offer(incoming, false, 0));
                 waiting += 1;
             } else {
                 incoming.retry().expect("a first attempt");
@@ -453,13 +453,13 @@ fn a_queued_dial_times_out_once_its_handshake_stalls() {
         let handshake_time_max = Duration::from_millis(300);
         let options = EndpointOptions { handshake_time_max, ..EndpointOptions::default() };
         let dialler = dialler(authority.credentials(CLIENT), options);
-        let (expected, patience) = (identity(SERVER_1), Patience::Long { waited: Span::ZERO });
-        let dial = dialler.dial_with(address, &expected, client_hello(), patience);
+        let (expected, mode) = (identity(SERVER_1), DialMode::Queued { waited: Span::ZERO });
+        let dial = dialler.dial_with(address, &expected, client_hello(), mode);
         // The server does TLS, and never answers the `Hello`.
         let accept = async { server.accept().await.expect("it is open").accept() };
         let both = async { tokio::join!(dial, accept) };
         let ended = tokio::time::timeout(Duration::from_secs(14), both).await;
-        let (dialled, _accepted) = ended.expect("it ends before the time for the line is over");
+        let (dialled, _accepted) = ended.expect("it ends before the timeout of a queued dial");
         assert_eq!(dialled.err(), Some(HandshakeError::TimedOut));
     });
 }

@@ -160,7 +160,7 @@ fn the_reason_for_a_refused_renewal_is_logged_once() {
 fn files_behind_a_replaced_symlink_are_read_again() {
     let authority = TestCa::new("demo");
     let scratch = ScratchDirectory::new();
-    let place = |directory: &str, leaf: &TestLeaf| {
+    let permit = |directory: &str, leaf: &TestLeaf| {
         fs::create_dir(scratch.path(directory)).expect("a directory");
         let write = |name: &str, text: &str| {
             fs::write(scratch.path(directory).join(name), text).expect("a temporary file");
@@ -172,7 +172,7 @@ fn files_behind_a_replaced_symlink_are_read_again() {
         symlink(directory, scratch.path("..new")).expect("a link");
         fs::rename(scratch.path("..new"), scratch.path("..data")).expect("the same directory");
     };
-    place("..1", &authority.leaf(SERVER_1, 2_100));
+    permit("..1", &authority.leaf(SERVER_1, 2_100));
     let file = |name: &str| -> PathBuf {
         symlink(PathBuf::from("..data").join(name), scratch.path(name)).expect("a link");
         scratch.path(name)
@@ -181,7 +181,7 @@ fn files_behind_a_replaced_symlink_are_read_again() {
         PemFiles { authority: file("ca.crt"), certificate: file("tls.crt"), key: file("tls.key") };
     let (live, mut polled) = PolledCredentials::begin(files).expect("good credentials");
     let before = live.now().facts();
-    place("..2", &authority.leaf(SERVER_1, 2_101));
+    permit("..2", &authority.leaf(SERVER_1, 2_101));
     while polled.poll(false) == PollResult::Changing {}
     assert_ne!(live.now().facts(), before);
 }

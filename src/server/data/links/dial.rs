@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use tandem_config::Party;
 use tandem_net::{
-    self as net, CloseReason, Connection, Endpoint, FrameHandler, Patience, SendError,
+    self as net, CloseReason, Connection, Endpoint, FrameHandler,  SendError,
 };
 use tandem_os::clock;
 use tandem_protocol::identity::{Identity, PartyRole};
@@ -116,7 +116,7 @@ pub async fn keep_control_link(
         let hello = hello(cluster, Purpose::Control, from, worker, None);
         let addresses = plan.book.find_all(Party::Meta);
         let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-        match endpoint.dial_any(&addresses, &plan.meta_identity, hello, Patience::Brief).await {
+        match endpoint.dial_any(&addresses, &plan.meta_identity, hello).await {
             Ok(connection) => {
                 (reported, reported_revocation) = (false, None);
                 backoff = Backoff::new();
@@ -287,7 +287,7 @@ async fn try_dial_peer(driver: &Driver, peer: Member, purpose: Purpose) -> Resul
     match driver.with(|_, shell| shell.plan().book.name_for_loopback(peer.server, address)) {
         Some(name) => {
             let name = name.to_string();
-            endpoint.dial_name(&name, &identity, hello, Patience::Brief).await.context(name)
+            endpoint.dial_name(&name, &identity, hello).await.context(name)
         }
         None => endpoint.dial(address, &identity, hello).await.context(address),
     }
