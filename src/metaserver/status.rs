@@ -34,6 +34,7 @@ impl Reporter<'_> {
         let state = self.state;
         Some(match request {
             ClusterRequest::View => ClusterAnswer::View(state.ledger.view()),
+            ClusterRequest::Ping => ClusterAnswer::Noted,
             ClusterRequest::Status => ClusterAnswer::Status(Box::new(self.status())),
             ClusterRequest::Overview => ClusterAnswer::Overview(Box::new(self.overview())),
             ClusterRequest::Space => ClusterAnswer::Space(self.placement.usage().spaces()),

@@ -58,8 +58,10 @@ impl Keepalive {
 }
 
 fn ping(connection: &Connection) {
+    let features = connection.ack().features;
+    let Some(request) = wire::compat::request_for(features, &ClusterRequest::Ping) else { return };
     // A closed connection is reported by its own task.
     let _ = connection.send(Lane::Control, |buffer, limits| {
-        wire::encode_cluster_request(buffer, limits, PING_ID, &ClusterRequest::OwnSpace)
+        wire::encode_cluster_request(buffer, limits, PING_ID, &request)
     });
 }

@@ -83,6 +83,7 @@ impl MetaServer {
         let cx = &mut context!(self, now);
         match request {
             ClusterRequest::View
+            | ClusterRequest::Ping
             | ClusterRequest::Status
             | ClusterRequest::Overview
             | ClusterRequest::Space

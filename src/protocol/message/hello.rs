@@ -116,6 +116,9 @@ pub const FEATURE_SET_SIZES: u64 = 1 << 27;
 /// `ClusterRequest::LostWrites` and `ClusterRequest::SetMembership`.
 pub const FEATURE_COMMANDS: u64 = 1 << 28;
 
+/// A server or metaserver that accepts `ClusterRequest::Ping`.
+pub const FEATURE_PING: u64 = 1 << 29;
+
 /// The features that this build has beyond the oldest version.
 pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_DISKS
@@ -145,7 +148,8 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_SETTINGS
     | FEATURE_SET_SIZES
     | FEATURE_STRICT_UPDATES
-    | FEATURE_COMMANDS;
+    | FEATURE_COMMANDS
+    | FEATURE_PING;
 
 /// The first frame on every connection, from the side that dialled. The other side answers with
 /// `HelloAck`; before that the link does not count as up.

@@ -86,6 +86,8 @@ pub enum ClusterRequest {
     /// Removes, forbids or allows a server. Repeat the request until the answer is
     /// `Moving { left: 0 }`. Administrators only.
     SetMembership { server: ServerId, membership: Membership },
+    /// Checks that the peer is alive. The answer is `Noted`.
+    Ping,
 }
 
 /// The process that serves a `ClusterRequest`.
@@ -105,7 +107,7 @@ impl ClusterRequest {
     #[must_use]
     pub fn target(&self) -> Target {
         match *self {
-            ClusterRequest::View => Target::Any,
+            ClusterRequest::View | ClusterRequest::Ping => Target::Any,
             ClusterRequest::AwaitFailover { .. } => Target::Server,
             ClusterRequest::Lifetimes { set } | ClusterRequest::Fate { set, .. } => {
                 Target::Primary(set)
@@ -129,6 +131,7 @@ impl ClusterRequest {
     fn class(&self) -> Class {
         match self {
             ClusterRequest::View
+            | ClusterRequest::Ping
             | ClusterRequest::Status
             | ClusterRequest::Overview
             | ClusterRequest::Space

@@ -192,6 +192,10 @@ impl FrameHandler for ClientRequestReader {
         let id = frame.request;
         let request = wire::decode_cluster_request(frame).map_err(CloseReason::Wire)?;
         let request = wire::compat::upgrade_cluster_request(request);
+        if request == ClusterRequest::Ping {
+            answer(&self.connection, id, ClusterAnswer::Noted);
+            return Ok(());
+        }
         if request == ClusterRequest::View {
             let view = View::clone(&self.view.load());
             answer(&self.connection, id, ClusterAnswer::View(view));

@@ -12,9 +12,9 @@ use crate::message::{
     FEATURE_CLOCK_RELAY, FEATURE_COMMANDS, FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN,
     FEATURE_EARLY, FEATURE_ELASTIC, FEATURE_FAILOVER_POLL, FEATURE_HISTORIES, FEATURE_IDLE,
     FEATURE_KEYS, FEATURE_LIFETIMES, FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_OVERVIEW,
-    FEATURE_PATIENCE, FEATURE_POINTS, FEATURE_RAISE, FEATURE_RESTART, FEATURE_SET_SIZES,
-    FEATURE_SETTINGS, FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_WATCHES,
-    MoveCommand, PeerMessage, ToMeta, ToServer,
+    FEATURE_PATIENCE, FEATURE_PING, FEATURE_POINTS, FEATURE_RAISE, FEATURE_RESTART,
+    FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS,
+    FEATURE_WATCHES, MoveCommand, PeerMessage, ToMeta, ToServer,
 };
 use crate::types::Op;
 
@@ -137,6 +137,10 @@ pub fn request_for(features: u64, request: &ClusterRequest) -> Option<Cow<'_, Cl
         }
         ClusterRequest::Credentials if features & FEATURE_CREDENTIALS == 0 => None,
         ClusterRequest::RaiseRevisions { .. } if features & FEATURE_RAISE == 0 => None,
+        // Every version answers or refuses this request in a few bytes.
+        ClusterRequest::Ping if features & FEATURE_PING == 0 => {
+            Some(Cow::Owned(ClusterRequest::OwnSpace))
+        }
         ClusterRequest::Overview if features & FEATURE_OVERVIEW == 0 => None,
         ClusterRequest::Settings(_) if features & FEATURE_SETTINGS == 0 => None,
         ClusterRequest::Patience if features & FEATURE_PATIENCE == 0 => None,

@@ -195,6 +195,8 @@ fn a_client_of_the_first_version_gets_only_answers_that_it_knows() {
     assert_eq!(request_for(0, &fence).as_deref(), Some(&ClusterRequest::Fence { member }));
     assert_eq!(request_for(0, &ClusterRequest::Credentials), None);
     assert_eq!(request_for(0, &ClusterRequest::Overview), None);
+    let ping = |features| request_for(features, &ClusterRequest::Ping).map(|it| it.into_owned());
+    assert_eq!([0, FEATURES].map(ping), [ClusterRequest::OwnSpace, ClusterRequest::Ping].map(Some));
 }
 
 #[test]

@@ -231,6 +231,7 @@ impl ClientReader {
             {
                 return Ok(());
             }
+            ClusterRequest::Ping => ClusterAnswer::Noted,
             ClusterRequest::View | ClusterRequest::AwaitFailover { .. } => {
                 let view = self.driver.with(|_, shell| shell.view.clone());
                 ClusterAnswer::View((*view).clone())

@@ -7,9 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use tandem_config::Party;
-use tandem_net::{
-    self as net, CloseReason, Connection, Endpoint, FrameHandler,  SendError,
-};
+use tandem_net::{self as net, CloseReason, Connection, Endpoint, FrameHandler, SendError};
 use tandem_os::clock;
 use tandem_protocol::identity::{Identity, PartyRole};
 use tandem_protocol::message::FEATURES;

@@ -160,6 +160,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ("to_meta.old_copy_kept", Message::ToMeta(ToMeta::OldCopyKept(seal))),
         ("cluster_request.lost_writes", Message::ClusterRequest(ClusterRequest::LostWrites)),
         ("cluster_request.set_membership", Message::ClusterRequest(membership)),
+        ("cluster_request.ping", Message::ClusterRequest(ClusterRequest::Ping)),
     ];
     let requests = requests().into_iter().map(|(name, it)| (name, Message::Command(it)));
     let replies = replies().into_iter().map(|(name, it)| (name, Message::Reply(it)));
