@@ -8,7 +8,7 @@
 //! use std::time::Duration;
 //!
 //! use tandem::client::{Client, ClientOptions, block_on};
-//! use crate::config::ClusterConfig;
+//! use tandem::config::ClusterConfig;
 //!
 //! fn main() -> Result<(), Box<dyn std::error::Error>> {
 //!     // "app" is the name of a [[client]] section in cluster.toml.

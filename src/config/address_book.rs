@@ -1,12 +1,12 @@
 //! Looks up the current addresses of a cluster's processes, which may move while this process runs.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tandem_protocol::types::ServerId;
 
-use super::{Address, ClusterConfig, Stamp};
+use super::{Address, ClusterConfig, ConfigFile};
 
 /// A process whose address can be looked up in an [`AddressBook`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -22,23 +22,13 @@ pub enum Party {
 /// The addresses in a `cluster.toml`. The file is reloaded when it changes.
 #[derive(Debug)]
 pub struct AddressBook {
-    path: PathBuf,
-    known: Mutex<LoadedConfig>,
-}
-
-#[derive(Debug)]
-struct LoadedConfig {
-    /// The stamp of the file when it was last read.
-    stamp: Option<Stamp>,
-    config: ClusterConfig,
+    file: Mutex<ConfigFile>,
 }
 
 impl AddressBook {
     #[must_use]
     pub fn new(config: &ClusterConfig) -> AddressBook {
-        let path = config.path().to_path_buf();
-        let known = LoadedConfig { stamp: Stamp::of(&path), config: config.clone() };
-        AddressBook { path, known: Mutex::new(known) }
+        AddressBook { file: Mutex::new(ConfigFile::new(config)) }
     }
 
     /// The advertised address of `party`, or `None` if it is not listed. If the file has become
@@ -51,10 +41,10 @@ impl AddressBook {
     /// Like [`find`](Self::find), but includes standby metaservers. Only the active one responds.
     #[must_use]
     pub fn find_all(&self, party: Party) -> Vec<Address> {
-        let known = self.current();
-        let addresses = known.config.addresses();
+        let file = self.current();
+        let addresses = file.config().addresses();
         let metaservers = || {
-            let standbys = known.config.standbys().iter().map(|it| &it.addresses);
+            let standbys = file.config().standbys().iter().map(|it| &it.addresses);
             std::iter::once(&addresses.meta).chain(standbys)
         };
         match party {
@@ -74,24 +64,19 @@ impl AddressBook {
         if !advertised.ip().is_loopback() {
             return None;
         }
-        let known = self.current();
-        let listed = &known.config.addresses().servers.get(&id)?.advertise;
+        let file = self.current();
+        let listed = &file.config().addresses().servers.get(&id)?.advertise;
         listed.iter().find(|it| it.may_be_remote_name() && it.port() == advertised.port()).cloned()
     }
 
     /// The configuration, reloaded if the file has changed.
-    fn current(&self) -> MutexGuard<'_, LoadedConfig> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let stamp = Stamp::of(&self.path);
-        if stamp.is_some() && stamp != known.stamp {
-            known.stamp = stamp;
-            if let Ok(config) = ClusterConfig::load(&self.path)
-                && config.name() == known.config.name()
-            {
-                known.config = config;
-            }
+    fn current(&self) -> MutexGuard<'_, ConfigFile> {
+        let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        if file.has_changed() {
+            // After an error, the previous addresses stay in use.
+            let _ = file.reload();
         }
-        known
+        file
     }
 }
 

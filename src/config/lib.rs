@@ -7,6 +7,7 @@
 mod access;
 mod address;
 mod address_book;
+mod config_file;
 mod conflicts;
 mod elastic;
 mod error;
@@ -15,7 +16,6 @@ mod example;
 mod keys;
 mod parse;
 mod section;
-mod stamp;
 #[cfg(test)]
 mod tests;
 
@@ -27,13 +27,13 @@ use std::path::{Path, PathBuf};
 
 pub use address::Address;
 pub use address_book::{AddressBook, Party};
+#[doc(hidden)]
+pub use config_file::{ConfigFile, Stamp};
 pub use error::ConfigError;
 pub use etcd::{Etcd, Standby};
 pub use example::loopback_example;
 #[doc(hidden)]
 pub use section::bytes_of;
-#[doc(hidden)]
-pub use stamp::Stamp;
 
 use tandem_protocol::identity::{Identity, META_ID, PartyRole};
 use tandem_protocol::limits;

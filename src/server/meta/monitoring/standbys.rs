@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use tandem_config::{ClusterConfig, Stamp};
+use tandem_config::{ClusterConfig, ConfigFile};
 use tandem_os::clock;
 use tandem_protocol::message::{MetaserverState, MetaserverStatus};
 use tandem_protocol::time::{Span, Time};
@@ -136,16 +136,13 @@ fn stay_registered(
 
 /// Follows the registry, etcd's alarm and the `[[standby]]` sections until the process ends.
 fn follow(registry: &StandbyRegistry, config: &ClusterConfig, known: &Mutex<StandbyState>) {
-    let (mut loaded, mut is_failing) = (None, false);
+    // `config` dates from the start of the process, so the first round always reloads.
+    let (mut file, mut is_first, mut is_failing) = (ConfigFile::new(config), true, false);
     let mut alarm_due = clock::now();
     loop {
-        let current = Stamp::of(config.path());
         // An invalid file changes nothing. `file_watcher` reports it.
-        if std::mem::replace(&mut loaded, current) != current
-            && let Ok(file) = ClusterConfig::load(config.path())
-            && file.name() == config.name()
-        {
-            lock(known).listed = listed(&file);
+        if (std::mem::take(&mut is_first) || file.has_changed()) && file.reload().is_ok() {
+            lock(known).listed = listed(file.config());
         }
         let outcome = registry.list();
         if let Some(error) = outcome.as_ref().err().filter(|_| !is_failing) {

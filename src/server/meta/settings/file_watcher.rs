@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tandem_config::{ClusterConfig, Stamp};
+use tandem_config::{ClusterConfig, ConfigFile, Stamp};
 use tandem_metaserver::effect::{MetaInput, SettingsCause};
 use tandem_protocol::settings::{Difference, FileOrigin, SettingsFile};
 use tandem_protocol::types::ServerId;
@@ -32,15 +32,9 @@ const LOGGED_MAX: usize = 50;
 pub struct FileWatcher {
     driver: Driver,
     metaserver: u64,
-    last: Rc<RefCell<LastRead>>,
+    file: Rc<RefCell<ConfigFile>>,
     /// The spawner gets a new file first, because the machine may ask it for a new server at once.
     spawner: mpsc::UnboundedSender<ClusterConfig>,
-}
-
-struct LastRead {
-    stamp: Option<Stamp>,
-    /// The last valid content.
-    config: ClusterConfig,
 }
 
 impl FileWatcher {
@@ -54,9 +48,8 @@ impl FileWatcher {
         // A state directory that is moved to another machine finds a different file there.
         let machine = std::fs::read("/etc/machine-id").unwrap_or_default();
         let metaserver = xxh3_64(&[reset_seed, &machine].concat());
-        let last = LastRead { stamp: Stamp::of(config.path()), config: config.clone() };
-        let watcher =
-            FileWatcher { driver, metaserver, last: Rc::new(RefCell::new(last)), spawner };
+        let file = Rc::new(RefCell::new(ConfigFile::new(config)));
+        let watcher = FileWatcher { driver, metaserver, file, spawner };
         let loaded = watcher.load();
         // The content from the start of the process is outdated. It must not become the baseline,
         // and serves only where there are no settings yet.
@@ -72,13 +65,13 @@ impl FileWatcher {
 
     /// Polls the file until the process exits.
     pub async fn watch(self) {
-        let path = self.last.borrow().config.path().to_owned();
+        let path = self.file.borrow().config().path().to_owned();
         let mut writer = OpenWriter::watch(&path);
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             writer.poll(&path);
             let stamp = self.stamp();
-            if stamp == self.last.borrow().stamp {
+            if !self.file.borrow().has_changed() {
                 continue;
             }
             for _ in 0..DEBOUNCES_MAX {
@@ -96,8 +89,8 @@ impl FileWatcher {
     /// Handles a server's connection. If the server was just added to the file, the state machine
     /// must learn that first.
     pub fn on_connect(&self, server: ServerId) {
-        let is_listed = || self.last.borrow().config.server(server).is_some();
-        if !is_listed() && self.stamp() != self.last.borrow().stamp {
+        let is_listed = || self.file.borrow().config().server(server).is_some();
+        if !is_listed() && self.file.borrow().has_changed() {
             self.reload();
         }
         if !is_listed() {
@@ -107,7 +100,7 @@ impl FileWatcher {
     }
 
     fn stamp(&self) -> Option<Stamp> {
-        Stamp::of(self.last.borrow().config.path())
+        Stamp::of(self.file.borrow().config().path())
     }
 
     fn reload(&self) {
@@ -120,23 +113,15 @@ impl FileWatcher {
 
     /// Reads the file. One that is invalid, missing or of another cluster changes nothing.
     fn load(&self) -> Result<(), String> {
-        let stamp = self.stamp();
-        let last = &mut *self.last.borrow_mut();
-        last.stamp = stamp;
-        let config = ClusterConfig::load(last.config.path()).map_err(|error| error.to_string())?;
-        if config.name() != last.config.name() {
-            let (path, name) = (config.path().display(), config.name());
-            return Err(format!("the cluster name in {path} has changed to '{name}'"));
-        }
+        self.file.borrow_mut().reload()?;
         // The supervisor's task runs until the process exits.
-        let _ = self.spawner.send(config.clone());
-        last.config = config;
+        let _ = self.spawner.send(self.file.borrow().config().clone());
         Ok(())
     }
 
     fn input(&self) -> MetaInput {
-        let LastRead { stamp, config } = &*self.last.borrow();
-        let modified_ms = stamp.map_or(0, |it| it.modified_ms);
+        let file = self.file.borrow();
+        let (config, modified_ms) = (file.config(), file.modified_ms());
         MetaInput::SettingsFile(Ok(Box::new(SettingsFile {
             origin: FileOrigin { metaserver: self.metaserver, modified_ms },
             settings: config.cluster_settings(),
