@@ -45,7 +45,7 @@ impl Dialler {
     ///
     /// `any_server` means that any other server would serve the caller equally well. Such a dial
     /// gives up at its first rejection if another dial is in progress, so that a client joins only
-    /// one admission queue for its view. Without this rule, a storm takes 12% longer.
+    /// one admission queue for its view. Without this rule, a storm takes 12% to 27% longer.
     ///
     /// # Errors
     /// The error of the last attempt.

@@ -221,15 +221,15 @@ mod tests {
             let (mut pool, mut dials) = (Pool::new(1), CountingTransport::default());
             pool.connect_any(&mut dials, &endpoint);
             pool.up(LinkId(1), None, Vec::new());
-            let (mut cluster_requests, (reply, mut outcome)) =
+            let (mut requests, (reply, mut outcome)) =
                 (ClusterRequests::new(endpoint), oneshot::channel());
             let revive = ClusterRequest::Revive { sets: Vec::new() };
-            pending.add(Time(0), revive, None, Time(9), reply);
-            pending.step(Time(0), &mut pool, &mut dials);
+            requests.add(Time(0), revive, None, Time(9), reply);
+            requests.step(Time(0), &mut pool, &mut dials);
             if answers {
-                pending.on_answer(1, ClusterAnswer::Noted, &mut dials);
+                requests.on_answer(1, ClusterAnswer::Noted, &mut dials);
             }
-            pending.on_down(Time(1), LinkId(1), "reset");
+            requests.on_down(Time(1), LinkId(1), "reset");
             let unknown = Err(AskError::Unknown { reason: "reset".to_owned() });
             assert_eq!(outcome.try_recv().ok(), answers.then_some(unknown));
         }
