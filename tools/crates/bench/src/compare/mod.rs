@@ -282,8 +282,8 @@ fn with_peers(bench: &BenchContext, options: &Options) -> Result<()> {
     let (failed, false_failovers) = (comparison.failed.get(), sut.false_failovers()?);
     if failed > 0 || false_failovers > 0 {
         eprintln!(
-            "{failed} measurements failed and have no figure; {false_failovers} servers were taken for \
-             dead and replaced: this machine has not enough time for what runs on it"
+            "{failed} measurements failed and have no figure; {false_failovers} servers were \
+             taken for dead and replaced: this machine has not enough time for what runs on it"
         );
     }
     if bench.output == Output::Text {

@@ -1,7 +1,7 @@
 //! Power cuts: all processes are killed at once, unsynced data is lost, and all processes restart.
 //!
 //! ```text
-//!   start -> crash point -> kill -9 of one or all -> start -> crash point -> power cut -> start ...
+//!   start -> crash point -> kill -9 of one or all -> start -> crash point -> power cut -> ...
 //! ```
 //!
 //! Most power cuts follow kills. A killed process leaves its writes in the page cache, where the
