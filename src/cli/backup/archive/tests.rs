@@ -92,7 +92,7 @@ fn filled(archive: &Path, cluster: &str, from: u64) -> SegmentWriter {
 /// An archive with a closed segment for each cluster, at 1,000 ms, 2,000 ms, and so on.
 fn archive(clusters: &[&str]) -> TempDir {
     let archive = TempDir::new().expect("a temporary directory");
-    lock(archive.path()).mark().ok().expect("writable");
+    lock(archive.path()).mark().expect("writable");
     for (number, cluster) in (1..).zip(clusters) {
         let is_last = number == clusters.len();
         let state = if is_last { State::Closed } else { State::Superseded };
@@ -116,8 +116,8 @@ fn lock(archive: &Path) -> Directory {
 /// Does what an archiver does at its start.
 fn start(archive: &Path, since: u64) {
     let directory = lock(archive);
-    retention::apply(&directory, T0 + since, &AtomicBool::new(false)).ok().expect("readable");
-    directory.mark().ok().expect("writable");
+    retention::apply(&directory, T0 + since, &AtomicBool::new(false)).expect("readable");
+    directory.mark().expect("writable");
 }
 
 fn segments(archive: &Path) -> Vec<Segment> {
@@ -398,7 +398,7 @@ fn a_deleted_log_fails_the_next_checkpoint() {
 fn a_segment_is_not_deleted_during_its_restore() {
     let archive = archive(&["a", "a"]);
     let oldest = Segment::list(archive.path()).expect("readable").remove(0);
-    let point = RecoveryPoint::new(archive.path(), Some(T0 + 1_200)).ok().expect("restorable");
+    let point = RecoveryPoint::new(archive.path(), Some(T0 + 1_200)).expect("restorable");
     assert!(oldest.delete().is_err() && oldest.log().exists());
     drop(point);
     oldest.delete().expect("no restore reads it");
