@@ -1,8 +1,8 @@
-//! The client's transport over the network: one connection for each link, and one stream for all
-//! its requests.
+//! The QUIC implementation of `Transport`: one connection per link, with one stream for all
+//! requests.
 //!
-//! The requests of one turn of the client's loop gather in their connection's buffer, and leave in
-//! one write when the loop waits again.
+//! The requests of one turn of the event loop accumulate in the connection's send queue, and are
+//! flushed in one write when the event loop yields.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -37,22 +37,23 @@ use crate::runtime::failover_polls::FAILOVER_POLL;
 /// retried.
 const QUEUE_BYTES_MAX: usize = 16 << 20;
 
-/// If one of several metaservers leaves a question unanswered for this long, another may be active.
-const SILENCE: Span = Span::from_millis(2_000);
+/// If one of several metaservers does not respond within this time, another one may have taken
+/// over.
+const STANDBY_TIMEOUT: Span = Span::from_millis(2_000);
 
-/// How long a client that ends waits for the other sides to learn of it.
-const FAREWELL_MAX: Duration = Duration::from_millis(100);
+/// How long a closing client waits until its peers have been notified.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The connections that are up, by link. They are few, and change rarely.
-type Links = Rc<RefCell<Vec<(LinkId, OpenLink)>>>;
+/// The established connections, sorted by link. There are few, and they rarely change.
+type OpenLinks = Rc<RefCell<Vec<(LinkId, OpenLink)>>>;
 
 struct OpenLink {
     connection: Connection,
     keepalive: Rc<Keepalive>,
 }
 
-/// Since when a question waits on a link.
-type Questions = Rc<RefCell<BTreeMap<LinkId, Time>>>;
+/// The send time of the oldest unanswered cluster request on each link.
+type UnansweredSince = Rc<RefCell<BTreeMap<LinkId, Time>>>;
 
 /// The options of a `ClientBuilder` that only this transport uses.
 #[derive(Clone, Debug)]
@@ -72,8 +73,8 @@ pub(crate) struct QuicTransport {
     limits: Limits,
     events: Events,
     dialler: Rc<Dialler>,
-    links: Links,
-    questions: Questions,
+    links: OpenLinks,
+    unanswered: UnansweredSince,
 }
 
 impl QuicTransport {
@@ -85,18 +86,26 @@ impl QuicTransport {
         events: Events,
     ) -> QuicTransport {
         let dialler = Rc::new(Dialler::new(random, events.overload.clone()));
-        // Twice this side's limit, plus the request that exceeded it: so this side never closes a
-        // connection for being slow.
-        let usual = EndpointOptions::default();
+        // Twice the limit above, plus the request that exceeds it, so that requests are refused as
+        // busy before the connection would be closed as too slow.
+        let defaults = EndpointOptions::default();
         let options = EndpointOptions {
-            packet_bytes_max: if quic.is_brief { usual.mtu } else { usual.packet_bytes_max },
+            packet_bytes_max: if quic.is_brief { defaults.mtu } else { defaults.packet_bytes_max },
             limits,
             queue_bytes_max: 2 * QUEUE_BYTES_MAX + limits.body_bytes_max(Kind::Request),
-            ..usual
+            ..defaults
         };
         let sockets = Rc::new(Sockets::new(credentials, options));
-        let (links, questions) = (Links::default(), Questions::default());
-        QuicTransport { options: Rc::new(quic), sockets, limits, events, dialler, links, questions }
+        let (links, unanswered) = (OpenLinks::default(), UnansweredSince::default());
+        QuicTransport {
+            options: Rc::new(quic),
+            sockets,
+            limits,
+            events,
+            dialler,
+            links,
+            unanswered,
+        }
     }
 }
 
@@ -105,7 +114,7 @@ fn find(links: &[(LinkId, OpenLink)], link: LinkId) -> Option<&OpenLink> {
     Some(&links[index].1)
 }
 
-fn note(links: &mut Vec<(LinkId, OpenLink)>, link: LinkId, open: OpenLink) {
+fn insert(links: &mut Vec<(LinkId, OpenLink)>, link: LinkId, open: OpenLink) {
     let index = links.partition_point(|(known, _)| *known < link);
     links.insert(index, (link, open));
 }
@@ -116,13 +125,14 @@ impl Transport for QuicTransport {
         let addresses = options.resolver.find(endpoint);
         let sockets = self.sockets.clone();
         let (events, links, endpoint) = (self.events.clone(), self.links.clone(), endpoint.clone());
-        let (dialler, questions) = (self.dialler.clone(), self.questions.clone());
+        let (dialler, unanswered) = (self.dialler.clone(), self.unanswered.clone());
         let names: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         tokio::task::spawn_local(async move {
             let (identity, address) = (&endpoint.identity, endpoint.address);
             let dial = async |mode| {
                 let dial_address = async |to| {
-                    // The hello names no incarnation. The answer names the one that was reached.
+                    // Accept any incarnation. The `HelloAck` names the incarnation that was
+                    // reached.
                     let hello = Hello { features: options.features, ..wire::client_hello(None) };
                     sockets.towards(to)?.dial_with(to, identity, hello, mode).await
                 };
@@ -131,24 +141,26 @@ impl Transport for QuicTransport {
                     _ => net::dial_names(&names, dial_address).await,
                 }
             };
-            let say = |error: &dyn Display| {
+            let describe = |error: &dyn Display| {
                 let names = names.join(" and ");
                 format!("{identity} at {names}: {error}")
             };
-            let shown = sockets.certificate();
+            let certificate = sockets.certificate();
             let dialled = dialler
-                .dial(address, peer.is_none(), dial, |error| events.on_dial_rejected(say(error)))
+                .dial(address, peer.is_none(), dial, |error| {
+                    events.on_dial_rejected(describe(error))
+                })
                 .await;
             let reason = match dialled {
-                // This server has an earlier version, and is not registered yet.
+                // The server has an older version, and is not registered yet.
                 Ok(connection) if peer.is_some() && connection.ack().from.is_none() => {
                     connection.close(CloseReason::Done);
-                    say(&HelloRefusal::NotReady)
+                    describe(&HelloRefusal::NotReady)
                 }
-                // Its incarnations and positions only look like those of the client's cluster.
+                // Its incarnations and positions must not be mistaken for those of this cluster.
                 Ok(connection) if is_of_other_cluster(connection.ack(), events.cluster.get()) => {
                     connection.close(CloseReason::Done);
-                    say(&format_args!(
+                    describe(&format_args!(
                         "the peer belongs to another cluster (ID {})",
                         connection.ack().cluster
                     ))
@@ -162,17 +174,17 @@ impl Transport for QuicTransport {
                     let keepalive = Rc::new(Keepalive::default());
                     let open =
                         OpenLink { connection: connection.clone(), keepalive: keepalive.clone() };
-                    note(&mut links.borrow_mut(), link, open);
+                    insert(&mut links.borrow_mut(), link, open);
                     events.push(Event::Up { link, peer: from, bases });
-                    let handler = Handler {
+                    let handler = ResponseHandler {
                         link,
                         events: events.clone(),
-                        questions: questions.clone(),
+                        unanswered: unanswered.clone(),
                         keepalive: keepalive.clone(),
                         connection: connection.clone(),
                     };
-                    // The link to a server that has not moved is kept through a cut, which saves
-                    // all clients a handshake after it.
+                    // Keep the link through a partition unless the server has moved. This avoids a
+                    // reconnect storm when the partition heals.
                     let on_silence = || {
                         events.on_silence();
                         from.is_some() && options.resolver.is_still_at(&endpoint, &addresses)
@@ -180,7 +192,7 @@ impl Transport for QuicTransport {
                     let reason = tokio::select! {
                         biased;
                         reason = connection.clone().run(handler) => reason,
-                        () = until_silent(link, &questions), if names.len() > 1 => {
+                        () = until_unanswered(link, &unanswered), if names.len() > 1 => {
                             CloseReason::TimedOut
                         }
                         () = keepalive.until_dead(&connection, &on_silence) => CloseReason::TimedOut,
@@ -191,14 +203,14 @@ impl Transport for QuicTransport {
                 Err(error) => {
                     // If the certificate was renewed during the dial, the next dial may succeed.
                     if let Some(reason) = error.revocation()
-                        && shown == sockets.certificate()
+                        && certificate == sockets.certificate()
                     {
                         events.on_revoked(reason);
                     }
-                    say(&error)
+                    describe(&error)
                 }
             };
-            questions.borrow_mut().remove(&link);
+            unanswered.borrow_mut().remove(&link);
             links.borrow_mut().retain(|(known, _)| *known != link);
             events.push(Event::Down { link, reason });
         });
@@ -234,7 +246,7 @@ impl Transport for QuicTransport {
             })
         };
         match sent {
-            // The task of a closed connection reports its end.
+            // A closed connection is reported by its own task.
             Ok(()) | Err(SendError::Closed(_)) => keepalive.on_sent(),
             Err(SendError::Frame(_) | SendError::DatagramTooLarge { .. }) => {
                 self.events.report(refused(too_large(request, &self.limits)));
@@ -257,7 +269,7 @@ impl Transport for QuicTransport {
         // A long poll is not expected to be answered soon.
         let is_awaited = id != FAILOVER_POLL;
         if is_awaited {
-            self.questions.borrow_mut().entry(link).or_insert_with(clock::now);
+            self.unanswered.borrow_mut().entry(link).or_insert_with(clock::now);
         }
         let sent = connection.send(Lane::Control, |buffer, limits| {
             wire::encode_cluster_request(buffer, limits, id, &request)
@@ -274,8 +286,8 @@ impl Transport for QuicTransport {
 
     async fn shutdown(&mut self) {
         for socket in self.sockets.bound() {
-            // A server that has not heard of it by then learns it from the silence.
-            let _ = tokio::time::timeout(FAREWELL_MAX, socket.shutdown()).await;
+            // A server that misses the notification runs into its idle timeout.
+            let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, socket.shutdown()).await;
         }
     }
 }
@@ -309,27 +321,27 @@ fn too_large(request: &Request, limits: &Limits) -> Refusal {
     }
 }
 
-/// Waits until a question on `link` was left unanswered for too long.
-async fn until_silent(link: LinkId, questions: &Questions) {
+/// Waits until a cluster request on `link` has been unanswered for `STANDBY_TIMEOUT`.
+async fn until_unanswered(link: LinkId, unanswered: &UnansweredSince) {
     let is_late = || {
-        let asked = questions.borrow().get(&link).copied();
-        asked.is_some_and(|it| clock::now().since(it) > SILENCE)
+        let asked = unanswered.borrow().get(&link).copied();
+        asked.is_some_and(|it| clock::now().since(it) > STANDBY_TIMEOUT)
     };
     while !is_late() {
-        tokio::time::sleep(SILENCE.scaled(1, 4).into()).await;
+        tokio::time::sleep(STANDBY_TIMEOUT.scaled(1, 4).into()).await;
     }
 }
 
-/// Reports what arrives on a link.
-struct Handler {
+/// Decodes the frames of a link, and reports them to the event loop.
+struct ResponseHandler {
     link: LinkId,
     events: Events,
-    questions: Questions,
+    unanswered: UnansweredSince,
     keepalive: Rc<Keepalive>,
     connection: Connection,
 }
 
-impl FrameHandler for Handler {
+impl FrameHandler for ResponseHandler {
     fn on_frame(&mut self, _: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let (link, id) = (self.link, frame.request);
         if id == PING_ID {
@@ -359,7 +371,7 @@ impl FrameHandler for Handler {
             }
             Kind::ClusterAnswer => {
                 let answer = wire::decode_cluster_answer(frame).map_err(CloseReason::Wire)?;
-                self.questions.borrow_mut().remove(&link);
+                self.unanswered.borrow_mut().remove(&link);
                 self.events.answer(link, id, answer);
             }
             Kind::Hello

@@ -1,4 +1,4 @@
-//! Commands from handles to the client's loop, and the mailbox in which they wait.
+//! The queue of commands from the API's handles, on any thread, to the event loop.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -71,19 +71,19 @@ pub(crate) enum Command {
     Close {
         slot: SessionSlot,
     },
-    /// Asks the primary of `set`; without one, the metaserver.
+    /// A cluster request for the primary of `set`, or for the metaserver if `set` is `None`.
     Ask {
         request: ClusterRequest,
         set: Option<KeySet>,
         by: Time,
         reply: AskReply,
     },
-    /// The newest view that the client knows, as soon as it knows any.
+    /// Returns the client's current view. Waits if the client has none yet.
     View {
         by: Time,
         reply: ViewReply,
     },
-    /// A timer for handles, which have no runtime: the loop drops `ring` at this time.
+    /// A timer for handles, which have no runtime. The event loop drops `ring` at this time.
     Alarm {
         at: Time,
         ring: oneshot::Sender<()>,
@@ -94,7 +94,7 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// How many operations it begins.
+    /// The number of operations that the command starts.
     pub(crate) fn operations(&self) -> usize {
         match self {
             Command::Submit { .. } => 1,
@@ -112,9 +112,10 @@ impl Command {
 /// A view, or why none was found.
 pub(crate) type ViewReply = oneshot::Sender<Result<View, String>>;
 
-/// Commands on their way into the loop.
+/// The command queue, and the status that the event loop publishes to handles.
 pub(crate) struct Mailbox {
-    /// None once the loop has ended. Later commands are dropped, and their replies with them.
+    /// `None` once the event loop has exited. Later commands are dropped, which fails their
+    /// replies.
     commands: Mutex<Option<Vec<Command>>>,
     pub(crate) notify: Notify,
     on_close: Notify,
@@ -138,7 +139,7 @@ impl Default for Mailbox {
     }
 }
 
-/// Closes a mailbox when its loop ends, however it ends.
+/// Closes the mailbox when the event loop exits, panics or is dropped.
 pub(crate) struct Reader(pub(crate) Arc<Mailbox>);
 
 impl Drop for Reader {
@@ -170,7 +171,7 @@ impl Mailbox {
         self.commands.lock().unwrap_or_else(PoisonError::into_inner).is_none()
     }
 
-    /// Waits until the loop has ended.
+    /// Waits until the event loop has exited.
     pub(crate) async fn closed(&self) {
         let notified = self.on_close.notified();
         if !self.is_closed() {
@@ -202,7 +203,7 @@ impl Mailbox {
         *self.metaserver_certificate.lock().unwrap_or_else(PoisonError::into_inner) = Some(id);
     }
 
-    /// Takes all commands, oldest first, into an empty `into`.
+    /// Moves all commands, oldest first, into `into`, which must be empty.
     pub(crate) fn take(&self, into: &mut Vec<Command>) {
         let mut commands = self.commands.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(commands) = &mut *commands {
