@@ -7,7 +7,6 @@
 //! number of seeds.
 
 mod batching;
-mod crowd;
 mod faults;
 mod hostile;
 mod load;
@@ -15,6 +14,7 @@ mod network;
 mod panics;
 mod process;
 mod random;
+mod reconnect_storm;
 mod traces;
 mod wait;
 mod world;

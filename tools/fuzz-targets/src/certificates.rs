@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use tandem_protocol::identity::{Identity, PartyRole};
-use tandem_net::{Credentials, PeerCertificate};
 use tandem_certs::{Validity, issue_leaf, make_ca};
+use tandem_net::{Credentials, PeerCertificate};
+use tandem_protocol::identity::{Identity, PartyRole};
 
 use crate::allocation::within;
 

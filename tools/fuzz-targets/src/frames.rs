@@ -1,7 +1,9 @@
 //! Frames and their messages: no panic, no memory for claimed lengths, and a stable round trip.
 
 use bytes::{Bytes, BytesMut};
-use tandem_protocol::wire::compat::{self, decode_answer, decode_request, encode_answer, encode_request};
+use tandem_protocol::wire::compat::{
+    self, decode_answer, decode_request, encode_answer, encode_request,
+};
 use tandem_protocol::wire::*;
 
 use crate::allocation::within;
@@ -94,7 +96,8 @@ fn judge(frame: &FrameBuf) {
     if let Ok(request) = decode_request(frame) {
         let _ = within(bytes_max, || compat::upgrade_request(request));
     }
-    match frame.kind { Kind::Hello => round_trip!(encode_hello, decode_hello),
+    match frame.kind {
+        Kind::Hello => round_trip!(encode_hello, decode_hello),
         Kind::HelloAck => round_trip!(encode_hello_ack, decode_hello_ack),
         Kind::HelloRefused => round_trip!(encode_hello_refused, decode_hello_refused),
         Kind::Lane => round_trip!(encode_lane, decode_lane),
@@ -102,8 +105,8 @@ fn judge(frame: &FrameBuf) {
         Kind::ToMeta => round_trip!(encode_to_meta, decode_to_meta),
         Kind::ToServer => round_trip!(encode_to_server, decode_to_server),
         Kind::Command => round_trip!(numbered!(encode_command), decode_command),
-Kind::Reply => round_trip!(numbered!(encode_reply), decode_reply),
-Kind::Request => round_trip!(numbered!(encode_request), decode_request),
+        Kind::Reply => round_trip!(numbered!(encode_reply), decode_reply),
+        Kind::Request => round_trip!(numbered!(encode_request), decode_request),
         Kind::Answer => round_trip!(numbered!(encode_answer), decode_answer),
         Kind::ClusterRequest => {
             round_trip!(numbered!(encode_cluster_request), decode_cluster_request)
