@@ -1,18 +1,18 @@
-//! Duplicate records of one key set: the answers to each session's writes.
+//! The deduplication table of one key set: the replies to each session's writes (rule 14).
 //!
-//! Every replica builds the same table, because the table changes only when an op commits. A record
-//! is dropped when its session has reported that it has the answer, or when the table is full. In
-//! the second case the horizon rises to the op of that record, and a retry whose base is below the
-//! horizon is never executed.
+//! Every replica derives the same table, because it changes only when an entry commits. A record is
+//! dropped when its session reports that it has the reply, or is evicted when the table is full.
+//! Eviction raises the **horizon** to the op of that record, and a retry whose base revision is
+//! below the horizon is never executed.
 //!
-//! An active session usually has one record, which is stored inside the session's entry. So a write
-//! costs one lookup in the table and no allocation.
+//! An active session usually has a single record, which is stored inline. A write therefore costs
+//! one hash lookup and no allocation.
 
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 
 use hashbrown::HashTable;
-use hashbrown::hash_table::Entry as Place;
+use hashbrown::hash_table::Entry as Slot;
 use tandem_protocol::message::{DedupRecord, DedupSnapshot};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{
@@ -20,7 +20,7 @@ use tandem_protocol::types::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The answer to one write.
+/// The reply to one write.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
 struct Record {
     number: RequestNumber,
@@ -39,14 +39,14 @@ struct SessionRecords {
     rest: VecDeque<Record>,
 }
 
-/// The duplicate table of one key set.
+/// The deduplication table of one key set.
 #[derive(Clone, Debug, Default)]
 pub struct Dedup {
     horizon: Op,
     sessions: HashTable<SessionRecords>,
     records: usize,
-    /// The oldest records, oldest first: the next ones to drop when the table is full. Some of them
-    /// may be gone already. The list is built again when it is empty.
+    /// The next eviction candidates, oldest first. Some may already be gone. The list is rebuilt
+    /// when it is empty.
     oldest: VecDeque<Oldest>,
 }
 
@@ -57,16 +57,16 @@ struct Oldest {
     number: RequestNumber,
 }
 
-/// What the table knows of a write.
+/// The result of looking up a write.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Known {
-    /// Never executed, for sure.
+    /// The write has certainly not been executed.
     New,
-    /// Executed, with this answer.
+    /// The write was executed, with this reply.
     Done(Position, Written),
-    /// Its record may be gone: it may have been executed.
+    /// The record may have been evicted, so the outcome is unknown.
     Forgotten,
-    /// The session named no base, and the table has forgotten something since its start.
+    /// The request has no base revision, and records have been evicted.
     NoBase,
 }
 
@@ -83,11 +83,11 @@ impl SessionRecords {
         self.rest.get(index)
     }
 
-    /// Adds a record, or replaces the record of the same number, and drops the records below
-    /// `kept_from`. Returns by how much the number of records grew.
+    /// Inserts a record, and drops the records below `kept_from`. Returns the change in the number
+    /// of records.
     fn record_above(&mut self, kept_from: RequestNumber, record: Record) -> isize {
         let mut more = 0;
-        // The old records go first: usually the new record then takes the place of the only one.
+        // Dropping comes first, so that the new record usually replaces the only old one.
         while self.first.number < kept_from {
             let Some(next) = self.rest.pop_front() else {
                 self.first = record;
@@ -100,7 +100,7 @@ impl SessionRecords {
     }
 
     /// Frees the memory of a large batch once most of its records are gone.
-    fn release_room(&mut self) {
+    fn release_memory(&mut self) {
         if self.rest.capacity() > 4 * (self.rest.len() + 1) {
             self.rest.shrink_to(2 * self.rest.len());
         }
@@ -138,10 +138,10 @@ impl Dedup {
         self.sessions.find(hash(id), |it| it.id == id)
     }
 
-    /// Brings a session's records into the processor's cache. The value means nothing.
+    /// Loads a session's records into the CPU cache. The result has no meaning.
     #[must_use]
     pub fn touch(&self, id: SessionId) -> u64 {
-        // Without a comparison of ids no branch waits for memory.
+        // The ids are not compared, so that no branch waits for memory.
         let session = self.sessions.iter_hash(hash(id)).next();
         session.map_or(0, |it| it.answered_below.0 ^ it.first.number.0 ^ it.rest.len() as u64)
     }
@@ -174,36 +174,37 @@ impl Dedup {
         let Some(origin) = entry.origin else { return };
         let position = Position { loss_epoch, epoch: entry.born, op: entry.op };
         let record = Record { number: origin.number, position, written: entry.written };
-        self.insert(origin.session, (origin.answered_below, origin.number), record);
+        self.insert(origin.session, origin.answered_below, origin.number, record);
         while self.records > records_max {
-            self.forget_oldest();
+            self.evict_oldest();
         }
     }
 
-    /// Adds a record of a session that has its answers to all writes below `answered_below`. Their
-    /// records are dropped, if they are below `kept_from` too.
+    /// Inserts a record of a session that has received the replies to all writes below
+    /// `answered_below`. Drops the records that are below both that number and `kept_from`.
     fn insert(
         &mut self,
         id: SessionId,
-        (answered_below, kept_from): (RequestNumber, RequestNumber),
+        answered_below: RequestNumber,
+        kept_from: RequestNumber,
         record: Record,
     ) {
         if self.oldest.back().is_some_and(|it| record.position.op <= it.op) {
-            // The new record belongs among the oldest: the list has to be built again.
+            // The new record is an eviction candidate, so the list must be rebuilt.
             self.oldest.clear();
         }
         match self.sessions.entry(hash(id), |it| it.id == id, |it| hash(it.id)) {
-            Place::Occupied(place) => {
-                let session = place.into_mut();
+            Slot::Occupied(slot) => {
+                let session = slot.into_mut();
                 session.answered_below = session.answered_below.max(answered_below);
                 let kept_from = session.answered_below.min(kept_from);
                 let more = session.record_above(kept_from, record);
-                session.release_room();
+                session.release_memory();
                 self.records = self.records.saturating_add_signed(more);
             }
-            Place::Vacant(place) => {
+            Slot::Vacant(slot) => {
                 self.records += 1;
-                place.insert(SessionRecords {
+                slot.insert(SessionRecords {
                     id,
                     answered_below,
                     first: record,
@@ -213,12 +214,12 @@ impl Dedup {
         }
     }
 
-    fn forget_oldest(&mut self) {
+    fn evict_oldest(&mut self) {
         while self.records > 0 {
             match self.oldest.pop_front() {
                 None => self.find_oldest(),
                 Some(oldest) => {
-                    if self.forget(oldest) {
+                    if self.evict(oldest) {
                         if !planted(Mutant::HorizonForgotten) {
                             self.horizon = self.horizon.max(oldest.op);
                         }
@@ -252,10 +253,10 @@ impl Dedup {
     }
 
     /// Drops one record, if it is still there.
-    fn forget(&mut self, Oldest { op, session, number }: Oldest) -> bool {
+    fn evict(&mut self, Oldest { op, session, number }: Oldest) -> bool {
         let found = self.sessions.find_entry(hash(session), |it| it.id == session);
-        let Ok(mut place) = found else { return false };
-        let session = place.get_mut();
+        let Ok(mut slot) = found else { return false };
+        let session = slot.get_mut();
         if session.record(number).is_none_or(|it| it.position.op != op) {
             return false;
         }
@@ -265,14 +266,14 @@ impl Dedup {
         } else if let Some(next) = session.rest.pop_front() {
             session.first = next;
         } else {
-            place.remove();
+            slot.remove();
             return true;
         }
-        session.release_room();
+        session.release_memory();
         true
     }
 
-    /// The sessions by their ids.
+    /// The sessions, ordered by id.
     fn sorted(&self) -> Vec<&SessionRecords> {
         let mut sessions: Vec<&SessionRecords> = self.sessions.iter().collect();
         sessions.sort_unstable_by_key(|it| it.id);
@@ -304,7 +305,7 @@ impl Dedup {
         let mut dedup = Dedup { horizon: snapshot.horizon, ..Dedup::default() };
         for DedupRecord { session, number, answered_below, position, written } in snapshot.records {
             let record = Record { number, position, written };
-            dedup.insert(session, (answered_below, RequestNumber::default()), record);
+            dedup.insert(session, answered_below, RequestNumber::default(), record);
         }
         dedup
     }
@@ -341,8 +342,8 @@ impl Hash for Dedup {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: no write is executed twice, however late a duplicate arrives.
-    //! Method: records and look-ups by hand, around the answered mark and the horizon.
+    //! Goal: no write is executed twice, however late a retry arrives.
+    //! Method: records and lookups around `answered_below` and the horizon.
 
     use bytes::Bytes;
     use tandem_protocol::types::{Change, Epoch, Revision};
@@ -402,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_go_first_whatever_their_sessions_and_numbers() {
+    fn the_oldest_records_are_evicted_first() {
         // `listed` is the model: the expected records, by op.
         let (mut dedup, mut listed) = (Dedup::default(), Vec::new());
         let mut random = 1_u64;
@@ -438,7 +439,7 @@ mod tests {
 
     #[test]
     fn late_writes_keep_their_records_in_a_snapshot() {
-        // Both records that stay are below the session's answered mark: number 5 came before 4.
+        // Both remaining records are below `answered_below`, because number 5 arrived before 4.
         let mut dedup = Dedup::default();
         for (op, number, answered_below) in [(1, 3, 1), (2, 5, 9), (3, 4, 9)] {
             dedup.record(&entry(op, origin(1, number, answered_below, 0)), LossEpoch(0), 10);
@@ -448,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_gives_the_same_table() {
+    fn a_snapshot_round_trips() {
         let mut dedup = Dedup::default();
         for op in 1..=5 {
             dedup.record(&entry(op, origin(u128::from(op % 2), op, 2, 0)), LossEpoch(0), 3);
@@ -461,7 +462,7 @@ mod tests {
         let mut dedup = Dedup::default();
         let mut op = 0;
         for session in 0..60_000 {
-            // Some send a large batch before their last write.
+            // Some sessions send a large batch before their last write.
             let last = if session % 100 == 0 { 200 } else { 1 };
             for number in 1..=last {
                 op += 1;

@@ -1,8 +1,8 @@
-//! Inputs and effects: the contract between the state machines and their drivers.
+//! Inputs and effects: the contract between a worker and its driver.
 //!
-//! Effects are performed in order. Completions (`ReadDone`, `Appended`, ...) come back as inputs;
-//! an engine that works in memory may complete at once, before the next effect is performed.
-//! A driver takes a new clock reading for every input that it hands in.
+//! The driver performs effects in order, and returns their completions (`ReadDone`, `Appended`,
+//! ...) as inputs. An in-memory engine may complete an effect before the next one is performed. The
+//! driver reads the clock again for every input.
 
 use std::rc::Rc;
 
@@ -12,16 +12,16 @@ use tandem_protocol::message::{
 use tandem_protocol::space::{DataSize, Space};
 use tandem_protocol::time::Span;
 use tandem_protocol::ttl_clock::TtlClock;
-use tandem_protocol::types::Ticket;
 use tandem_protocol::types::{
     Age, Changes, ClusterId, Entry, Expiry, Key, KeySet, LinkId, Member, Op, Record, Revision,
     RunId, Value, WorkerId,
 };
+use tandem_protocol::types::{Epoch, Ticket};
 use tandem_protocol::view::View;
 
 use super::recovered_replica::PersistentState;
 
-/// Names a read in flight.
+/// Identifies a read from the store.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub struct ReadToken(pub u64);
 
@@ -31,7 +31,7 @@ pub struct PageSize {
     pub items_max: u32,
     /// Bytes of keys and values.
     pub bytes_max: u32,
-    /// Values are left out, and do not count.
+    /// Values are omitted, and do not count towards `bytes_max`.
     pub keys_alone: bool,
 }
 
@@ -44,7 +44,7 @@ impl PageSize {
         PageSize { items_max, bytes_max, keys_alone: false }
     }
 
-    /// The bytes that a record counts for.
+    /// The size of a record for the purposes of `bytes_max`.
     #[must_use]
     pub fn bytes_of(&self, key: &[u8], value_bytes: usize) -> usize {
         key.len() + if self.keys_alone { 0 } else { value_bytes }
@@ -57,31 +57,31 @@ impl PageSize {
     }
 }
 
-/// What happens to a server's worker.
+/// An input to a worker.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum WorkerInput {
-    /// Its `deadline` came.
+    /// The worker's `deadline` has been reached.
     Tick,
     /// The control link to the metaserver is up or down.
     MetaUp,
     MetaDown,
     FromMeta(ToServer),
-    /// The peer takes entries of several keys. This comes before its link is up.
+    /// The peer supports multi-key entries. This input precedes `PeerUp`.
     PeerVersed {
         peer: Member,
     },
-    /// A replication link that this worker asked for with `Connect` is up. The driver sends no
-    /// second `PeerUp` for a link before its `PeerDown`.
+    /// A link that was requested by `Connect` is up. The driver sends no second `PeerUp` for a link
+    /// before its `PeerDown`.
     PeerUp {
         peer: Member,
         link: LinkId,
     },
-    /// A peer dialled this worker: the peer is a primary of sets that this worker follows.
+    /// A peer has connected, because it is the primary of key sets that this worker follows.
     PeerAccepted {
         peer: Member,
         link: LinkId,
     },
-    /// The link is down, whichever side dialled it. No more messages come from it.
+    /// A link in either direction is down. No more messages arrive on it.
     PeerDown {
         link: LinkId,
     },
@@ -89,7 +89,7 @@ pub enum WorkerInput {
         link: LinkId,
         message: PeerMessage,
     },
-    /// The bulk connection beside this link broke: chunks on their way are lost.
+    /// The bulk connection of this link is down, and the chunks in flight are lost.
     BulkDown {
         link: LinkId,
     },
@@ -97,33 +97,34 @@ pub enum WorkerInput {
         ticket: Ticket,
         request: Request,
     },
-    /// The client's link is gone: its queued requests are dropped, its writes go on.
+    /// The client has disconnected. Its queued requests are dropped, and its admitted writes still
+    /// commit.
     ClientGone {
         link: LinkId,
     },
-    /// A point read is done: the key that was asked for, and its committed record, if any.
+    /// A point read has completed, with the committed record of `key` if there is one.
     ReadDone {
         set: KeySet,
         token: ReadToken,
         key: Key,
         found: Option<(Value, Revision)>,
     },
-    /// A range read is done: the records after the requested start, in order. They are complete up
-    /// to the key `through`, and more may follow after it; none = they are complete to the end of
-    /// the range.
+    /// A range read has completed. `records` is complete up to the key `through`, or to the end of
+    /// the range if that is `None`.
     RangeDone {
         set: KeySet,
         token: ReadToken,
         records: Vec<Record>,
         through: Option<Key>,
     },
-    /// A lookup of changes is done; none if the engine does not know all requested changes.
+    /// A read of changes has completed. `found` is `None` if the engine no longer knows all of
+    /// them.
     ChangesDone {
         set: KeySet,
         token: ReadToken,
         found: Option<Changes>,
     },
-    /// All entries of `set` up to `through` are in this replica's log (durable, if it has one).
+    /// All entries of `set` up to `through` are in the log, and are durable if the engine is.
     Appended {
         set: KeySet,
         through: Op,
@@ -134,25 +135,23 @@ pub enum WorkerInput {
         run: RunId,
         through: Option<Key>,
     },
-    /// The persistent state of the `Remember` with this number survives a restart.
+    /// The `Remember` with this number is durable.
     Remembered {
         set: KeySet,
         number: u64,
     },
-    /// The calendar's time since 1970 minus this machine's clock, in milliseconds, read as the
-    /// process starts. Only the first of these inputs counts.
+    /// The Unix time minus the monotonic clock, in milliseconds, at startup. Only the first of
+    /// these inputs counts.
     WallClock {
         ahead_ms: u64,
     },
-    /// Workers other than worker 0, at the start: the TTL clock that worker 0 had when the process
-    /// was registered (rule 30).
+    /// The TTL clock of worker 0 at registration, for the other workers at their start (rule 30).
     InheritClock(TtlClock),
-    /// The worker becomes idle once nothing has happened for this long (rule 27). Sent at the
-    /// start.
+    /// Allows the worker to become idle after this much inactivity (rule 27). Sent at startup.
     MayIdle {
         after: Span,
     },
-    /// How full this server is. The driver sends it only where space is measured.
+    /// This server's space usage, if that is measured.
     Space {
         space: Space,
     },
@@ -160,35 +159,35 @@ pub enum WorkerInput {
     Sizes {
         sizes: Vec<(KeySet, DataSize)>,
     },
-    /// The process is asked to stop: it hands its roles over first.
+    /// The process should hand its roles over, and then stop.
     Stop,
-    /// All that was handed to the engine before `Settle` is durable.
+    /// All store effects before `Settle` are durable.
     Settled,
-    /// The disk of this server holds this age, and everything that was durable before it.
+    /// The disk has this age, which covers everything that was durable before.
     Aged {
         age: Age,
-        /// This worker asked for it, and not another worker of the same server.
+        /// This worker requested the age, as opposed to another worker of the server.
         asked: bool,
     },
 }
 
-/// Where a message to a peer goes.
+/// The transport of a message to a peer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub enum Lane {
     /// The key set's own stream on this link.
     Set(KeySet),
-    /// A datagram: may be lost, may overtake.
+    /// A datagram, which may be lost or reordered.
     Datagram,
-    /// The bulk connection beside this link, opened when needed; ordered per key set. It goes
-    /// down with its link.
+    /// The link's bulk connection, which is ordered per key set. It is opened on demand, and closes
+    /// with its link.
     Bulk(KeySet),
 }
 
-/// What a server's worker wants done.
+/// An action that a worker asks its driver to perform.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum WorkerEffect {
-    /// Keep a replication link to this worker of the member, and dial again when it breaks, until
-    /// `Disconnect`. Workers of the same number serve the same key sets.
+    /// Keep a link to this worker of `peer`, reconnecting as needed, until `Disconnect`. Workers
+    /// with the same number serve the same key sets on every server.
     Connect {
         peer: Member,
         worker: WorkerId,
@@ -196,7 +195,7 @@ pub enum WorkerEffect {
     Disconnect {
         peer: Member,
     },
-    /// Close this link with a reason: the peer broke the protocol.
+    /// Close the link of a peer that violated the protocol.
     CloseLink {
         link: LinkId,
         reason: &'static str,
@@ -209,7 +208,7 @@ pub enum WorkerEffect {
     SendMeta {
         message: ToMeta,
     },
-    /// As a datagram.
+    /// Send a datagram to the metaserver.
     SendMetaDatagram {
         message: ToMeta,
     },
@@ -219,68 +218,68 @@ pub enum WorkerEffect {
     },
     Read(StoreRead),
     Store(StoreEffect),
-    /// Give this server's disk a new age, higher than all earlier ones; completes as `Aged`.
+    /// Advance the age of this server's disk. Completes as `Aged`.
     GrowOlder {
-        /// This worker ends after it. Worker 0 gets its last age once all other workers have ended:
-        /// it reports the age to the metaserver, and that age has to cover what the others wrote.
+        /// The worker ends after this age. Worker 0 gets its final age after all other workers have
+        /// ended, because the age that it reports must cover their writes.
         last: bool,
     },
-    /// Worker 0 only: registered as this member; the other workers may start.
+    /// Worker 0 has registered the process, so the other workers may start.
     Registered {
         member: Member,
         cluster: ClusterId,
         view: View,
         clock: Option<TtlClock>,
     },
-    /// This process must end: the metaserver refuses it.
+    /// The metaserver has refused this process, which must exit.
     Deposed {
         reason: RegistrationRefusal,
     },
-    /// The view changed; it is handed out to clients.
+    /// Publish this view to clients.
     ViewChanged {
         view: View,
     },
-    /// This worker serves nothing any more: the process may exit.
+    /// This worker has stopped serving, so the process may exit.
     MayExit,
-    /// After `Stop`: the worker still serves after `timing.stop`, because of these key sets.
+    /// These key sets have delayed a `Stop` for longer than `timing.stop`.
     HeldUp {
         sets: Vec<KeySet>,
     },
-    /// Something that a person should read in the log.
+    /// An event for the log.
     Note {
         note: Note,
     },
 }
 
-/// A read of the store, which changes nothing.
+/// A read from the store.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum StoreRead {
     /// Read the committed record of one key; completes as `ReadDone`.
     Get { set: KeySet, token: ReadToken, key: Key },
-    /// Read records with `after < key` that start with `prefix`, in order. The read ends before a
-    /// record that would exceed `size`, or when the engine has looked at too much. Completes as
-    /// `RangeDone`.
+    /// Read the records after the key `after` that start with `prefix`, in order. The read ends
+    /// before a record that would exceed `size`, or when the engine has skipped too many
+    /// tombstones. Completes as `RangeDone`.
     Range { set: KeySet, token: ReadToken, prefix: Key, after: Option<Key>, size: PageSize },
-    /// Look up the present state of the keys that were changed by writes above the first op of
-    /// `span` and up to the second. The lookup ends before it exceeds a limit, but gives at least
-    /// one key if there is any. Completes as `ChangesDone`.
+    /// Read the current state of the keys that the ops `span.0 + 1 ..= span.1` changed. The read
+    /// ends before it exceeds a limit, but returns at least one key if there is any. Completes as
+    /// `ChangesDone`.
     Changes { set: KeySet, token: ReadToken, span: (Op, Op), items_max: u32, bytes_max: u32 },
 }
 
-/// A change of the store, of its log or of what a restart finds.
+/// A write to the store: to the records, the log or the persistent state.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum StoreEffect {
-    /// Put entries into the log. They replace everything there from the first entry's op on.
-    /// Completes as `Appended`.
+    /// Append entries to the log, replacing everything from the first entry's op on. Completes as
+    /// `Appended`.
     Append { set: KeySet, entries: Vec<Rc<Entry>> },
-    /// Cut the log to `through`: entries above it are dropped.
+    /// Truncate the log after `through`.
     Cut { set: KeySet, through: Op },
-    /// Apply a committed entry to the store. Applying twice is harmless. With `keep_tombstone`
-    /// (while a copy runs) a delete leaves a tombstone, and an entry older than the key's own
-    /// revision changes nothing.
+    /// Apply a committed entry to the records. This is idempotent. During a resync,
+    /// `keep_tombstone` is set: a delete leaves a tombstone, and an entry that is older than the
+    /// key's revision is ignored.
     Apply { set: KeySet, revision: Revision, entry: Rc<Entry>, keep_tombstone: bool },
-    /// Replace the range `after < key <= through` (none = open end) by `records`, except keys
-    /// whose revision or tombstone is newer than `read_at`; completes as `ChunkStored`.
+    /// Replace the range `after < key <= through` by `records`, except for keys whose record or
+    /// tombstone is newer than `read_at`. `None` is an open end. Completes as `ChunkStored`.
     StoreChunk {
         set: KeySet,
         run: RunId,
@@ -289,8 +288,8 @@ pub enum StoreEffect {
         read_at: Revision,
         records: Vec<Record>,
     },
-    /// Give these keys the state that they had at `read_at`: `records` are stored, `deleted` are
-    /// removed. A newer record or tombstone stays. Completes as `ChunkStored`.
+    /// Store `records` and remove `deleted`, except for keys whose record or tombstone is newer
+    /// than `read_at`. Completes as `ChunkStored`.
     StoreChanges {
         set: KeySet,
         run: RunId,
@@ -299,20 +298,18 @@ pub enum StoreEffect {
         records: Vec<Record>,
         deleted: Vec<Key>,
     },
-    /// The copy is over: tombstones may go.
+    /// The resync has finished, so its tombstones can be dropped.
     DropTombstones { set: KeySet },
-    /// Drop the log and the records of this set. Its new log starts after `at`, with the duplicate
-    /// records as of that op.
+    /// Drop the log and the records. The new log starts after `at`, with this deduplication table.
     Clear { set: KeySet, at: Op, dedup: DedupSnapshot },
-    /// Drop the log of this set, and keep its records. Its new log starts after `at`, with the
-    /// duplicate records as of that op.
+    /// Like `Clear`, but keep the records as the base of a resync.
     Rebase { set: KeySet, at: Op, dedup: DedupSnapshot },
-    /// A copy run reports that these keys of the set expire, in addition to those of its entries.
+    /// Add these keys to the TTL table during a resync.
     Expire { set: KeySet, keys: Vec<(Key, Expiry)> },
-    /// Store this with the log, so that a recovered replica has it again. Completes as
-    /// `Remembered`, after everything that was handed to the engine before.
+    /// Store the replica's persistent state. Completes as `Remembered`, after all earlier store
+    /// effects.
     Remember { set: KeySet, number: u64, persistent_state: PersistentState },
-    /// Make everything that was handed to the engine durable; completes as `Settled`.
+    /// Make all earlier store effects durable. Completes as `Settled`.
     Settle,
 }
 
@@ -328,36 +325,37 @@ impl From<StoreEffect> for WorkerEffect {
     }
 }
 
-/// What a copy run sent; zero where the learner reports the end of the run.
+/// The amount of data that a resync has sent. A learner reports zero.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash)]
 pub struct Copied {
     /// Records and deleted keys.
     pub keys: u64,
-    /// Length of keys and values.
+    /// The total size of the keys and values.
     pub bytes: u64,
     /// If set, only the changes above this op were sent.
     pub base: Option<Op>,
 }
 
-/// What machines report for the log; the driver words it. `Unheeded`: the metaserver's state is
-/// older than this server's, so the server goes on as if there were no metaserver.
+/// An event for the log. The driver formats the message.
+///
+/// `Unheeded` means that the server ignores a metaserver whose state is older than its own.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum Note {
     Opened {
         set: KeySet,
-        epoch: tandem_protocol::types::Epoch,
+        epoch: Epoch,
     },
     Paused {
         set: KeySet,
-        epoch: tandem_protocol::types::Epoch,
+        epoch: Epoch,
     },
     Resigned {
         set: KeySet,
-        epoch: tandem_protocol::types::Epoch,
+        epoch: Epoch,
     },
     Adopted {
         set: KeySet,
-        epoch: tandem_protocol::types::Epoch,
+        epoch: Epoch,
         role: &'static str,
     },
     RunStarted {
@@ -383,8 +381,8 @@ pub enum Note {
     Disowned {
         set: KeySet,
     },
-    /// No server takes over these key sets from a stopping server: it ends, and its disk keeps
-    /// them.
+    /// No server took these key sets over from a stopping server, which exits and keeps them on its
+    /// disk.
     Kept {
         sets: usize,
     },

@@ -1,14 +1,14 @@
-//! Which keys of one key set expire, and when.
+//! The TTL table of one key set: the expiry time of each key that has one.
 //!
-//! Every replica builds the same table, because it changes only when an op commits. An expiry does
-//! nothing by itself: a primary whose clock is past it writes a delete, which is replicated
-//! like any other, so that all copies lose the value at one place in their history.
+//! Every replica derives the same table, because it changes only when an entry commits. An expiry
+//! has no effect by itself: the primary replicates a delete, so that all replicas remove the key at
+//! the same op.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_protocol::types::{Entry, Expiry, Key};
 
-/// The expiries of one key set.
+/// The expiries of one key set, indexed by key and by time.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
 pub struct Expiries {
     by_key: BTreeMap<Key, Expiry>,
@@ -16,7 +16,7 @@ pub struct Expiries {
     bytes: usize,
 }
 
-/// The bytes that an expiry counts for, in addition to its key.
+/// The accounted size of an expiry, in addition to its key.
 const EXPIRY_BYTES: usize = 16;
 
 impl Expiries {
@@ -25,7 +25,7 @@ impl Expiries {
         self.by_key.is_empty()
     }
 
-    /// The bytes of all keys in the table, and what their expiries count for.
+    /// The accounted size of the table.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
@@ -37,7 +37,7 @@ impl Expiries {
         self.by_key.get(key).copied()
     }
 
-    /// Takes in a committed entry.
+    /// Records a committed entry.
     pub fn record(&mut self, entry: &Entry) {
         entry.changes().for_each(|it| self.set(it.key, it.expiry));
     }
@@ -51,7 +51,7 @@ impl Expiries {
             self.bytes -= key.len() + EXPIRY_BYTES;
         }
         if let Some(expiry) = expiry {
-            // The entry's key may be a slice of a large batch, which it would keep in memory.
+            // The key may be a slice of a large network buffer, which must not stay in memory.
             let key = Key::copy_from_slice(key);
             self.by_time.insert((expiry, key.clone()));
             self.bytes += key.len() + EXPIRY_BYTES;
@@ -78,7 +78,7 @@ impl Expiries {
         expiries
     }
 
-    /// Takes in a part of another copy's table.
+    /// Adds a part of the primary's table during a resync.
     pub fn extend(&mut self, part: &[(Key, Expiry)]) {
         part.iter().for_each(|(key, expiry)| self.set(key, Some(*expiry)));
     }
@@ -86,8 +86,8 @@ impl Expiries {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: the table knows the newest expiry of every key, and which keys are due, in order.
-    //! Method: writes by hand, in both orders.
+    //! Goal: the table has the newest expiry of every key, and lists expired keys in order.
+    //! Method: record writes that set, change and remove TTLs.
 
     use tandem_protocol::types::{Change, Epoch, Op, Value, Written};
 
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_write_counts() {
+    fn the_newest_write_determines_the_expiry() {
         let mut expiries = Expiries::default();
         expiries.record(&entry("a", Change::Put(Value::new())));
         assert!(expiries.is_empty());

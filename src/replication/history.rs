@@ -1,13 +1,12 @@
-//! Where each epoch began among a key set's committed writes, so that two replicas can tell whether
-//! they have the same writes.
+//! The epoch history of a log, by which two replicas detect whether their logs have diverged.
 //!
-//! An op alone does not identify a write: a server that goes on from an old disk gives the same ops
-//! to other writes, but in an epoch of its own. The epoch in which a write was first prepared never
-//! changes, and a single primary gave out the ops of that epoch. So replicas that have the same
-//! epoch and op have the same writes up to there (the log matching property of Raft, section 5.3).
+//! An op alone does not identify a write: a server that restarts from an old disk reuses ops, but
+//! in a new epoch. The epoch in which a write was first prepared never changes, and a single
+//! primary assigned all ops of that epoch. Two logs that have the same epoch at an op are therefore
+//! equal up to that op (the log matching property of Raft, section 5.3).
 //!
-//! A key set is copied whole if the kept history does not reach back far enough. The history need
-//! not reach further back than the engines' record of changed keys (`store/trail`).
+//! If the history does not reach back far enough, a resync copies the whole key set. The history
+//! need not be longer than the store's record of changed keys.
 
 use std::collections::VecDeque;
 
@@ -15,10 +14,10 @@ use serde::{Deserialize, Serialize};
 use tandem_protocol::message::DedupSnapshot;
 use tandem_protocol::types::{Epoch, LogId, Op};
 
-/// How many epochs a history keeps; the oldest is dropped first.
+/// The number of epochs that a history keeps. The oldest is dropped first.
 const EPOCHS_MAX: usize = 64;
 
-/// Committed writes by the epoch in which they were first prepared.
+/// Maps committed ops to the epoch in which they were first prepared.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct History {
     /// The first known write of each epoch, ascending.
@@ -26,8 +25,8 @@ pub struct History {
 }
 
 impl History {
-    /// The history of a copy that was made at `at`. Of the writes up to there only the last one may
-    /// be known, from the duplicate records.
+    /// The history of a resync that starts after `at`. At most the write at `at` is known, from the
+    /// deduplication table.
     #[must_use]
     pub fn starting_at(at: Op, dedup: &DedupSnapshot) -> History {
         let last = dedup.records.iter().find(|record| record.position.op == at);
@@ -35,7 +34,7 @@ impl History {
         History { starts: start.into_iter().collect() }
     }
 
-    /// Takes in the next committed write.
+    /// Records the next committed write.
     pub fn record(&mut self, write: LogId) {
         if self.starts.back().is_some_and(|last| last.epoch == write.epoch) {
             return;
@@ -51,7 +50,7 @@ impl History {
         self.starts.iter().copied()
     }
 
-    /// Takes in what another replica with the same writes up to `committed` knows of older epochs.
+    /// Extends the history backwards, from a replica whose log is equal up to `committed`.
     pub fn reach_back(&mut self, committed: Op, others: &[LogId]) {
         let own = self.starts.front().copied();
         let is_older = |it: &&LogId| it.op <= committed && own.is_none_or(|own| it.op < own.op);
@@ -68,9 +67,8 @@ impl History {
         self.starts = older.split_off(surplus);
     }
 
-    /// The epoch in which the committed write `op` was first prepared; none if the history does not
-    /// reach back to it. Op 0 stands for the state before the first write, which all replicas
-    /// share.
+    /// The epoch in which the committed write `op` was first prepared, if the history reaches back
+    /// to it. Op 0 is the initial state, which all replicas share.
     #[must_use]
     pub fn epoch_of(&self, op: Op) -> Option<Epoch> {
         if op == Op(0) {
@@ -82,13 +80,13 @@ impl History {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: the epoch of a write is the right one, or not known.
-    //! Method: writes of many epochs, looked up after each.
+    //! Goal: a lookup returns the correct epoch or none.
+    //! Method: record writes of many epochs, and look up all earlier ops after each.
 
     use super::*;
 
     #[test]
-    fn writes_have_the_epoch_in_which_they_came() {
+    fn each_op_maps_to_its_original_epoch() {
         let mut history = History::default();
         let epoch = |op: u64| Epoch(1 + op / 3);
         for op in 1..=1_000 {
@@ -105,21 +103,21 @@ mod tests {
     }
 
     #[test]
-    fn of_what_a_copy_began_with_only_the_last_write_may_be_known() {
+    fn ops_before_a_resync_have_no_known_epoch() {
         let mut history = History::starting_at(Op(9), &DedupSnapshot::default());
         assert_eq!(history.epoch_of(Op(9)), None);
         history.record(LogId { epoch: Epoch(4), op: Op(10) });
         assert_eq!((history.epoch_of(Op(9)), history.epoch_of(Op(10))), (None, Some(Epoch(4))));
     }
     #[test]
-    fn a_copy_learns_where_older_epochs_began() {
+    fn a_resynced_replica_learns_the_older_epochs() {
         let write = |epoch, op| LogId { epoch: Epoch(epoch), op: Op(op) };
         let mut primary = History::default();
         [(1, 1), (2, 5), (4, 9), (4, 10), (6, 12)]
             .into_iter()
             .for_each(|(epoch, op)| primary.record(write(epoch, op)));
         let known: Vec<LogId> = primary.starts().collect();
-        // One copy knows the last write before its own, another one nothing.
+        // One replica knows the write at which its resync started, and the other knows nothing.
         for own in [vec![write(4, 10)], Vec::new()] {
             let mut copy = History { starts: own.into() };
             copy.reach_back(Op(10), &known);

@@ -7,6 +7,7 @@ pub mod effect;
 pub mod expiries;
 pub mod history;
 pub mod lease;
+mod links;
 pub mod members;
 pub mod recovered_replica;
 pub mod replica;

@@ -1,5 +1,4 @@
-//! A map by member for the few members of a key set: one array, searched in order. Its methods are
-//! those of an ordered map.
+//! An ordered map for the few members of a key set: a sorted vector with linear search.
 
 use tandem_protocol::types::Member;
 
@@ -17,11 +16,11 @@ impl<T> Default for Members<T> {
 }
 
 impl<T> Members<T> {
-    fn place(&self, member: &Member) -> Result<usize, usize> {
-        let place = self.entries.iter().position(|(it, _)| it >= member);
-        let place = place.unwrap_or(self.entries.len());
-        let found = self.entries.get(place).is_some_and(|(it, _)| it == member);
-        if found { Ok(place) } else { Err(place) }
+    fn search(&self, member: &Member) -> Result<usize, usize> {
+        let index = self.entries.iter().position(|(it, _)| it >= member);
+        let index = index.unwrap_or(self.entries.len());
+        let found = self.entries.get(index).is_some_and(|(it, _)| it == member);
+        if found { Ok(index) } else { Err(index) }
     }
 
     #[must_use]
@@ -29,35 +28,35 @@ impl<T> Members<T> {
         self.entries.iter().find(|(it, _)| it == member).map(|(_, value)| value)
     }
 
-    pub fn entry(&mut self, member: &Member) -> Option<&mut T> {
+    pub fn get_mut(&mut self, member: &Member) -> Option<&mut T> {
         self.entries.iter_mut().find(|(it, _)| it == member).map(|(_, value)| value)
     }
 
     pub fn insert(&mut self, member: Member, value: T) {
-        match self.place(&member) {
-            Ok(place) => self.entries[place].1 = value,
-            Err(place) => self.entries.insert(place, (member, value)),
+        match self.search(&member) {
+            Ok(index) => self.entries[index].1 = value,
+            Err(index) => self.entries.insert(index, (member, value)),
         }
     }
 
-    pub fn entry_or(&mut self, member: Member, value: impl FnOnce() -> T) -> &mut T {
-        let place = match self.place(&member) {
-            Ok(place) => place,
-            Err(place) => {
-                self.entries.insert(place, (member, value()));
-                place
+    pub fn get_or_insert_with(&mut self, member: Member, value: impl FnOnce() -> T) -> &mut T {
+        let index = match self.search(&member) {
+            Ok(index) => index,
+            Err(index) => {
+                self.entries.insert(index, (member, value()));
+                index
             }
         };
-        &mut self.entries[place].1
+        &mut self.entries[index].1
     }
 
     pub fn remove(&mut self, member: &Member) -> Option<T> {
-        let place = self.place(member).ok()?;
-        Some(self.entries.remove(place).1)
+        let index = self.search(member).ok()?;
+        Some(self.entries.remove(index).1)
     }
 
-    pub fn retain(&mut self, mut keeps: impl FnMut(&Member, &mut T) -> bool) {
-        self.entries.retain_mut(|(member, value)| keeps(member, value));
+    pub fn retain(&mut self, mut keep: impl FnMut(&Member, &mut T) -> bool) {
+        self.entries.retain_mut(|(member, value)| keep(member, value));
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&Member, &T)> {
@@ -93,8 +92,8 @@ impl<T> FromIterator<(Member, T)> for Members<T> {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: it is a map, ordered by member.
-    //! Method: members inserted out of order, replaced and removed.
+    //! Goal: the type behaves as a map that is ordered by member.
+    //! Method: insert members out of order, then replace and remove them.
 
     use tandem_protocol::types::{Incarnation, ServerId};
 
@@ -105,12 +104,12 @@ mod tests {
     }
 
     #[test]
-    fn it_is_a_map_in_order() {
+    fn members_are_kept_in_order() {
         let mut members: Members<u32> = [(member(3), 30), (member(1), 10)].into_iter().collect();
         members.insert(member(2), 20);
         members.insert(member(3), 31);
-        *members.entry_or(member(4), || 40) += 1;
-        *members.entry_or(member(1), || 99) += 1;
+        *members.get_or_insert_with(member(4), || 40) += 1;
+        *members.get_or_insert_with(member(1), || 99) += 1;
         let all: Vec<(Member, u32)> = members.iter().map(|(it, value)| (*it, *value)).collect();
         assert_eq!(all, [(member(1), 11), (member(2), 20), (member(3), 31), (member(4), 41)]);
         assert_eq!((members.remove(&member(2)), members.get(&member(2))), (Some(20), None));

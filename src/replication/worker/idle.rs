@@ -1,49 +1,90 @@
-//! Idle workers: without requests a worker lets its leases end, and sends few heartbeats (rule 27).
+//! Quiescence: a worker without requests stops renewing leases and slows its heartbeats (rule 27).
 //!
 //! ```text
-//!   awake --nothing to do for a while--> ToMeta::Idle --echo--> idle --ToMeta::Idle--> ...
-//!     ^                                       | no echo          | any other input
-//!     +---------------------------------------+------------------+
+//!   active --no work for a while--> ToMeta::Idle --echo--> idle --ToMeta::Idle--> ...
+//!     ^                                  | no echo          | any other input
+//!     +----------------------------------+------------------+
 //! ```
 //!
-//! Safety does not depend on this: a read waits for new leases, which takes one round trip.
+//! Safety does not depend on this: the first read waits one round trip for new leases.
 
-use tandem_protocol::message::{PeerMessage, ToMeta, ToServer};
+use tandem_protocol::message::{PeerMessage, ToServer};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::IDLE_PAUSE;
 
 use super::Worker;
 use crate::effect::{WorkerEffect, WorkerInput};
+use crate::links::MetaLink;
 
-/// Whether a worker is idle, and when it may be.
+/// Whether a worker is idle, and when it may become idle.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-pub(super) struct Idling {
-    /// How long nothing has to happen first.
-    after: Span,
-    quiet_since: Time,
-    /// When a primary last asked for leases. While one does, this worker's death must show soon.
-    beacon_at: Time,
-    /// The `ToMeta::Idle` that has no echo yet: its number and its pause.
-    asked: Option<(u64, Span)>,
+pub struct IdleState {
+    /// How long the worker must be inactive before it proposes to be idle.
+    idle_after: Span,
+    last_activity: Time,
+    /// When a primary last asked this worker for a lease.
+    last_beacon: Time,
+    proposal: Option<IdleProposal>,
     is_idle: bool,
 }
 
-impl Idling {
-    pub(super) fn new(now: Time, after: Span) -> Idling {
-        Idling { after, quiet_since: now, beacon_at: now, asked: None, is_idle: false }
+/// A `ToMeta::Idle` that the metaserver has not echoed yet.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
+struct IdleProposal {
+    sequence: u64,
+    pause: Span,
+}
+
+impl IdleState {
+    pub fn new(now: Time, idle_after: Span) -> IdleState {
+        IdleState {
+            idle_after,
+            last_activity: now,
+            last_beacon: now,
+            proposal: None,
+            is_idle: false,
+        }
+    }
+
+    /// Records activity. Returns whether the worker was idle.
+    fn wake(&mut self, now: Time) -> bool {
+        self.last_activity = now;
+        self.proposal = None;
+        std::mem::take(&mut self.is_idle)
+    }
+
+    fn propose(
+        &mut self,
+        now: Time,
+        lease: Span,
+        meta: &mut MetaLink,
+        effects: &mut Vec<WorkerEffect>,
+    ) {
+        // While a primary depends on this worker's leases, its failure must be detected quickly.
+        let grants_leases = now.since(self.last_beacon) < lease;
+        let pause = if grants_leases { Span::ZERO } else { IDLE_PAUSE };
+        let sequence = meta.send_idle_heartbeat(pause, effects);
+        self.proposal = Some(IdleProposal { sequence, pause });
+    }
+
+    fn on_echo(&mut self, sequence: u64, meta: &mut MetaLink) {
+        if let Some(proposal) = self.proposal.take_if(|it| it.sequence == sequence) {
+            self.is_idle = true;
+            meta.schedule_heartbeat(meta.next_heartbeat() + proposal.pause);
+        }
     }
 }
 
 impl Worker {
-    /// Whether this worker renews no leases, because nothing is asked of it.
+    /// Whether this worker has stopped renewing leases because it has no work.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.idling.as_ref().is_some_and(|it| it.is_idle)
+        self.idle.as_ref().is_some_and(|it| it.is_idle)
     }
 
-    /// Wakes up for every input that is not routine.
-    pub(super) fn note_activity(&mut self, now: Time, input: &WorkerInput) {
-        let Some(idling) = &mut self.idling else { return };
+    /// Wakes the worker on every input except background traffic.
+    pub(super) fn record_activity(&mut self, now: Time, input: &WorkerInput) {
+        let Some(idle) = &mut self.idle else { return };
         match input {
             WorkerInput::Tick
             | WorkerInput::ClientGone { .. }
@@ -54,55 +95,49 @@ impl Worker {
                 ..
             } => {}
             WorkerInput::FromPeer { message: PeerMessage::Beacon { .. }, .. } => {
-                idling.beacon_at = now;
-                self.heartbeat_at = self.heartbeat_at.min(now + self.timing.heartbeat);
+                idle.last_beacon = now;
+                let next = self.meta.next_heartbeat().min(now + self.timing.heartbeat);
+                self.meta.schedule_heartbeat(next);
             }
             WorkerInput::FromMeta(ToServer::HeartbeatEcho { sequence }) => {
-                if let Some((_, pause)) = idling.asked.take_if(|it| it.0 == *sequence) {
-                    idling.is_idle = true;
-                    self.heartbeat_at += pause;
-                }
+                idle.on_echo(*sequence, &mut self.meta);
             }
-            _ => self.wake_up(now),
+            _ => self.wake(now),
         }
     }
 
-    fn wake_up(&mut self, now: Time) {
-        let Some(idling) = &mut self.idling else { return };
-        (idling.quiet_since, idling.asked) = (now, None);
-        if std::mem::take(&mut idling.is_idle) {
-            self.replicas.iter_mut().for_each(|it| it.wake_up(now));
-            self.housekeeping_at = now;
-            // The leases are back by then.
-            self.heartbeat_at = now + self.timing.heartbeat.scaled(1, 5);
+    fn wake(&mut self, now: Time) {
+        if self.idle.as_mut().is_some_and(|idle| idle.wake(now)) {
+            self.replicas.for_each(|replica| replica.on_wake(now));
+            self.next_housekeeping = now;
+            // The leases will have been renewed by then.
+            self.meta.schedule_heartbeat(now + self.timing.heartbeat.scaled(1, 5));
         }
     }
 
-    /// A heartbeat is due: offers the metaserver to be idle until the next one.
-    pub(super) fn offer_idleness(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
-        let Some(idling) = &self.idling else { return };
-        if now.since(idling.quiet_since) < idling.after {
+    /// Called when a heartbeat is due: proposes to be idle until the next one.
+    pub(super) fn propose_idle(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
+        let Some(idle) = &self.idle else { return };
+        if now.since(idle.last_activity) < idle.idle_after {
             return;
         }
-        if idling.asked.is_some() || !self.has_nothing_to_do(now) {
-            return self.wake_up(now);
+        if idle.proposal.is_some() || !self.is_quiescent(now) {
+            return self.wake(now);
         }
-        let Some(idling) = &mut self.idling else { return };
-        let is_needed = now.since(idling.beacon_at) < self.timing.lease;
-        let pause = if is_needed { Span::ZERO } else { IDLE_PAUSE };
-        self.heartbeat_sequence += 1;
-        let sequence = self.heartbeat_sequence;
-        idling.asked = Some((sequence, pause));
-        effects.push(WorkerEffect::SendMetaDatagram { message: ToMeta::Idle { sequence, pause } });
-        self.tend_clock(now, effects);
+        if let Some(idle) = &mut self.idle {
+            idle.propose(now, self.timing.lease, &mut self.meta, effects);
+        }
+        self.sync_clock(now, effects);
     }
 
-    fn has_nothing_to_do(&self, now: Time) -> bool {
-        let Some((me, clock)) = self.me.zip(self.clock) else { return false };
-        let (next, _) = clock.now(now + self.timing.heartbeat + IDLE_PAUSE, me.incarnation);
-        self.meta_up
-            && self.leave.is_none()
-            && self.halt.is_none()
-            && self.replicas.iter().all(|it| it.has_nothing_to_do(next))
+    /// Whether housekeeping would only renew leases until the next idle heartbeat.
+    fn is_quiescent(&self, now: Time) -> bool {
+        let next_heartbeat = now + self.timing.heartbeat + IDLE_PAUSE;
+        let Some(until) = self.me.and_then(|me| self.clock.read(next_heartbeat, me)) else {
+            return false;
+        };
+        self.meta.is_up()
+            && !self.shutdown.has_started()
+            && self.replicas.iter().all(|replica| replica.is_quiescent(until.time))
     }
 }

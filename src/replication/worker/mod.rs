@@ -1,490 +1,369 @@
-//! One worker of a server: its replicas, its links, and what they share.
+//! One worker thread of a server: its replicas, and the state that they share.
 //!
 //! ```text
-//!   metaserver <--- control link ---> Worker <--- lanes, beacons ---> the same worker elsewhere
+//!   metaserver <--- control link ---> Worker <--- streams, beacons ---> the same worker elsewhere
 //!                                       |
-//!                       a Replica for every key set of this worker
+//!                       one Replica for each key set of this worker
 //! ```
 //!
-//! Worker 0 registers the process. The others start with the identity that the process was given. A
-//! key set belongs to one worker, so that workers share nothing between threads. The messages that
-//! follow from a batch of inputs are sent at the next `Tick`, which `deadline` asks for at once.
+//! Each key set belongs to one worker, so workers share nothing. Worker 0 registers the process,
+//! and the other workers start with the identity that it received. Messages are batched: the
+//! inputs of one batch only mark work as pending, and `deadline` then asks for an immediate `Tick`
+//! that sends it.
+//!
+//! `Worker` routes inputs to its replicas and to these components, which own their state:
+//!
+//! | component | state |
+//! |---|---|
+//! | `Startup` | the registration, and the data that was recovered from disk |
+//! | `CachedView` | the cluster view |
+//! | `Replicas` | the replicas, and the memory that they use |
+//! | `PeerLinks`, `MetaLink`, `PeerTimeouts` | connections (`crate::links`) |
+//! | `ClockSync` | the TTL clock |
+//! | `WriteWindow` | flow control for writes |
+//! | `StorageReports` | disk usage, replica sizes and the disk's age |
+//! | `Shutdown` | the progress of a graceful stop |
+//! | `IdleState` | whether lease renewal is suspended |
 
-mod age;
-mod beacons;
 mod clock;
 mod explore;
-mod halt;
 mod idle;
-mod leave;
-mod losses;
-mod orders;
-mod pace;
+mod metaserver;
 mod peers;
-mod report_state;
-mod sizes;
+mod replicas;
+mod reports;
+mod requests;
+mod shutdown;
 #[cfg(any(test, feature = "stages"))]
 pub mod stage;
+mod startup;
+mod storage;
 #[cfg(test)]
 mod tests;
-mod watch_budget;
-
-use std::collections::{BTreeMap, BTreeSet};
+mod view;
+mod write_window;
 
 use tandem_protocol::Machine;
-use tandem_protocol::lateness::Lateness;
 use tandem_protocol::limits::Limits;
 use tandem_protocol::message::{
-    Disk, KeyRules, Refusal, Registration, Reply, Request, SizeLimits, StoredSet, ToMeta,
+    Disk, KeyRules, Lifetimes, Registration, SizeLimits, StoredSet, WriteStatus,
 };
-use tandem_protocol::placement;
 use tandem_protocol::space::{Level, Space};
 use tandem_protocol::time::Time;
 use tandem_protocol::timing::Timing;
-use tandem_protocol::ttl_clock::TtlClock;
-use tandem_protocol::types::Ticket;
 use tandem_protocol::types::{
-    ClusterId, Incarnation, KeySet, LinkId, Member, Revision, ServerId, WorkerId,
+    Age, ClusterId, Epoch, Incarnation, KeySet, Member, Op, Position, Revision, WorkerId,
 };
-use tandem_protocol::view::{SetState, View};
+use tandem_protocol::view::View;
 
-use self::age::Aging;
-use self::halt::Halt;
-use self::idle::Idling;
-use self::leave::Leave;
-use self::pace::Pace;
-use self::sizes::MeasuredSizes;
-use super::effect::{WorkerEffect, WorkerInput};
-use super::recovered_replica::{Holdings, RecoveredReplica};
-use super::replica::{Context, Held, Numbers, PendingWork, Replica};
+use self::clock::ClockSync;
+use self::idle::IdleState;
+use self::replicas::Replicas;
+use self::shutdown::Shutdown;
+use self::startup::Startup;
+use self::storage::StorageReports;
+use self::view::CachedView;
+use self::write_window::WriteWindow;
+use crate::effect::{WorkerEffect, WorkerInput};
+use crate::links::{MetaLink, PeerLinks, PeerTimeouts};
+use crate::recovered_replica::{Holdings, RecoveredReplica};
+use crate::replica::{ClientPolicy, Context, Counters, PendingWork, Replica};
 
-/// How a worker begins.
+/// How a worker gets its identity.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum Start {
-    /// Worker 0: registers this process.
+    /// Worker 0 registers the process.
     Register(Registration),
-    /// Any other worker: worker 0 has registered the process.
+    /// Any other worker starts after worker 0 has registered the process.
     Attached { member: Member, cluster: ClusterId, view: View },
 }
 
-/// What a worker starts with.
+/// The parameters of `Worker::new`.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct WorkerSettings {
     pub worker: WorkerId,
-    /// Workers of this server.
+    /// The number of workers of this server.
     pub workers: u16,
     pub timing: Timing,
     pub limits: Limits,
     pub start: Start,
-    /// What a durable engine recovered of this worker's key sets; empty if it recovered nothing.
+    /// The replicas of this worker that a durable engine recovered.
     pub recovered_replica: Vec<RecoveredReplica>,
-    /// The disk that keeps the server's memory; none if memory ends with the process.
+    /// The server's disk, or `None` with the in-memory engine.
     pub disk: Option<Disk>,
-    /// What all workers of this server found on its disk, for the registration.
+    /// The key sets that all workers of this server found on disk, for the registration.
     pub stored: Vec<StoredSet>,
-    /// The incarnation whose memory was recovered, and when its disk was last written to, in
-    /// seconds since 1970; none if that is not known.
+    /// The incarnation whose data was recovered, and the Unix time in seconds of its last write.
     pub written: Option<(Incarnation, i64)>,
 }
 
-/// One worker.
+/// The state machine of one worker.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct Worker {
-    worker: WorkerId,
-    workers: u16,
+    id: WorkerId,
     timing: Timing,
     limits: Limits,
-    /// The longest keys and values that are accepted from clients.
-    accepts: SizeLimits,
-    key_rules: KeyRules,
-    /// Sent whenever the control link comes up, until it is answered.
-    registration: Option<Registration>,
-    /// Sent with the registration.
-    stored: Vec<StoredSet>,
+    policy: ClientPolicy,
+    /// `None` until the process is registered.
     me: Option<Member>,
-    /// The process id that it registered; 0 if another worker registered it.
-    process: u32,
-    view: View,
-    /// It has changed since it was last handed out for clients.
-    view_is_due: bool,
-    /// What the engine recovered, until the process has its identity.
-    recovered_replica: Vec<RecoveredReplica>,
-    written: Option<(Incarnation, i64)>,
-    /// When the copies of the last process's key sets were last written to, in seconds since 1970.
-    copies_written: BTreeMap<KeySet, i64>,
-    /// By key set, those of this worker only.
-    replicas: Vec<Replica>,
-    /// Links to followers, dialled by this worker.
-    dialled: BTreeMap<Member, LinkId>,
-    /// The newest link that each peer dialled. Messages on older ones are ignored.
-    accepted: BTreeMap<Member, LinkId>,
-    /// All replication links, dialled or accepted, by the peer at their other end.
-    links: BTreeMap<LinkId, Member>,
-    /// Peers that take entries of several keys.
-    versed: BTreeSet<Member>,
-    /// Followers that a link was asked for.
-    wanted: Vec<Member>,
-    meta_up: bool,
-    meta_heard: Time,
-    /// The clock by which keys expire, once it is known.
-    clock: Option<TtlClock>,
-    /// When the periodic reading of that clock was last sent.
-    clock_sent_at: Time,
-    /// The bytes that all replicas hold.
-    held: Held,
-    pace: Pace,
-    /// How full this server is; none if that is not measured.
-    space: Option<Space>,
-    sizes: MeasuredSizes,
-    /// The age of this server's disk; none without a disk.
-    aging: Option<Aging>,
-    /// How late the servers of followers have answered.
-    late: BTreeMap<ServerId, Lateness>,
-    /// How long this worker itself got no processor.
-    stalls: Lateness,
-    handled_at: Time,
-    numbers: Numbers,
-    pending_work: PendingWork,
-    beacon_number: u64,
-    heartbeat_sequence: u64,
-    heartbeat_at: Time,
-    housekeeping_at: Time,
-    leave: Option<Leave>,
-    halt: Option<Halt>,
-    /// None if this worker is never idle.
-    idling: Option<Idling>,
+    startup: Startup,
+    view: CachedView,
+    replicas: Replicas,
+    peers: PeerLinks,
+    meta: MetaLink,
+    timeouts: PeerTimeouts,
+    clock: ClockSync,
+    write_window: WriteWindow,
+    storage: StorageReports,
+    shutdown: Shutdown,
+    /// `None` if this worker never becomes idle.
+    idle: Option<IdleState>,
+    counters: Counters,
+    pending: PendingWork,
+    next_housekeeping: Time,
 }
 
 impl Worker {
     /// A worker that starts at `now`.
     #[must_use]
     pub fn new(settings: WorkerSettings, now: Time) -> Worker {
+        let WorkerSettings { worker: id, timing, limits, .. } = settings;
         let mut worker = Worker {
-            worker: settings.worker,
-            workers: settings.workers.max(1),
-            timing: settings.timing,
-            limits: settings.limits,
-            accepts: settings.limits.sizes(),
-            key_rules: KeyRules::default(),
-            registration: None,
-            stored: settings.stored,
+            id,
+            timing,
+            limits,
+            policy: ClientPolicy { sizes: limits.sizes(), key_rules: KeyRules::default() },
             me: None,
-            process: 0,
-            view: View::default(),
-            view_is_due: false,
-            recovered_replica: settings.recovered_replica,
-            written: settings.written,
-            copies_written: BTreeMap::new(),
-            replicas: Vec::new(),
-            dialled: BTreeMap::new(),
-            accepted: BTreeMap::new(),
-            links: BTreeMap::new(),
-            versed: BTreeSet::new(),
-            wanted: Vec::new(),
-            meta_up: false,
-            meta_heard: Time(0),
-            clock: None,
-            clock_sent_at: Time(0),
-            held: Held::default(),
-            pace: Pace::default(),
-            space: None,
-            sizes: MeasuredSizes::new(),
-            aging: settings.disk.map(Aging::of),
-            late: BTreeMap::new(),
-            stalls: Lateness::default(),
-            handled_at: now,
-            numbers: Numbers::default(),
-            pending_work: PendingWork::default(),
-            beacon_number: 0,
-            heartbeat_sequence: 0,
-            heartbeat_at: Time(0),
-            housekeeping_at: Time(0),
-            leave: None,
-            halt: None,
-            idling: None,
+            startup: Startup::new(settings.recovered_replica, settings.stored, settings.written),
+            view: CachedView::default(),
+            replicas: Replicas::new(id, settings.workers.max(1)),
+            peers: PeerLinks::default(),
+            meta: MetaLink::default(),
+            timeouts: PeerTimeouts::new(now),
+            clock: ClockSync::default(),
+            write_window: WriteWindow::default(),
+            storage: StorageReports::new(id, settings.disk),
+            shutdown: Shutdown::default(),
+            idle: None,
+            counters: Counters::default(),
+            pending: PendingWork::default(),
+            next_housekeeping: Time(0),
         };
         match settings.start {
-            Start::Register(registration) => {
-                worker.process = registration.process;
-                worker.registration = Some(registration);
-            }
-            Start::Attached { member, view, .. } => worker.begin(now, member, view),
+            Start::Register(registration) => worker.startup.register_with(registration),
+            Start::Attached { member, view, .. } => worker.start(now, member, &view),
         }
         worker
     }
 
-    /// The process has its identity: creates the replicas.
-    fn begin(&mut self, now: Time, member: Member, view: View) {
-        self.me = Some(member);
-        self.registration = None;
-        self.stored = Vec::new();
-        let (mine, workers) = (self.worker, self.workers);
-        self.replicas = (0..view.sets.len() as u16)
-            .map(KeySet)
-            .filter(|&set| placement::worker(set, workers) == mine)
-            .map(Replica::new)
-            .collect();
-        for recovered_replica in std::mem::take(&mut self.recovered_replica) {
-            self.note_written(member.server, &recovered_replica);
-            let index = self.index(recovered_replica.set);
-            if let Some(replica) = self.replicas.get_mut(index)
-                && replica.set() == recovered_replica.set
-            {
-                *replica = Replica::recovered(recovered_replica, now);
-            }
-        }
-        let held = self.replicas.iter().map(Replica::held);
-        self.held = held.fold(Held::default(), |all, it| all.changed(Held::default(), it));
-        self.view = View { sets: view.sets.clone(), ..View::unborn(view.cluster, 0) };
-        for entry in &mut self.view.sets {
-            entry.configuration = None;
-        }
-        self.view.merge(&view.as_update());
+    /// Creates the replicas once the process has its identity.
+    fn start(&mut self, now: Time, me: Member, view: &View) {
+        self.me = Some(me);
+        let recovered = self.startup.finish(me.server);
+        self.replicas.create(now, view.sets.len() as u16, recovered);
+        self.view.initialize(view);
     }
 
+    /// This process's identity, once it is registered.
     #[must_use]
     pub fn member(&self) -> Option<Member> {
         self.me
     }
 
-    /// The longest keys and values that are accepted from clients.
+    /// The size limits for clients' keys and values.
     #[must_use]
     pub fn accepts(&self) -> SizeLimits {
-        self.accepts
+        self.policy.sizes
     }
 
-    /// Which writes the metaserver wants answered early.
+    /// The key prefixes whose writes only the primary has to acknowledge.
     #[must_use]
     pub fn key_rules(&self) -> &KeyRules {
-        &self.key_rules
+        &self.policy.key_rules
     }
 
-    /// How full this server is, if it measures that.
+    /// How full this server is, if that is measured.
     #[must_use]
     pub fn level(&self) -> Option<Level> {
-        self.space.map(|space| space.level)
+        self.storage.level()
     }
 
     #[must_use]
     pub fn view(&self) -> &View {
-        &self.view
+        self.view.current()
     }
 
-    /// The replicas of this worker, by key set.
+    /// This worker's replicas, ordered by key set.
     #[must_use]
     pub fn replicas(&self) -> &[Replica] {
-        &self.replicas
+        self.replicas.as_slice()
     }
 
-    /// What a restart of this worker would recover, if everything that was handed to the engine
-    /// were durable. None before the process has its identity: until then no replica has adopted
-    /// what the engine recovered.
+    #[must_use]
+    pub fn replica(&self, set: KeySet) -> Option<&Replica> {
+        self.replicas.get(set)
+    }
+
+    /// The state that a restart would recover if all pending store effects were durable. `None`
+    /// before registration, when the replicas have not taken over the recovered state yet.
     #[must_use]
     pub fn holdings(&self) -> Option<Holdings> {
         self.me?;
         Some(Holdings::of_all(self.replicas.iter().map(Replica::recovered_replica)))
     }
 
-    #[must_use]
-    pub fn replica(&self, set: KeySet) -> Option<&Replica> {
-        self.replicas.get(self.index(set)).filter(|it| it.set() == set)
-    }
-
-    /// Where the replica of `set` is, if it is this worker's.
-    fn index(&self, set: KeySet) -> usize {
-        // A division is slow, and most servers have one worker.
-        usize::from(if self.workers > 1 { set.0 / self.workers } else { set.0 })
-    }
-
-    /// The committed points of the sets that are open here: bases for clients' first writes.
+    /// The commit points of the open primaries, which clients need for their first writes.
     #[must_use]
     pub fn bases(&self) -> Vec<(KeySet, Revision)> {
         self.replicas.iter().filter_map(|it| Some((it.set(), it.base()?))).collect()
     }
 
-    /// Runs `act` on one replica. None if the set is not this worker's.
-    fn with<R>(
+    /// The remaining TTLs of the keys of `set`, if this worker has its open primary and a clock.
+    #[must_use]
+    pub fn lifetimes(&self, now: Time, set: KeySet) -> Option<Lifetimes> {
+        let reading = self.clock.read(now, self.me?)?;
+        self.replica(set)?.remaining_ttls(reading.time)
+    }
+
+    /// The status of a write that only the primary acknowledged, if this worker serves `set`.
+    #[must_use]
+    pub fn fate(&self, now: Time, set: KeySet, write: Position) -> Option<WriteStatus> {
+        self.replica(set)?.write_status(now, &self.timing, write)
+    }
+
+    /// For tests that advance the clock in jumps: the time up to `now` was not a stall.
+    #[cfg(any(test, feature = "stages"))]
+    pub fn ran_until(&mut self, now: Time) {
+        self.timeouts.skip_to(now);
+    }
+
+    /// Runs `action` on the replica of `set`. Returns `None` if this worker has no such replica.
+    fn with_replica<R>(
         &mut self,
         set: KeySet,
         now: Time,
         effects: &mut Vec<WorkerEffect>,
-        act: impl FnOnce(&mut Replica, &mut Context<'_>) -> R,
+        action: impl FnOnce(&mut Replica, &mut Context<'_>) -> R,
     ) -> Option<R> {
         let me = self.me?;
-        let index = self.index(set);
-        let replica = self.replicas.get_mut(index).filter(|it| it.set() == set)?;
+        let memory = self.replicas.memory();
         let mut ctx = Context {
             now,
             me,
             timing: &self.timing,
             limits: &self.limits,
-            key_rules: &self.key_rules,
-            view: &self.view,
-            dialled: &self.dialled,
-            versed: &self.versed,
-            meta_heard: self.meta_heard,
-            meta_up: self.meta_up,
-            held: self.held,
-            has_room: self.pace.has_room(self.held.leading),
-            clock: self.clock.map(|clock| clock.now(now, me.incarnation)),
-            value_bytes_max: self.accepts.value_bytes_max,
-            level: self.space.map(|space| space.level),
-            late: &mut self.late,
-            stalls: self.stalls,
-            numbers: &mut self.numbers,
-            pending_work: &mut self.pending_work,
+            policy: &self.policy,
+            view: self.view.current(),
+            peers: &self.peers,
+            meta: &self.meta,
+            clock: self.clock.read(now, me),
+            level: self.storage.level(),
+            memory,
+            write_window_open: self.write_window.is_open(memory),
+            timeouts: &mut self.timeouts,
+            counters: &mut self.counters,
+            pending: &mut self.pending,
             effects,
         };
-        let before = replica.held();
-        let done = act(replica, &mut ctx);
-        self.held = self.held.changed(before, replica.held());
-        Some(done)
+        self.replicas.update(set, |replica| action(replica, &mut ctx))
     }
 
-    /// Runs `act` on every replica.
-    fn with_all(
+    /// Runs `action` on every replica, in the order of their key sets.
+    fn for_each_replica(
         &mut self,
         now: Time,
         effects: &mut Vec<WorkerEffect>,
-        mut act: impl FnMut(&mut Replica, &mut Context<'_>),
+        mut action: impl FnMut(&mut Replica, &mut Context<'_>),
     ) {
-        let sets: Vec<KeySet> = self.replicas.iter().map(Replica::set).collect();
-        for set in sets {
-            self.with(set, now, effects, &mut act);
+        for index in 0..self.replicas().len() {
+            self.with_replica(self.replicas()[index].set(), now, effects, &mut action);
         }
     }
 
-    /// For tests that let time pass at once: the worker ran all the while.
-    #[cfg(any(test, feature = "stages"))]
-    pub fn ran_until(&mut self, now: Time) {
-        self.handled_at = now;
-    }
-
-    /// Notes the time in which this worker did not run: answers may have come meanwhile, and
-    /// followers on the same machine may have had no processor either.
-    fn note_stall(&mut self, now: Time) {
-        let gap = now.since(self.handled_at);
-        self.handled_at = now;
-        // Housekeeping comes twice as often.
-        if gap >= self.timing.lease.scaled(1, 3) && !self.is_idle() {
-            self.stalls.note(now, gap);
+    /// Runs a batched query on the replicas of `sets`, and collects the ops that they reply with.
+    fn poll_replicas(
+        &mut self,
+        sets: &[(KeySet, Epoch)],
+        now: Time,
+        effects: &mut Vec<WorkerEffect>,
+        query: impl Fn(&mut Replica, &mut Context<'_>, Epoch) -> Option<Op>,
+    ) -> Vec<(KeySet, Epoch, Op)> {
+        let mut replies = Vec::with_capacity(sets.len());
+        for &(set, epoch) in sets {
+            let reply = self.with_replica(set, now, effects, |it, ctx| query(it, ctx, epoch));
+            replies.extend(reply.flatten().map(|op| (set, epoch, op)));
         }
+        replies
     }
 
     fn on_tick(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
-        if self.housekeeping_at <= now && !self.is_idle() {
-            self.housekeeping_at = now + self.timing.lease.scaled(1, 6);
-            self.pending_work.wake = None;
-            self.tend_pace(now);
-            self.with_all(now, effects, |replica, ctx| replica.on_housekeeping(ctx));
-            self.tend_leave(now, effects);
-            self.tend_halt(effects);
-            self.send_beacons(now, effects);
-            self.tend_clock(now, effects);
-            self.hand_out_view(effects);
-        } else if self.pending_work.wake.is_some_and(|wake| wake <= now) {
-            self.pending_work.wake = None;
-            self.with_all(now, effects, |replica, ctx| replica.on_deaths(ctx));
+        if self.next_housekeeping <= now && !self.is_idle() {
+            self.housekeeping(now, effects);
+        } else if self.pending.retry_open_at.is_some_and(|at| at <= now) {
+            self.pending.retry_open_at = None;
+            self.for_each_replica(now, effects, Replica::try_open);
         }
-        if self.heartbeat_at <= now {
-            self.heartbeat_at = now + self.timing.heartbeat;
+        if self.meta.next_heartbeat() <= now {
+            self.meta.schedule_heartbeat(now + self.timing.heartbeat);
             self.send_heartbeat(now, effects);
-            self.offer_idleness(now, effects);
+            self.propose_idle(now, effects);
         }
-        self.share_room(now, effects);
-        self.ask_points(now, effects);
-        self.ask_confirmations(now, effects);
-        if let Some(set) = self.pending_work.pages.next(now) {
-            self.with(set, now, effects, |replica, ctx| replica.begin_waiting_page(ctx));
+        self.flush(now, effects);
+    }
+
+    /// Runs the periodic tasks, six times per lease.
+    fn housekeeping(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
+        self.next_housekeeping = now + self.timing.lease.scaled(1, 6);
+        self.pending.retry_open_at = None;
+        self.write_window.adapt(now, &self.replicas, &self.timing, &self.limits);
+        self.for_each_replica(now, effects, Replica::on_housekeeping);
+        self.continue_leaving(now, effects);
+        self.shutdown.report_quiesced(&self.replicas, &self.meta, effects);
+        self.renew_leases(now, effects);
+        self.sync_clock(now, effects);
+        self.view.publish(effects);
+    }
+
+    /// Does the work that the last batch of inputs left pending.
+    fn flush(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
+        self.admit_queued_writes(now, effects);
+        self.request_read_indexes(now, effects);
+        self.confirm_leadership(now, effects);
+        if let Some(set) = self.pending.scans.next(now) {
+            self.with_replica(set, now, effects, Replica::start_queued_scan);
         }
-        let mut dirty = std::mem::take(&mut self.pending_work.dirty);
-        self.tend_age(now, !dirty.is_empty(), effects);
+        let mut dirty = std::mem::take(&mut self.pending.dirty);
+        if self.me.is_some() {
+            self.storage.advance_age_if_due(now, !dirty.is_empty(), effects);
+        }
         for set in dirty.drain(..) {
-            self.with(set, now, effects, |replica, ctx| replica.flush(ctx));
+            self.with_replica(set, now, effects, Replica::flush);
         }
-        self.enforce_watch_budget();
-        if self.pending_work.dirty.is_empty() {
+        self.replicas.evict_watch_history(self.limits.watch_history_bytes_max);
+        if self.pending.dirty.is_empty() {
             // Reuses the allocation.
-            self.pending_work.dirty = dirty;
+            self.pending.dirty = dirty;
         }
-    }
-
-    /// Checks a client's request against the limits, and hands it to its replica.
-    fn on_request(
-        &mut self,
-        now: Time,
-        ticket: Ticket,
-        request: Request,
-        effects: &mut Vec<WorkerEffect>,
-    ) {
-        let refuse = |refusal| WorkerEffect::Reply { ticket, answer: Reply::Refused(refusal) };
-        if self.halt.is_some() {
-            return effects.push(refuse(Refusal::Busy));
-        }
-        let set = match self.judge(&request) {
-            Ok(set) => set,
-            Err(refusal) => return effects.push(refuse(refusal)),
-        };
-        let done = self.with(set, now, effects, |replica, ctx| {
-            replica.on_request(ctx, ticket, request);
-        });
-        if done.is_none() {
-            let configuration = self.view.configuration(set).cloned();
-            effects.push(refuse(Refusal::NotPrimary { configuration }));
-        }
-    }
-
-    /// The key set that a request is for, or the reason to refuse it before a replica sees it.
-    fn judge(&self, request: &Request) -> Result<KeySet, Refusal> {
-        if self.me.is_none() || self.view.sets.is_empty() {
-            return Err(Refusal::Unborn);
-        }
-        request.validate(self.accepts)?;
-        let set = request.command.set_in(self.view.spread());
-        match self.view.set(set) {
-            None => Err(Refusal::UnknownSet),
-            Some(entry) => match entry.state {
-                SetState::Unborn => Err(Refusal::Unborn),
-                SetState::Lost => Err(Refusal::Lost),
-                SetState::Available | SetState::Unavailable => Ok(set),
-            },
-        }
-    }
-
-    fn on_meta_up(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
-        self.meta_up = true;
-        if let Some(registration) = &self.registration {
-            let registration = registration.clone();
-            let message = match &self.aging {
-                Some(aging) => {
-                    let (disk, sets) = (aging.disk, self.stored.clone());
-                    ToMeta::EnrollWith { registration, disk, sets }
-                }
-                None => ToMeta::Register(registration),
-            };
-            effects.push(WorkerEffect::SendMeta { message });
-        }
-        self.heartbeat_at = now;
-        self.report_clock(now, effects);
-        self.report_space(effects);
-        self.report_sizes(&MeasuredSizes::new(), effects);
-        self.report_age(effects);
-        self.with_all(now, effects, |replica, ctx| replica.on_meta_up(ctx));
     }
 
     fn on_space(&mut self, now: Time, space: Space, effects: &mut Vec<WorkerEffect>) {
-        let before = self.space.replace(space);
-        self.report_space(effects);
-        if before.map(|it| it.level) != Some(space.level) {
-            self.with_all(now, effects, |replica, ctx| replica.on_own_level(ctx));
+        let previous = self.storage.level();
+        self.storage.set_space(space);
+        if self.me.is_some() {
+            self.storage.report_space(&self.meta, effects);
+        }
+        if previous != Some(space.level) {
+            self.for_each_replica(now, effects, Replica::on_space_level_changed);
         }
     }
 
-    /// Tells the metaserver how full this server is.
-    fn report_space(&self, effects: &mut Vec<WorkerEffect>) {
-        let registered = self.worker == WorkerId(0) && self.me.is_some() && self.meta_up;
-        if let Some(space) = self.space.filter(|_| registered) {
-            effects.push(WorkerEffect::SendMeta { message: ToMeta::Space(space) });
+    fn on_aged(&mut self, age: Age, was_requested: bool, effects: &mut Vec<WorkerEffect>) {
+        let is_final = self.storage.on_aged(age, was_requested);
+        if self.me.is_some() {
+            self.storage.report_age(&self.meta, effects);
+        }
+        if is_final {
+            self.shutdown.on_age_durable(&self.meta, effects);
         }
     }
 }
@@ -494,81 +373,102 @@ impl Machine for Worker {
     type Effect = WorkerEffect;
 
     fn handle(&mut self, now: Time, input: WorkerInput, effects: &mut Vec<WorkerEffect>) {
-        self.note_stall(now);
-        if self.halt == Some(Halt::Ended) {
+        if self.is_idle() {
+            self.timeouts.skip_to(now);
+        } else {
+            self.timeouts.on_input(now, &self.timing);
+        }
+        if self.shutdown.has_ended() {
             return;
         }
-        self.note_activity(now, &input);
+        self.record_activity(now, &input);
         match input {
             WorkerInput::Tick => self.on_tick(now, effects),
+
             WorkerInput::MetaUp => self.on_meta_up(now, effects),
-            WorkerInput::MetaDown => self.meta_up = false,
-            WorkerInput::FromMeta(message) => self.on_order(now, message, effects),
-            WorkerInput::PeerUp { peer, link } => self.on_peer_up(now, peer, link, effects),
-            WorkerInput::PeerVersed { peer } => drop(self.versed.insert(peer)),
-            WorkerInput::PeerAccepted { peer, link } => {
-                self.links.insert(link, peer);
-                self.accepted.insert(peer, link);
+            WorkerInput::MetaDown => self.meta.on_down(),
+            WorkerInput::FromMeta(message) => self.on_meta_message(now, message, effects),
+
+            WorkerInput::PeerVersed { peer } => self.peers.on_transaction_support(peer),
+            WorkerInput::PeerAccepted { peer, link } => self.peers.on_accepted(peer, link),
+            WorkerInput::PeerUp { peer, link } => {
+                self.peers.on_connected(peer, link);
+                self.for_each_replica(now, effects, |it, ctx| it.on_peer_up(ctx, peer, link));
             }
-            WorkerInput::PeerDown { link } => self.on_peer_down(now, link, effects),
+            WorkerInput::PeerDown { link } => {
+                self.peers.on_closed(link);
+                self.for_each_replica(now, effects, |it, ctx| it.on_peer_down(ctx, link));
+            }
             WorkerInput::BulkDown { link } => {
-                self.with_all(now, effects, |replica, ctx| replica.on_bulk_down(ctx, link));
+                self.for_each_replica(now, effects, |it, ctx| it.on_bulk_down(ctx, link));
             }
             WorkerInput::FromPeer { link, message } => {
                 self.on_peer_message(now, link, message, effects);
             }
+
             WorkerInput::Request { ticket, request } => {
                 self.on_request(now, ticket, request, effects);
             }
-            WorkerInput::ClientGone { link } => {
-                for replica in &mut self.replicas {
-                    replica.on_client_gone(link);
-                }
-            }
+            WorkerInput::ClientGone { link } => self.replicas.on_client_gone(link),
+
             WorkerInput::ReadDone { set, token, key, found } => {
-                self.with(set, now, effects, |it, ctx| it.on_read_done(ctx, token, key, found));
-            }
-            WorkerInput::ChangesDone { set, token, found } => {
-                self.with(set, now, effects, |it, ctx| it.on_changes_done(ctx, token, found));
+                self.with_replica(set, now, effects, |it, ctx| {
+                    it.on_read_done(ctx, token, key, found);
+                });
             }
             WorkerInput::RangeDone { set, token, records, through } => {
-                self.with(set, now, effects, |it, ctx| {
+                self.with_replica(set, now, effects, |it, ctx| {
                     it.on_range_done(ctx, token, records, through);
                 });
             }
-            WorkerInput::Remembered { set, number } => {
-                self.with(set, now, effects, |it, ctx| it.on_remembered(ctx, number));
+            WorkerInput::ChangesDone { set, token, found } => {
+                self.with_replica(set, now, effects, |it, ctx| {
+                    it.on_changes_done(ctx, token, found);
+                });
             }
             WorkerInput::Appended { set, through } => {
-                self.with(set, now, effects, |it, ctx| it.on_appended(ctx, through));
+                self.with_replica(set, now, effects, |it, ctx| it.on_appended(ctx, through));
             }
             WorkerInput::ChunkStored { set, run, through } => {
-                self.with(set, now, effects, |it, ctx| it.on_chunk_stored(ctx, run, through));
+                self.with_replica(set, now, effects, |it, ctx| {
+                    it.on_chunk_stored(ctx, run, through);
+                });
             }
-            WorkerInput::WallClock { ahead_ms } => {
-                self.clock.get_or_insert(TtlClock::from_wall_clock(ahead_ms));
+            WorkerInput::Remembered { set, number } => {
+                self.with_replica(set, now, effects, |it, ctx| it.on_persisted(ctx, number));
             }
-            WorkerInput::InheritClock(clock) => self.clock = Some(clock),
-            WorkerInput::MayIdle { after } => self.idling = Some(Idling::new(now, after)),
-            WorkerInput::Space { space } => self.on_space(now, space, effects),
-            WorkerInput::Sizes { sizes } => self.on_sizes(sizes, effects),
-            WorkerInput::Stop => self.on_stop(now, effects),
-            WorkerInput::Settled => self.on_settled(now, effects),
+            WorkerInput::Settled => {
+                self.shutdown.on_flushed(now, &mut self.storage, &self.meta, effects);
+            }
             WorkerInput::Aged { age, asked } => self.on_aged(age, asked, effects),
+            WorkerInput::Space { space } => self.on_space(now, space, effects),
+            WorkerInput::Sizes { sizes } => {
+                self.storage.on_sizes(sizes, &self.replicas, &self.meta, effects);
+            }
+
+            WorkerInput::WallClock { ahead_ms } => self.clock.on_wall_clock(ahead_ms),
+            WorkerInput::InheritClock(clock) => self.clock.inherit(clock),
+            WorkerInput::MayIdle { after } => self.idle = Some(IdleState::new(now, after)),
+            WorkerInput::Stop => {
+                self.shutdown.start_leaving(now);
+                self.continue_leaving(now, effects);
+            }
         }
-        self.want_links(effects);
+        if std::mem::take(&mut self.pending.followers_changed) {
+            let followers = self.replicas.iter().flat_map(Replica::followers);
+            self.peers.connect_to(followers, self.id, effects);
+        }
     }
 
     fn deadline(&self) -> Option<Time> {
-        if self.halt == Some(Halt::Ended) {
+        if self.shutdown.has_ended() {
             return None;
         }
-        let PendingWork { dirty, points, confirmations, .. } = &self.pending_work;
-        if !(dirty.is_empty() && points.is_empty() && confirmations.is_empty()) {
+        if self.pending.needs_flush() {
             return Some(Time(0));
         }
-        let housekeeping = (!self.is_idle()).then_some(self.housekeeping_at);
-        let others = [housekeeping, self.pending_work.wake, self.pending_work.pages.deadline()];
-        Some(others.into_iter().flatten().fold(self.heartbeat_at, Time::min))
+        let housekeeping = (!self.is_idle()).then_some(self.next_housekeeping);
+        let timers = [housekeeping, self.pending.retry_open_at, self.pending.scans.deadline()];
+        Some(timers.into_iter().flatten().fold(self.meta.next_heartbeat(), Time::min))
     }
 }

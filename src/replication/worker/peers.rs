@@ -1,65 +1,21 @@
-//! Links between workers: which member is at the other end, and which replica a message is for.
+//! Messages between workers: routes stream messages to their replica, and batches datagrams.
+//!
+//! Lease renewals (beacons) and read index requests are datagrams. One datagram covers many key
+//! sets of a pair of workers, so the worker sends and answers them on behalf of its replicas.
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::message::PeerMessage;
-use tandem_protocol::placement;
+use tandem_protocol::message::{LeaseAsk, PeerMessage};
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::{LinkId, Member};
+use tandem_protocol::types::{Epoch, KeySet, LinkId};
 
 use super::Worker;
-use super::clock::Reading;
-use crate::effect::{Note, WorkerEffect};
-use crate::replica::Sender;
+use crate::effect::{Lane, WorkerEffect};
+use crate::replica::{ClockReading, ReadIndex, Replica};
+
+type SetsByLink = BTreeMap<LinkId, Vec<(KeySet, Epoch)>>;
 
 impl Worker {
-    pub(super) fn on_peer_up(
-        &mut self,
-        now: Time,
-        peer: Member,
-        link: LinkId,
-        effects: &mut Vec<WorkerEffect>,
-    ) {
-        self.dialled.insert(peer, link);
-        self.links.insert(link, peer);
-        self.with_all(now, effects, |replica, ctx| replica.on_peer_up(ctx, peer, link));
-    }
-
-    pub(super) fn on_peer_down(
-        &mut self,
-        now: Time,
-        link: LinkId,
-        effects: &mut Vec<WorkerEffect>,
-    ) {
-        if let Some(peer) = self.links.remove(&link) {
-            for newest in [&mut self.dialled, &mut self.accepted] {
-                if newest.get(&peer) == Some(&link) {
-                    newest.remove(&peer);
-                }
-            }
-        }
-        self.with_all(now, effects, |replica, ctx| replica.on_peer_down(ctx, link));
-    }
-
-    /// Asks for links to all followers of all primaries, and closes the others.
-    pub(super) fn want_links(&mut self, effects: &mut Vec<WorkerEffect>) {
-        if !std::mem::take(&mut self.pending_work.followers_changed) {
-            return;
-        }
-        let mut wanted: Vec<Member> =
-            self.replicas.iter().flat_map(|replica| replica.followers()).collect();
-        wanted.sort_unstable();
-        wanted.dedup();
-        for &peer in wanted.iter().filter(|peer| !self.wanted.contains(peer)) {
-            effects.push(WorkerEffect::Connect { peer, worker: self.worker });
-        }
-        for &peer in self.wanted.iter().filter(|peer| !wanted.contains(peer)) {
-            effects.push(WorkerEffect::Disconnect { peer });
-        }
-        self.versed.retain(|it| wanted.contains(it));
-        self.wanted = wanted;
-    }
-
     pub(super) fn on_peer_message(
         &mut self,
         now: Time,
@@ -67,57 +23,121 @@ impl Worker {
         message: PeerMessage,
         effects: &mut Vec<WorkerEffect>,
     ) {
-        let Some(&peer) = self.links.get(&link) else { return };
-        let is_newest = |newest: &BTreeMap<Member, LinkId>| newest.get(&peer) == Some(&link);
-        if !is_newest(&self.dialled) && !is_newest(&self.accepted) {
-            // Messages on a connection that its dialler has given up may be read late. An old
-            // `NewEpoch` or `RunStart` must not undo what came on the newer connection.
-            return;
-        }
-        let sender = Sender { member: peer, link };
+        let Some(sender) = self.peers.sender(link) else { return };
         match message {
             PeerMessage::Beacon { ask, .. }
                 if ask.lease > Span::from_millis(self.limits.lease_ms_max) =>
             {
-                let reason = "beacon's lease duration exceeds the maximum";
-                effects.push(WorkerEffect::Note { note: Note::Misbehaved { peer, reason } });
-                effects.push(WorkerEffect::CloseLink { link, reason });
+                sender.disconnect("beacon's lease duration exceeds the maximum", effects);
             }
             PeerMessage::Beacon { number, ask, sets } => {
-                self.on_beacon(now, sender, number, ask, &sets, effects);
+                let sets = self.poll_replicas(&sets, now, effects, |it, ctx, epoch| {
+                    it.grant_lease(ctx, sender, epoch, ask)
+                });
+                if !sets.is_empty() {
+                    effects
+                        .push(datagram(link, PeerMessage::Grant { number, sent: ask.sent, sets }));
+                }
             }
             PeerMessage::Grant { sent, sets, .. } => {
                 for (set, epoch, _) in sets {
-                    self.with(set, now, effects, |it, ctx| {
-                        it.on_grant(ctx, sender, epoch, sent);
+                    self.with_replica(set, now, effects, |it, ctx| {
+                        it.on_lease_granted(ctx, sender, epoch, sent);
                     });
                 }
             }
             PeerMessage::AskPoint { asked, sets } => {
-                self.on_ask_point(now, link, asked, &sets, effects);
+                let sets = self
+                    .poll_replicas(&sets, now, effects, |it, ctx, epoch| it.read_index(ctx, epoch));
+                if !sets.is_empty() {
+                    effects.push(datagram(link, PeerMessage::Point { asked, sets }));
+                }
             }
             PeerMessage::Point { asked, sets } => {
-                for (set, epoch, point) in sets {
-                    self.with(set, now, effects, |it, ctx| {
-                        it.on_point(ctx, sender, epoch, asked, point);
+                for (set, epoch, committed) in sets {
+                    let index = ReadIndex { requested_at: asked, committed };
+                    self.with_replica(set, now, effects, |it, ctx| {
+                        it.on_read_index(ctx, sender, epoch, index);
                     });
                 }
             }
             PeerMessage::Clock { now: time, of: origin } => {
-                self.on_clock(now, Reading { time, origin, source: peer.incarnation }, effects);
+                let source = sender.member.incarnation;
+                self.on_clock_reading(now, ClockReading { time, origin }, source, effects);
             }
-            other => {
-                let Some(set) = other.set() else { return };
-                let known = self.with(set, now, effects, |replica, ctx| {
-                    replica.on_message(ctx, sender, other);
-                });
-                let ours = placement::worker(set, self.workers) == self.worker;
-                if known.is_none() && self.me.is_some() && !ours {
+            message => {
+                let Some(set) = message.set() else { return };
+                let handled = self
+                    .with_replica(set, now, effects, |it, ctx| it.on_message(ctx, sender, message));
+                if handled.is_none() && self.me.is_some() && !self.replicas.owns(set) {
                     let reason = "message for a key set that belongs to another worker";
-                    effects.push(WorkerEffect::Note { note: Note::Misbehaved { peer, reason } });
-                    effects.push(WorkerEffect::CloseLink { link, reason });
+                    sender.disconnect(reason, effects);
                 }
             }
         }
     }
+
+    /// Renews the leases that are at least a third used up.
+    pub(super) fn renew_leases(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
+        let due = leases_older_than(self.replicas.iter(), now, self.timing.lease.scaled(1, 3));
+        self.send_beacons(now, due, effects);
+    }
+
+    /// Renews all leases of the primaries with confirmed reads waiting (rule 28).
+    pub(super) fn confirm_leadership(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
+        if self.pending.leadership_checks.is_empty() {
+            return;
+        }
+        let sets = std::mem::take(&mut self.pending.leadership_checks);
+        let replicas = sets.into_iter().filter_map(|set| self.replica(set));
+        let due = leases_older_than(replicas, now, Span::ZERO);
+        self.send_beacons(now, due, effects);
+    }
+
+    fn send_beacons(&mut self, now: Time, due: SetsByLink, effects: &mut Vec<WorkerEffect>) {
+        let ask = LeaseAsk { sent: now, lease: self.timing.lease };
+        for (link, sets) in due {
+            for sets in sets.chunks(self.limits.datagram_sets_max) {
+                let (number, sets) = (self.counters.next_beacon(), sets.to_vec());
+                effects.push(datagram(link, PeerMessage::Beacon { number, ask, sets }));
+            }
+        }
+    }
+
+    /// Requests a read index for each secondary with follower reads waiting (rule 18).
+    pub(super) fn request_read_indexes(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
+        let mut due = SetsByLink::new();
+        for set in std::mem::take(&mut self.pending.read_indexes) {
+            let request =
+                self.replicas.update(set, |it| Some((it.request_read_index(now)?, it.epoch())));
+            if let Some((link, epoch)) = request.flatten() {
+                due.entry(link).or_default().push((set, epoch));
+            }
+        }
+        for (link, sets) in due {
+            for sets in sets.chunks(self.limits.datagram_sets_max) {
+                let message = PeerMessage::AskPoint { asked: now, sets: sets.to_vec() };
+                effects.push(datagram(link, message));
+            }
+        }
+    }
+}
+
+/// The leases of `replicas` that are at least `age` old, by the link to their follower.
+fn leases_older_than<'a>(
+    replicas: impl Iterator<Item = &'a Replica>,
+    now: Time,
+    age: Span,
+) -> SetsByLink {
+    let mut due = SetsByLink::new();
+    for replica in replicas {
+        for link in replica.leases_older_than(now, age) {
+            due.entry(link).or_default().push((replica.set(), replica.epoch()));
+        }
+    }
+    due
+}
+
+fn datagram(link: LinkId, message: PeerMessage) -> WorkerEffect {
+    WorkerEffect::SendPeer { link, lane: Lane::Datagram, message }
 }

@@ -1,5 +1,5 @@
-//! A stage for one worker: the test plays its peers, its metaserver and its store. Unit tests use
-//! it, and so do the cases that find planted bugs.
+//! A test harness for one worker: the test acts as its peers, its metaserver and its store. The
+//! unit tests and the cases for planted bugs use it.
 
 use std::rc::Rc;
 
@@ -24,7 +24,7 @@ use crate::effect::{StoreEffect, StoreRead, WorkerEffect, WorkerInput};
 
 /// The worker's only key set.
 pub const SET: KeySet = KeySet(0);
-/// The link of the client that `Stage::request` plays.
+/// The link of the client that sends the test's requests.
 pub const CLIENT: LinkId = LinkId(900);
 
 /// The first incarnation of a server.
@@ -53,18 +53,18 @@ pub fn entry(epoch: u64, op: u64) -> Rc<Entry> {
     })
 }
 
-/// Server 1's only worker.
+/// The only worker of server 1.
 pub struct Stage {
     pub worker: Worker,
     pub now: Time,
     /// All effects of the worker so far.
     pub effects: Vec<WorkerEffect>,
     pub requests: u64,
-    /// The engine makes no persistent state durable: the worker gets no `Remembered`.
+    /// The store never completes a `Remember`.
     pub forgetful: bool,
-    /// The engine's disk hangs: the worker gets no `Appended`.
+    /// The store never completes an `Append`.
     pub hangs: bool,
-    /// The worker gets no processor while time passes.
+    /// Jumps of `now` count as stalls of the worker.
     pub stalls: bool,
 }
 
@@ -104,7 +104,7 @@ impl Stage {
         }
     }
 
-    /// Hands in one input, and the completions of an empty store that does everything at once.
+    /// Handles one input, and then the immediate completions of an empty store.
     pub fn input(&mut self, input: WorkerInput) {
         if !self.stalls {
             self.worker.ran_until(self.now);
@@ -163,13 +163,13 @@ impl Stage {
         self.input(WorkerInput::PeerAccepted { peer: member(peer), link: LinkId(link) });
     }
 
-    /// A link to a peer of this version is up.
+    /// Connects to a peer that supports transactions.
     pub fn up(&mut self, peer: u16, link: u64) {
         self.input(WorkerInput::PeerVersed { peer: member(peer) });
         self.up_to_older(peer, link);
     }
 
-    /// The same for a peer of the version 0.1.0.
+    /// Connects to a peer of version 0.1.0.
     pub fn up_to_older(&mut self, peer: u16, link: u64) {
         self.input(WorkerInput::PeerUp { peer: member(peer), link: LinkId(link) });
     }
@@ -222,12 +222,12 @@ impl Stage {
         self.request_with(operation, AckLevel::Every)
     }
 
-    /// A write of several keys at once.
+    /// Sends a transaction.
     pub fn transact(&mut self, updates: Vec<KeyUpdate>) -> u64 {
         self.request(Command::Transaction { updates })
     }
 
-    /// A command with the given acknowledgement level.
+    /// Sends a command with the given acknowledgement level.
     pub fn request_with(&mut self, operation: Command, ack_level: AckLevel) -> u64 {
         let origin = Origin {
             session: SessionId(7),
@@ -241,7 +241,7 @@ impl Stage {
         number
     }
 
-    /// A request, without the ticks that would follow.
+    /// Sends a request without flushing the worker.
     pub fn send(&mut self, request: Request) -> u64 {
         self.requests += 1;
         let ticket = Ticket { link: CLIENT, request: self.requests };
@@ -249,7 +249,7 @@ impl Stage {
         self.requests
     }
 
-    /// A read that any copy may answer, by a client that has seen op `seen`.
+    /// Sends a follower read for a session that has seen the op `seen`.
     pub fn read_near(&mut self, age_ms: u64, seen: u64) -> u64 {
         let seen = Revision { loss_epoch: LossEpoch(0), op: Op(seen) };
         let number = self.send(Request {
@@ -260,7 +260,7 @@ impl Stage {
         number
     }
 
-    /// A read that the followers have to confirm, without the ticks that would follow.
+    /// Sends a confirmed read without flushing the worker.
     pub fn read_confirmed(&mut self) -> u64 {
         let read = Request::new(Command::Get { key: Bytes::from_static(b"k") });
         self.send(Request { consistency: Consistency::Confirmed, ..read })
@@ -273,13 +273,13 @@ impl Stage {
         })
     }
 
-    /// `[[keys]]` has one entry, for early writes of all keys.
+    /// Sets a `[[keys]]` rule with primary-only acknowledgement for all keys.
     pub fn rule_all_keys(&mut self, on_pending: OnPending) {
         let rules = KeyRules(vec![(Bytes::new(), Some(on_pending))]);
         self.input(WorkerInput::FromMeta(ToServer::Keys(rules)));
     }
 
-    /// A write that is done once the primary has it.
+    /// Sends a put with primary-only acknowledgement.
     pub fn put_early(&mut self, value: &str) -> u64 {
         let (key, value) = (Bytes::from_static(b"k"), Bytes::from(value.to_owned()));
         self.request_with(Command::Put { key, value }, AckLevel::Primary)

@@ -168,7 +168,7 @@ fn look_over<'a>(
     // The inputs of a key set are adjacent, so its replica is read once.
     let mut last = None;
     let once = all.filter(|&set| last.replace(set) != Some(set));
-    let points = once.filter_map(|set| machine.replica(set)).map(|it| it.points());
+    let points = once.filter_map(|set| machine.replica(set)).map(|it| it.prefetch());
     black_box(points.fold(0, u64::wrapping_add));
     for (set, through) in committing {
         let Some(replica) = machine.replica(set) else { continue };

@@ -1,6 +1,6 @@
-//! Goal: a restarted server uses the metaserver's TTL clock instead of its own wall clock, in all
-//! of its workers (rule 30).
-//! Method: one worker with a wall clock that is two hours off; the test plays the metaserver.
+//! Goal: all workers of a restarted server use the metaserver's TTL clock instead of their own wall
+//! clock (rule 30).
+//! Method: one worker whose wall clock is two hours off. The test acts as the metaserver.
 
 use tandem_protocol::message::Registration;
 use tandem_protocol::types::Expiry;
@@ -25,6 +25,16 @@ fn relay(stage: &mut Stage, now: Expiry, origin: u64, source: u64) {
 fn reported(stage: &Stage) -> Option<(Expiry, Incarnation)> {
     stage.effects.iter().rev().find_map(|effect| match effect {
         WorkerEffect::SendMeta { message: ToMeta::Clock { now, origin } } => Some((*now, *origin)),
+        _ => None,
+    })
+}
+
+/// The sequence number of the last idle heartbeat.
+fn last_idle_heartbeat(stage: &Stage) -> Option<u64> {
+    stage.effects.iter().rev().find_map(|effect| match effect {
+        WorkerEffect::SendMetaDatagram { message: ToMeta::Idle { sequence, .. } } => {
+            Some(*sequence)
+        }
         _ => None,
     })
 }
@@ -85,7 +95,7 @@ fn an_idle_worker_exchanges_readings_and_stays_idle() {
     for _ in 0..3 {
         stage.now += Span::from_millis(60_000);
         stage.input(WorkerInput::Tick);
-        let sequence = stage.worker.heartbeat_sequence;
+        let sequence = last_idle_heartbeat(&stage).expect("the worker proposes to be idle");
         stage.input(WorkerInput::FromMeta(ToServer::HeartbeatEcho { sequence }));
         let now = true_time(&stage);
         assert_eq!(reported(&stage), Some((now, Incarnation(2))));

@@ -1,5 +1,5 @@
-//! Goal: in a stop of the whole cluster a worker answers what it admitted, admits nothing more, and
-//! ends only when all that it has is durable.
+//! Goal: a halting worker answers the requests that it has admitted, refuses all others, and ends
+//! only when its data is durable.
 //! Method: an open primary whose secondary acknowledges late.
 
 use tandem_protocol::limits::Limits;
@@ -7,28 +7,28 @@ use tandem_protocol::message::{Disk, Refusal, Reply, ToMeta, ToServer};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::Age;
 
-use super::super::age::Aging;
 use super::super::stage::{Stage, open_primary};
+use super::super::storage::StorageReports;
 use crate::effect::{StoreEffect, WorkerEffect, WorkerInput};
 
 fn order(stage: &mut Stage, message: ToServer) {
     stage.input(WorkerInput::FromMeta(message));
 }
 
-fn says(stage: &Stage, wanted: &ToMeta) -> bool {
+fn has_sent(stage: &Stage, wanted: &ToMeta) -> bool {
     let said =
         |it: &WorkerEffect| matches!(it, WorkerEffect::SendMeta { message } if message == wanted);
     stage.effects.iter().any(said)
 }
 
-/// Lets time pass until the next housekeeping.
+/// Advances the clock to the next housekeeping.
 fn pass(stage: &mut Stage) {
     stage.now += Span::from_millis(30);
     stage.settle();
 }
 
 #[test]
-fn what_was_admitted_is_answered_and_nothing_else_is_admitted() {
+fn admitted_requests_finish_and_new_ones_are_refused() {
     let mut stage = open_primary(Limits::default());
     let admitted = stage.put("under way");
     order(&mut stage, ToServer::Quiesce);
@@ -36,39 +36,39 @@ fn what_was_admitted_is_answered_and_nothing_else_is_admitted() {
     assert_eq!(stage.answer(late), Some(&Reply::Refused(Refusal::Busy)));
     pass(&mut stage);
     assert_eq!(stage.answer(admitted), None);
-    assert!(!says(&stage, &ToMeta::Quiet), "a write waits for its commit");
+    assert!(!has_sent(&stage, &ToMeta::Quiet), "a write waits for its commit");
     let ack = stage.ack(1, 1);
     stage.peer(10, ack);
     pass(&mut stage);
     assert!(matches!(stage.answer(admitted), Some(Reply::Written { .. })));
-    assert!(says(&stage, &ToMeta::Quiet));
+    assert!(has_sent(&stage, &ToMeta::Quiet));
 }
 
 #[test]
-fn what_waits_in_the_queue_is_refused() {
+fn queued_requests_are_refused() {
     let mut stage = open_primary(Limits::default());
-    // The lease runs out: requests queue.
+    // The lease expires, so requests are queued.
     stage.now += Span::from_millis(1_000);
     let queued = stage.request(tandem_protocol::message::Command::Get { key: "k".into() });
     assert_eq!(stage.answer(queued), None);
     order(&mut stage, ToServer::Quiesce);
     assert_eq!(stage.answer(queued), Some(&Reply::Refused(Refusal::Busy)));
-    assert!(says(&stage, &ToMeta::Quiet));
+    assert!(has_sent(&stage, &ToMeta::Quiet));
 }
 
 #[test]
-fn a_new_metaserver_hears_it_again() {
+fn quiescence_is_reported_again_to_a_new_metaserver() {
     let mut stage = open_primary(Limits::default());
     order(&mut stage, ToServer::Quiesce);
     stage.effects.clear();
     pass(&mut stage);
-    assert!(!says(&stage, &ToMeta::Quiet), "it was said");
+    assert!(!has_sent(&stage, &ToMeta::Quiet), "it was said");
     order(&mut stage, ToServer::Quiesce);
-    assert!(says(&stage, &ToMeta::Quiet));
+    assert!(has_sent(&stage, &ToMeta::Quiet));
 }
 
 #[test]
-fn it_ends_when_all_is_durable() {
+fn the_worker_ends_when_its_data_is_durable() {
     let mut stage = open_primary(Limits::default());
     stage.put("under way");
     order(&mut stage, ToServer::Halt);
@@ -79,7 +79,7 @@ fn it_ends_when_all_is_durable() {
         stage.effects.iter().filter(|it| **it == WorkerEffect::Store(StoreEffect::Settle)).count();
     assert_eq!(asked, 1);
     stage.input(WorkerInput::Settled);
-    assert!(says(&stage, &ToMeta::Halted));
+    assert!(has_sent(&stage, &ToMeta::Halted));
     assert!(stage.effects.contains(&WorkerEffect::MayExit));
     stage.effects.clear();
     let ack = stage.ack(1, 1);
@@ -89,15 +89,15 @@ fn it_ends_when_all_is_durable() {
 }
 
 #[test]
-fn it_ends_with_the_age_that_it_asked_for() {
+fn the_worker_waits_for_its_final_age() {
     let mut stage = open_primary(Limits::default());
-    stage.worker.aging = Some(Aging::of(Disk::default()));
+    stage.worker.storage = StorageReports::new(stage.worker.id, Some(Disk::default()));
     order(&mut stage, ToServer::Halt);
     stage.input(WorkerInput::Settled);
     assert!(stage.effects.contains(&WorkerEffect::GrowOlder { last: true }));
     stage.input(WorkerInput::Aged { age: Age(6), asked: false });
-    assert!(says(&stage, &ToMeta::Aged { age: Age(6) }));
-    assert!(!says(&stage, &ToMeta::Halted), "another worker asked for that one");
+    assert!(has_sent(&stage, &ToMeta::Aged { age: Age(6) }));
+    assert!(!has_sent(&stage, &ToMeta::Halted), "another worker asked for that one");
     stage.effects.clear();
     stage.input(WorkerInput::Aged { age: Age(7), asked: true });
     let last = [ToMeta::Aged { age: Age(7) }, ToMeta::Halted];
@@ -106,9 +106,9 @@ fn it_ends_with_the_age_that_it_asked_for() {
 }
 
 #[test]
-fn a_server_ends_with_what_nobody_takes_over() {
+fn a_durable_server_halts_if_no_server_takes_over() {
     let mut stage = open_primary(Limits::default());
-    stage.worker.aging = Some(Aging::of(Disk::default()));
+    stage.worker.storage = StorageReports::new(stage.worker.id, Some(Disk::default()));
     stage.put("under way");
     stage.input(WorkerInput::Stop);
     let wait = |stage: &mut Stage, span| {
@@ -131,12 +131,12 @@ fn a_server_ends_with_what_nobody_takes_over() {
         assert!(!stage.effects.contains(&WorkerEffect::MayExit));
         stage.input(WorkerInput::Aged { age: Age(age), asked: true });
     }
-    assert!(says(&stage, &ToMeta::Left));
+    assert!(has_sent(&stage, &ToMeta::Left));
     assert!(stage.effects.contains(&WorkerEffect::MayExit));
 }
 
 #[test]
-fn a_server_in_memory_does_not_end_with_the_last_copy() {
+fn an_in_memory_server_does_not_exit_with_the_last_replica() {
     let mut stage = open_primary(Limits::default());
     stage.input(WorkerInput::Stop);
     for _ in 0..20 {

@@ -1,7 +1,7 @@
-//! Goal: a server that stops together with all others ends in time, whatever the others start
-//! meanwhile.
-//! Method: a server that is a member of one key set and a learner of another. The copy breaks off
-//! while the server waits for another one to take over.
+//! Goal: a server that stops together with all others exits in time, whatever the others start in
+//! the meantime.
+//! Method: a server that is a member of one key set and a learner of another. The resync is aborted
+//! while the server waits for a successor.
 
 use tandem_protocol::message::Disk;
 use tandem_protocol::types::{Age, KeySet, Place};
@@ -20,7 +20,7 @@ fn learn(stage: &mut Stage, set: KeySet, configuration: Configuration) {
 }
 
 #[test]
-fn a_copy_that_breaks_off_does_not_hold_up_the_end() {
+fn an_aborted_resync_does_not_delay_the_exit() {
     let disk = Some(Disk { place: Place([7; 16]), age: Age(1) });
     let mut stage = Stage::of(WorkerSettings { disk, ..settings(Limits::default(), 2) });
     stage.accept(9, 20);

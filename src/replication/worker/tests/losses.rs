@@ -1,6 +1,6 @@
-//! Goal: a server keeps the old copy of a lost set until the set is reopened, and longer if the
-//! metaserver asked for it. It confirms that only once it is durable.
-//! Method: a recovered server whose set is lost, and reopened with its copy or without it.
+//! Goal: a server keeps its old copy of a lost key set until the key set is reopened, and
+//! afterwards if the metaserver requested that. It confirms the request only once that is durable.
+//! Method: a recovered server whose key set is lost, and then reopened with or without its copy.
 
 use tandem_protocol::message::{LogEnd, OldCopy};
 use tandem_protocol::view::{SetEntry, Update};
@@ -30,12 +30,12 @@ fn reopen(stage: &mut Stage) {
     assert!(stage.is_open());
 }
 
-fn told(stage: &Stage) -> Vec<&ToMeta> {
-    let told = stage.effects.iter().filter_map(|effect| match effect {
+fn sent_to_meta(stage: &Stage) -> Vec<&ToMeta> {
+    let sent_to_meta = stage.effects.iter().filter_map(|effect| match effect {
         WorkerEffect::SendMeta { message } => Some(message),
         _ => None,
     });
-    told.filter(|it| matches!(it, ToMeta::OldCopies { .. } | ToMeta::Kept { .. })).collect()
+    sent_to_meta.filter(|it| matches!(it, ToMeta::OldCopies { .. } | ToMeta::Kept { .. })).collect()
 }
 
 fn is_cleared(stage: &Stage) -> bool {
@@ -43,17 +43,17 @@ fn is_cleared(stage: &Stage) -> bool {
 }
 
 #[test]
-fn a_copy_that_is_taken_back_stays_and_is_served() {
+fn a_recovered_old_copy_is_kept_and_served() {
     let mut stage = lost(Some(Op(0)));
     let end = LogEnd { set: SET, epoch: Epoch(1), op: Op(3) };
     let copies = vec![OldCopy { end, written: None }];
-    assert_eq!(told(&stage), [&ToMeta::OldCopies { copies }]);
+    assert_eq!(sent_to_meta(&stage), [&ToMeta::OldCopies { copies }]);
     stage.effects.clear();
     stage.forgetful = true;
     for _ in 0..2 {
         stage.input(WorkerInput::FromMeta(TAKE_BACK));
     }
-    assert!(told(&stage).is_empty(), "a restart would forget it");
+    assert!(sent_to_meta(&stage).is_empty(), "a restart would forget it");
     let numbers = stage.effects.iter().filter_map(|effect| match effect {
         WorkerEffect::Store(StoreEffect::Remember { number, .. }) => Some(*number),
         _ => None,
@@ -62,14 +62,14 @@ fn a_copy_that_is_taken_back_stays_and_is_served() {
     stage.input(WorkerInput::Remembered { set: SET, number });
     stage.forgetful = false;
     stage.input(WorkerInput::FromMeta(TAKE_BACK));
-    assert_eq!(told(&stage), [&ToMeta::Kept { set: SET, loss_epoch: LossEpoch(1) }]);
+    assert_eq!(sent_to_meta(&stage), [&ToMeta::Kept { set: SET, loss_epoch: LossEpoch(1) }]);
     reopen(&mut stage);
     assert!(!is_cleared(&stage));
     assert_eq!(points(&stage), (Op(3), Op(3)));
 }
 
 #[test]
-fn a_copy_that_nobody_asked_for_goes_when_the_set_is_reopened() {
+fn an_unrequested_old_copy_is_dropped_when_the_key_set_reopens() {
     let mut stage = lost(Some(Op(0)));
     assert!(!is_cleared(&stage), "until then it stays");
     reopen(&mut stage);
@@ -78,11 +78,11 @@ fn a_copy_that_nobody_asked_for_goes_when_the_set_is_reopened() {
 }
 
 #[test]
-fn half_a_copy_is_not_offered() {
+fn an_incomplete_copy_is_not_reported() {
     let mut stage = lost(None);
     stage.input(WorkerInput::FromMeta(TAKE_BACK));
     stage.input(WorkerInput::FromMeta(TAKE_BACK));
-    assert!(told(&stage).is_empty());
+    assert!(sent_to_meta(&stage).is_empty());
 }
 
 #[test]

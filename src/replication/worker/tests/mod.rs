@@ -1,25 +1,25 @@
-//! Goal: a replica keeps the rules in cases that are easy to get wrong, one test for each case.
-//! Method: one worker; the test plays its peers, metaserver and store.
+//! Goal: a replica follows the protocol in the cases that are easy to get wrong.
+//! Method: one worker. The test acts as its peers, its metaserver and its store.
 
 mod clock;
-mod confirm;
-mod early;
+mod confirmed_reads;
+mod follower_reads;
 mod halting;
-mod histories;
 mod leaving;
-mod lifetimes;
 mod losses;
 mod moves;
-mod near;
-mod pace;
+mod primary_ack;
 mod recovered;
 mod report_state;
+mod resync;
 mod scans;
 mod seal;
 mod sizes;
 mod space;
+mod ttl;
 mod updates;
 mod watches;
+mod write_window;
 
 use bytes::Bytes;
 use tandem_protocol::limits::Limits;
@@ -38,7 +38,7 @@ use super::stage::{SET, Stage, configuration, entry, member, open_primary};
 use super::{Start, Worker, WorkerSettings};
 use crate::effect::{Lane, Note, StoreEffect, StoreRead, WorkerEffect, WorkerInput};
 
-/// A secondary that acknowledged a write, and succeeds its primary before the write is committed.
+/// A secondary that has acknowledged a write, and is promoted before the write commits.
 fn successor_with_a_write() -> Stage {
     let mut stage = Stage::new(Limits::default());
     stage.learn(configuration(1, 9, &[1, 3]), &[]);
@@ -67,7 +67,7 @@ fn a_promoted_secondary_opens_only_after_its_window_is_committed() {
 }
 
 #[test]
-fn a_learner_keeps_its_feed_over_its_primarys_change_of_epoch() {
+fn a_learners_stream_continues_across_an_epoch_change() {
     let mut stage = Stage::new(Limits::default());
     stage.learn(configuration(5, 9, &[3]), &[]);
     stage.accept(9, 20);
@@ -90,7 +90,7 @@ fn a_learner_keeps_its_feed_over_its_primarys_change_of_epoch() {
 }
 
 #[test]
-fn below_the_write_floor_nothing_commits_beyond_what_was_confirmed() {
+fn below_the_write_floor_commits_stop_at_the_confirmed_op() {
     let mut stage = open_primary(Limits { min_write_copies: 2, ..Limits::default() });
     stage.now += Span::from_millis(1_000);
     let first = stage.put("before the question");
@@ -110,7 +110,7 @@ fn below_the_write_floor_nothing_commits_beyond_what_was_confirmed() {
 }
 
 #[test]
-fn failed_conditions_that_wait_are_limited() {
+fn waiting_failed_conditions_count_against_the_queue_limit() {
     let mut stage = open_primary(Limits { queue_requests_max: 8, ..Limits::default() });
     stage.put("in the window, never acknowledged");
     let mut last = 0;
@@ -123,7 +123,7 @@ fn failed_conditions_that_wait_are_limited() {
 }
 
 #[test]
-fn a_lease_longer_than_any_closes_the_link_and_stops_nothing() {
+fn an_excessive_lease_request_only_closes_the_link() {
     let mut stage = Stage::new(Limits::default());
     stage.learn(configuration(1, 9, &[1]), &[]);
     stage.accept(9, 20);
@@ -150,7 +150,7 @@ fn a_beacon_of_an_older_epoch_is_answered_with_the_newer_configuration() {
 }
 
 #[test]
-fn an_acknowledgement_of_an_earlier_run_counts_for_nothing() {
+fn an_acknowledgement_from_an_earlier_resync_is_ignored() {
     let mut stage = open_primary(Limits::default());
     let order = |stage: &mut Stage| {
         let (recovery, sets) = (Default::default(), vec![(SET, Epoch(1))]);
@@ -177,7 +177,7 @@ fn an_acknowledgement_of_an_earlier_run_counts_for_nothing() {
 }
 
 #[test]
-fn copy_chunks_travel_on_the_bulk_link_and_nothing_else_does() {
+fn only_resync_chunks_use_the_bulk_connection() {
     let mut stage = open_primary(Limits::default());
     let (recovery, sets) = (Default::default(), vec![(SET, Epoch(1))]);
     let copy = ToServer::Copy { recovery, learner: member(3), sets };
@@ -202,7 +202,7 @@ fn copy_chunks_travel_on_the_bulk_link_and_nothing_else_does() {
 }
 
 #[test]
-fn what_comes_late_on_a_link_that_was_given_up_undoes_nothing() {
+fn messages_on_a_superseded_link_are_ignored() {
     let mut stage = Stage::new(Limits::default());
     stage.accept(2, 20);
     let late = stage.new_epoch(configuration(1, 2, &[1]), 0, 0);
@@ -221,7 +221,7 @@ fn what_comes_late_on_a_link_that_was_given_up_undoes_nothing() {
 }
 
 #[test]
-fn a_proposed_learners_feed_goes_on_over_a_new_link_and_a_change_of_epoch_at_once() {
+fn a_proposed_learner_survives_a_new_link_together_with_a_new_epoch() {
     let mut stage = Stage::new(Limits::default());
     stage.learn(configuration(5, 9, &[3]), &[]);
     stage.accept(9, 20);
@@ -255,7 +255,7 @@ fn a_proposed_learners_feed_goes_on_over_a_new_link_and_a_change_of_epoch_at_onc
 }
 
 #[test]
-fn a_refused_copy_also_ends_the_previous_one() {
+fn a_rejected_resync_also_ends_the_previous_one() {
     let mut stage = Stage::new(Limits::default());
     stage.learn(configuration(5, 9, &[3]), &[]);
     stage.accept(9, 20);
@@ -269,7 +269,7 @@ fn a_refused_copy_also_ends_the_previous_one() {
     };
     let first = start(&stage, 1, 99);
     stage.peer(20, first);
-    // The primary gave that run up and starts another one. It does not know of epoch 6 yet.
+    // The primary has aborted that resync and starts another. It does not know of epoch 6 yet.
     stage.learn(configuration(6, 9, &[]), &[3]);
     let second = start(&stage, 2, 104);
     stage.peer(20, second);
@@ -282,7 +282,7 @@ fn a_refused_copy_also_ends_the_previous_one() {
 }
 
 #[test]
-fn a_primary_whose_disk_hangs_leaves_its_role_to_who_has_more() {
+fn a_primary_with_a_hung_disk_resigns_if_a_secondary_is_ahead() {
     for (others_move, resigns) in [(true, true), (false, false)] {
         let mut stage = open_primary(Limits::default());
         stage.hangs = true;
@@ -300,7 +300,7 @@ fn a_primary_whose_disk_hangs_leaves_its_role_to_who_has_more() {
         let pass = |stage: &mut Stage, steps| {
             for _ in 0..steps {
                 stage.now += Span::from_millis(100);
-                // A message of the metaserver: it can be reached.
+                // A message from the metaserver shows that it is reachable.
                 stage.learn(configuration(1, 1, &[2]), &[]);
                 stage.settle();
             }
@@ -313,7 +313,7 @@ fn a_primary_whose_disk_hangs_leaves_its_role_to_who_has_more() {
 }
 
 #[test]
-fn a_worker_that_was_stopped_itself_gives_others_more_time() {
+fn a_stalled_worker_extends_its_timeouts() {
     let complains = |stalls| {
         let mut stage = open_primary(Limits::default());
         stage.stalls = stalls;

@@ -1,12 +1,11 @@
-//! Goal: a server that a key set is not placed on asks for its removal if it is secondary, drops
-//! its records if it is no member, and does neither in any other role.
-//! Method: one worker gets the metaserver's message in every role, for an old epoch and for the
-//! newest.
+//! Goal: when a key set is placed elsewhere, a secondary requests its removal, a non-member drops
+//! its data, and other roles do neither.
+//! Method: one worker receives `NotInTarget` in every role, for a stale epoch and the current one.
 
 use super::*;
 use crate::recovered_replica::PersistentState;
 
-fn told(stage: &mut Stage, epoch: u64) {
+fn not_in_target(stage: &mut Stage, epoch: u64) {
     stage.effects.clear();
     let sets = vec![(SET, Epoch(epoch))];
     stage.input(WorkerInput::FromMeta(ToServer::NotInTarget { sets }));
@@ -37,11 +36,11 @@ fn secondary() -> Stage {
 }
 
 #[test]
-fn a_secondary_asks_to_be_let_go_and_follows_until_it_is() {
+fn a_secondary_requests_its_removal_and_follows_until_then() {
     let mut stage = secondary();
-    told(&mut stage, 0);
+    not_in_target(&mut stage, 0);
     assert!(!departs(&stage), "a word about an older epoch");
-    told(&mut stage, 1);
+    not_in_target(&mut stage, 1);
     assert!(departs(&stage) && !clears(&stage));
     let write = stage.prepare(1, vec![entry(1, 2)], 1);
     stage.peer(20, write);
@@ -50,14 +49,14 @@ fn a_secondary_asks_to_be_let_go_and_follows_until_it_is() {
 }
 
 #[test]
-fn an_outsider_drops_its_records_once() {
+fn a_non_member_drops_its_data_once() {
     let mut stage = secondary();
     stage.effects.clear();
     stage.learn(configuration(2, 9, &[3]), &[]);
     assert!(!clears(&stage), "it may be asked to come back, and then has a base");
-    told(&mut stage, 1);
+    not_in_target(&mut stage, 1);
     assert!(!clears(&stage), "a word about an older epoch");
-    told(&mut stage, 2);
+    not_in_target(&mut stage, 2);
     assert!(clears(&stage) && !departs(&stage));
     let remembered = stage.effects.iter().find_map(|it| match it {
         WorkerEffect::Store(StoreEffect::Remember { persistent_state, .. }) => {
@@ -68,9 +67,9 @@ fn an_outsider_drops_its_records_once() {
     let Some(PersistentState { whole_from: None, .. }) = remembered else {
         panic!("a recovered replica knows that it is no copy: {remembered:?}");
     };
-    told(&mut stage, 2);
+    not_in_target(&mut stage, 2);
     assert!(!clears(&stage), "there is nothing any more");
-    // The next copy run copies everything.
+    // The next resync is a full one.
     let start = PeerMessage::RunStart {
         set: SET,
         run: RunId(1),
@@ -82,13 +81,13 @@ fn an_outsider_drops_its_records_once() {
     stage.peer(20, start);
     stage.settle();
     assert!(!stage.sent().any(|it| matches!(it, PeerMessage::RunHolds { .. })));
-    told(&mut stage, 2);
+    not_in_target(&mut stage, 2);
     assert!(!clears(&stage) && !departs(&stage), "a copy is under way");
 }
 
 #[test]
 fn a_primary_stays() {
     let mut stage = open_primary(Limits::default());
-    told(&mut stage, 1);
+    not_in_target(&mut stage, 1);
     assert!(!departs(&stage) && !clears(&stage));
 }

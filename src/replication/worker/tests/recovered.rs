@@ -1,6 +1,6 @@
-//! Goal: a recovered replica has every write that its predecessor acknowledged, and keeps its
-//! predecessor's promises. A replica acknowledges nothing that it would not know after a restart.
-//! Method: a worker that starts with recovered state; the test plays its metaserver and peers.
+//! Goal: a recovered replica keeps the writes and promises of its previous process, and a replica
+//! acknowledges nothing that a restart would lose.
+//! Method: a worker that starts with recovered state. The test acts as its metaserver and peers.
 
 use tandem_protocol::message::{DedupSnapshot, Registration};
 
@@ -76,7 +76,7 @@ pub(super) fn points(stage: &Stage) -> (Op, Op) {
 }
 
 #[test]
-fn a_recovered_replica_opens_with_its_whole_log_when_its_predecessors_promise_is_over() {
+fn a_recovered_primary_opens_with_its_whole_log_after_its_promise_expires() {
     let mut stage = come_back(recovered_replica(Some(Op(0))), newest(true));
     assert_eq!(points(&stage), (Op(1), Op(3)));
     stage.up(3, 10);
@@ -98,7 +98,7 @@ fn a_recovered_replica_opens_with_its_whole_log_when_its_predecessors_promise_is
 }
 
 #[test]
-fn a_recovered_replica_follows_where_its_predecessor_did() {
+fn a_recovered_secondary_resumes_following() {
     let mut stage = come_back(recovered_replica(Some(Op(0))), newest(false));
     stage.accept(3, 20);
     let first = stage.new_epoch(newest(false), 1, 3);
@@ -109,7 +109,7 @@ fn a_recovered_replica_follows_where_its_predecessor_did() {
 }
 
 #[test]
-fn a_recovered_replica_takes_no_copy_run_where_its_predecessor_was_a_member() {
+fn a_recovered_member_rejects_a_resync() {
     let mut stage = come_back(recovered_replica(Some(Op(0))), newest(false));
     stage.accept(2, 20);
     let ask = stage.ask();
@@ -129,7 +129,7 @@ fn a_recovered_replica_takes_no_copy_run_where_its_predecessor_was_a_member() {
 }
 
 #[test]
-fn half_a_copy_makes_no_member() {
+fn an_incomplete_copy_does_not_become_a_member() {
     for whole_from in [None, Some(Op(4))] {
         let mut stage = come_back(recovered_replica(whole_from), newest(true));
         stage.up(3, 10);
@@ -142,7 +142,7 @@ fn half_a_copy_makes_no_member() {
 }
 
 #[test]
-fn nothing_is_acknowledged_that_a_recovered_replica_would_not_know() {
+fn acknowledgements_wait_for_the_persistent_state() {
     let mut stage = Stage::new(Limits::default());
     stage.input(WorkerInput::MetaUp);
     stage.forgetful = true;

@@ -1,5 +1,5 @@
-//! Goal: a server keeps serving under a metaserver with an older state, and reports what it knows.
-//! Method: an open primary; the test plays its metaserver.
+//! Goal: a server keeps serving under an outdated metaserver, and reports its state.
+//! Method: an open primary. The test acts as its metaserver.
 
 use tandem_protocol::limits::Limits;
 use tandem_protocol::message::{
@@ -38,7 +38,7 @@ fn a_server_survives_an_outdated_metaserver() {
 }
 
 #[test]
-fn a_primary_says_what_it_knows_and_what_it_asked_for() {
+fn a_primary_reports_its_configuration_and_its_proposal() {
     let mut stage = open_primary(Limits::default());
     let said = state_report(&mut stage, 3).expect("it is registered");
     assert_eq!((said.round, said.cluster), (3, stage.worker.view().cluster));
@@ -57,7 +57,7 @@ fn a_primary_says_what_it_knows_and_what_it_asked_for() {
 }
 
 #[test]
-fn a_process_without_an_identity_says_nothing() {
+fn an_unregistered_process_sends_no_report() {
     let mut stage = open_primary(Limits::default());
     let registration = Registration {
         server: member(1).server,

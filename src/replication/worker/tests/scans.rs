@@ -1,6 +1,6 @@
-//! Goal: a scan over any number of deleted keys reads the store once a tick, and clients see none
-//! of these keys. A client can ask for keys without values.
-//! Method: the test plays the store.
+//! Goal: a scan over many tombstones reads the store once per tick, and returns none of them. A
+//! client can request keys without values.
+//! Method: the test acts as the store.
 
 use tandem_protocol::message::Request;
 use tandem_protocol::types::{Key, Record, Revision, Value};
@@ -19,32 +19,32 @@ fn scan(bytes_max: u32) -> Command {
     }
 }
 
-/// Where the reads of the store began, and the token of the newest one.
-fn looks(stage: &Stage) -> (Vec<Option<Key>>, Option<ReadToken>) {
-    let mut looks = (Vec::new(), None);
+/// The start keys of the store's reads, and the token of the newest read.
+fn range_reads(stage: &Stage) -> (Vec<Option<Key>>, Option<ReadToken>) {
+    let mut range_reads = (Vec::new(), None);
     for effect in &stage.effects {
         if let WorkerEffect::Read(StoreRead::Range { after, token, .. }) = effect {
-            looks.0.push(after.clone());
-            looks.1 = Some(*token);
+            range_reads.0.push(after.clone());
+            range_reads.1 = Some(*token);
         }
     }
-    looks
+    range_reads
 }
 
 #[test]
-fn a_scan_over_deleted_keys_goes_on_in_the_next_turn() {
+fn a_scan_over_tombstones_continues_at_the_next_tick() {
     let mut stage = open_primary(Limits::default());
     let request = stage.request(scan(1_000));
     let found = |stage: &mut Stage, records, through: Option<&'static str>| {
-        let token = looks(stage).1.expect("the scan began");
+        let token = range_reads(stage).1.expect("the scan began");
         let through = through.map(Key::from);
         stage.input(WorkerInput::RangeDone { set: SET, token, records, through });
     };
     found(&mut stage, Vec::new(), Some("f"));
-    assert_eq!(looks(&stage).0, [None], "others have their turn first");
+    assert_eq!(range_reads(&stage).0, [None], "others have their turn first");
     assert_eq!(stage.answer(request), None, "a client takes an empty page for the last one");
     stage.settle();
-    assert_eq!(looks(&stage).0, [None, Some(Key::from("f"))]);
+    assert_eq!(range_reads(&stage).0, [None, Some(Key::from("f"))]);
     stage.put("written meanwhile");
     let ack = stage.ack(1, 1);
     stage.peer(10, ack);
@@ -58,9 +58,9 @@ fn a_scan_over_deleted_keys_goes_on_in_the_next_turn() {
 }
 
 #[test]
-fn keys_are_asked_for_alone() {
+fn a_keys_only_scan_omits_values() {
     let mut stage = open_primary(Limits::default());
-    // Clients may ask for any number of bytes, also for more than a page has beside others.
+    // Clients may request any size, including more than a throttled page holds.
     let page_max = 48 << 10;
     let asked = [1_000, 1 << 31, u32::MAX].map(|bytes_max| (bytes_max, false));
     for (bytes_max, alone) in asked.into_iter().chain([(1_000, true), (u32::MAX, true)]) {
@@ -88,11 +88,11 @@ fn keys_are_asked_for_alone() {
 fn pages_wait_for_their_turn() {
     let mut stage = open_primary(Limits::default());
     let scans: Vec<_> = (0..3).map(|_| stage.send(Request::new(scan(1_000)))).collect();
-    assert_eq!(looks(&stage).0.len(), 1, "a worker reads one page a turn");
+    assert_eq!(range_reads(&stage).0.len(), 1, "a worker reads one page a turn");
     stage.send(Request::new(Command::Get { key: Key::from("k") }));
     let is_get =
         |effect: &WorkerEffect| matches!(effect, WorkerEffect::Read(StoreRead::Get { .. }));
     assert!(stage.effects.iter().any(is_get), "a read does not wait for pages");
     stage.settle();
-    assert_eq!(looks(&stage).0.len(), scans.len());
+    assert_eq!(range_reads(&stage).0.len(), scans.len());
 }

@@ -22,7 +22,7 @@ fn measured(keys: u64) -> WorkerInput {
 }
 
 #[test]
-fn a_member_reports_only_what_the_metaserver_may_not_know() {
+fn a_member_reports_only_sizes_that_the_metaserver_may_lack() {
     let mut stage = Stage::new(Limits::default());
     stage.input(WorkerInput::MetaUp);
     assert_eq!(reported(&mut stage, measured(1)), [0; 0], "it is not a member");

@@ -1,8 +1,7 @@
-//! Goal: if a server that has to hold a write is full, the primary refuses writes that grow, and
-//! admits all others. A follower reports its level before it acknowledges. No member is removed for
-//! being full.
-//! Method: one worker; the test plays its peers and its store. The store is empty, so that all
-//! values are in the window.
+//! Goal: while a required server is full, the primary refuses writes that add data and admits all
+//! others. A follower reports its level before it acknowledges, and is not removed for being full.
+//! Method: one worker. The test acts as its peers and its store. The store is empty, so all values
+//! are in the window.
 
 use tandem_protocol::space::{Level, Space};
 
@@ -20,7 +19,7 @@ fn says(stage: &mut Stage, level: Level) {
     stage.peer(10, PeerMessage::Space { set: SET, level });
 }
 
-/// Whether a write is admitted. An admitted one waits for its commit, and has no answer yet.
+/// Whether a write is admitted, and so waits for its commit without a reply.
 fn admits(stage: &mut Stage, operation: Command) -> bool {
     let request = stage.request(operation);
     match stage.answer(request) {
@@ -34,7 +33,7 @@ fn put(key: &'static str, value: &'static str) -> Command {
     Command::Put { key: Bytes::from(key), value: Bytes::from(value) }
 }
 
-fn what_grows_is_refused(stage: &mut Stage) {
+fn assert_only_growth_is_refused(stage: &mut Stage) {
     let key = || Bytes::from_static(b"k");
     let cas = |value: Option<&'static str>| {
         let expect = Expect::Value(Bytes::from_static(b"four"));
@@ -61,7 +60,7 @@ fn what_grows_is_refused(stage: &mut Stage) {
 }
 
 #[test]
-fn a_full_primary_refuses_what_grows_and_nothing_else() {
+fn a_full_primary_refuses_only_writes_that_add_data() {
     let mut stage = open_primary(Limits::default());
     assert!(admits(&mut stage, put("k", "four")) && admits(&mut stage, put("number", "8")));
     stage.input(measured(Level::High));
@@ -69,7 +68,7 @@ fn a_full_primary_refuses_what_grows_and_nothing_else() {
     stage.input(measured(Level::Hard));
     let refused = stage.put("much longer than four");
     assert_eq!(stage.answer(refused).cloned(), full(1));
-    what_grows_is_refused(&mut stage);
+    assert_only_growth_is_refused(&mut stage);
     let read = stage.request(Command::Get { key: Bytes::from_static(b"none") });
     assert!(matches!(stage.answer(read), Some(Reply::Absent { .. })), "reads go on");
     stage.input(measured(Level::High));
@@ -77,13 +76,13 @@ fn a_full_primary_refuses_what_grows_and_nothing_else() {
 }
 
 #[test]
-fn a_full_secondary_counts_and_is_not_held_to_be_dead() {
+fn a_full_secondary_blocks_growth_and_is_not_suspected() {
     let mut stage = open_primary(Limits::default());
     assert!(admits(&mut stage, put("k", "four")) && admits(&mut stage, put("number", "8")));
     says(&mut stage, Level::Hard);
     let refused = stage.put("much longer than four");
     assert_eq!(stage.answer(refused).cloned(), full(2));
-    what_grows_is_refused(&mut stage);
+    assert_only_growth_is_refused(&mut stage);
     // The secondary does not acknowledge the writes that it has, but grants leases.
     for _ in 0..40 {
         stage.now += Span::from_millis(50);
@@ -116,7 +115,7 @@ fn a_full_secondary_counts_and_is_not_held_to_be_dead() {
 }
 
 #[test]
-fn a_proposed_learner_counts_and_another_does_not() {
+fn a_full_learner_blocks_growth_only_once_it_is_proposed() {
     let mut stage = open_primary(Limits::default());
     stage.learn(configuration(2, 1, &[]), &[]);
     let (recovery, sets) = (tandem_protocol::types::RecoveryId(1), vec![(SET, Epoch(2))]);
@@ -168,7 +167,7 @@ fn levels(stage: &Stage) -> Vec<Level> {
 }
 
 #[test]
-fn a_follower_tells_its_level_once_an_epoch_and_when_it_changes() {
+fn a_follower_reports_its_level_once_per_epoch_and_on_change() {
     let mut stage = Stage::new(Limits::default());
     stage.learn(configuration(1, 9, &[1]), &[]);
     stage.accept(9, 20);

@@ -1,5 +1,5 @@
-//! Goal: updates and transactions are judged on the newest state, and change all or nothing.
-//! Method: one worker as primary, whose secondary acknowledges when the test says so.
+//! Goal: updates and transactions are evaluated on the newest state, and are atomic.
+//! Method: one primary. The test controls the secondary's acknowledgements.
 
 use tandem_protocol::message::{Action, KeyUpdate, Lifetime, Only, Refusal, Update};
 use tandem_protocol::types::{Change, Written};
@@ -18,21 +18,21 @@ fn put() -> Action {
     Action::Put(Lifetime::Endless)
 }
 
-/// Does one update, and returns its answer.
+/// Runs one update, and returns its reply.
 fn done(stage: &mut Stage, it: KeyUpdate) -> Option<Reply> {
     let number = stage.request(Command::Update(Box::new(it)));
     acknowledge(stage);
     stage.answer(number).cloned()
 }
 
-/// The secondary has everything that is prepared.
+/// The secondary acknowledges all prepared entries.
 fn acknowledge(stage: &mut Stage) {
     let prepared = stage.worker.replica(SET).expect("it is here").log().prepared();
     let ack = stage.ack(1, prepared.0);
     stage.peer(10, ack);
 }
 
-/// What the worker has applied of each key, in order.
+/// The changes that the worker has applied, in order.
 fn applied(stage: &Stage) -> Vec<(Bytes, Option<Bytes>)> {
     let entries = stage.effects.iter().filter_map(|effect| match effect {
         WorkerEffect::Store(StoreEffect::Apply { entry, .. }) => Some(entry),
@@ -43,7 +43,7 @@ fn applied(stage: &Stage) -> Vec<(Bytes, Option<Bytes>)> {
 }
 
 #[test]
-fn an_update_builds_on_what_is_not_committed_yet() {
+fn an_update_sees_uncommitted_writes() {
     let mut stage = open_primary(Limits::default());
     stage.put("a");
     let append = Update { only: Only::Present, action: Action::Append };
@@ -56,7 +56,7 @@ fn an_update_builds_on_what_is_not_committed_yet() {
 }
 
 #[test]
-fn an_update_without_its_condition_changes_nothing() {
+fn an_update_with_a_failed_condition_changes_nothing() {
     let mut stage = open_primary(Limits::default());
     let answer = done(&mut stage, update("k", Only::Present, put(), "v"));
     assert!(matches!(answer, Some(Reply::Mismatch { found: None, .. })), "{answer:?}");
@@ -71,7 +71,7 @@ fn a_key_that_was_created_and_deleted_has_not_stayed_absent() {
     let mut stage = open_primary(Limits { recent_deletes_max: 2, ..Limits::default() });
     let churn = |stage: &mut Stage, key| {
         done(stage, update(key, Only::Always, put(), "v"));
-        // The stage's store finds no key, so the delete must be unconditional.
+        // The harness's store finds no key, so the delete must be unconditional.
         let delete = Action::Put(Lifetime::Milliseconds(0));
         let deleted = done(stage, update(key, Only::Always, delete, ""));
         let Some(Reply::Written { position, .. }) = deleted else { panic!("{deleted:?}") };
@@ -171,7 +171,7 @@ fn a_malformed_transaction_is_refused() {
 }
 
 #[test]
-fn no_transaction_is_sent_to_a_server_that_does_not_know_them() {
+fn transactions_are_refused_while_a_follower_lacks_support() {
     let mut stage = Stage::new(Limits::default());
     stage.input(WorkerInput::MetaUp);
     stage.learn(configuration(1, 1, &[2]), &[]);
@@ -181,13 +181,13 @@ fn no_transaction_is_sent_to_a_server_that_does_not_know_them() {
         || vec![update("a", Only::Always, put(), "1"), update("b", Only::Always, put(), "1")];
     let number = stage.transact(both());
     assert_eq!(stage.answer(number), Some(&Reply::Refused(Refusal::Unsupported)));
-    // An update of one key is a usual entry.
+    // An update of one key is an ordinary entry.
     let answer = done(&mut stage, update("a", Only::Always, put(), "1"));
     assert!(matches!(answer, Some(Reply::Written { .. })));
 }
 
 #[test]
-fn a_read_tells_how_long_a_key_is_there() {
+fn a_read_returns_the_remaining_ttl() {
     let mut stage = open_primary(Limits::default());
     stage.input(WorkerInput::WallClock { ahead_ms: 5_000 });
     let second = Action::Put(Lifetime::Milliseconds(1_000));

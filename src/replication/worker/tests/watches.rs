@@ -1,6 +1,6 @@
-//! Goal: a primary answers a watch with every change or with a rejection, within one memory budget
-//! for all key sets, and a new follower can serve the same watches.
-//! Method: workers on stages, with a budget of a few changes.
+//! Goal: a watch gets every change or a rejection, within one memory budget for all key sets, and a
+//! new follower can serve the same watches.
+//! Method: workers with a budget of a few changes.
 
 use tandem_protocol::message::{Rejection, Request};
 use tandem_protocol::types::{KeySet, Position, RecoveryId};
@@ -9,7 +9,7 @@ use tandem_protocol::view::{SetEntry, SetState, Update};
 use super::*;
 use crate::worker::stage::settings;
 
-/// Ten of the changes that `put` writes fit.
+/// Limits with a budget for ten of the changes that `put` writes.
 const BUDGET: usize = 11_000;
 
 fn limits() -> Limits {
@@ -22,7 +22,7 @@ fn watch_from(stage: &mut Stage, set: KeySet, prefix: &'static str, op: Option<u
     stage.send(Request::new(Command::Watch { set, prefix, after: from, bytes_max }))
 }
 
-/// The ops of a watch's answer and the op that it reaches; none if it was rejected.
+/// The ops in a watch's reply and the op that it reaches, or `None` if it was rejected.
 fn delivered(stage: &Stage, request: u64) -> Option<(Vec<u64>, u64)> {
     match stage.answer(request) {
         Some(Reply::Events { position, events, .. }) => {
@@ -53,11 +53,11 @@ fn a_burst_larger_than_the_budget_does_not_hide_a_change() {
     assert_eq!(delivered(&stage, waiting), Some((vec![1], 31)));
     let late = watch_from(&mut stage, SET, "state", Some(0));
     assert_eq!(delivered(&stage, late), None);
-    assert!(stage.worker.held.watch_history <= BUDGET);
+    assert!(stage.worker.replicas.memory().watch_history <= BUDGET);
 }
 
 #[test]
-fn key_sets_share_the_budget_and_the_oldest_changes_go_first() {
+fn key_sets_share_the_budget_and_the_oldest_changes_are_evicted_first() {
     let mut stage = Stage::of(settings(limits(), 64));
     let entry = |set| SetEntry {
         set: KeySet(set),
@@ -102,7 +102,7 @@ fn a_primary_without_its_leases_reports_no_position() {
 }
 
 #[test]
-fn a_watch_sees_no_no_op_entries_but_gets_past_them() {
+fn a_watch_skips_no_op_entries() {
     let mut stage = successor_with_a_write();
     let ack = stage.ack(2, 1);
     stage.peer(30, ack);
@@ -145,7 +145,7 @@ fn a_primary_that_returns_in_its_own_failover_is_sent_the_history() {
     for message in [first, PeerMessage::Watched { set: SET, keep }, write] {
         stage.peer(20, message);
     }
-    // Member 2 stands for the next process of member 9.
+    // Member 2 represents the next process of member 9.
     stage.learn(configuration(2, 1, &[2]), &[9]);
     stage.up(2, 10);
     let ack = stage.ack(2, 1);
@@ -161,8 +161,8 @@ fn a_learner_is_sent_the_whole_history_one_page_at_a_time() {
     (0..8).for_each(|_| put(&mut primary, "k"));
     primary.up(2, 10);
     let (learner, recovery) = (member(2), RecoveryId(1));
-    primary.worker.with(SET, primary.now, &mut primary.effects, |replica, ctx| {
-        replica.on_copy_order(ctx, Epoch(1), learner, recovery);
+    primary.worker.with_replica(SET, primary.now, &mut primary.effects, |replica, ctx| {
+        replica.add_learner(ctx, Epoch(1), learner, recovery);
     });
     let is_page = |it: &&PeerMessage| matches!(it, PeerMessage::Backfill { .. });
     for pages in 0..=8 {
@@ -171,7 +171,7 @@ fn a_learner_is_sent_the_whole_history_one_page_at_a_time() {
         acknowledge(&mut primary, 8);
     }
 
-    // A learner that gets these pages, and becomes primary.
+    // A learner receives these pages, and then becomes primary.
     let mut stage = Stage::new(limits());
     stage.learn(configuration(1, 9, &[]), &[]);
     stage.accept(9, 20);

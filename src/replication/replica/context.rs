@@ -1,0 +1,216 @@
+//! The interface from a replica to its worker.
+
+use std::collections::BTreeSet;
+
+use tandem_protocol::limits::Limits;
+use tandem_protocol::message::{
+    ChangeId, KeyRules, LeaseAsk, PeerMessage, Refusal, Reply, SizeLimits, ToMeta,
+};
+use tandem_protocol::space::Level;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::timing::Timing;
+use tandem_protocol::types::{Expiry, Incarnation, KeySet, LinkId, Member, RunId, Ticket};
+use tandem_protocol::view::View;
+
+use super::scan_scheduler::ScanScheduler;
+use crate::effect::{Lane, Note, ReadToken, WorkerEffect};
+use crate::links::{MetaLink, PeerLinks, PeerTimeouts, Sender};
+
+/// The worker's state as a replica sees it while it handles one input.
+pub struct Context<'a> {
+    pub now: Time,
+    pub me: Member,
+    pub timing: &'a Timing,
+    pub limits: &'a Limits,
+    pub policy: &'a ClientPolicy,
+    pub view: &'a View,
+    pub peers: &'a PeerLinks,
+    pub meta: &'a MetaLink,
+    /// The TTL clock, or `None` until one is known.
+    pub clock: Option<ClockReading>,
+    /// How full this server is, or `None` if that is not measured.
+    pub level: Option<Level>,
+    /// The total of all replicas of this worker, before this input.
+    pub memory: MemoryUsage,
+    /// Whether flow control admits another write (`worker::write_window`).
+    pub write_window_open: bool,
+    pub timeouts: &'a mut PeerTimeouts,
+    pub counters: &'a mut Counters,
+    pub pending: &'a mut PendingWork,
+    pub effects: &'a mut Vec<WorkerEffect>,
+}
+
+/// The rules for client requests, which the metaserver sets.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct ClientPolicy {
+    /// The key and value sizes that every server accepts.
+    pub sizes: SizeLimits,
+    pub key_rules: KeyRules,
+}
+
+/// A reading of the TTL clock (rule 30).
+#[derive(Clone, Copy, Debug)]
+pub struct ClockReading {
+    pub time: Expiry,
+    /// The incarnation whose wall clock started this clock.
+    pub origin: Incarnation,
+}
+
+/// The bytes that one replica, or all replicas of a worker, hold in memory.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash)]
+pub struct MemoryUsage {
+    /// Uncommitted writes of at most `LARGE_BYTES`.
+    pub small_writes: usize,
+    /// Larger uncommitted writes.
+    pub large_writes: usize,
+    /// The part of `small_writes` that is at primaries.
+    pub primary_writes: usize,
+    /// Requests that wait for admission.
+    pub queued: usize,
+    pub watch_history: usize,
+}
+
+impl MemoryUsage {
+    /// Updates a total after one of its parts changed from `before` to `after`.
+    pub fn replace(&mut self, before: MemoryUsage, after: MemoryUsage) {
+        self.small_writes = self.small_writes + after.small_writes - before.small_writes;
+        self.large_writes = self.large_writes + after.large_writes - before.large_writes;
+        self.primary_writes = self.primary_writes + after.primary_writes - before.primary_writes;
+        self.queued = self.queued + after.queued - before.queued;
+        self.watch_history = self.watch_history + after.watch_history - before.watch_history;
+    }
+}
+
+/// Counters that all replicas of a worker share.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
+pub struct Counters {
+    reads: u64,
+    resyncs: u64,
+    changes: u64,
+    beacons: u64,
+    /// The total of the bytes that were ever added to watch histories.
+    pub watch_bytes: u64,
+}
+
+impl Counters {
+    pub fn next_read(&mut self) -> ReadToken {
+        self.reads += 1;
+        ReadToken(self.reads)
+    }
+
+    /// The id is unique across primaries: a learner distinguishes resyncs by their id alone, and a
+    /// slow store may still confirm chunks of an earlier resync.
+    pub fn next_resync(&mut self, me: Member) -> RunId {
+        self.resyncs += 1;
+        RunId(me.incarnation.0 << 32 | self.resyncs)
+    }
+
+    pub fn next_change(&mut self, me: Member) -> ChangeId {
+        self.changes += 1;
+        ChangeId { member: me, number: self.changes }
+    }
+
+    pub fn next_beacon(&mut self) -> u64 {
+        self.beacons += 1;
+        self.beacons
+    }
+
+    /// State-space reduction: see `explore`.
+    pub fn canonicalize(&mut self, is_reading: bool) {
+        self.beacons = 0;
+        if !is_reading {
+            self.reads = 0;
+        }
+    }
+}
+
+/// Work that replicas leave to their worker, so that it is batched.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
+pub struct PendingWork {
+    /// Replicas to flush at the end of this batch of inputs.
+    pub dirty: Vec<KeySet>,
+    /// Secondaries whose follower reads need a new read index.
+    pub read_indexes: Vec<KeySet>,
+    /// Primaries whose confirmed reads need a new beacon.
+    pub leadership_checks: BTreeSet<KeySet>,
+    pub scans: ScanScheduler,
+    /// The earliest end of a promise that keeps a primary from opening.
+    pub retry_open_at: Option<Time>,
+    /// The followers of a primary changed, so links may have to be opened or closed.
+    pub followers_changed: bool,
+}
+
+impl PendingWork {
+    /// Whether there are messages to send at the end of this batch.
+    pub fn needs_flush(&self) -> bool {
+        !(self.dirty.is_empty()
+            && self.read_indexes.is_empty()
+            && self.leadership_checks.is_empty())
+    }
+}
+
+impl Context<'_> {
+    pub(super) fn effect(&mut self, effect: impl Into<WorkerEffect>) {
+        self.effects.push(effect.into());
+    }
+
+    pub(super) fn note(&mut self, note: Note) {
+        self.effects.push(WorkerEffect::Note { note });
+    }
+
+    /// Sends `message` on the stream of `set`.
+    pub(super) fn send(&mut self, link: LinkId, set: KeySet, message: PeerMessage) {
+        self.effects.push(WorkerEffect::SendPeer { link, lane: Lane::Set(set), message });
+    }
+
+    pub(super) fn send_meta(&mut self, message: ToMeta) {
+        self.effects.push(WorkerEffect::SendMeta { message });
+    }
+
+    pub(super) fn reply(&mut self, ticket: Ticket, answer: Reply) {
+        self.effects.push(WorkerEffect::Reply { ticket, answer });
+    }
+
+    /// Replies that the request failed without effect.
+    pub(super) fn refuse(&mut self, ticket: Ticket, refusal: Refusal) {
+        self.reply(ticket, Reply::Refused(refusal));
+    }
+
+    /// Closes the link of a peer that violated the protocol.
+    pub(super) fn protocol_violation(&mut self, sender: Sender, reason: &'static str) {
+        sender.disconnect(reason, self.effects);
+    }
+
+    /// Sends a reading of the TTL clock. It precedes all other messages of an epoch (rule 30).
+    pub(super) fn send_clock(&mut self, link: LinkId, set: KeySet) {
+        if let Some(ClockReading { time, origin }) = self.clock {
+            self.send(link, set, PeerMessage::Clock { now: time, of: origin });
+        }
+    }
+
+    /// The time of the TTL clock, or zero while no clock is known.
+    pub(super) fn ttl_time(&self) -> Expiry {
+        self.clock.map_or(Expiry(0), |clock| clock.time)
+    }
+
+    /// The lease request for a message that is sent now.
+    pub(super) fn lease_request(&self) -> LeaseAsk {
+        LeaseAsk { sent: self.now, lease: self.timing.lease }
+    }
+
+    /// How long `member` may be silent: `base`, extended for recent delays and for large values.
+    pub(super) fn silence_timeout(&self, member: Member, base: Span) -> Span {
+        self.timeouts.timeout(self.now, member.server, base) + self.limits.silence()
+    }
+
+    /// How long a disk or a follower with pending work may make no progress (rule 16).
+    pub(super) fn progress_timeout(&self) -> Span {
+        self.timing.stuck() + self.limits.standstill()
+    }
+
+    /// Schedules another attempt to open primaries, no later than `time`.
+    pub(super) fn retry_open_at(&mut self, time: Time) {
+        let scheduled = &mut self.pending.retry_open_at;
+        *scheduled = Some(scheduled.map_or(time, |at| at.min(time)));
+    }
+}

@@ -1,0 +1,490 @@
+//! The entry points of a replica: each one routes an input to the current role.
+//!
+//! Inputs can arrive after the role that they were meant for has ended. Such inputs are ignored,
+//! except that clients are redirected and a stale primary is fenced.
+
+use tandem_protocol::message::{ChangeId, ChangeRefusal, LeaseAsk, PeerMessage, Request};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{
+    Changes, Epoch, Key, LinkId, Member, Op, Record, RecoveryId, Revision, RunId, Ticket, Value,
+};
+
+use super::follower::{
+    DeltaChunk, EpochStart, Learner, Prepare, RangeChunk, ReadIndex, ResyncStart, Secondary,
+    reject_resync,
+};
+use super::primary::{Ack, Primary, RemovalCause};
+use super::state::ReplicaState;
+use super::{Context, Replica, Role};
+use crate::effect::ReadToken;
+use crate::links::Sender;
+
+/// Messages from peers.
+impl Replica {
+    /// Handles a message on this key set's stream.
+    pub(crate) fn on_message(
+        &mut self,
+        ctx: &mut Context<'_>,
+        sender: Sender,
+        message: PeerMessage,
+    ) {
+        // The limit ensures that every promise ends.
+        if message.ask().is_some_and(|ask| ask.lease > Span::from_millis(ctx.limits.lease_ms_max)) {
+            return ctx.protocol_violation(sender, "lease duration exceeds the maximum");
+        }
+        let state = &mut self.state;
+        match (&mut self.role, message) {
+            // Messages that can change the role.
+            (_, PeerMessage::NewEpoch { configuration, committed, prepared, ask, .. }) => {
+                self.on_new_epoch(
+                    ctx,
+                    sender,
+                    &EpochStart { configuration, committed, prepared, ask },
+                );
+            }
+            (_, PeerMessage::RunStart { run, configuration, committed, dedup, ask, .. }) => {
+                let start = ResyncStart { id: run, configuration, committed, dedup, ask };
+                self.on_resync_start(ctx, sender, start);
+            }
+            (_, PeerMessage::Fenced { configuration, .. }) => self.learn(ctx, &configuration),
+            (_, PeerMessage::Behind { epoch, committed, .. }) => {
+                self.on_behind(ctx, sender.member, epoch, committed);
+            }
+
+            // Messages for any role.
+            (_, PeerMessage::Resigned { epoch, member, .. }) => {
+                self.on_resignation(ctx, epoch, member);
+            }
+            (_, PeerMessage::Watched { keep, .. }) => state.retain_watch_history(ctx, keep),
+            (_, PeerMessage::Backfill { after, through, changes, .. }) => {
+                if let Some(watch) = &mut state.watch {
+                    watch.on_backfill(ctx, after, through, changes);
+                }
+            }
+            (
+                _,
+                PeerMessage::Beacon { .. }
+                | PeerMessage::Grant { .. }
+                | PeerMessage::Clock { .. }
+                | PeerMessage::AskPoint { .. }
+                | PeerMessage::Point { .. },
+            ) => ctx.protocol_violation(sender, "datagram message received on a stream"),
+
+            // From a follower to its primary.
+            (Role::Primary(primary), PeerMessage::Ack { epoch, accepted, sent, .. }) => {
+                primary.on_ack(state, ctx, sender, Ack { epoch, accepted, sent });
+            }
+            (Role::Primary(primary), PeerMessage::Space { level, .. }) => {
+                primary.on_follower_space(state, ctx, sender, level);
+            }
+            (Role::Primary(primary), PeerMessage::RunHolds { run, writes, .. }) => {
+                primary.on_learner_base(state, sender, run, &writes);
+            }
+            (Role::Primary(primary), PeerMessage::ChunkStored { run, through, .. }) => {
+                primary.on_chunk_acknowledged(state, ctx, sender, run, through.is_none());
+            }
+            (Role::Primary(primary), PeerMessage::RunLost { run, .. }) => {
+                primary.on_resync_rejected(state, ctx, sender.member, run);
+            }
+
+            // From a primary to its followers.
+            (role, PeerMessage::Prepare { epoch, entries, commit, ask, .. }) => {
+                state.fence_if_stale(ctx, sender.link, epoch);
+                let prepare = Prepare { epoch, entries, commit, ask };
+                match role {
+                    Role::Secondary(secondary) => secondary.on_prepare(state, ctx, sender, prepare),
+                    Role::Learner(learner) => learner.on_prepare(state, ctx, sender, prepare),
+                    Role::Primary(_) | Role::Unassigned => {}
+                }
+            }
+            (Role::Secondary(secondary), PeerMessage::History { epoch, starts, .. }) => {
+                secondary.on_history(state, sender, epoch, &starts);
+            }
+            (Role::Learner(learner), PeerMessage::RunExpiries { run, keys, .. }) => {
+                learner.on_expiries(state, ctx, sender, run, keys);
+            }
+            (
+                Role::Learner(learner),
+                PeerMessage::CopyChunk { run, after, through, read_at, records, .. },
+            ) => {
+                let chunk = RangeChunk { resync: run, after, through, read_at, records };
+                learner.on_range_chunk(state, ctx, sender, chunk);
+            }
+            (
+                Role::Learner(learner),
+                PeerMessage::CopyChanges {
+                    run,
+                    after,
+                    ends,
+                    through,
+                    read_at,
+                    records,
+                    deleted,
+                    ..
+                },
+            ) => {
+                let changes = Changes { records, deleted, through: ends };
+                let chunk = DeltaChunk { resync: run, after, last_key: through, read_at, changes };
+                learner.on_delta_chunk(state, ctx, sender, chunk);
+            }
+            (_, PeerMessage::CopyChunk { run, .. } | PeerMessage::CopyChanges { run, .. }) => {
+                reject_resync(ctx, state.set, sender.link, run);
+            }
+
+            // Messages for a role that has ended, and obsolete messages.
+            (
+                _,
+                PeerMessage::Ack { .. }
+                | PeerMessage::Space { .. }
+                | PeerMessage::RunHolds { .. }
+                | PeerMessage::ChunkStored { .. }
+                | PeerMessage::RunLost { .. }
+                | PeerMessage::History { .. }
+                | PeerMessage::RunExpiries { .. }
+                | PeerMessage::RunBase { .. }
+                | PeerMessage::LegacyBackfill { .. },
+            ) => {}
+        }
+    }
+
+    /// Grants the lease that a beacon requests, if this replica follows its sender in `epoch`.
+    /// Returns the accepted op, for the reply.
+    pub(crate) fn grant_lease(
+        &mut self,
+        ctx: &mut Context<'_>,
+        sender: Sender,
+        epoch: Epoch,
+        ask: LeaseAsk,
+    ) -> Option<Op> {
+        let state = &mut self.state;
+        state.fence_if_stale(ctx, sender.link, epoch);
+        if !state.is_led_by(sender.member, epoch) {
+            return None;
+        }
+        match &self.role {
+            Role::Secondary(secondary) => secondary.grant_lease(state, ctx, sender, ask),
+            Role::Learner(learner) => learner.upstream.grant_lease(state, ctx, sender, ask),
+            Role::Primary(_) | Role::Unassigned => None,
+        }
+    }
+
+    /// A follower granted the lease that the beacon sent at `sent` requested.
+    pub(crate) fn on_lease_granted(
+        &mut self,
+        ctx: &mut Context<'_>,
+        sender: Sender,
+        epoch: Epoch,
+        sent: Time,
+    ) {
+        self.if_primary(|primary, state| primary.on_lease_granted(state, ctx, sender, epoch, sent));
+    }
+
+    /// Starts a read index request, and returns the link to send it on.
+    pub(crate) fn request_read_index(&mut self, now: Time) -> Option<LinkId> {
+        let Role::Secondary(secondary) = &mut self.role else { return None };
+        secondary.request_read_index(now)
+    }
+
+    /// The reply to a secondary's read index request.
+    pub(crate) fn read_index(&self, ctx: &Context<'_>, epoch: Epoch) -> Option<Op> {
+        self.role.as_primary()?.read_index(&self.state, ctx, epoch)
+    }
+
+    pub(crate) fn on_read_index(
+        &mut self,
+        ctx: &mut Context<'_>,
+        sender: Sender,
+        epoch: Epoch,
+        index: ReadIndex,
+    ) {
+        if let Role::Secondary(secondary) = &mut self.role {
+            secondary.on_read_index(&mut self.state, ctx, sender, epoch, index);
+        }
+    }
+
+    /// `member` no longer serves in `epoch` or earlier. The member or the metaserver reports this.
+    pub(crate) fn on_resignation(&mut self, ctx: &mut Context<'_>, epoch: Epoch, member: Member) {
+        self.state.promises.resign(member, epoch);
+        self.try_open(ctx);
+    }
+
+    /// An outbound replication link is up.
+    pub(crate) fn on_peer_up(&mut self, ctx: &mut Context<'_>, peer: Member, link: LinkId) {
+        self.if_primary(|primary, state| primary.on_peer_up(state, ctx, peer, link));
+    }
+
+    /// A replication link in either direction is down.
+    pub(crate) fn on_peer_down(&mut self, ctx: &mut Context<'_>, link: LinkId) {
+        match &mut self.role {
+            Role::Primary(primary) => primary.on_peer_down(&self.state, ctx, link),
+            Role::Secondary(Secondary { upstream, .. })
+            | Role::Learner(Learner { upstream, .. }) => {
+                upstream.on_link_down(link);
+            }
+            Role::Unassigned => {}
+        }
+    }
+
+    /// The bulk connection that belongs to `link` is down.
+    pub(crate) fn on_bulk_down(&mut self, ctx: &mut Context<'_>, link: LinkId) {
+        self.if_primary(|primary, state| primary.on_bulk_down(state, ctx, link));
+    }
+}
+
+/// Client requests.
+impl Replica {
+    /// Handles a request that the worker has validated.
+    pub(crate) fn on_request(&mut self, ctx: &mut Context<'_>, ticket: Ticket, request: Request) {
+        let state = &mut self.state;
+        match &mut self.role {
+            Role::Primary(primary) => primary.on_request(state, ctx, ticket, request),
+            Role::Secondary(secondary) => secondary.on_request(state, ctx, ticket, request),
+            Role::Learner(_) | Role::Unassigned => state.redirect(ctx, ticket),
+        }
+    }
+
+    /// Drops the queued requests of a client that has disconnected.
+    pub(crate) fn on_client_gone(&mut self, link: LinkId) {
+        match &mut self.role {
+            Role::Primary(primary) => primary.on_client_gone(link),
+            Role::Secondary(secondary) => secondary.reads.on_client_gone(link),
+            Role::Learner(_) | Role::Unassigned => {}
+        }
+    }
+
+    /// Refuses every request that has not been admitted, because the worker is shutting down.
+    pub(crate) fn refuse_queued(&mut self, ctx: &mut Context<'_>) {
+        match &mut self.role {
+            Role::Primary(primary) => primary.refuse_queued(ctx),
+            Role::Secondary(secondary) => secondary.redirect_reads(&self.state, ctx),
+            Role::Learner(_) | Role::Unassigned => {}
+        }
+    }
+
+    /// Admits the first queued write. Returns false if no write can be admitted now.
+    pub(crate) fn admit_queued_write(&mut self, ctx: &mut Context<'_>) -> bool {
+        self.if_primary(|primary, state| primary.admit_queued_write(state, ctx)) == Some(true)
+    }
+
+    /// Starts the first queued scan page, when the `ScanScheduler` selects this key set.
+    pub(crate) fn start_queued_scan(&mut self, ctx: &mut Context<'_>) {
+        self.if_primary(|primary, state| primary.start_queued_scan(state, ctx));
+    }
+}
+
+/// Commands from the metaserver. Each one is idempotent, and is ignored in another epoch.
+impl Replica {
+    pub(crate) fn add_learner(
+        &mut self,
+        ctx: &mut Context<'_>,
+        epoch: Epoch,
+        learner: Member,
+        recovery: RecoveryId,
+    ) {
+        self.if_primary_in(epoch, |primary, state| {
+            primary.add_learner(state, ctx, learner, recovery)
+        });
+    }
+
+    pub(crate) fn remove_learner(&mut self, ctx: &mut Context<'_>, learner: Member) {
+        self.if_primary(|primary, _| primary.remove_learner(ctx, learner));
+    }
+
+    pub(crate) fn hand_over(&mut self, ctx: &mut Context<'_>, epoch: Epoch, to: Member) {
+        self.if_primary_in(epoch, |primary, state| primary.start_handover(state, ctx, to));
+    }
+
+    pub(crate) fn resign(&mut self, ctx: &mut Context<'_>, epoch: Epoch) {
+        self.if_primary_in(epoch, |primary, state| primary.resign(state, ctx));
+    }
+
+    /// Returns the prepared op if this primary agrees to continue without `member` (rule 8).
+    pub(crate) fn confirm_removal(
+        &mut self,
+        ctx: &Context<'_>,
+        epoch: Epoch,
+        member: Member,
+        cause: RemovalCause,
+    ) -> Option<Op> {
+        self.if_primary_in(epoch, |primary, state| {
+            primary.confirm_removal(state, ctx, member, cause)
+        })?
+    }
+
+    pub(crate) fn on_change_refused(
+        &mut self,
+        ctx: &mut Context<'_>,
+        id: ChangeId,
+        refusal: ChangeRefusal,
+    ) {
+        self.if_primary(|primary, state| primary.on_change_refused(state, ctx, id, refusal));
+    }
+
+    pub(crate) fn on_meta_up(&mut self, ctx: &mut Context<'_>) {
+        self.if_primary(|primary, state| primary.resend_change(state, ctx));
+    }
+
+    /// As of `epoch`, the key set is placed on other servers. A former member drops its data.
+    /// Returns true for a secondary, which must request its removal first.
+    pub(crate) fn on_not_in_target(&mut self, ctx: &mut Context<'_>, epoch: Epoch) -> bool {
+        if epoch != self.state.epoch() || self.state.is_recovering {
+            return false;
+        }
+        if matches!(self.role, Role::Unassigned) && !self.state.is_member(ctx.me) {
+            self.state.drop_data(ctx);
+        }
+        self.is_secondary()
+    }
+}
+
+/// Completions from the store.
+impl Replica {
+    /// The entries up to `through` are in the log, and are durable if the engine is.
+    pub(crate) fn on_appended(&mut self, ctx: &mut Context<'_>, through: Op) {
+        let state = &mut self.state;
+        let has_advanced = state.log.confirm_appended(through);
+        match &mut self.role {
+            Role::Primary(primary) => primary.on_appended(state, ctx, has_advanced),
+            Role::Secondary(_) | Role::Learner(_) => state.mark_dirty(ctx),
+            Role::Unassigned => {}
+        }
+    }
+
+    /// The persistent state with this `version` is durable. Sends the messages that waited for it.
+    pub(crate) fn on_persisted(&mut self, ctx: &mut Context<'_>, version: u64) {
+        let state = &mut self.state;
+        if !state.on_persisted(version) {
+            return;
+        }
+        if let Role::Learner(learner) = &mut self.role {
+            learner.report_completion(state, ctx);
+        }
+        state.report_seal(ctx);
+        state.mark_dirty(ctx);
+    }
+
+    pub(crate) fn on_read_done(
+        &mut self,
+        ctx: &mut Context<'_>,
+        token: ReadToken,
+        key: Key,
+        found: Option<(Value, Revision)>,
+    ) {
+        let state = &mut self.state;
+        match &mut self.role {
+            Role::Primary(primary) => primary.on_read_done(state, ctx, token, key, found),
+            Role::Secondary(secondary) => secondary.reads.on_read_done(state, ctx, token, found),
+            Role::Learner(_) | Role::Unassigned => {}
+        }
+    }
+
+    pub(crate) fn on_range_done(
+        &mut self,
+        ctx: &mut Context<'_>,
+        token: ReadToken,
+        records: Vec<Record>,
+        through: Option<Key>,
+    ) {
+        self.if_primary(|primary, state| {
+            primary.on_range_done(state, ctx, token, records, through)
+        });
+    }
+
+    pub(crate) fn on_changes_done(
+        &mut self,
+        ctx: &mut Context<'_>,
+        token: ReadToken,
+        found: Option<Changes>,
+    ) {
+        self.if_primary(|primary, state| primary.on_changes_done(state, ctx, token, found));
+    }
+
+    pub(crate) fn on_chunk_stored(
+        &mut self,
+        ctx: &mut Context<'_>,
+        resync: RunId,
+        through: Option<Key>,
+    ) {
+        if let Role::Learner(learner) = &mut self.role {
+            learner.on_chunk_stored(&mut self.state, ctx, resync, through);
+        }
+    }
+
+    /// This server's space level changed. A follower reports that to its primary.
+    pub(crate) fn on_space_level_changed(&mut self, ctx: &mut Context<'_>) {
+        if matches!(self.role, Role::Secondary(_) | Role::Learner(_)) {
+            self.state.mark_dirty(ctx);
+        }
+    }
+}
+
+/// Timers and batching.
+impl Replica {
+    /// Sends the messages that a batch of inputs made due.
+    pub(crate) fn flush(&mut self, ctx: &mut Context<'_>) {
+        let state = &mut self.state;
+        state.is_dirty = false;
+        match &mut self.role {
+            Role::Primary(primary) => primary.flush(state, ctx),
+            Role::Secondary(Secondary { upstream, .. })
+            | Role::Learner(Learner { upstream, .. }) => {
+                upstream.flush(state, ctx);
+            }
+            Role::Unassigned => {}
+        }
+    }
+
+    /// Runs the periodic tasks: timeouts, retries and expiry.
+    pub(crate) fn on_housekeeping(&mut self, ctx: &mut Context<'_>) {
+        let state = &mut self.state;
+        state.release_promises(ctx);
+        let has_watch_expired = state.expire_watch_history(ctx.now);
+        match &mut self.role {
+            Role::Primary(primary) => primary.on_housekeeping(state, ctx, has_watch_expired),
+            Role::Secondary(secondary) => secondary.reads.on_housekeeping(state, ctx),
+            Role::Learner(_) | Role::Unassigned => {}
+        }
+    }
+
+    /// Opens a primary that was waiting for a promise to end.
+    pub(crate) fn try_open(&mut self, ctx: &mut Context<'_>) {
+        self.if_primary(|primary, state| primary.try_open(state, ctx));
+    }
+
+    /// The worker is no longer idle (rule 27).
+    pub(crate) fn on_wake(&mut self, now: Time) {
+        self.if_primary(|primary, _| primary.on_wake(now));
+    }
+
+    /// The replica has learned the configurations that came with the registration.
+    pub(crate) fn finish_recovery(&mut self) {
+        self.state.is_recovering = false;
+    }
+
+    /// Evicts the oldest block of the watch history.
+    pub(crate) fn evict_watch_history(&mut self) {
+        if let Some(watch) = &mut self.state.watch {
+            watch.evict();
+        }
+    }
+}
+
+impl Replica {
+    /// Runs `action` if this replica is a primary.
+    fn if_primary<R>(
+        &mut self,
+        action: impl FnOnce(&mut Primary, &mut ReplicaState) -> R,
+    ) -> Option<R> {
+        let Role::Primary(primary) = &mut self.role else { return None };
+        Some(action(primary, &mut self.state))
+    }
+
+    /// Runs `action` if this replica is the primary of `epoch`.
+    fn if_primary_in<R>(
+        &mut self,
+        epoch: Epoch,
+        action: impl FnOnce(&mut Primary, &mut ReplicaState) -> R,
+    ) -> Option<R> {
+        if epoch == self.state.epoch() { self.if_primary(action) } else { None }
+    }
+}

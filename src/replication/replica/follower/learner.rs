@@ -1,0 +1,280 @@
+//! The learner: the receiving side of a resync (rule 5; the sender is `primary::resync`).
+//!
+//! A learner gets the primary's new writes like a secondary, and the older data in chunks. The
+//! chunks must arrive without gaps; otherwise the learner rejects the resync, and the primary
+//! restarts it.
+
+use tandem_protocol::message::{DedupSnapshot, LeaseAsk, PeerMessage};
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::types::{
+    Changes, Configuration, Expiry, Key, KeySet, LinkId, Member, Op, Record, RunId,
+};
+
+use super::upstream::{Prepare, Upstream};
+use crate::effect::{Copied, Note, StoreEffect};
+use crate::links::Sender;
+use crate::replica::Context;
+use crate::replica::state::ReplicaState;
+
+/// The first message of a resync.
+pub struct ResyncStart {
+    pub id: RunId,
+    pub configuration: Configuration,
+    /// The replication stream continues after this op.
+    pub committed: Op,
+    pub dedup: DedupSnapshot,
+    pub ask: LeaseAsk,
+}
+
+/// All records with `after < key <= through`, as of the op `read_at`. `None` is an open end.
+pub struct RangeChunk {
+    pub resync: RunId,
+    pub after: Option<Key>,
+    pub through: Option<Key>,
+    pub read_at: Op,
+    pub records: Vec<Record>,
+}
+
+/// The keys that were written after the op `after`, with their values as of the op `read_at`.
+pub struct DeltaChunk {
+    pub resync: RunId,
+    /// The learner's base, or the end of the previous chunk.
+    pub after: Op,
+    /// `None` in the last chunk.
+    pub last_key: Option<Key>,
+    pub read_at: Op,
+    pub changes: Changes,
+}
+
+/// The state of a learner during one resync.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct Learner {
+    primary: Member,
+    resync: RunId,
+    received: Received,
+    /// The last chunk is stored.
+    is_complete: bool,
+    is_completion_reported: bool,
+    pub upstream: Upstream,
+}
+
+/// The range that the chunks have covered so far.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+enum Received {
+    Nothing,
+    KeysThrough(Key),
+    ChangesThrough(Op),
+}
+
+impl Learner {
+    /// Starts a resync, and offers the existing data as its base.
+    pub fn start(
+        state: &mut ReplicaState,
+        ctx: &mut Context<'_>,
+        sender: Sender,
+        start: ResyncStart,
+    ) -> Learner {
+        let set = state.set;
+        state.begin_resync(ctx, start.committed, start.dedup);
+        if !state.resync_base().is_empty() {
+            let writes = state.resync_base().to_vec();
+            ctx.send(sender.link, set, PeerMessage::RunHolds { set, run: start.id, writes });
+        }
+        let mut upstream = Upstream::default();
+        upstream.attach(sender.link);
+        upstream.start_after(start.committed);
+        upstream.schedule_ack(start.ask);
+        ctx.note(Note::RunStarted { set, learner: ctx.me });
+        state.mark_dirty(ctx);
+        Learner {
+            primary: sender.member,
+            resync: start.id,
+            received: Received::Nothing,
+            is_complete: false,
+            is_completion_reported: false,
+            upstream,
+        }
+    }
+
+    pub fn primary(&self) -> Member {
+        self.primary
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    /// Whether this learner's primary has started the other resync `next`.
+    pub fn is_superseded_by(&self, primary: Member, next: RunId) -> bool {
+        self.primary == primary && self.resync != next
+    }
+
+    /// The resync continues in a new epoch of its primary. A complete learner may already be
+    /// proposed as a member, so it also continues on a new link.
+    pub fn on_new_epoch(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut Context<'_>,
+        sender: Sender,
+        ask: LeaseAsk,
+    ) {
+        let may_continue = self.is_complete || self.upstream.link() == Some(sender.link);
+        if self.primary == sender.member && may_continue {
+            self.upstream.attach(sender.link);
+            self.upstream.schedule_ack(ask);
+            state.mark_dirty(ctx);
+        }
+    }
+
+    /// The same for a primary that has not learned the newest epoch yet. It gets no lease.
+    pub fn on_stale_epoch(&mut self, sender: Sender) {
+        if self.primary == sender.member && self.is_complete {
+            self.upstream.attach(sender.link);
+        }
+    }
+
+    pub fn on_prepare(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut Context<'_>,
+        sender: Sender,
+        prepare: Prepare,
+    ) {
+        let is_current = prepare.epoch == state.epoch() || planted(Mutant::OldEpochAccepted);
+        // The stream has no gap when this learner hears of a new epoch before its primary does.
+        let continues_stream = self.primary == sender.member && prepare.epoch < state.epoch();
+        if !(is_current || continues_stream)
+            || !self.upstream.append(state, ctx, sender, prepare.entries)
+        {
+            return;
+        }
+        if is_current {
+            self.upstream.schedule_ack(prepare.ask);
+        }
+        self.upstream.commit(state, ctx, prepare.commit);
+        self.drop_tombstones_if_due(state, ctx);
+        state.mark_dirty(ctx);
+    }
+
+    /// Stores a part of the TTL table as of the start of the resync. The log has all later TTLs.
+    pub fn on_expiries(
+        &self,
+        state: &mut ReplicaState,
+        ctx: &mut Context<'_>,
+        sender: Sender,
+        resync: RunId,
+        keys: Vec<(Key, Expiry)>,
+    ) {
+        if self.resync != resync || self.primary != sender.member {
+            return;
+        }
+        if state.expiries.bytes() > ctx.limits.copied_expiries_bytes_max() {
+            return ctx.protocol_violation(sender, "too many keys with a TTL");
+        }
+        state.expiries.extend(&keys);
+        ctx.effect(StoreEffect::Expire { set: state.set, keys });
+    }
+
+    pub fn on_range_chunk(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut Context<'_>,
+        sender: Sender,
+        chunk: RangeChunk,
+    ) {
+        let RangeChunk { resync: run, after, through, read_at, records } = chunk;
+        let is_contiguous = match &self.received {
+            // The primary falls back to a full copy if it no longer knows the next changes.
+            Received::Nothing | Received::ChangesThrough(_) => after.is_none(),
+            Received::KeysThrough(key) => after.as_ref() == Some(key),
+        };
+        let is_next = self.resync == run && is_contiguous || planted(Mutant::StaleChunk);
+        if !is_next || !self.expects_chunks_from(sender) {
+            return reject_resync(ctx, state.set, sender.link, run);
+        }
+        if let Some(key) = &through {
+            self.received = Received::KeysThrough(key.clone());
+        }
+        state.on_chunk(read_at);
+        let read_at = if planted(Mutant::CopyOverwrites) { Op(u64::MAX) } else { read_at };
+        let (set, read_at) = (state.set, state.revision_at(read_at));
+        ctx.effect(StoreEffect::StoreChunk { set, run, after, through, read_at, records });
+    }
+
+    pub fn on_delta_chunk(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut Context<'_>,
+        sender: Sender,
+        chunk: DeltaChunk,
+    ) {
+        let DeltaChunk { resync: run, after, last_key: through, read_at, changes } = chunk;
+        let expected = match self.received {
+            Received::Nothing => state.resync_base().first().map(|write| write.op),
+            Received::ChangesThrough(op) => Some(op),
+            Received::KeysThrough(_) => None,
+        };
+        if self.resync != run || expected != Some(after) || !self.expects_chunks_from(sender) {
+            return reject_resync(ctx, state.set, sender.link, run);
+        }
+        self.received = Received::ChangesThrough(changes.through);
+        state.on_chunk(read_at);
+        let (set, read_at) = (state.set, state.revision_at(read_at));
+        let Changes { records, deleted, .. } = changes;
+        ctx.effect(StoreEffect::StoreChanges { set, run, through, read_at, records, deleted });
+    }
+
+    fn expects_chunks_from(&self, sender: Sender) -> bool {
+        self.primary == sender.member && !self.is_complete
+    }
+
+    /// The store has written a chunk. `through` is `None` for the last one.
+    pub fn on_chunk_stored(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut Context<'_>,
+        resync: RunId,
+        through: Option<Key>,
+    ) {
+        if self.resync != resync {
+            return;
+        }
+        if through.is_some() {
+            self.acknowledge_chunk(ctx, state.set, through);
+        } else {
+            self.is_complete = true;
+            state.finish_resync();
+            let (set, copied) = (state.set, Copied::default());
+            ctx.note(Note::RunEnded { set, learner: ctx.me, complete: true, copied });
+            state.persist(ctx);
+            self.report_completion(state, ctx);
+        }
+        self.drop_tombstones_if_due(state, ctx);
+    }
+
+    /// Acknowledges the last chunk once, when the copy is durably marked as complete.
+    pub fn report_completion(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+        if self.is_complete && !self.is_completion_reported && state.is_persisted() {
+            self.is_completion_reported = true;
+            self.acknowledge_chunk(ctx, state.set, None);
+        }
+    }
+
+    fn acknowledge_chunk(&self, ctx: &mut Context<'_>, set: KeySet, through: Option<Key>) {
+        if let Some(link) = self.upstream.link() {
+            ctx.send(link, set, PeerMessage::ChunkStored { set, run: self.resync, through });
+        }
+    }
+
+    /// Tombstones are needed for as long as more chunks can arrive.
+    fn drop_tombstones_if_due(&self, state: &mut ReplicaState, ctx: &mut Context<'_>) {
+        if self.is_complete {
+            state.drop_tombstones_if_due(ctx);
+        }
+    }
+}
+
+/// Notifies a primary that this replica cannot continue the resync `run`.
+pub fn reject_resync(ctx: &mut Context<'_>, set: KeySet, link: LinkId, run: RunId) {
+    ctx.send(link, set, PeerMessage::RunLost { set, run });
+}

@@ -1,0 +1,165 @@
+//! The follower's side of log replication and of leases (rules 1 and 3).
+//!
+//! An acknowledgement states that every entry up to `accepted` was accepted in this epoch and is in
+//! the log. It also grants a lease: see `lease`. A follower sends at most one acknowledgement per
+//! batch of inputs.
+
+use std::rc::Rc;
+
+use tandem_protocol::message::{LeaseAsk, PeerMessage};
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::space::Level;
+use tandem_protocol::types::{Entry, Epoch, LinkId, Member, Op};
+
+use crate::effect::StoreEffect;
+use crate::links::Sender;
+use crate::replica::Context;
+use crate::replica::state::ReplicaState;
+
+/// Entries from the primary, or only its commit point.
+pub struct Prepare {
+    pub epoch: Epoch,
+    pub entries: Vec<Rc<Entry>>,
+    pub commit: Op,
+    pub ask: LeaseAsk,
+}
+
+/// A follower's replication stream from its primary.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
+pub struct Upstream {
+    link: Option<LinkId>,
+    /// The last op that was accepted from this primary.
+    accepted: Op,
+    /// The lease request of the newest message that needs an acknowledgement.
+    ack_due: Option<LeaseAsk>,
+    /// The space level that was last reported on this stream.
+    reported_level: Option<Level>,
+}
+
+impl Upstream {
+    pub fn link(&self) -> Option<LinkId> {
+        self.link
+    }
+
+    pub fn accepted(&self) -> Op {
+        self.accepted
+    }
+
+    /// Follows the stream on `link` from now on.
+    pub(super) fn attach(&mut self, link: LinkId) {
+        self.link = Some(link);
+        self.reported_level = None;
+    }
+
+    /// Expects the next entry after `op`.
+    pub(super) fn start_after(&mut self, op: Op) {
+        self.accepted = op;
+    }
+
+    /// Makes an acknowledgement due at the next flush.
+    pub(super) fn schedule_ack(&mut self, ask: LeaseAsk) {
+        self.ack_due = Some(ask);
+    }
+
+    pub fn on_link_down(&mut self, link: LinkId) {
+        if self.link == Some(link) {
+            self.link = None;
+            self.ack_due = None;
+        }
+    }
+
+    /// Appends the new ones of `entries` to the log. Returns false if the message is not from this
+    /// stream, or is invalid.
+    pub(super) fn append(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut Context<'_>,
+        sender: Sender,
+        entries: Vec<Rc<Entry>>,
+    ) -> bool {
+        if self.link != Some(sender.link) && !planted(Mutant::OldEpochAccepted) {
+            return false;
+        }
+        let mut new = Vec::with_capacity(entries.len());
+        for entry in entries {
+            if entry.op <= self.accepted {
+                continue;
+            }
+            if entry.op != self.accepted.next() || !state.log.insert(entry.clone()) {
+                ctx.protocol_violation(sender, "gap in the replication log");
+                return false;
+            }
+            self.accepted = entry.op;
+            new.push(entry);
+        }
+        if let Some(first) = new.first() {
+            if let Some(watch) = &mut state.watch {
+                watch.on_entries_received(ctx.now, first.op, self.accepted);
+            }
+            ctx.effect(StoreEffect::Append { set: state.set, entries: new });
+        }
+        true
+    }
+
+    /// Commits up to the primary's commit point, but only entries that were accepted from it.
+    pub(super) fn commit(&self, state: &mut ReplicaState, ctx: &mut Context<'_>, commit: Op) {
+        while state.log.committed() < commit.min(self.accepted) && state.commit_next(ctx).is_some()
+        {
+        }
+    }
+
+    /// Sends the space level if it has changed, and then the acknowledgement that is due.
+    pub fn flush(&mut self, state: &mut ReplicaState, ctx: &mut Context<'_>) {
+        let (Some(link), set) = (self.link, state.set) else { return };
+        // The primary refuses writes that would grow a full follower (rule 16).
+        if let Some(level) = ctx.level.filter(|&level| self.reported_level != Some(level)) {
+            self.reported_level = Some(level);
+            ctx.send(link, set, PeerMessage::Space { set, level });
+        }
+        let (Some(ask), Some(primary)) = (self.ack_due, state.primary()) else { return };
+        if !try_promise(state, ctx, primary, ask) {
+            return;
+        }
+        let accepted = self.accepted.min(state.log.appended());
+        // Entries that the store has not confirmed yet need another acknowledgement.
+        self.ack_due = (accepted < self.accepted).then_some(ask);
+        ctx.send(
+            link,
+            set,
+            PeerMessage::Ack { set, epoch: state.epoch(), accepted, sent: ask.sent },
+        );
+    }
+
+    /// Grants a lease to the current primary. Returns the accepted op, for the reply.
+    pub fn grant_lease(
+        &self,
+        state: &mut ReplicaState,
+        ctx: &mut Context<'_>,
+        sender: Sender,
+        ask: LeaseAsk,
+    ) -> Option<Op> {
+        (self.link == Some(sender.link) && try_promise(state, ctx, sender.member, ask))
+            .then_some(self.accepted)
+    }
+}
+
+/// Promises `primary` not to open as primary during the lease that it asks for. Returns false if
+/// the promise would not survive a restart yet; the store is then persisting it.
+fn try_promise(
+    state: &mut ReplicaState,
+    ctx: &mut Context<'_>,
+    primary: Member,
+    ask: LeaseAsk,
+) -> bool {
+    let (epoch, duration) = (state.epoch(), ctx.timing.promise(ask.lease));
+    if state.promises.persist(primary, epoch, duration) {
+        state.persist(ctx);
+    }
+    if !state.is_persisted() {
+        return false;
+    }
+    if !planted(Mutant::LearnerPromisesNothing) || state.is_member(ctx.me) {
+        state.promises.promise(primary, epoch, ctx.now, ask.lease, duration);
+    }
+    true
+}

@@ -1,0 +1,127 @@
+//! Admission control: a request starts immediately, waits in a bounded queue, or is refused.
+
+use tandem_protocol::limits::LARGE_BYTES;
+use tandem_protocol::message::{Command, Refusal, Request};
+use tandem_protocol::types::{LinkId, Ticket};
+
+use super::Primary;
+use super::requests::{Queue, QueuedRequest};
+use crate::replica::Context;
+use crate::replica::state::ReplicaState;
+
+impl Primary {
+    pub fn on_request(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut Context<'_>,
+        ticket: Ticket,
+        request: Request,
+    ) {
+        if self.has_resigned() {
+            return state.redirect(ctx, ticket);
+        }
+        let queued = QueuedRequest::new(ctx, ticket, request);
+        if matches!(queued.request.command, Command::Watch { .. }) {
+            self.on_watch(state, ctx, queued);
+        } else {
+            self.admit(state, ctx, queued);
+        }
+    }
+
+    /// Starts a request, or queues it if this primary cannot serve it now.
+    pub(super) fn admit(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut Context<'_>,
+        queued: QueuedRequest,
+    ) {
+        let queue = queued.queue();
+        if matches!(queue, Queue::Reads | Queue::Writes) {
+            ctx.pending.scans.on_other_request();
+        }
+        match queue {
+            Queue::Reads if self.serves_reads(ctx.now, ctx.timing) => {
+                self.start_read(state, ctx, queued)
+            }
+            Queue::Writes
+                if self.accepts_writes(state, ctx) && fits_worker_budget(ctx, &queued) =>
+            {
+                self.start_write(state, ctx, queued);
+            }
+            Queue::Scans
+                if ctx.pending.scans.may_start(ctx.now)
+                    && self.serves_reads(ctx.now, ctx.timing) =>
+            {
+                self.start_scan(state, ctx, queued);
+            }
+            Queue::UnconfirmedReads => self.on_confirmed_read(state, ctx, queued),
+            Queue::Reads | Queue::Writes | Queue::Scans => self.requests.queue.push(ctx, queued),
+        }
+    }
+
+    /// Whether this primary is open for writes, and the windows have space.
+    pub(super) fn accepts_writes(&self, state: &ReplicaState, ctx: &Context<'_>) -> bool {
+        self.is_open()
+            && !self.membership.blocks_writes()
+            && state.log.window_ops() < ctx.limits.window_ops_max
+            && state.log.window_bytes() < ctx.limits.window_bytes_max
+            && ctx.memory.small_writes < ctx.limits.worker_window_bytes_max
+            && ctx.write_window_open
+    }
+
+    /// Admits all queued requests that can be served now.
+    pub(super) fn admit_queued(&mut self, state: &mut ReplicaState, ctx: &mut Context<'_>) {
+        self.start_confirmed_reads(state, ctx);
+        if self.serves_reads(ctx.now, ctx.timing) {
+            while let Some(queued) = self.requests.queue.pop_if(Queue::Reads, |_| true) {
+                self.start_read(state, ctx, queued);
+            }
+        }
+        self.requests.queue.schedule_scans(ctx, state.set);
+        while self.admit_queued_write(state, ctx) {}
+    }
+
+    /// Admits the first queued write. Returns false if no write can be admitted now.
+    pub fn admit_queued_write(&mut self, state: &mut ReplicaState, ctx: &mut Context<'_>) -> bool {
+        if !self.accepts_writes(state, ctx) {
+            return false;
+        }
+        let first = self.requests.queue.pop_if(Queue::Writes, |it| fits_worker_budget(ctx, it));
+        let Some(queued) = first else { return false };
+        self.start_write(state, ctx, queued);
+        true
+    }
+
+    /// Refuses the queued requests whose deadline has passed.
+    pub(super) fn expire_queued(&mut self, ctx: &mut Context<'_>) {
+        if self.queued() == 0 {
+            return;
+        }
+        for queued in self.requests.queue.extract(|it| it.deadline <= ctx.now) {
+            ctx.refuse(queued.ticket, Refusal::Busy);
+        }
+    }
+
+    /// Refuses all watches and queued requests.
+    pub fn refuse_queued(&mut self, ctx: &mut Context<'_>) {
+        let watches = std::mem::take(&mut self.requests.watches).into_tickets();
+        let queued = self.requests.queue.extract(|_| true).into_iter().map(|it| it.ticket);
+        for ticket in watches.chain(queued) {
+            ctx.refuse(ticket, Refusal::Busy);
+        }
+    }
+
+    /// Redirects all requests, because this primary no longer serves.
+    pub fn redirect_all(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+        std::mem::take(&mut self.requests).redirect(state, ctx);
+    }
+
+    pub fn on_client_gone(&mut self, link: LinkId) {
+        self.requests.on_client_gone(link);
+    }
+}
+
+/// Large writes share a budget across the worker's key sets. Small writes never wait for it.
+fn fits_worker_budget(ctx: &Context<'_>, queued: &QueuedRequest) -> bool {
+    queued.bytes() <= LARGE_BYTES || ctx.memory.large_writes < ctx.limits.worker_window_bytes_max
+}

@@ -1,0 +1,148 @@
+//! Counts acknowledgements, commits entries, and replies to the clients that wait for them.
+//!
+//! An entry commits once the primary's own log and every required follower have it, acknowledged in
+//! the current epoch (rule 1). There is no quorum.
+
+use tandem_protocol::message::{AckLevel, Reply};
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{Entry, Epoch, Op, Position};
+
+use super::Primary;
+use super::progress::Progress;
+use super::requests::CommitWaiter;
+use crate::links::Sender;
+use crate::replica::Context;
+use crate::replica::state::ReplicaState;
+
+/// A follower's acknowledgement.
+#[derive(Clone, Copy, Debug)]
+pub struct Ack {
+    pub epoch: Epoch,
+    /// The follower has all entries up to this op.
+    pub accepted: Op,
+    /// The send time of the acknowledged message, from which the lease counts.
+    pub sent: Time,
+}
+
+impl Primary {
+    pub fn on_ack(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut Context<'_>,
+        sender: Sender,
+        ack: Ack,
+    ) {
+        let Ack { epoch, accepted, sent } = ack;
+        let Some(follower) = self.replying_follower(state, sender, epoch, sent) else { return };
+        if accepted > state.log.prepared() || sent > ctx.now {
+            return ctx
+                .protocol_violation(sender, "acknowledgement of a write that was never sent");
+        }
+        follower.on_reply(ctx, sender.member, sent);
+        follower.on_accepted(ctx.now, accepted);
+        // A member that acknowledges this epoch no longer serves in an earlier one.
+        state.promises.resign(sender.member, Epoch(epoch.0.saturating_sub(1)));
+        self.start_sending_chunks(state, ctx, sender.member);
+        self.continue_backfill(state, ctx, sender.member, sent);
+        self.advance_commit_point(state, ctx);
+    }
+
+    /// A follower granted the lease that the beacon sent at `sent` requested.
+    pub fn on_lease_granted(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut Context<'_>,
+        sender: Sender,
+        epoch: Epoch,
+        sent: Time,
+    ) {
+        let follower = self.replying_follower(state, sender, epoch, sent);
+        let Some(follower) = follower.filter(|_| sent <= ctx.now) else { return };
+        follower.on_reply(ctx, sender.member, sent);
+        if self.is_open() {
+            self.admit_queued(state, ctx);
+        }
+    }
+
+    /// The follower that sent a reply, unless the reply is from an earlier epoch, link or resync.
+    fn replying_follower(
+        &mut self,
+        state: &ReplicaState,
+        sender: Sender,
+        epoch: Epoch,
+        sent: Time,
+    ) -> Option<&mut Progress> {
+        let is_current = epoch == state.epoch() || planted(Mutant::AcksOfAnyEpoch);
+        self.followers.sender_mut(sender).filter(|it| is_current && !it.is_stale_reply(sent))
+    }
+
+    /// The store has confirmed entries of the primary's own log.
+    pub fn on_appended(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut Context<'_>,
+        has_advanced: bool,
+    ) {
+        if has_advanced {
+            self.local_log.on_progress(ctx.now);
+        }
+        self.advance_commit_point(state, ctx);
+    }
+
+    /// Commits all entries that are fully replicated, and takes the steps that waited for them.
+    pub(super) fn advance_commit_point(&mut self, state: &mut ReplicaState, ctx: &mut Context<'_>) {
+        if self.has_resigned() {
+            return;
+        }
+        self.send_primary_acks(state, ctx);
+        let mut limit = state.log.appended();
+        if let Some(cap) = self.membership.commit_cap()
+            && state.is_below_write_floor(ctx.limits)
+            && self.is_open()
+        {
+            limit = limit.min(cap);
+        }
+        let Some(through) = self.followers.accepted_by_all(limit) else { return };
+        let before = state.log.committed();
+        while state.log.committed() < through
+            && let Some(entry) = state.commit_next(ctx)
+        {
+            self.notify_watches(state, ctx, &entry);
+            self.reply_to_waiters(state, ctx, &entry);
+        }
+        self.try_open(state, ctx);
+        if state.log.committed() > before {
+            state.drop_tombstones_if_due(ctx);
+            self.admit_queued(state, ctx);
+        }
+        self.try_propose_learner(state, ctx);
+        self.try_hand_over(state, ctx);
+    }
+
+    /// Replies to the requests that waited for `entry` to commit.
+    fn reply_to_waiters(&mut self, state: &ReplicaState, ctx: &mut Context<'_>, entry: &Entry) {
+        self.requests.uncommitted.remove(entry);
+        if let Some(ticket) = self.requests.primary_acks.on_commit(entry) {
+            ctx.reply(ticket, write_reply(state, entry, AckLevel::Every));
+        }
+        while let Some(waiter) = self.requests.queue.pop_commit_waiter(entry.op) {
+            match waiter {
+                CommitWaiter::Write(ticket) => {
+                    ctx.reply(ticket, write_reply(state, entry, AckLevel::Every))
+                }
+                CommitWaiter::Unchanged(queued, outcome) if self.has_lease(ctx.now, ctx.timing) => {
+                    // This reply is a read, so its position has the current epoch.
+                    ctx.reply(queued.ticket, outcome.into_reply(state.position_at(entry.op)));
+                }
+                CommitWaiter::Unchanged(queued, _) => self.requests.queue.push(ctx, *queued),
+            }
+        }
+    }
+}
+
+/// The reply to the write of `entry`. Its position has the epoch in which the entry was created.
+pub fn write_reply(state: &ReplicaState, entry: &Entry, ack_level: AckLevel) -> Reply {
+    let position = Position { loss_epoch: state.loss_epoch(), epoch: entry.born, op: entry.op };
+    Reply::Written { position, written: entry.written, ack_level }
+}

@@ -1,0 +1,200 @@
+//! The start and the end of a primary's epoch, and the links to its followers (rules 6, 7 and 9).
+
+use tandem_protocol::message::{PeerMessage, ToMeta};
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::types::{Configuration, Epoch, KeySet, LinkId, LogId, Member};
+
+use super::progress::Progress;
+use super::watch::Backfill;
+use super::{Phase, Primary};
+use crate::effect::Note;
+use crate::replica::Context;
+use crate::replica::state::ReplicaState;
+
+impl Primary {
+    /// Closes this primary until the entries that it inherited are committed again. `is_reset`
+    /// means that the key set starts empty, so no earlier primary can have used its ops.
+    pub fn start_reconciling(&mut self, state: &ReplicaState, is_reset: bool) {
+        self.phase = Phase::Reconciling;
+        self.followers.retain(|_, follower| !follower.is_learner());
+        self.reconcile_to = state.log.prepared();
+        self.must_skip_ops = !is_reset;
+    }
+
+    /// Takes the followers from the new configuration, and sends them the epoch's first message.
+    pub fn begin_epoch(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut Context<'_>,
+        previous: Option<&Configuration>,
+    ) {
+        state.log.prepare_again(state.epoch());
+        self.local_log.rewind(state.log.committed());
+        self.membership.on_new_epoch(state.is_below_write_floor(ctx.limits));
+        self.liveness.end_pause();
+        self.followers.proposed = None;
+
+        let secondaries = state.configuration.as_ref().map_or(&[][..], |it| &it.secondaries);
+        self.followers.retain(|member, it| secondaries.contains(&member) || it.is_learner());
+        for &member in secondaries {
+            // A secondary that was neither a member nor a learner is a restarted process, which has
+            // no watch history.
+            let is_restarted = previous.is_some_and(|it| !it.contains(member));
+            let follower = self.followers.get_or_insert_with(member, || {
+                let mut new = Progress::new(ctx.now, ctx.peers.outbound(member), None);
+                new.backfill = if is_restarted { Backfill::Needed } else { Backfill::Done };
+                new
+            });
+            follower.resync = None;
+            follower.has_joined = false;
+            follower.accepted = state.log.committed();
+            (follower.last_heard, follower.last_progress) = (ctx.now, ctx.now);
+        }
+        for learner in self.followers.select(|_, it| it.is_learner() && it.link.is_none()) {
+            self.abort_resync(state, ctx, learner);
+        }
+        for member in self.followers.select(|_, _| true) {
+            self.send_new_epoch(state, ctx, member);
+        }
+        state.mark_dirty(ctx);
+    }
+
+    /// Sends the epoch's first message to a follower. The window follows at the next flush.
+    fn send_new_epoch(&mut self, state: &mut ReplicaState, ctx: &mut Context<'_>, member: Member) {
+        let Some(configuration) = state.configuration.clone() else { return };
+        let Some(follower) = self.followers.get_mut(member) else { return };
+        let Some(link) = follower.link.filter(|_| follower.is_streaming()) else { return };
+        let (set, epoch) = (state.set, configuration.epoch);
+        let (committed, prepared) = (state.log.committed(), state.log.prepared());
+        ctx.send_clock(link, set);
+        let ask = ctx.lease_request();
+        ctx.send(link, set, PeerMessage::NewEpoch { set, configuration, committed, prepared, ask });
+        if !follower.is_learner() {
+            (follower.sent, follower.commit_sent) = (committed, committed);
+            let starts: Vec<LogId> = state.log.history().starts().collect();
+            if !starts.is_empty() {
+                ctx.send(link, set, PeerMessage::History { set, epoch, starts });
+            }
+        }
+        self.share_watch_history(state, ctx, member);
+        state.mark_dirty(ctx);
+    }
+
+    pub fn on_peer_up(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut Context<'_>,
+        peer: Member,
+        link: LinkId,
+    ) {
+        let is_proposed = self.followers.is_proposed(peer);
+        let Some(follower) = self.followers.get_mut(peer) else { return };
+        follower.link = Some(link);
+        if follower.backfill != Backfill::Done {
+            // Pages may have been lost with the old link.
+            follower.backfill = Backfill::Needed;
+        }
+        match &follower.resync {
+            None => self.send_new_epoch(state, ctx, peer),
+            Some(resync) if !resync.is_started() => self.start_resync(state, ctx, peer),
+            // A proposed learner may be a member already, so it continues where it left off.
+            Some(_) if is_proposed => {
+                follower.sent = follower.accepted;
+                self.send_new_epoch(state, ctx, peer);
+            }
+            Some(_) => self.abort_resync(state, ctx, peer),
+        }
+    }
+
+    pub fn on_peer_down(&mut self, state: &ReplicaState, ctx: &mut Context<'_>, link: LinkId) {
+        let Some((member, _)) = self.followers.iter().find(|(_, it)| it.link == Some(link)) else {
+            return;
+        };
+        if let Some(follower) = self.followers.get_mut(member) {
+            follower.link = None;
+        }
+        if !self.followers.is_proposed(member) {
+            self.abort_resync(state, ctx, member);
+        }
+    }
+
+    /// Opens once every secondary has joined this epoch, the inherited entries are committed, and
+    /// no promise to an earlier primary is left.
+    pub fn try_open(&mut self, state: &mut ReplicaState, ctx: &mut Context<'_>) {
+        if self.phase != Phase::Reconciling {
+            return;
+        }
+        let is_reconciled = self.followers.secondaries().all(|it| it.has_joined)
+            && state.log.committed() >= self.reconcile_to;
+        if !is_reconciled && !planted(Mutant::OpensUnreconciled) {
+            return;
+        }
+        state.release_promises(ctx);
+        let promised_until = state.promises.bound_until(ctx.me, ctx.now);
+        if let Some(until) = promised_until.filter(|_| !planted(Mutant::OpensAtOnce)) {
+            return ctx.retry_open_at(until);
+        }
+        self.phase = Phase::Open;
+        ctx.note(Note::Opened { set: state.set, epoch: state.epoch() });
+        self.admit_queued(state, ctx);
+    }
+
+    /// Stops serving for the rest of this epoch, which releases the followers from their promises.
+    pub fn resign(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+        if self.has_resigned() {
+            return;
+        }
+        let followers = self.followers.select(|_, _| true);
+        if !planted(Mutant::ReadsAfterResignation) {
+            self.redirect_all(state, ctx);
+            *self = Primary { phase: Phase::Resigned, ..Primary::new(ctx.now) };
+            ctx.pending.followers_changed = true;
+        }
+        announce_resignation(ctx, state.set, state.epoch(), followers);
+    }
+
+    /// Ends this role, which lasted until `epoch`, because a new configuration has another primary.
+    pub fn step_down(mut self, state: &ReplicaState, ctx: &mut Context<'_>, epoch: Epoch) {
+        // The successor must learn its role before the redirected clients reach it, or it would
+        // send them back. The metaserver's update may arrive later.
+        if let Some(link) = state.primary().and_then(|successor| ctx.peers.outbound(successor)) {
+            state.fence(ctx, link);
+        }
+        self.redirect_all(state, ctx);
+        let me = ctx.me;
+        let members = state.configuration.iter().flat_map(|it| it.members()).filter(|&it| it != me);
+        announce_resignation(ctx, state.set, epoch, members);
+    }
+
+    /// Prepares to be sealed. Returns false while a write or a membership change is in progress.
+    pub fn try_stop(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) -> bool {
+        let has_learner = self.followers.values().any(Progress::is_learner);
+        if !self.is_open() || !self.membership.is_idle() || has_learner {
+            return false;
+        }
+        if state.log.window_ops() > 0 {
+            // The metaserver's retry will find an empty window.
+            self.membership.block_writes_until(ctx.now + ctx.timing.retry);
+            return false;
+        }
+        self.redirect_all(state, ctx);
+        true
+    }
+}
+
+/// Notifies `peers` and the metaserver that this replica no longer serves in `epoch`.
+fn announce_resignation(
+    ctx: &mut Context<'_>,
+    set: KeySet,
+    epoch: Epoch,
+    peers: impl IntoIterator<Item = Member>,
+) {
+    let member = ctx.me;
+    for peer in peers {
+        if let Some(link) = ctx.peers.outbound(peer) {
+            ctx.send(link, set, PeerMessage::Resigned { set, epoch, member });
+        }
+    }
+    ctx.send_meta(ToMeta::Resigned { set, epoch, member });
+    ctx.note(Note::Resigned { set, epoch });
+}

@@ -1,0 +1,124 @@
+//! Failure detection at the primary (rules 7, 8 and 16).
+//!
+//! A primary never removes a follower by itself: it complains to the metaserver, and pauses until
+//! the follower replies or is removed. It resigns if it is cut off from both its followers and the
+//! metaserver, or if its own disk hangs.
+
+use tandem_protocol::message::ToMeta;
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::space::Level;
+use tandem_protocol::time::Time;
+use tandem_protocol::timing::Timing;
+
+use super::Primary;
+use crate::effect::Note;
+use crate::links::Sender;
+use crate::replica::Context;
+use crate::replica::explore::{Explored, NO_TIME};
+use crate::replica::state::ReplicaState;
+
+/// The timers of a primary's failure detection.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct Liveness {
+    /// Since when the primary has been unable to serve.
+    paused_since: Option<Time>,
+    last_complaint: Time,
+}
+
+impl Liveness {
+    pub fn new(now: Time) -> Liveness {
+        Liveness { paused_since: None, last_complaint: now }
+    }
+
+    pub fn is_paused(&self) -> bool {
+        self.paused_since.is_some()
+    }
+
+    pub fn end_pause(&mut self) {
+        self.paused_since = None;
+    }
+
+    /// State-space reduction: see `explore`.
+    pub fn canonicalize(&mut self, timing: &Timing, explored: Explored) {
+        if timing.resign >= explored.never {
+            self.paused_since = None;
+        }
+        if timing.complain >= explored.never {
+            self.last_complaint = NO_TIME;
+        }
+    }
+}
+
+impl Primary {
+    pub(super) fn check_liveness(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+        if self.has_resigned() {
+            return;
+        }
+        self.complain_about_secondaries(state, ctx);
+        if self.should_yield_to_secondary(state, ctx) {
+            return self.resign(state, ctx);
+        }
+        if planted(Mutant::RemovesByItself) {
+            self.followers
+                .retain(|member, it| !it.is_unresponsive(ctx, member, ctx.timing.complain));
+        }
+        if self.has_lease(ctx.now, ctx.timing) {
+            return self.liveness.end_pause();
+        }
+        if planted(Mutant::ForgetsOnPause) {
+            self.followers.proposed = None;
+        }
+        if self.is_open() && !self.liveness.is_paused() {
+            ctx.note(Note::Paused { set: state.set, epoch: state.epoch() });
+        }
+        let pause = ctx.now.since(*self.liveness.paused_since.get_or_insert(ctx.now));
+        if pause >= ctx.timing.resign && ctx.meta.silence(ctx.now) >= ctx.timing.resign {
+            self.resign(state, ctx);
+        }
+    }
+
+    fn complain_about_secondaries(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+        let timeout = ctx.timing.complain;
+        if ctx.now.since(self.liveness.last_complaint) < timeout {
+            return;
+        }
+        self.liveness.last_complaint = ctx.now;
+        for (member, follower) in self.followers.iter() {
+            if !follower.is_learner() && follower.is_unresponsive(ctx, member, timeout) {
+                ctx.send_meta(ToMeta::Complaint { member, sets: vec![(state.set, state.epoch())] });
+            }
+        }
+    }
+
+    /// Whether the primary's own disk hangs, while a secondary has a longer log and can take over.
+    fn should_yield_to_secondary(&self, state: &ReplicaState, ctx: &Context<'_>) -> bool {
+        self.local_log.is_hung(&state.log, ctx)
+            && self.followers.secondaries().any(|it| it.accepted > state.log.appended())
+            && ctx.meta.is_up()
+            && ctx.level < Some(Level::Hard)
+    }
+
+    /// Records a follower's space level (rule 16).
+    pub fn on_follower_space(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut Context<'_>,
+        sender: Sender,
+        level: Level,
+    ) {
+        let Some(follower) = self.followers.sender_mut(sender) else { return };
+        let was_full = follower.is_full();
+        follower.level = level;
+        if was_full && !follower.is_full() {
+            // The time in which the follower was full does not count as a stall.
+            follower.last_progress = ctx.now;
+            self.resume_resync(state, ctx, sender.member);
+        }
+    }
+
+    /// The worker was idle, so silent followers and expired leases are not failures (rule 27).
+    pub fn on_wake(&mut self, now: Time) {
+        self.liveness.paused_since = Some(now);
+        self.followers.values_mut().for_each(|follower| follower.last_heard = now);
+    }
+}

@@ -1,0 +1,211 @@
+//! The primary: orders writes, replicates them, and serves reads under leases.
+//!
+//! ```text
+//!   Reconciling --- all secondaries joined, inherited entries committed, no promise to an
+//!        |          earlier primary left ---> Open <---> (paused while a lease is missing)
+//!        |                                     |
+//!        +-------------------------------------+--- on command, or when cut off ---> Resigned
+//! ```
+//!
+//! | module | job |
+//! |---|---|
+//! | `epoch` | starting an epoch, opening, resigning |
+//! | `progress` | the replication progress and the lease of each follower |
+//! | `replicate`, `commit` | sending entries; counting acknowledgements and replying to clients |
+//! | `liveness` | detecting failed followers and a hung disk |
+//! | `reconfigure` | adding a learner, handing over, confirming removals |
+//! | `resync` | copying the key set to a learner |
+//! | `requests` | the bookkeeping of client requests, from the queue to the reply |
+//! | `admission` | whether a request starts, waits or is refused |
+//! | `read`, `scan`, `write`, `watch` | the execution of each kind of request |
+
+mod admission;
+mod commit;
+mod epoch;
+mod liveness;
+mod progress;
+mod read;
+mod reconfigure;
+mod replicate;
+mod requests;
+mod resync;
+mod scan;
+mod watch;
+mod write;
+
+pub use commit::Ack;
+pub use reconfigure::RemovalCause;
+
+use tandem_protocol::message::Activity;
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::timing::Timing;
+use tandem_protocol::types::{Expiry, LinkId, Member, Op};
+
+use self::liveness::Liveness;
+use self::progress::{Followers, Progress};
+use self::reconfigure::MembershipChange;
+use self::replicate::LocalLog;
+use self::requests::Requests;
+use super::Context;
+use super::explore::Explored;
+use super::state::ReplicaState;
+
+/// The phase of a primary within its epoch.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
+enum Phase {
+    Reconciling,
+    Open,
+    Resigned,
+}
+
+/// The state of a primary. It carries over to the next epoch if the replica stays primary.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct Primary {
+    phase: Phase,
+    /// The last inherited entry, which must commit before this primary opens.
+    reconcile_to: Op,
+    /// An earlier primary may have acknowledged the next ops and lost them, so this primary skips
+    /// them before its first write (rule 20).
+    must_skip_ops: bool,
+    followers: Followers,
+    local_log: LocalLog,
+    liveness: Liveness,
+    membership: MembershipChange,
+    requests: Requests,
+}
+
+impl Primary {
+    pub fn new(now: Time) -> Primary {
+        Primary {
+            phase: Phase::Reconciling,
+            reconcile_to: Op(0),
+            must_skip_ops: true,
+            followers: Followers::default(),
+            local_log: LocalLog::new(now),
+            liveness: Liveness::new(now),
+            membership: MembershipChange::new(now),
+            requests: Requests::default(),
+        }
+    }
+
+    /// Sends the entries and watch events of a batch of inputs.
+    pub fn flush(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+        self.replicate(state, ctx);
+        self.reply_to_due_watches(state, ctx);
+    }
+
+    /// Runs the periodic tasks. `has_watch_expired` means that the watch history was just dropped.
+    pub fn on_housekeeping(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut Context<'_>,
+        has_watch_expired: bool,
+    ) {
+        self.maintain_watches(state, ctx, has_watch_expired);
+        self.expire_queued(ctx);
+        self.try_open(state, ctx);
+        self.maintain_membership_change(state, ctx);
+        self.maintain_resyncs(state, ctx);
+        self.check_liveness(state, ctx);
+        self.broadcast_commit_point(state, ctx);
+        self.expire_keys(state, ctx);
+        self.admit_queued(state, ctx);
+    }
+
+    pub fn is_open(&self) -> bool {
+        self.phase == Phase::Open
+    }
+
+    pub fn has_resigned(&self) -> bool {
+        self.phase == Phase::Resigned
+    }
+
+    /// Whether this primary is open and holds all required leases, so that no other replica can be
+    /// an open primary at `now`.
+    fn has_lease(&self, now: Time, timing: &Timing) -> bool {
+        self.is_open() && self.followers.are_leased(now, timing.lease)
+    }
+
+    pub fn serves_reads(&self, now: Time, timing: &Timing) -> bool {
+        let may_read = match self.phase {
+            Phase::Open => true,
+            Phase::Reconciling => planted(Mutant::ReadsUnreconciled),
+            Phase::Resigned => false,
+        };
+        may_read && self.followers.are_leased(now, timing.lease)
+    }
+
+    pub fn activity(&self, now: Time, timing: &Timing) -> Activity {
+        match self.phase {
+            Phase::Reconciling => Activity::Reconciling,
+            Phase::Open if self.has_lease(now, timing) => Activity::Open,
+            Phase::Open => Activity::Paused,
+            Phase::Resigned => Activity::Resigned,
+        }
+    }
+
+    /// The secondaries and learners. A primary that has resigned has none.
+    pub fn followers(&self) -> impl Iterator<Item = Member> + '_ {
+        self.followers.members()
+    }
+
+    pub fn proposed(&self) -> Option<Member> {
+        self.followers.proposed
+    }
+
+    pub fn leased_until(&self, lease: Span) -> Option<Time> {
+        self.followers.required().map(|it| it.lease_start().map(|start| start + lease)).min()?
+    }
+
+    /// The links to the followers whose leases are at least `age` old.
+    pub fn leases_older_than(&self, now: Time, age: Span) -> impl Iterator<Item = LinkId> + '_ {
+        self.followers
+            .values()
+            .filter(|it| it.has_joined)
+            .filter(move |it| it.lease_start().is_none_or(|start| now.since(start) >= age))
+            .filter_map(|it| it.link)
+    }
+
+    pub fn queued(&self) -> usize {
+        self.requests.queue.len()
+    }
+
+    pub fn queued_bytes(&self) -> usize {
+        self.requests.queue.bytes()
+    }
+
+    pub fn is_drained(&self) -> bool {
+        self.requests.is_drained()
+    }
+
+    pub fn is_reading(&self) -> bool {
+        !self.requests.reads.is_empty()
+    }
+
+    /// Whether housekeeping would only renew leases until the TTL clock reaches `until`.
+    pub fn is_quiescent(&self, state: &ReplicaState, until: Expiry) -> bool {
+        let is_caught_up = |it: &Progress| {
+            !it.is_learner() && it.link.is_some() && it.commit_sent >= state.log.prepared()
+        };
+        self.is_open()
+            && !self.liveness.is_paused()
+            && self.membership.is_idle()
+            && state.log.window_ops() == 0
+            && self.followers.values().all(is_caught_up)
+            && state.expiries.due(until).next().is_none()
+    }
+
+    /// See `Replica::prefetch`.
+    pub fn prefetch(&self) -> u64 {
+        self.followers.values().map(|it| it.accepted.0).fold(0, u64::wrapping_add)
+    }
+
+    /// State-space reduction: see `explore`.
+    pub fn canonicalize(&mut self, timing: &Timing, explored: Explored) {
+        self.local_log.canonicalize(timing, explored);
+        self.liveness.canonicalize(timing, explored);
+        self.membership.canonicalize(timing, explored);
+        self.followers.values_mut().for_each(|it| it.canonicalize(timing, explored));
+    }
+}

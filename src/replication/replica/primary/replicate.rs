@@ -1,0 +1,136 @@
+//! Sends new entries to the followers and to the primary's own log, in parallel (rule 1).
+
+use std::rc::Rc;
+
+use tandem_protocol::message::PeerMessage;
+use tandem_protocol::time::Time;
+use tandem_protocol::timing::Timing;
+use tandem_protocol::types::{Entry, LinkId, Op};
+
+use super::Primary;
+use super::progress::Progress;
+use crate::effect::StoreEffect;
+use crate::replica::Context;
+use crate::replica::explore::{Explored, NO_TIME};
+use crate::replica::state::ReplicaState;
+use crate::replica::state::log::{Log, entry_bytes};
+
+/// The progress of the primary's own log in the store.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct LocalLog {
+    /// The last op that was sent to the store in this epoch.
+    submitted: Op,
+    /// When the store last confirmed an entry, or had none outstanding.
+    last_progress: Time,
+}
+
+impl LocalLog {
+    pub fn new(now: Time) -> LocalLog {
+        LocalLog { submitted: Op(0), last_progress: now }
+    }
+
+    /// Makes the next flush submit all entries after `op` again.
+    pub fn rewind(&mut self, op: Op) {
+        self.submitted = op;
+    }
+
+    pub fn on_progress(&mut self, now: Time) {
+        self.last_progress = now;
+    }
+
+    /// Whether the store has confirmed none of the outstanding entries for too long.
+    pub fn is_hung(&self, log: &Log, ctx: &Context<'_>) -> bool {
+        log.appended() < self.submitted
+            && ctx.now.since(self.last_progress) >= ctx.progress_timeout()
+    }
+
+    fn submit_new_entries(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+        let log = &state.log;
+        if self.submitted >= log.prepared() {
+            return;
+        }
+        if log.appended() >= self.submitted {
+            self.last_progress = ctx.now;
+        }
+        let entries = log.window_after(self.submitted).cloned().collect();
+        self.submitted = log.prepared();
+        ctx.effect(StoreEffect::Append { set: state.set, entries });
+    }
+
+    /// State-space reduction: see `explore`.
+    pub fn canonicalize(&mut self, timing: &Timing, explored: Explored) {
+        if timing.complain >= explored.never {
+            self.last_progress = NO_TIME;
+        }
+    }
+}
+
+impl Primary {
+    pub(super) fn replicate(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+        if self.has_resigned() {
+            return;
+        }
+        for follower in self.followers.values_mut() {
+            send_new_entries(follower, state, ctx);
+        }
+        self.local_log.submit_new_entries(state, ctx);
+    }
+
+    /// Sends the commit point to the followers that did not get it together with an entry.
+    pub(super) fn broadcast_commit_point(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+        let commit = state.log.committed();
+        for follower in self.followers.values_mut() {
+            if let Some(link) = follower.link
+                && follower.commit_sent < commit
+                && follower.is_streaming()
+            {
+                follower.commit_sent = commit;
+                send_prepare(state, ctx, link, Vec::new(), commit);
+            }
+        }
+    }
+}
+
+/// Sends a follower all entries that it has not been sent yet.
+pub fn send_new_entries(follower: &mut Progress, state: &ReplicaState, ctx: &mut Context<'_>) {
+    let Some(link) = follower.link.filter(|_| follower.is_streaming()) else { return };
+    let (commit, prepared) = (state.log.committed(), state.log.prepared());
+    if follower.accepted >= follower.sent {
+        follower.last_progress = ctx.now;
+    }
+    while follower.sent < prepared {
+        let (entries, bytes) =
+            batch(state.log.window_after(follower.sent), ctx.limits.prepare_bytes_max);
+        follower.on_sent(entries.last().map_or(prepared, |entry| entry.op), bytes);
+        follower.commit_sent = commit;
+        send_prepare(state, ctx, link, entries, commit);
+    }
+}
+
+pub fn send_prepare(
+    state: &ReplicaState,
+    ctx: &mut Context<'_>,
+    link: LinkId,
+    entries: Vec<Rc<Entry>>,
+    commit: Op,
+) {
+    let (set, epoch, ask) = (state.set, state.epoch(), ctx.lease_request());
+    ctx.send(link, set, PeerMessage::Prepare { set, epoch, entries, commit, ask });
+}
+
+/// The first entries of `window` that fit into `bytes_max`, but at least one, and their size.
+fn batch<'a>(
+    window: impl Iterator<Item = &'a Rc<Entry>>,
+    bytes_max: usize,
+) -> (Vec<Rc<Entry>>, usize) {
+    let (mut entries, mut total) = (Vec::new(), 0);
+    for entry in window {
+        let bytes = entry_bytes(entry);
+        if total + bytes > bytes_max && !entries.is_empty() {
+            break;
+        }
+        total += bytes;
+        entries.push(entry.clone());
+    }
+    (entries, total)
+}

@@ -1,0 +1,81 @@
+//! The bookkeeping of the client requests at a primary.
+//!
+//! ```text
+//!   queue --read---> reads ---------------------------------------------------> reply
+//!     |
+//!     +----write--> latches, transactions --> log entry --> commit waiters ---> reply
+//!                   (while keys are read)         +-------> primary_acks -----> reply
+//! ```
+//!
+//! Every request is in exactly one of these places, so that it gets exactly one reply.
+
+mod latches;
+mod primary_acks;
+mod queue;
+mod reads;
+mod uncommitted;
+
+pub use queue::{CommitWaiter, Queue, QueuedRequest};
+pub use reads::{PendingRead, PointRead};
+
+use tandem_protocol::message::Reply;
+use tandem_protocol::types::LinkId;
+
+use self::latches::KeyLatches;
+use self::primary_acks::PrimaryAcks;
+use self::queue::RequestQueue;
+use self::reads::PendingReads;
+use self::uncommitted::UncommittedWrites;
+use super::watch::WaitingWatches;
+use super::write::PendingTransaction;
+use crate::replica::Context;
+use crate::replica::state::ReplicaState;
+
+/// All unanswered requests of one primary.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
+pub struct Requests {
+    pub queue: RequestQueue,
+    pub reads: PendingReads,
+    pub latches: KeyLatches,
+    pub transactions: Vec<PendingTransaction>,
+    pub uncommitted: UncommittedWrites,
+    pub primary_acks: PrimaryAcks,
+    pub watches: WaitingWatches,
+}
+
+impl Requests {
+    /// Whether every request has been answered. Watches do not count, because they wait for ever.
+    pub fn is_drained(&self) -> bool {
+        self.queue.is_empty()
+            && self.primary_acks.is_empty()
+            && self.latches.is_empty()
+            && !self.reads.has_client_reads()
+    }
+
+    /// Drops the waiting requests of a client. Its admitted writes still commit.
+    pub fn on_client_gone(&mut self, link: LinkId) {
+        self.queue.on_client_gone(link);
+        self.primary_acks.on_client_gone(link);
+        self.watches.on_client_gone(link);
+    }
+
+    /// Redirects all requests to the next primary. A request without a log entry has had no effect.
+    /// The outcome of a write with an entry is unknown, so its reply is `Moved`.
+    pub fn redirect(self, state: &ReplicaState, ctx: &mut Context<'_>) {
+        let (queued, waiters) = self.queue.into_parts();
+        let transactions = self.transactions.into_iter().map(PendingTransaction::into_request);
+        let waiting = self.latches.into_waiting().chain(transactions).chain(queued);
+        let tickets = self.watches.into_tickets().chain(self.reads.into_tickets());
+        for ticket in tickets.chain(waiting.map(|queued| queued.ticket)) {
+            state.redirect(ctx, ticket);
+        }
+        for waiter in waiters.chain(self.primary_acks.into_tickets().map(CommitWaiter::Write)) {
+            match waiter {
+                CommitWaiter::Write(ticket) => {
+                    ctx.reply(ticket, Reply::Moved { configuration: state.configuration.clone() });
+                }
+                CommitWaiter::Unchanged(queued, _) => state.redirect(ctx, queued.ticket),
+            }
+        }
+    }
+}

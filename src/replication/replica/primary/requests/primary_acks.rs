@@ -1,0 +1,61 @@
+//! The writes that are acknowledged before they commit: see `write::primary_ack`.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use tandem_protocol::types::{Entry, Key, KeyChange, LinkId, Op, Ticket};
+
+/// The uncommitted writes with `AckLevel::Primary`.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
+pub struct PrimaryAcks {
+    /// The writes that wait for the primary's own log, ordered by op.
+    waiting: VecDeque<(Op, Ticket)>,
+    /// The newest acknowledged but uncommitted write of each key.
+    acknowledged: BTreeMap<Key, Op>,
+}
+
+impl PrimaryAcks {
+    /// Whether no write is waiting for its acknowledgement.
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    pub fn push(&mut self, op: Op, ticket: Ticket) {
+        self.waiting.push_back((op, ticket));
+    }
+
+    /// Removes the next waiting write with an op up to `through`.
+    pub fn pop(&mut self, through: Op) -> Option<(Op, Ticket)> {
+        self.waiting.pop_front_if(|(op, _)| *op <= through)
+    }
+
+    /// Makes an acknowledged entry visible to reads.
+    pub fn on_acknowledged(&mut self, entry: &Entry) {
+        self.acknowledged.extend(entry.changes().map(|change| (change.key.clone(), entry.op)));
+    }
+
+    /// The op of the newest acknowledged write to `key`, if that is not committed yet.
+    pub fn acknowledged(&self, key: &Key) -> Option<Op> {
+        self.acknowledged.get(key).copied()
+    }
+
+    /// Forgets a committed entry. Returns its ticket if it has not been acknowledged.
+    pub fn on_commit(&mut self, entry: &Entry) -> Option<Ticket> {
+        if self.acknowledged.is_empty() && self.waiting.is_empty() {
+            return None;
+        }
+        for KeyChange { key, .. } in entry.changes() {
+            if self.acknowledged(key) == Some(entry.op) {
+                self.acknowledged.remove(key);
+            }
+        }
+        self.pop(entry.op).map(|(_, ticket)| ticket)
+    }
+
+    pub(super) fn on_client_gone(&mut self, link: LinkId) {
+        self.waiting.retain(|(_, ticket)| ticket.link != link);
+    }
+
+    pub(super) fn into_tickets(self) -> impl Iterator<Item = Ticket> {
+        self.waiting.into_iter().map(|(_, ticket)| ticket)
+    }
+}

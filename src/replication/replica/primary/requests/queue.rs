@@ -1,0 +1,234 @@
+//! The bounded queues of requests that wait for admission, or for an entry to commit.
+//!
+//! A queued request has had no effect, so it can be refused with `Busy` when the queue is full or
+//! its deadline passes. A write that has a log entry is never refused.
+
+use std::collections::VecDeque;
+
+use tandem_protocol::limits::LARGE_BYTES;
+use tandem_protocol::message::{Consistency, Footprint, Refusal, Request};
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{KeySet, LinkId, Op, Ticket};
+
+use crate::replica::Context;
+use crate::replica::primary::write::Unchanged;
+
+/// A request that has had no effect yet.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct QueuedRequest {
+    pub ticket: Ticket,
+    pub request: Request,
+    /// The request is refused if it is still queued at this time.
+    pub deadline: Time,
+    /// For the continuation of a scan page: the commit point when the page started.
+    pub scan_started_at: Option<Op>,
+}
+
+/// The queues, by the condition that their requests wait for.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Queue {
+    /// Point reads wait for leases.
+    Reads,
+    /// Confirmed reads wait for a round trip to the followers.
+    UnconfirmedReads,
+    /// Range reads wait for leases and for the `ScanScheduler`.
+    Scans,
+    /// Writes wait for space in the window.
+    Writes,
+}
+
+/// A request that is answered when an entry commits.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub enum CommitWaiter {
+    /// The write of that entry, or a retry of it.
+    Write(Ticket),
+    /// A write that changes nothing, given the value that the entry wrote. Its reply is a read of
+    /// that value (rule 2). It has had no effect, so it counts as queued.
+    Unchanged(Box<QueuedRequest>, Unchanged),
+}
+
+/// The waiting requests of one primary.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
+pub struct RequestQueue {
+    /// Indexed by `Queue`.
+    queues: [VecDeque<QueuedRequest>; 4],
+    /// Ordered by op.
+    commit_waiters: VecDeque<(Op, CommitWaiter)>,
+    /// The number of `CommitWaiter::Unchanged`.
+    unchanged: usize,
+    bytes: usize,
+    /// The key set is listed in the worker's `ScanScheduler`.
+    is_scan_scheduled: bool,
+}
+
+impl QueuedRequest {
+    pub fn new(ctx: &Context<'_>, ticket: Ticket, request: Request) -> QueuedRequest {
+        QueuedRequest {
+            ticket,
+            request,
+            deadline: ctx.now + ctx.timing.queue,
+            scan_started_at: None,
+        }
+    }
+
+    /// An estimate of the memory that the request takes.
+    pub fn bytes(&self) -> usize {
+        64 + self.request.command.bytes()
+    }
+
+    pub fn queue(&self) -> Queue {
+        match self.request.command.footprint() {
+            Footprint::Range { .. } => Queue::Scans,
+            Footprint::Write { .. } | Footprint::Updates(_) => Queue::Writes,
+            Footprint::Read(_) if self.request.consistency == Consistency::Confirmed => {
+                Queue::UnconfirmedReads
+            }
+            Footprint::Read(_) => Queue::Reads,
+        }
+    }
+}
+
+impl RequestQueue {
+    /// The number of requests that have had no effect yet.
+    pub fn len(&self) -> usize {
+        self.queues.iter().map(VecDeque::len).sum::<usize>() + self.unchanged
+    }
+
+    /// Whether no request waits for admission or for a commit.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0 && self.commit_waiters.is_empty()
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether the limits and its deadline allow `queued` to wait. A large request needs space only
+    /// in the worker's budget, because it may never fit into the budget of one key set.
+    fn can_hold(&self, ctx: &Context<'_>, queued: &QueuedRequest) -> bool {
+        let bytes = queued.bytes();
+        let has_space = self.bytes + bytes <= ctx.limits.queue_bytes_max
+            || bytes > LARGE_BYTES
+                && ctx.memory.queued + bytes <= ctx.limits.worker_queue_bytes_max;
+        has_space && self.len() < ctx.limits.queue_requests_max && ctx.now < queued.deadline
+    }
+
+    /// Queues a request, or refuses it with `Busy`.
+    pub fn push(&mut self, ctx: &mut Context<'_>, queued: QueuedRequest) {
+        if !self.can_hold(ctx, &queued) {
+            return ctx.refuse(queued.ticket, Refusal::Busy);
+        }
+        self.bytes += queued.bytes();
+        let scanned = match queued.request.command.footprint() {
+            Footprint::Range { set, .. } => Some(set),
+            Footprint::Read(_) | Footprint::Write { .. } | Footprint::Updates(_) => None,
+        };
+        self.queues[queued.queue() as usize].push_back(queued);
+        if let Some(set) = scanned {
+            self.schedule_scans(ctx, set);
+        }
+    }
+
+    /// Removes the first request of `queue` if `is_ready` accepts it.
+    #[inline]
+    pub fn pop_if(
+        &mut self,
+        queue: Queue,
+        is_ready: impl FnOnce(&QueuedRequest) -> bool,
+    ) -> Option<QueuedRequest> {
+        let queued = self.queues[queue as usize].pop_front_if(|first| is_ready(first))?;
+        self.bytes -= queued.bytes();
+        Some(queued)
+    }
+
+    /// Asks the worker's `ScanScheduler` for a turn if scans are queued.
+    pub fn schedule_scans(&mut self, ctx: &mut Context<'_>, set: KeySet) {
+        if !self.is_scan_scheduled && !self.queues[Queue::Scans as usize].is_empty() {
+            self.is_scan_scheduled = true;
+            ctx.pending.scans.enqueue(set);
+        }
+    }
+
+    /// The `ScanScheduler` has given this key set its turn.
+    pub fn on_scan_turn(&mut self) {
+        self.is_scan_scheduled = false;
+    }
+
+    /// Removes and returns the requests without effect that match `predicate`.
+    pub fn extract(&mut self, predicate: impl Fn(&QueuedRequest) -> bool) -> Vec<QueuedRequest> {
+        let mut extracted = Vec::new();
+        for queue in self.queues.iter_mut().filter(|queue| queue.iter().any(&predicate)) {
+            let (matching, others): (Vec<_>, Vec<_>) = queue.drain(..).partition(&predicate);
+            extracted.extend(matching);
+            queue.extend(others);
+        }
+        let matches =
+            |it: &CommitWaiter| matches!(it, CommitWaiter::Unchanged(it, _) if predicate(it));
+        if self.commit_waiters.iter().any(|(_, waiter)| matches(waiter)) {
+            for (op, waiter) in std::mem::take(&mut self.commit_waiters) {
+                match waiter {
+                    CommitWaiter::Unchanged(queued, outcome) if predicate(&queued) => {
+                        self.bytes -= outcome.bytes();
+                        self.unchanged -= 1;
+                        extracted.push(*queued);
+                    }
+                    waiter => self.commit_waiters.push_back((op, waiter)),
+                }
+            }
+        }
+        self.bytes -= extracted.iter().map(QueuedRequest::bytes).sum::<usize>();
+        extracted
+    }
+
+    /// Makes the write `ticket` wait for the commit of `op`.
+    pub fn await_commit(&mut self, op: Op, ticket: Ticket) {
+        self.insert_commit_waiter(op, CommitWaiter::Write(ticket));
+    }
+
+    /// Delays an outcome that depends on the uncommitted entry `op`, or refuses the request.
+    pub fn await_commit_unchanged(
+        &mut self,
+        ctx: &mut Context<'_>,
+        op: Op,
+        queued: QueuedRequest,
+        outcome: Unchanged,
+    ) {
+        if !self.can_hold(ctx, &queued) {
+            return ctx.refuse(queued.ticket, Refusal::Busy);
+        }
+        self.bytes += queued.bytes() + outcome.bytes();
+        self.unchanged += 1;
+        self.insert_commit_waiter(op, CommitWaiter::Unchanged(Box::new(queued), outcome));
+    }
+
+    fn insert_commit_waiter(&mut self, op: Op, waiter: CommitWaiter) {
+        if self.commit_waiters.back().is_none_or(|&(last, _)| last <= op) {
+            return self.commit_waiters.push_back((op, waiter));
+        }
+        let index = self.commit_waiters.partition_point(|&(other, _)| other <= op);
+        self.commit_waiters.insert(index, (op, waiter));
+    }
+
+    /// Removes the next request that waited for an op up to `committed`.
+    pub fn pop_commit_waiter(&mut self, committed: Op) -> Option<CommitWaiter> {
+        let (_, waiter) = self.commit_waiters.pop_front_if(|(op, _)| *op <= committed)?;
+        if let CommitWaiter::Unchanged(queued, outcome) = &waiter {
+            self.unchanged -= 1;
+            self.bytes -= queued.bytes() + outcome.bytes();
+        }
+        Some(waiter)
+    }
+
+    pub(super) fn on_client_gone(&mut self, link: LinkId) {
+        self.extract(|queued| queued.ticket.link == link);
+        self.commit_waiters
+            .retain(|(_, it)| !matches!(it, CommitWaiter::Write(ticket) if ticket.link == link));
+    }
+
+    /// The requests that wait for admission, and those that wait for a commit.
+    pub(super) fn into_parts(
+        self,
+    ) -> (impl Iterator<Item = QueuedRequest>, impl Iterator<Item = CommitWaiter>) {
+        (self.queues.into_iter().flatten(), self.commit_waiters.into_iter().map(|(_, it)| it))
+    }
+}

@@ -1,0 +1,85 @@
+//! The reads that a primary has sent to its store, and the purpose of each.
+
+use std::collections::VecDeque;
+
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{Key, Op, Ticket};
+
+use super::queue::QueuedRequest;
+use crate::effect::ReadToken;
+use crate::replica::Context;
+use crate::replica::primary::resync::ChunkRead;
+
+/// The purpose of a read. The type is kept small, because every `get` moves it several times.
+///
+/// `started_at` is the commit point when the read started.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub enum PendingRead {
+    /// A client's read of one key.
+    Point { ticket: Ticket, kind: PointRead, deadline: Time, started_at: Op },
+    /// A client's range read.
+    Scan { queued: Box<QueuedRequest>, started_at: Op },
+    /// The current value for a conditional write.
+    Evaluation { queued: Box<QueuedRequest>, started_at: Op },
+    /// One of the keys of a transaction.
+    TransactionKey,
+    /// A chunk of a full resync, after this key.
+    RangeChunk { chunk: ChunkRead, after: Option<Key> },
+    /// A chunk of an incremental resync, after this op.
+    DeltaChunk { chunk: ChunkRead, after: Op },
+}
+
+/// The commands that read one key.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
+pub enum PointRead {
+    Get,
+    GetWithTtl,
+    Stat,
+}
+
+/// The reads in progress, ordered by token. The in-memory engine never has more than one.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
+pub struct PendingReads {
+    reads: VecDeque<(ReadToken, PendingRead)>,
+}
+
+impl PendingReads {
+    pub fn is_empty(&self) -> bool {
+        self.reads.is_empty()
+    }
+
+    /// Registers a read, and returns the token for its `StoreRead`.
+    pub fn start(&mut self, ctx: &mut Context<'_>, read: PendingRead) -> ReadToken {
+        let token = ctx.counters.next_read();
+        self.reads.push_back((token, read));
+        token
+    }
+
+    /// Removes a read that the store has completed.
+    pub fn finish(&mut self, token: ReadToken) -> Option<PendingRead> {
+        if let Some((_, read)) = self.reads.pop_back_if(|(last, _)| *last == token) {
+            return Some(read);
+        }
+        let index = self.reads.binary_search_by_key(&token, |&(it, _)| it).ok()?;
+        self.reads.remove(index).map(|(_, read)| read)
+    }
+
+    pub(super) fn has_client_reads(&self) -> bool {
+        let is_resync = |it: &PendingRead| {
+            matches!(it, PendingRead::RangeChunk { .. } | PendingRead::DeltaChunk { .. })
+        };
+        !self.reads.iter().all(|(_, read)| is_resync(read))
+    }
+
+    pub(super) fn into_tickets(self) -> impl Iterator<Item = Ticket> {
+        self.reads.into_iter().filter_map(|(_, read)| match read {
+            PendingRead::Point { ticket, .. } => Some(ticket),
+            PendingRead::Scan { queued, .. } | PendingRead::Evaluation { queued, .. } => {
+                Some(queued.ticket)
+            }
+            PendingRead::TransactionKey
+            | PendingRead::RangeChunk { .. }
+            | PendingRead::DeltaChunk { .. } => None,
+        })
+    }
+}

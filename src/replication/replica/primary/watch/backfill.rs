@@ -1,0 +1,86 @@
+//! Backfill: a primary sends its watch history to a follower that starts without one (rule 24).
+//!
+//! ```text
+//!   primary  --Watched-->                follower: records the changes from here on
+//!            --Backfill, Prepare---->    collects the older changes, oldest first
+//!            <--Ack--                    ... until they connect to its own history
+//! ```
+//!
+//! One page is in flight at a time, so a backfill delays a write by at most one page. The primary
+//! hands over to a follower only after its backfill, so a planned move restarts no watch.
+
+use tandem_protocol::message::PeerMessage;
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{Member, Op};
+
+use super::send_retention;
+use crate::replica::Context;
+use crate::replica::primary::Primary;
+use crate::replica::primary::replicate::send_prepare;
+use crate::replica::state::{ReplicaState, WatchPage};
+
+/// The progress of a follower's backfill.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
+pub enum Backfill {
+    /// The follower has all the history that the primary has.
+    Done,
+    /// The backfill starts with the first message of the next epoch, link or resync.
+    Needed,
+    /// The changes up to `sent` were sent at `sent_at`. The follower records those after `through`
+    /// itself.
+    Running { sent: Op, through: Op, sent_at: Time },
+}
+
+impl Primary {
+    /// Asks a follower to keep a history, and starts its backfill if it needs one. The follower has
+    /// just been sent the commit point.
+    pub(in crate::replica::primary) fn share_watch_history(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut Context<'_>,
+        member: Member,
+    ) {
+        let Some(follower) = self.followers.get_mut(member) else { return };
+        let Some(link) = follower.link else { return };
+        if follower.backfill == Backfill::Needed {
+            follower.backfill = state.watch.as_ref().map_or(Backfill::Done, |watch| {
+                Backfill::Running { sent: watch.start(), through: watch.end(), sent_at: ctx.now }
+            });
+        }
+        send_retention(state, ctx, link);
+        // The follower may become primary before it has the older positions.
+        self.notify_progress(state, ctx, |_| true);
+    }
+
+    /// Sends the next page if the follower has acknowledged a message that was sent at
+    /// `acknowledged`, and so has the previous page.
+    pub(in crate::replica::primary) fn continue_backfill(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut Context<'_>,
+        member: Member,
+        acknowledged: Time,
+    ) {
+        let Some(follower) = self.followers.get_mut(member) else { return };
+        let (Backfill::Running { sent, through, sent_at }, Some(link)) =
+            (follower.backfill, follower.link)
+        else {
+            return;
+        };
+        if acknowledged < sent_at {
+            return;
+        }
+        // If the unsent part has been evicted, the follower starts again from the remainder.
+        let after = state.watch.as_ref().map_or(through, |watch| watch.start().max(sent));
+        let bytes_max = ctx.limits.chunk_bytes_max as usize;
+        let page = (after < through).then(|| state.watch_page(ctx, after, b"", bytes_max));
+        let Some(WatchPage { events: changes, through: sent }) = page.flatten() else {
+            follower.backfill = Backfill::Done;
+            return;
+        };
+        follower.backfill = Backfill::Running { sent, through, sent_at: ctx.now };
+        let set = state.set;
+        ctx.send(link, set, PeerMessage::Backfill { set, after, through: sent, changes });
+        send_prepare(state, ctx, link, Vec::new(), follower.commit_sent);
+    }
+}

@@ -1,0 +1,196 @@
+//! Watches at the primary: long polls on the watch history (rule 24).
+//!
+//! ```text
+//!   commit --> history: the most recent changes, on every replica (`state::watch`)
+//!         \--> waiting: the requests that match the key --end of the batch--> one page each
+//! ```
+//!
+//! An empty page is a progress notification: it only advances the client's position.
+
+mod backfill;
+mod waiting;
+
+pub use backfill::Backfill;
+pub use waiting::WaitingWatches;
+
+use tandem_protocol::message::{Command, PeerMessage, Refusal, Reply};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{Entry, LinkId, Position, Ticket};
+
+use self::waiting::WatchRequest;
+use super::Primary;
+use super::requests::QueuedRequest;
+use super::scan::changes_forgotten;
+use crate::replica::Context;
+use crate::replica::state::{RETENTION, ReplicaState, WatchPage};
+
+/// How often a primary renews the retention of its followers' histories.
+const RENEWAL_INTERVAL: Span = Span::from_millis(500);
+
+/// A request is answered after at most this time, which is shorter than the client's timeout. The
+/// primary looks for such requests once per `SWEEP_INTERVAL`.
+const POLL_TIMEOUT: Span = Span::from_millis(50_000);
+const SWEEP_INTERVAL: Span = Span::from_millis(10_000);
+
+/// The number of progress notifications while the worker's history is replaced once. Without them,
+/// unrelated writes would evict the position of an idle watch, which could then not resume after a
+/// failover.
+const NOTIFICATIONS_PER_BUDGET: u64 = 4;
+
+/// The limit on waiting watch requests per key set.
+const WAITING_MAX: usize = 65_536;
+
+impl Primary {
+    pub(super) fn on_watch(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut Context<'_>,
+        queued: QueuedRequest,
+    ) {
+        let Command::Watch { ref prefix, after, bytes_max, .. } = queued.request.command else {
+            return;
+        };
+        let ticket = queued.ticket;
+        let is_first_watch = state.watch.is_none();
+        state.retain_watch_history(ctx, RETENTION);
+        if is_first_watch {
+            self.renew_follower_retention(state, ctx);
+        }
+        let Some(from) = after else {
+            // The current position is a linearizable read: that of a deposed primary is stale.
+            return match self.serves_reads(ctx.now, ctx.timing) {
+                true => reply_with_position(state, ctx, ticket),
+                false => self.requests.queue.push(ctx, queued),
+            };
+        };
+        let bytes_max = bytes_max.clamp(1, ctx.limits.page_bytes_max) as usize;
+        let page =
+            state.watch_page(ctx, from.op, prefix, bytes_max).filter(|_| is_in_log(state, from));
+        // A watch of all keys is also answered for no-op entries, so that it sees every position.
+        let is_empty = |page: &&WatchPage| {
+            page.events.is_empty() && (!prefix.is_empty() || page.through <= from.op)
+        };
+        let Some(&WatchPage { through, .. }) = page.as_ref().filter(is_empty) else {
+            return reply_with_page(state, ctx, ticket, page);
+        };
+        if self.requests.watches.count() >= WAITING_MAX {
+            return ctx.refuse(ticket, Refusal::Busy);
+        }
+        let request =
+            WatchRequest { ticket, bytes_max, after: through, deadline: ctx.now + POLL_TIMEOUT };
+        self.requests.watches.add(prefix.clone(), request);
+    }
+
+    /// Makes the watch requests due that match a committed entry.
+    pub(super) fn notify_watches(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut Context<'_>,
+        entry: &Entry,
+    ) {
+        if state.watch.is_none() {
+            return;
+        }
+        let watches = &mut self.requests.watches;
+        if watches.count() > 0 {
+            entry.changes().for_each(|change| watches.on_change(change.key, entry.op));
+        }
+        if watches.has_due() {
+            state.mark_dirty(ctx);
+        }
+    }
+
+    pub(super) fn reply_to_due_watches(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+        for (prefix, request) in self.requests.watches.take_due() {
+            let page = state.watch_page(ctx, request.after, &prefix, request.bytes_max);
+            reply_with_page(state, ctx, request.ticket, page);
+        }
+    }
+
+    /// Schedules a progress notification for the waiting requests that match `predicate`.
+    fn notify_progress(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut Context<'_>,
+        predicate: impl Fn(&WatchRequest) -> bool,
+    ) {
+        self.requests.watches.notify_progress(state.log.committed(), predicate);
+        if self.requests.watches.has_due() {
+            state.mark_dirty(ctx);
+        }
+    }
+
+    /// Sends the periodic progress notifications, and renews the followers' retention.
+    pub(super) fn maintain_watches(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut Context<'_>,
+        has_history_expired: bool,
+    ) {
+        if has_history_expired {
+            // Requests can only be left after a pause of this process. Their watches restart.
+            return self.notify_progress(state, ctx, |_| true);
+        }
+        let Some(timers) = state.watch.as_mut().map(|watch| &mut watch.timers) else { return };
+        let now = ctx.now;
+        let is_renewal_due = now.since(timers.last_renewal) >= RENEWAL_INTERVAL;
+        let recorded = ctx.counters.watch_bytes - timers.bytes_at_last_progress;
+        if recorded > ctx.limits.watch_history_bytes_max as u64 / NOTIFICATIONS_PER_BUDGET {
+            timers.bytes_at_last_progress = ctx.counters.watch_bytes;
+            self.notify_progress(state, ctx, |_| true);
+        } else if now.since(timers.last_sweep) >= SWEEP_INTERVAL {
+            timers.last_sweep = now;
+            self.notify_progress(state, ctx, |request| request.deadline <= now + SWEEP_INTERVAL);
+        }
+        if is_renewal_due {
+            self.renew_follower_retention(state, ctx);
+        }
+    }
+
+    fn renew_follower_retention(&self, state: &mut ReplicaState, ctx: &mut Context<'_>) {
+        let Some(watch) = &mut state.watch else { return };
+        watch.timers.last_renewal = ctx.now;
+        for link in self.followers.values().filter_map(|follower| follower.link) {
+            send_retention(state, ctx, link);
+        }
+    }
+}
+
+/// Asks a follower to keep a history for as long as this primary does.
+fn send_retention(state: &ReplicaState, ctx: &mut Context<'_>, link: LinkId) {
+    if let Some(watch) = &state.watch {
+        let (set, keep) = (state.set, watch.expires_at().since(ctx.now));
+        ctx.send(link, set, PeerMessage::Watched { set, keep });
+    }
+}
+
+/// Whether `position` can be from this replica's log. It may be ahead of the commit point, because
+/// a new primary commits its predecessor's last ops again.
+fn is_in_log(state: &ReplicaState, position: Position) -> bool {
+    let is_overwritten =
+        || state.log.id_of(position.op).is_some_and(|it| it.epoch > position.epoch);
+    position.loss_epoch == state.loss_epoch()
+        && position.op <= state.log.prepared()
+        && !is_overwritten()
+}
+
+/// Replies to a watch request that asks for the current position.
+pub fn reply_with_position(state: &ReplicaState, ctx: &mut Context<'_>, ticket: Ticket) {
+    ctx.reply(ticket, Reply::Events { position: state.position(), events: Vec::new() });
+}
+
+/// Replies with a page, or rejects the request if the history does not cover its position.
+fn reply_with_page(
+    state: &ReplicaState,
+    ctx: &mut Context<'_>,
+    ticket: Ticket,
+    page: Option<WatchPage>,
+) {
+    let reply = match page {
+        Some(WatchPage { events, through }) => {
+            Reply::Events { position: state.position_at(through), events }
+        }
+        None => changes_forgotten(state.position()),
+    };
+    ctx.reply(ticket, reply);
+}

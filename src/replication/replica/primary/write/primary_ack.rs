@@ -1,0 +1,91 @@
+//! Primary-only acknowledgement: the reply does not wait for replication (rule 20).
+//!
+//! ```text
+//!   client --put, ack = primary--> primary --own log--> reply
+//!                                     +-----Prepare--> secondaries --Ack--> commit
+//! ```
+//!
+//! Such a write is logged and committed like any other. It is lost if the primary fails before
+//! another replica has it. Until it commits, the primary's reads of its key return it.
+//!
+//! Clients can therefore know revisions that the next primary does not have. Those are at most
+//! `early_ops_max` ops above the commit point, and a new primary fills that many ops with no-op
+//! entries before its first write. The revision of a lost write thus never names another value.
+
+use std::rc::Rc;
+
+use tandem_protocol::message::{AckLevel, OnPending, Refusal, Request};
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::types::{Entry, Key, Op};
+
+use crate::replica::Context;
+use crate::replica::primary::Primary;
+use crate::replica::primary::commit::write_reply;
+use crate::replica::state::{Found, ReplicaState};
+
+impl Primary {
+    /// The op for the next write. A new primary first skips the ops that may have been lost.
+    pub(super) fn next_op(&mut self, state: &mut ReplicaState, ctx: &Context<'_>) -> Op {
+        if std::mem::take(&mut self.must_skip_ops) && !planted(Mutant::RevisionReused) {
+            for _ in 0..ctx.limits.early_ops_max {
+                state.log.push(Rc::new(Entry::no_op(state.epoch(), state.log.prepared().next())));
+            }
+        }
+        state.log.prepared().next()
+    }
+
+    /// Applies the `[[keys]]` rule for a write to a key whose previous write no follower has yet.
+    pub(super) fn apply_key_rule(
+        &self,
+        state: &ReplicaState,
+        ctx: &Context<'_>,
+        request: &mut Request,
+    ) -> Result<(), Refusal> {
+        let Some(on_pending) = ctx.policy.key_rules.early(&request.command) else { return Ok(()) };
+        let previous = request.command.key().and_then(|key| state.log.last_change(key));
+        let replicated = self.followers.required().map(|it| it.accepted).max();
+        if previous.zip(replicated).is_some_and(|((op, _), replicated)| op > replicated)
+            && !planted(Mutant::PendingIgnored)
+        {
+            match on_pending {
+                OnPending::Wait => request.ack_level = AckLevel::Every,
+                OnPending::Refuse => return Err(Refusal::PreviousWriteUnreplicated),
+            }
+        }
+        Ok(())
+    }
+
+    /// Acknowledges the writes that the primary's own log has, while the followers keep up. Without
+    /// its leases a primary may already be deposed, and its writes lost.
+    pub(in crate::replica::primary) fn send_primary_acks(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut Context<'_>,
+    ) {
+        if self.requests.primary_acks.is_empty() || !self.is_open() {
+            return;
+        }
+        let is_leased = self.has_lease(ctx.now, ctx.timing) || planted(Mutant::EarlyWithoutLease);
+        if !is_leased
+            || self.followers.required().any(|it| it.is_stalled(ctx.now, ctx.timing.complain))
+        {
+            return;
+        }
+        while let Some((op, ticket)) = self.requests.primary_acks.pop(state.log.appended()) {
+            let Some(entry) = state.log.uncommitted(op) else { continue };
+            self.requests.primary_acks.on_acknowledged(entry);
+            ctx.reply(ticket, write_reply(state, entry, AckLevel::Primary));
+        }
+    }
+
+    /// The value of a key whose newest acknowledged write is not committed yet.
+    pub(in crate::replica::primary) fn acknowledged_value(
+        &self,
+        state: &ReplicaState,
+        key: &Key,
+    ) -> Option<Found> {
+        let op = self.requests.primary_acks.acknowledged(key)?;
+        let change = state.log.uncommitted(op)?.change_of(key)?;
+        Some(change.value.map(|value| (value.clone(), state.revision_at(op))))
+    }
+}

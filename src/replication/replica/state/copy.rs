@@ -1,0 +1,132 @@
+//! The life cycle of a replica's copy of the data: empty, partial, complete (rule 5).
+//!
+//! A stale or partial copy is kept as the **base** of the next resync, so that the primary can send
+//! only the changes. A base is described by writes, in ascending order. Every record is at least as
+//! new as the first write, which is the last one that the copy had committed while it was complete.
+//! Each unfinished resync may have brought newer records, and adds the newest write that it saw.
+
+use tandem_protocol::message::DedupSnapshot;
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::types::{LogId, Op};
+
+use super::ReplicaState;
+use super::deletes::RecentDeletes;
+use super::log::Log;
+use crate::dedup::Dedup;
+use crate::effect::StoreEffect;
+use crate::expiries::Expiries;
+use crate::replica::Context;
+
+/// A copy whose base would have more writes than this is replaced completely.
+const BASE_WRITES_MAX: usize = 16;
+
+impl ReplicaState {
+    /// Whether this replica holds all of the key set's data, as of the end of its log.
+    pub fn is_complete(&self) -> bool {
+        self.complete_at.is_some_and(|op| op <= self.log.prepared())
+    }
+
+    /// The base of the current resync. Empty if the resync started from nothing.
+    pub fn resync_base(&self) -> &[LogId] {
+        &self.resync_base
+    }
+
+    /// Empties this replica. For a member of a new or reopened key set, that is a complete copy.
+    pub fn reset(&mut self, ctx: &mut Context<'_>, is_complete: bool) {
+        self.restart_log(Log::default(), Dedup::default());
+        self.complete_at = is_complete.then_some(Op(0));
+        self.resync_base.clear();
+        self.tombstones_until = None;
+        ctx.effect(StoreEffect::Clear { set: self.set, at: Op(0), dedup: self.dedup.snapshot() });
+    }
+
+    fn restart_log(&mut self, log: Log, dedup: Dedup) {
+        self.log = log;
+        self.dedup = dedup;
+        self.expiries = Expiries::default();
+        self.deletes = RecentDeletes::default();
+        self.watch = None;
+    }
+
+    /// Deletes the data of a former member, if any is left.
+    pub fn drop_data(&mut self, ctx: &mut Context<'_>) {
+        let is_empty = self.log == Log::default()
+            && self.complete_at.is_none()
+            && self.resync_base.is_empty()
+            && self.tombstones_until.is_none();
+        if !is_empty {
+            // The copy must be durably marked as incomplete before the first record is deleted.
+            self.complete_at = None;
+            self.persist(ctx);
+            self.reset(ctx, false);
+        }
+    }
+
+    /// Marks the data as neither a complete copy nor a base.
+    pub fn invalidate_data(&mut self, ctx: &mut Context<'_>) {
+        self.complete_at = None;
+        self.resync_base.clear();
+        self.persist(ctx);
+    }
+
+    /// Marks the copy as incomplete, and keeps it as the base of the next resync.
+    pub fn keep_as_resync_base(&mut self) {
+        self.resync_base = self.describe_base();
+        self.complete_at = None;
+    }
+
+    fn describe_base(&self) -> Vec<LogId> {
+        let committed = self.log.committed();
+        if planted(Mutant::BaseFromPrepared) && self.is_complete() {
+            return self.log.id_of(self.log.prepared()).into_iter().collect();
+        }
+        // Entries above the commit point may never have been committed anywhere.
+        if self.complete_at.is_some_and(|op| op <= committed) {
+            return self.log.id_of(committed).into_iter().collect();
+        }
+        let mut base = self.resync_base.clone();
+        match self.log.id_of(committed.max(self.tombstones_until.unwrap_or_default())) {
+            Some(newest) if base.last() == Some(&newest) => base,
+            Some(newest) if (1..BASE_WRITES_MAX).contains(&base.len()) => {
+                base.push(newest);
+                base
+            }
+            Some(_) | None => Vec::new(),
+        }
+    }
+
+    /// Prepares for a resync whose log starts after `committed`. Existing records are deleted if
+    /// they are not a base, or may be newer than `committed`: the resync would not replace those.
+    pub fn begin_resync(&mut self, ctx: &mut Context<'_>, committed: Op, dedup: DedupSnapshot) {
+        self.keep_as_resync_base();
+        if self.resync_base.last().is_some_and(|newest| newest.op > committed) {
+            self.resync_base.clear();
+        }
+        self.restart_log(Log::starting_at(committed, &dedup), Dedup::from_snapshot(dedup));
+        self.tombstones_until = Some(committed);
+        self.persist(ctx);
+        let (set, at, dedup) = (self.set, committed, self.dedup.snapshot());
+        if self.resync_base.is_empty() {
+            ctx.effect(StoreEffect::Clear { set, at, dedup });
+        } else {
+            ctx.effect(StoreEffect::Rebase { set, at, dedup });
+        }
+    }
+
+    /// Records that a chunk contains the key set as of the op `read_at`.
+    pub fn on_chunk(&mut self, read_at: Op) {
+        self.tombstones_until = self.tombstones_until.max(Some(read_at));
+    }
+
+    /// The last chunk is stored. The copy is complete once the log reaches the newest chunk.
+    pub fn finish_resync(&mut self) {
+        self.complete_at = self.tombstones_until.or(Some(self.log.committed()));
+    }
+
+    /// Drops the tombstones of a finished resync once no entry older than its chunks is left.
+    pub fn drop_tombstones_if_due(&mut self, ctx: &mut Context<'_>) {
+        if self.tombstones_until.take_if(|op| *op <= self.log.committed()).is_some() {
+            ctx.effect(StoreEffect::DropTombstones { set: self.set });
+        }
+    }
+}

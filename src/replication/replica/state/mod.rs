@@ -1,0 +1,234 @@
+//! The state of a replica that outlasts roles and epochs.
+//!
+//! The tables here (`dedup`, `expiries`, `deletes`, `watch`) change only when an entry commits, so
+//! every replica derives the same tables from the log, and any member can take over as primary.
+
+mod copy;
+mod deletes;
+pub mod log;
+mod persistence;
+mod watch;
+mod watch_history;
+
+pub use watch::{RETENTION, WatchPage, WatchState};
+
+use std::rc::Rc;
+
+use tandem_protocol::limits::Limits;
+use tandem_protocol::message::{PeerMessage, Refusal, WriteStatus};
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{
+    Configuration, Entry, Epoch, Expiry, Key, KeySet, LinkId, LogId, LossEpoch, Member, Op,
+    Position, Revision, Ticket, Value,
+};
+
+use self::deletes::RecentDeletes;
+use self::log::Log;
+use self::persistence::Persistence;
+use super::Context;
+use super::explore::Explored;
+use crate::dedup::Dedup;
+use crate::effect::StoreEffect;
+use crate::expiries::Expiries;
+use crate::lease::Promises;
+
+/// The role-independent state of a replica.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct ReplicaState {
+    pub set: KeySet,
+    /// The newest configuration that this replica has learned.
+    pub configuration: Option<Configuration>,
+    pub log: Log,
+    pub dedup: Dedup,
+    pub expiries: Expiries,
+    deletes: RecentDeletes,
+    /// Present while the key set is watched.
+    pub watch: Option<Box<WatchState>>,
+    pub promises: Promises,
+    /// The replica is a complete copy once its log reaches this op. `None` during a resync.
+    pub complete_at: Option<Op>,
+    /// Describes an incomplete copy: see `copy`.
+    resync_base: Vec<LogId>,
+    /// Deletes leave tombstones until this op commits, so that they mask older chunks of a resync.
+    tombstones_until: Option<Op>,
+    /// The replica has restarted from disk, and has not learned the newest configuration yet.
+    pub is_recovering: bool,
+    /// The loss epoch in which this replica keeps its data, while it is sealed (rule 31).
+    pub sealed_for: Option<LossEpoch>,
+    persistence: Persistence,
+    /// The replica is listed in `PendingWork::dirty`.
+    pub is_dirty: bool,
+}
+
+/// A stored value and its revision, or `None` if the key does not exist.
+pub type Found = Option<(Value, Revision)>;
+
+impl ReplicaState {
+    pub fn new(set: KeySet) -> ReplicaState {
+        ReplicaState {
+            set,
+            configuration: None,
+            log: Log::default(),
+            dedup: Dedup::default(),
+            expiries: Expiries::default(),
+            deletes: RecentDeletes::default(),
+            watch: None,
+            promises: Promises::default(),
+            complete_at: None,
+            resync_base: Vec::new(),
+            tombstones_until: None,
+            is_recovering: false,
+            sealed_for: None,
+            persistence: Persistence::default(),
+            is_dirty: false,
+        }
+    }
+
+    pub fn epoch(&self) -> Epoch {
+        self.configuration.as_ref().map_or(Epoch(0), |it| it.epoch)
+    }
+
+    pub fn loss_epoch(&self) -> LossEpoch {
+        self.configuration.as_ref().map_or(LossEpoch(0), |it| it.loss_epoch)
+    }
+
+    /// The position of the commit point.
+    pub fn position(&self) -> Position {
+        self.position_at(self.log.committed())
+    }
+
+    /// The position of `op` in the current epoch.
+    pub fn position_at(&self, op: Op) -> Position {
+        Position { loss_epoch: self.loss_epoch(), epoch: self.epoch(), op }
+    }
+
+    pub fn revision_at(&self, op: Op) -> Revision {
+        Revision { loss_epoch: self.loss_epoch(), op }
+    }
+
+    pub fn primary(&self) -> Option<Member> {
+        self.configuration.as_ref().map(|it| it.primary)
+    }
+
+    /// Whether `epoch` is the current epoch, and `member` is its primary.
+    pub fn is_led_by(&self, member: Member, epoch: Epoch) -> bool {
+        epoch == self.epoch() && self.primary() == Some(member)
+    }
+
+    pub fn is_member(&self, member: Member) -> bool {
+        self.configuration.as_ref().is_some_and(|it| it.contains(member))
+    }
+
+    pub fn member_count(&self) -> usize {
+        self.configuration.as_ref().map_or(0, Configuration::copies)
+    }
+
+    /// Whether there are too few members to accept writes (rule 12).
+    pub fn is_below_write_floor(&self, limits: &Limits) -> bool {
+        self.member_count() < usize::from(limits.min_write_copies)
+    }
+
+    /// Schedules a flush at the end of this batch of inputs.
+    pub fn mark_dirty(&mut self, ctx: &mut Context<'_>) {
+        if !self.is_dirty {
+            self.is_dirty = true;
+            ctx.pending.dirty.push(self.set);
+        }
+    }
+
+    /// Sends the newest configuration to a peer that does not know it.
+    pub fn fence(&self, ctx: &mut Context<'_>, link: LinkId) {
+        if let Some(configuration) = self.configuration.clone() {
+            ctx.send(link, self.set, PeerMessage::Fenced { set: self.set, configuration });
+        }
+    }
+
+    /// Fences the sender of a message if the message's `epoch` is stale.
+    pub fn fence_if_stale(&self, ctx: &mut Context<'_>, link: LinkId, epoch: Epoch) {
+        if epoch < self.epoch() {
+            self.fence(ctx, link);
+        }
+    }
+
+    /// Refuses a request, and points its client to the primary.
+    pub fn redirect(&self, ctx: &mut Context<'_>, ticket: Ticket) {
+        ctx.refuse(ticket, Refusal::NotPrimary { configuration: self.configuration.clone() });
+    }
+
+    /// Drops the promises that have expired, and those to primaries that are proven dead.
+    pub fn release_promises(&mut self, ctx: &Context<'_>) {
+        self.promises.release(ctx.now, |member| member != ctx.me && ctx.view.is_dead(member));
+    }
+
+    /// Commits the next entry: records it in all tables, and applies it to the store.
+    pub fn commit_next(&mut self, ctx: &mut Context<'_>) -> Option<Rc<Entry>> {
+        let entry = self.log.commit_next()?;
+        let revision = self.revision_at(entry.op);
+        self.dedup.record(&entry, revision.loss_epoch, ctx.limits.dedup_records_max);
+        self.expiries.record(&entry);
+        self.deletes.record(&entry, ctx.limits.recent_deletes_max / ctx.view.sets.len().max(1));
+        if let Some(watch) = &mut self.watch {
+            watch.record(ctx, &entry);
+        }
+        ctx.effect(StoreEffect::Apply {
+            set: self.set,
+            revision,
+            entry: entry.clone(),
+            keep_tombstone: self.tombstones_until.is_some() && !planted(Mutant::CopyResurrects),
+        });
+        Some(entry)
+    }
+
+    /// The newest uncommitted write to `key`: its op, and the value that it leaves.
+    pub fn uncommitted_value(&self, key: &[u8]) -> Option<(Op, Found)> {
+        let (op, change) = self.log.last_change(key)?;
+        Some((op, change.value.map(|value| (value.clone(), self.revision_at(op)))))
+    }
+
+    /// The expiry of the newest value of `key`, whether or not that is committed.
+    pub fn latest_expiry(&self, key: &[u8]) -> Option<Expiry> {
+        match self.log.last_change(key) {
+            Some((_, change)) => change.expiry,
+            None => self.expiries.of(key),
+        }
+    }
+
+    /// Whether it is certain that no write after `since` deleted `key`, and none is in progress.
+    pub fn is_undeleted_since(&self, key: &Key, since: Revision) -> bool {
+        since.loss_epoch == self.loss_epoch()
+            && self.log.last_change(key).is_none()
+            && self.deletes.excludes(key, since.op, self.log.committed())
+    }
+
+    /// Whether the write that was acknowledged at position `write` is in this log (rule 20).
+    pub fn write_status(&self, write: Position) -> WriteStatus {
+        if write.loss_epoch != self.loss_epoch() {
+            return WriteStatus::Unknown;
+        }
+        if write.op > self.log.prepared() {
+            return WriteStatus::Lost;
+        }
+        match self.log.id_of(write.op) {
+            None => WriteStatus::Unknown,
+            Some(id) if id.epoch != write.epoch => WriteStatus::Lost,
+            Some(_) if write.op > self.log.committed() => WriteStatus::Pending,
+            Some(_) => WriteStatus::Kept,
+        }
+    }
+
+    /// State-space reduction: see `explore`.
+    pub fn canonicalize(&mut self, now: Time, explored: Explored) {
+        // Every decision about promises first drops those that have expired.
+        self.promises.release(now, |_| false);
+        self.persistence.canonicalize();
+        if !explored.questions {
+            self.promises.forget_heard();
+        }
+    }
+}
+
+/// The remaining TTL of a key. It is at least 1 ms until the delete of the key commits.
+pub fn remaining_ttl_ms(expiry: Expiry, now: Expiry) -> u64 {
+    expiry.0.saturating_sub(now.0).max(1)
+}

@@ -1,0 +1,134 @@
+//! The replica's persistent state, and recovery after a restart (rules 7, 10 and 11).
+//!
+//! ```text
+//!   PersistentState changes -> Remember -> Remembered -> acks, lease grants, completion reports
+//!                                 |
+//!                              restart -> RecoveredReplica -> recover -> newest configuration
+//! ```
+//!
+//! A message that depends on the persistent state is sent only after that state is durable. A
+//! recovered replica keeps its whole log, because a client may have the reply to any write that the
+//! previous process acknowledged. It gets its role from the configurations that come with its
+//! registration. Where the previous process was a member, those have a later epoch.
+
+use tandem_protocol::message::{Seal, ToMeta};
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::time::Time;
+
+use super::ReplicaState;
+use super::log::Log;
+use crate::dedup::Dedup;
+use crate::effect::StoreEffect;
+use crate::expiries::Expiries;
+use crate::lease::Promises;
+use crate::recovered_replica::{PersistentState, RecoveredReplica};
+use crate::replica::Context;
+
+/// The last persistent state that was sent to the store.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
+pub struct Persistence {
+    latest: PersistentState,
+    latest_version: u64,
+    durable_version: u64,
+}
+
+impl Persistence {
+    fn is_durable(&self) -> bool {
+        self.durable_version == self.latest_version
+    }
+
+    /// State-space reduction: see `explore`.
+    pub fn canonicalize(&mut self) {
+        if self.is_durable() {
+            (self.latest_version, self.durable_version) = (0, 0);
+        }
+    }
+}
+
+impl ReplicaState {
+    /// The state after a restart at `now`.
+    pub fn recover(recovered: RecoveredReplica, now: Time) -> ReplicaState {
+        let RecoveredReplica { set, persistent_state: stored, committed, .. } = recovered;
+        let mut log = Log::recovered(
+            committed,
+            recovered.committed_epoch,
+            recovered.history,
+            recovered.window,
+        );
+        if planted(Mutant::HeirCut) {
+            log.truncate(committed);
+        }
+        let promises = if planted(Mutant::BondsLost) { &[] } else { stored.persisted.as_slice() };
+        ReplicaState {
+            configuration: stored.configuration.clone(),
+            log,
+            dedup: Dedup::from_snapshot(recovered.dedup),
+            expiries: Expiries::from_snapshot(&recovered.expiries),
+            promises: Promises::inherited(promises, now),
+            complete_at: stored.whole_from,
+            is_recovering: true,
+            persistence: Persistence { latest: stored, ..Persistence::default() },
+            ..ReplicaState::new(set)
+        }
+    }
+
+    /// The inverse of `recover`.
+    pub fn snapshot(&self) -> RecoveredReplica {
+        RecoveredReplica {
+            set: self.set,
+            persistent_state: self.persistence.latest.clone(),
+            committed: self.log.committed(),
+            committed_epoch: self.log.committed_epoch(),
+            dedup: self.dedup.snapshot(),
+            window: self.log.window().cloned().collect(),
+            expiries: self.expiries.snapshot(),
+            history: self.log.history().clone(),
+        }
+    }
+
+    /// Sends the persistent state to the store if it has changed.
+    pub fn persist(&mut self, ctx: &mut Context<'_>) {
+        let mut configuration = self.configuration.clone();
+        // A sealed replica stores the new loss epoch, so that it keeps its data across a restart.
+        if let Some((stored, sealed_for)) = configuration.as_mut().zip(self.sealed_for) {
+            stored.loss_epoch = stored.loss_epoch.max(sealed_for);
+        }
+        let persistent_state = PersistentState {
+            configuration,
+            persisted: self.promises.persisted(),
+            whole_from: self.complete_at,
+        };
+        if persistent_state == self.persistence.latest {
+            return;
+        }
+        self.persistence.latest_version += 1;
+        self.persistence.latest = persistent_state.clone();
+        let (set, number) = (self.set, self.persistence.latest_version);
+        ctx.effect(StoreEffect::Remember { set, number, persistent_state });
+    }
+
+    /// Whether the latest persistent state is durable.
+    pub fn is_persisted(&self) -> bool {
+        self.persistence.is_durable()
+    }
+
+    /// Records that `version` is durable. Returns whether it is the latest version.
+    pub fn on_persisted(&mut self, version: u64) -> bool {
+        let Persistence { latest_version, durable_version, .. } = &mut self.persistence;
+        *durable_version = version.min(*latest_version).max(*durable_version);
+        self.is_persisted()
+    }
+
+    /// The report of this replica's seal, once that is durable (rule 31).
+    pub fn seal_report(&self) -> Option<ToMeta> {
+        let seal = Seal { set: self.set, epoch: self.epoch(), loss_epoch: self.sealed_for? };
+        let is_durable = self.is_persisted() || planted(Mutant::SealNotDurable);
+        is_durable.then(|| ToMeta::Sealed { seal, committed: self.log.committed() })
+    }
+
+    pub fn report_seal(&self, ctx: &mut Context<'_>) {
+        if let Some(message) = self.seal_report() {
+            ctx.send_meta(message);
+        }
+    }
+}

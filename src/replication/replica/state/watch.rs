@@ -1,0 +1,198 @@
+//! The watch state that every replica of a watched key set keeps (rule 24).
+//!
+//! Followers keep a history too, so that watches resume after a failover. A new follower records
+//! changes from the moment it joins, and the primary backfills the older ones. The histories of a
+//! worker's replicas share one memory budget: see `Replicas::evict_watch_history`.
+
+use std::collections::VecDeque;
+
+use tandem_protocol::message::ChangeEvent;
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{Entry, Expiry, KeyChange, Op};
+
+use super::ReplicaState;
+use super::log::entry_bytes;
+use super::watch_history::{CHANGE_BYTES, PastChange, WatchHistory};
+use crate::replica::Context;
+
+/// How long a history is kept after the last watch request.
+pub const RETENTION: Span = Span::from_millis(600_000);
+
+/// Eviction removes whole blocks. A block is at most this large, and small enough that each key
+/// set's share of the budget holds `BLOCKS_MIN` of them.
+const BLOCK_BYTES_MAX: usize = 16 << 10;
+const BLOCKS_MIN: usize = 32;
+
+/// The state of a replica whose key set is watched.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct WatchState {
+    history: WatchHistory,
+    /// Backfilled changes that do not connect to `history` yet.
+    backfill: Option<WatchHistory>,
+    /// On a follower: the last op and the arrival time of each batch of uncommitted entries. A
+    /// follower can learn of a commit long after the client, so it dates changes by their arrival.
+    arrivals: VecDeque<(Op, Time)>,
+    /// When this state is dropped, unless the retention is renewed.
+    expires_at: Time,
+    pub timers: WatchTimers,
+}
+
+/// When the primary last ran each of its periodic watch tasks.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct WatchTimers {
+    pub last_renewal: Time,
+    pub last_sweep: Time,
+    /// The value of `Counters::watch_bytes` at the last progress notification.
+    pub bytes_at_last_progress: u64,
+}
+
+/// Consecutive changes under one prefix.
+pub struct WatchPage {
+    pub events: Vec<ChangeEvent>,
+    /// The page has every matching change up to this op.
+    pub through: Op,
+}
+
+fn empty_history(after: Op, ctx: &Context<'_>) -> WatchHistory {
+    let share = ctx.limits.watch_history_bytes_max / ctx.view.sets.len().max(1);
+    WatchHistory::new(after, BLOCK_BYTES_MAX.min(share / BLOCKS_MIN))
+}
+
+impl ReplicaState {
+    /// Keeps a watch history for the next `duration`.
+    pub fn retain_watch_history(&mut self, ctx: &Context<'_>, duration: Span) {
+        let expires_at = ctx.now + duration.min(RETENTION);
+        let watch = self.watch.get_or_insert_with(|| {
+            Box::new(WatchState {
+                history: empty_history(self.log.committed(), ctx),
+                backfill: None,
+                arrivals: VecDeque::new(),
+                expires_at,
+                timers: WatchTimers {
+                    last_renewal: ctx.now,
+                    last_sweep: ctx.now,
+                    bytes_at_last_progress: ctx.counters.watch_bytes,
+                },
+            })
+        });
+        watch.expires_at = expires_at;
+    }
+
+    /// Drops the watch history if its retention has ended. Returns whether it did.
+    pub fn expire_watch_history(&mut self, now: Time) -> bool {
+        self.watch.take_if(|watch| watch.expires_at <= now).is_some()
+    }
+
+    /// The changes after the op `after` to keys with `prefix`. `None` if some were evicted.
+    pub fn watch_page(
+        &self,
+        ctx: &Context<'_>,
+        after: Op,
+        prefix: &[u8],
+        bytes_max: usize,
+    ) -> Option<WatchPage> {
+        let history = &self.watch.as_ref()?.history;
+        if after < history.after() && !planted(Mutant::WatchSkipsEvicted) {
+            return None;
+        }
+        let page = history.page(after, prefix, bytes_max);
+        let event = |PastChange { op, committed_at, key, value, expiry }| ChangeEvent {
+            key,
+            value,
+            revision: self.revision_at(op),
+            age_ms: u32::try_from(ctx.now.since(committed_at).as_millis()).unwrap_or(u32::MAX),
+            ttl_ms: expiry.zip(ctx.clock).map(|(end, clock)| end.0.saturating_sub(clock.time.0)),
+        };
+        Some(WatchPage {
+            events: page.changes.into_iter().map(event).collect(),
+            through: page.through,
+        })
+    }
+}
+
+impl WatchState {
+    pub fn bytes(&self) -> usize {
+        self.history.bytes() + self.backfill.as_ref().map_or(0, WatchHistory::bytes)
+    }
+
+    pub fn expires_at(&self) -> Time {
+        self.expires_at
+    }
+
+    /// The history has every change after this op.
+    pub fn start(&self) -> Op {
+        self.history.after()
+    }
+
+    /// The last op that was recorded.
+    pub fn end(&self) -> Op {
+        self.history.last()
+    }
+
+    /// A follower has received the entries `first..=last`.
+    pub fn on_entries_received(&mut self, now: Time, first: Op, last: Op) {
+        while self.arrivals.pop_back_if(|(op, _)| *op >= first).is_some() {}
+        self.arrivals.push_back((last, now));
+    }
+
+    /// Records a committed entry.
+    pub(super) fn record(&mut self, ctx: &mut Context<'_>, entry: &Entry) {
+        assert_eq!(entry.op, self.history.last().next(), "the history follows the log");
+        while self.arrivals.pop_front_if(|(last, _)| *last < entry.op).is_some() {}
+        let committed_at = self.arrivals.front().map_or(ctx.now, |&(_, at)| at);
+        for change in entry.changes().filter(|_| !entry.is_no_op()) {
+            self.history.push(entry.op, committed_at, change);
+        }
+        self.history.advance(entry.op);
+        ctx.counters.watch_bytes += (CHANGE_BYTES + entry_bytes(entry)) as u64;
+    }
+
+    /// Adds a page of the primary's history: the changes in the ops `after + 1 ..= through`.
+    pub fn on_backfill(
+        &mut self,
+        ctx: &Context<'_>,
+        after: Op,
+        through: Op,
+        events: Vec<ChangeEvent>,
+    ) {
+        let older = self.backfill.take().filter(|it| it.last() == after);
+        if after >= self.history.after() {
+            return;
+        }
+        let mut older = older.unwrap_or_else(|| empty_history(after, ctx));
+        for ChangeEvent { key, value, revision, age_ms, ttl_ms } in events {
+            // A malformed page is dropped, because the history must have no gap.
+            if !(older.last().max(after.next())..=through).contains(&revision.op) {
+                return;
+            }
+            let committed_at = Time(ctx.now.0.saturating_sub(u64::from(age_ms) * 1_000_000));
+            let expiry =
+                ttl_ms.zip(ctx.clock).map(|(ttl, clock)| Expiry(clock.time.0.saturating_add(ttl)));
+            if !key.is_empty() {
+                older.push(
+                    revision.op,
+                    committed_at,
+                    KeyChange { key: &key, value: value.as_ref(), expiry },
+                );
+            }
+        }
+        older.advance(through);
+        if through < self.history.after() {
+            self.backfill = Some(older);
+        } else {
+            self.history.prepend(older);
+        }
+    }
+
+    /// The commit time of the changes that `evict` would remove.
+    pub fn oldest(&self) -> Option<Time> {
+        self.backfill.as_ref().and_then(WatchHistory::oldest).or(self.history.oldest())
+    }
+
+    /// Evicts the oldest block.
+    pub fn evict(&mut self) {
+        let backfill = self.backfill.as_mut().filter(|it| it.oldest().is_some());
+        backfill.unwrap_or(&mut self.history).evict();
+    }
+}

@@ -1,0 +1,254 @@
+//! Read-only queries about a replica, for its worker, the metaserver, metrics and the simulator.
+
+use tandem_protocol::message::{
+    Activity, Lifetimes, LogEnd, ProbeReport, ReplicaStateReport, Seal, SetReport, ToMeta,
+    WriteStatus,
+};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::timing::Timing;
+use tandem_protocol::types::{
+    Configuration, Epoch, Expiry, KeySet, LinkId, Member, Position, Revision,
+};
+
+use super::context::MemoryUsage;
+use super::primary::Primary;
+use super::state::log::Log;
+use super::state::remaining_ttl_ms;
+use super::{Replica, Role};
+use crate::dedup::Dedup;
+use crate::recovered_replica::RecoveredReplica;
+
+impl Replica {
+    #[must_use]
+    pub fn set(&self) -> KeySet {
+        self.state.set
+    }
+
+    /// The newest configuration that this replica has learned.
+    #[must_use]
+    pub fn configuration(&self) -> Option<&Configuration> {
+        self.state.configuration.as_ref()
+    }
+
+    /// The epoch of the newest configuration.
+    #[must_use]
+    pub fn epoch(&self) -> Epoch {
+        self.state.epoch()
+    }
+
+    /// The position of the commit point.
+    #[must_use]
+    pub fn position(&self) -> Position {
+        self.state.position()
+    }
+
+    #[must_use]
+    pub fn log(&self) -> &Log {
+        &self.state.log
+    }
+
+    #[must_use]
+    pub fn dedup(&self) -> &Dedup {
+        &self.state.dedup
+    }
+
+    #[must_use]
+    pub fn is_primary(&self) -> bool {
+        matches!(self.role, Role::Primary(_))
+    }
+
+    #[must_use]
+    pub fn is_secondary(&self) -> bool {
+        matches!(self.role, Role::Secondary(_))
+    }
+
+    #[must_use]
+    pub fn is_learner(&self) -> bool {
+        matches!(self.role, Role::Learner(_))
+    }
+
+    /// Whether the key set depends on this replica: it is primary, secondary or sealed.
+    #[must_use]
+    pub fn is_member(&self) -> bool {
+        self.is_primary() || self.is_secondary() || self.state.sealed_for.is_some()
+    }
+
+    /// The state that a restart would recover if all pending store effects were durable.
+    #[must_use]
+    pub fn recovered_replica(&self) -> RecoveredReplica {
+        self.state.snapshot()
+    }
+
+    /// The end of the log, if this replica holds a complete copy. Reported for lost key sets.
+    #[must_use]
+    pub fn old_copy(&self) -> Option<LogEnd> {
+        let (set, log) = (self.set(), self.log());
+        self.state.is_complete().then(|| LogEnd {
+            set,
+            epoch: log.last_epoch(),
+            op: log.prepared(),
+        })
+    }
+
+    /// Loads the fields that most inputs need into the CPU cache. The result has no meaning.
+    #[must_use]
+    pub fn prefetch(&self) -> u64 {
+        let accepted = match &self.role {
+            Role::Primary(primary) => primary.prefetch(),
+            Role::Secondary(secondary) => secondary.upstream.accepted().0,
+            Role::Learner(_) | Role::Unassigned => 0,
+        };
+        let first = self.log().window().next().map_or(0, |entry| entry.op.0);
+        accepted.wrapping_add(first).wrapping_add(self.log().committed().0)
+    }
+
+    #[inline]
+    pub(crate) fn memory(&self) -> MemoryUsage {
+        let large_writes = self.log().large_bytes();
+        let small_writes = self.log().window_bytes() - large_writes;
+        let (primary_writes, queued) =
+            self.role.as_primary().map_or((0, 0), |it| (small_writes, it.queued_bytes()));
+        let watch_history = self.state.watch.as_ref().map_or(0, |it| it.bytes());
+        MemoryUsage { small_writes, large_writes, primary_writes, queued, watch_history }
+    }
+
+    /// The commit time of the changes that `evict_watch_history` would remove.
+    pub(crate) fn oldest_watch_history(&self) -> Option<Time> {
+        self.state.watch.as_ref()?.oldest()
+    }
+
+    /// Whether every client request has been answered.
+    pub(crate) fn is_drained(&self) -> bool {
+        match &self.role {
+            Role::Primary(primary) => primary.is_drained(),
+            Role::Secondary(secondary) => secondary.reads.is_empty(),
+            Role::Learner(_) | Role::Unassigned => true,
+        }
+    }
+
+    /// Whether housekeeping would only renew leases until the TTL clock reaches `until` (rule 27).
+    pub(crate) fn is_quiescent(&self, until: Expiry) -> bool {
+        let is_settled = match &self.role {
+            Role::Primary(primary) => primary.is_quiescent(&self.state, until),
+            Role::Secondary(_) | Role::Unassigned => true,
+            Role::Learner(_) => false,
+        };
+        is_settled && self.state.watch.is_none() && self.is_drained()
+    }
+}
+
+/// Queries that only a primary answers.
+impl Replica {
+    /// The commit point of an open primary, which a client needs for its first write.
+    #[must_use]
+    pub fn base(&self) -> Option<Revision> {
+        self.role.as_primary()?.is_open().then(|| self.position().revision())
+    }
+
+    /// Whether this replica is an open primary that holds all required leases at `now`.
+    #[must_use]
+    pub fn serves_reads(&self, now: Time, timing: &Timing) -> bool {
+        self.role.as_primary().is_some_and(|it| it.serves_reads(now, timing))
+    }
+
+    /// When the first required lease expires. `None` if one was never granted, or none is required.
+    #[must_use]
+    pub fn leased_until(&self, lease: Span) -> Option<Time> {
+        self.role.as_primary()?.leased_until(lease)
+    }
+
+    /// The number of requests that wait for admission.
+    #[must_use]
+    pub fn queued(&self) -> usize {
+        self.role.as_primary().map_or(0, Primary::queued)
+    }
+
+    /// The learner that this primary has proposed as a member, while the outcome is unknown.
+    #[must_use]
+    pub fn proposed(&self) -> Option<Member> {
+        self.role.as_primary()?.proposed()
+    }
+
+    /// The followers that this primary needs links to.
+    pub(crate) fn followers(&self) -> impl Iterator<Item = Member> + '_ {
+        self.role.as_primary().into_iter().flat_map(Primary::followers)
+    }
+
+    /// The links to the followers whose leases are at least `age` old.
+    pub(crate) fn leases_older_than(
+        &self,
+        now: Time,
+        age: Span,
+    ) -> impl Iterator<Item = LinkId> + '_ {
+        self.role.as_primary().into_iter().flat_map(move |it| it.leases_older_than(now, age))
+    }
+
+    pub(crate) fn is_resyncing_learner(&self) -> bool {
+        self.role.as_primary().is_some_and(Primary::is_resyncing_learner)
+    }
+
+    /// The remaining TTL at `now` of every key that has one.
+    pub(crate) fn remaining_ttls(&self, now: Expiry) -> Option<Lifetimes> {
+        let as_of = self.base()?;
+        let remaining = |(key, expiry)| (key, remaining_ttl_ms(expiry, now));
+        let keys = self.state.expiries.snapshot().into_iter().map(remaining).collect();
+        Some(Lifetimes { as_of, keys })
+    }
+
+    /// The status of the write that was acknowledged at position `write`. This is a read, so the
+    /// result is `None` unless this replica serves reads.
+    pub(crate) fn write_status(
+        &self,
+        now: Time,
+        timing: &Timing,
+        write: Position,
+    ) -> Option<WriteStatus> {
+        self.serves_reads(now, timing).then(|| self.state.write_status(write))
+    }
+}
+
+/// Reports to the metaserver.
+impl Replica {
+    /// This replica's entry in the heartbeat, if it has a role.
+    #[must_use]
+    pub fn report(&self, now: Time, timing: &Timing) -> Option<SetReport> {
+        let activity = match &self.role {
+            Role::Primary(primary) => primary.activity(now, timing),
+            Role::Secondary(_) => Activity::Secondary,
+            Role::Learner(learner) => Activity::Learner { complete: learner.is_complete() },
+            Role::Unassigned => return None,
+        };
+        let (committed, prepared) = (self.log().committed(), self.log().prepared());
+        Some(SetReport { set: self.set(), epoch: self.epoch(), activity, committed, prepared })
+    }
+
+    /// Whether `suspect` may still hold a lease from this replica, and how far its log reaches.
+    pub(crate) fn probe(&self, now: Time, suspect: Member) -> ProbeReport {
+        let (last_epoch, last_op) = self.old_copy().map(|it| (it.epoch, it.op)).unwrap_or_default();
+        let hears = self.state.promises.hears(suspect, now);
+        ProbeReport { set: self.set(), epoch: self.epoch(), hears, last_epoch, last_op }
+    }
+
+    /// The report for a metaserver that rebuilds its state.
+    pub(crate) fn state_report(&self, now: Time, timing: &Timing) -> ReplicaStateReport {
+        ReplicaStateReport {
+            set: self.set(),
+            activity: self.report(now, timing).map(|it| it.activity),
+            whole: self.state.is_complete(),
+            proposed: self.proposed(),
+        }
+    }
+
+    /// The report of this replica's seal, once that is durable.
+    pub(crate) fn seal_report(&self) -> Option<ToMeta> {
+        self.state.seal_report()
+    }
+
+    /// The report of an old copy that `keep_for` has moved past the loss epoch of `lost`.
+    pub(crate) fn kept_report(&self, lost: &Configuration) -> Option<ToMeta> {
+        let seal =
+            Seal { set: self.set(), epoch: self.epoch(), loss_epoch: self.state.loss_epoch() };
+        let is_kept = seal.epoch == lost.epoch && seal.loss_epoch > lost.loss_epoch;
+        is_kept.then_some(ToMeta::OldCopyKept(seal))
+    }
+}

@@ -1,0 +1,112 @@
+//! The replicas of one worker, and the total of the memory that they use.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+use tandem_protocol::placement;
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{KeySet, LinkId, WorkerId};
+
+use crate::recovered_replica::RecoveredReplica;
+use crate::replica::{MemoryUsage, Replica};
+
+/// Eviction looks at every replica, so it frees this fraction of the budget at a time.
+const EVICTION_SLACK_DIVISOR: usize = 32;
+
+/// Invariant: `memory` is the sum of `Replica::memory` over all replicas.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct Replicas {
+    worker: WorkerId,
+    /// The number of workers of this server.
+    workers: u16,
+    /// Ordered by key set. Empty until the process is registered.
+    replicas: Vec<Replica>,
+    memory: MemoryUsage,
+}
+
+impl Replicas {
+    pub fn new(worker: WorkerId, workers: u16) -> Replicas {
+        Replicas { worker, workers, replicas: Vec::new(), memory: MemoryUsage::default() }
+    }
+
+    /// Creates this worker's share of `key_sets` replicas, from `recovered` state where it exists.
+    pub fn create(&mut self, now: Time, key_sets: u16, recovered: Vec<RecoveredReplica>) {
+        let sets = (0..key_sets).map(KeySet).filter(|&set| self.owns(set));
+        self.replicas = sets.map(Replica::new).collect();
+        for recovered in recovered {
+            self.update(recovered.set, |replica| *replica = Replica::recovered(recovered, now));
+        }
+    }
+
+    /// Whether `set` is assigned to this worker.
+    pub fn owns(&self, set: KeySet) -> bool {
+        placement::worker(set, self.workers) == self.worker
+    }
+
+    fn index(&self, set: KeySet) -> usize {
+        // Division is slow, and most servers have one worker.
+        usize::from(if self.workers > 1 { set.0 / self.workers } else { set.0 })
+    }
+
+    pub fn get(&self, set: KeySet) -> Option<&Replica> {
+        self.replicas.get(self.index(set)).filter(|it| it.set() == set)
+    }
+
+    pub fn as_slice(&self) -> &[Replica] {
+        &self.replicas
+    }
+
+    pub fn iter(&self) -> std::slice::Iter<'_, Replica> {
+        self.replicas.iter()
+    }
+
+    pub fn memory(&self) -> MemoryUsage {
+        self.memory
+    }
+
+    /// Runs `action` on the replica of `set`, and accounts for the change in its memory usage.
+    #[inline]
+    pub fn update<R>(&mut self, set: KeySet, action: impl FnOnce(&mut Replica) -> R) -> Option<R> {
+        let index = self.index(set);
+        let replica = self.replicas.get_mut(index).filter(|it| it.set() == set)?;
+        let before = replica.memory();
+        let result = action(replica);
+        self.memory.replace(before, replica.memory());
+        Some(result)
+    }
+
+    /// Runs `action` on every replica. The action must not change the replica's memory usage.
+    pub fn for_each(&mut self, action: impl FnMut(&mut Replica)) {
+        self.replicas.iter_mut().for_each(action);
+    }
+
+    /// Drops the queued requests of a client that has disconnected.
+    pub fn on_client_gone(&mut self, link: LinkId) {
+        self.for_each(|replica| replica.on_client_gone(link));
+    }
+
+    /// Whether every client request has been answered.
+    pub fn are_drained(&self) -> bool {
+        self.iter().all(Replica::is_drained)
+    }
+
+    /// Evicts watch history until it fits into `budget` (rule 24). The watch requests that are due
+    /// must have been answered.
+    ///
+    /// The oldest changes are evicted first, regardless of their key set. One busy key set can
+    /// therefore use the whole budget, and a watch can resume as long as the worker has recorded
+    /// less than the budget since the first change that the watch has not received.
+    pub fn evict_watch_history(&mut self, budget: usize) {
+        if self.memory.watch_history <= budget {
+            return;
+        }
+        let candidate = |it: &Replica| Some(Reverse((it.oldest_watch_history()?, it.set())));
+        let mut oldest: BinaryHeap<_> = self.iter().filter_map(candidate).collect();
+        while self.memory.watch_history > budget - budget / EVICTION_SLACK_DIVISOR
+            && let Some(Reverse((_, set))) = oldest.pop()
+        {
+            self.update(set, Replica::evict_watch_history);
+            oldest.extend(self.get(set).and_then(candidate));
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Reports about this worker's replicas to the metaserver.
+
+use tandem_protocol::message::{OldCopy, SetReport, StateReport, ToMeta};
+use tandem_protocol::time::Time;
+use tandem_protocol::types::Configuration;
+use tandem_protocol::view::{SetEntry, SetState};
+
+use super::Worker;
+use crate::effect::WorkerEffect;
+use crate::replica::Replica;
+
+impl Worker {
+    /// Reports that this worker is alive, and the status of each replica that has a role.
+    pub(super) fn send_heartbeat(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
+        if self.me.is_none() || !self.meta.is_up() || self.is_idle() {
+            return;
+        }
+        let reports: Vec<SetReport> =
+            self.replicas.iter().filter_map(|it| it.report(now, &self.timing)).collect();
+        self.meta.send_heartbeat(&reports, self.limits.datagram_sets_max, effects);
+    }
+
+    /// Reports this worker's old copies of the lost key sets among `sets` (rule 12).
+    pub(super) fn report_old_copies(&self, sets: &[SetEntry], effects: &mut Vec<WorkerEffect>) {
+        let copies: Vec<OldCopy> = sets
+            .iter()
+            .filter(|entry| entry.state == SetState::Lost)
+            .filter_map(|entry| self.replica(entry.set)?.old_copy())
+            .map(|end| OldCopy { end, written: self.startup.last_write(end.set) })
+            .collect();
+        if !copies.is_empty() {
+            effects.push(WorkerEffect::SendMeta { message: ToMeta::OldCopies { copies } });
+        }
+    }
+
+    /// Reports everything that this worker knows, so that the metaserver can rebuild its lost or
+    /// outdated state (rule 17).
+    pub(super) fn send_state_report(&self, now: Time, round: u64, effects: &mut Vec<WorkerEffect>) {
+        if self.me.is_none() {
+            return;
+        }
+        let view = self.view();
+        // A replica keeps its data in the loss epoch of an unfinished raise or `recover`, even
+        // across a restart. The rebuilt state must not reopen the key set at or below it (rule 31).
+        let seals = self.replicas.iter().filter_map(|it| {
+            it.seal_report().or_else(|| it.kept_report(view.configuration(it.set())?))
+        });
+        effects.extend(seals.map(|message| WorkerEffect::SendMeta { message }));
+        let report = StateReport {
+            round,
+            cluster: view.cluster,
+            version: view.version,
+            process: self.startup.process_id(),
+            servers: view.servers.clone(),
+            dead: view.dead.clone(),
+            sets: view.sets.iter().map(|entry| self.newest_entry(entry)).collect(),
+            replicas: self.replicas.iter().map(|it| it.state_report(now, &self.timing)).collect(),
+        };
+        effects.push(WorkerEffect::SendMeta { message: ToMeta::StateReport(Box::new(report)) });
+    }
+
+    /// `entry` with the newest known configuration. A replica can learn of an epoch from its
+    /// primary before the view has it.
+    fn newest_entry(&self, entry: &SetEntry) -> SetEntry {
+        let known = self.replica(entry.set).and_then(Replica::configuration);
+        let epoch = |it: &Configuration| it.epoch;
+        if known.map(epoch) > entry.configuration.as_ref().map(epoch) {
+            let (set, state) = (entry.set, SetState::Available);
+            return SetEntry { set, configuration: known.cloned(), state };
+        }
+        entry.clone()
+    }
+}

@@ -1,0 +1,234 @@
+//! Graceful shutdown, of one server or of the whole cluster.
+//!
+//! A server that stops alone **leaves**: it asks the metaserver to move its roles elsewhere, and
+//! exits once no key set depends on it (rule 9). In a planned stop of the cluster every worker
+//! **halts**: it finishes its requests and exits without changing any configuration.
+//!
+//! ```text
+//!   Quiescing --ToServer::Halt--> Flushing --store synced--> FinalAge --age durable--> Ended
+//! ```
+//!
+//! A durable server whose roles no other server takes over, as when a whole host shuts down, stops
+//! leaving and halts instead. Its next process resumes those roles.
+
+use tandem_protocol::message::ToMeta;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::timing::Timing;
+use tandem_protocol::types::KeySet;
+
+use super::Worker;
+use super::replicas::Replicas;
+use super::storage::StorageReports;
+use crate::effect::{Note, StoreEffect, WorkerEffect};
+use crate::links::MetaLink;
+use crate::replica::Replica;
+
+/// A leaving server halts after this long without progress. Service managers and container runtimes
+/// usually allow ten seconds for a shutdown.
+const TAKEOVER_TIMEOUT: Span = Span::from_millis(5_000);
+
+/// Requests in progress then have this long to finish.
+const DRAIN_TIMEOUT: Span = Span::from_millis(1_000);
+
+/// The progress of a worker's shutdown.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
+pub struct Shutdown {
+    leave: Option<Leave>,
+    halt: Option<Halt>,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
+enum Halt {
+    /// New requests are refused. The worker reports once that all others are answered.
+    Quiescing { is_reported: bool },
+    /// The store is syncing everything that it was given.
+    Flushing,
+    /// The disk is getting its final age.
+    FinalAge,
+    /// The worker ignores all inputs.
+    Ended,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+struct Leave {
+    started: Time,
+    /// The lowest number of memberships since the start.
+    memberships: usize,
+    /// When that number last fell, or a resync to a successor was last in progress.
+    last_progress: Time,
+    last_request: Option<Time>,
+    /// The metaserver has confirmed that no configuration names this server, now or later.
+    is_released: bool,
+    is_delay_reported: bool,
+    is_done: bool,
+}
+
+impl Shutdown {
+    pub fn has_started(&self) -> bool {
+        self.leave.is_some() || self.halt.is_some()
+    }
+
+    /// Whether new requests are refused.
+    pub fn is_halting(&self) -> bool {
+        self.halt.is_some()
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.halt == Some(Halt::Ended)
+    }
+
+    pub fn start_leaving(&mut self, now: Time) {
+        self.leave.get_or_insert(Leave {
+            started: now,
+            memberships: usize::MAX,
+            last_progress: now,
+            last_request: None,
+            is_released: false,
+            is_delay_reported: false,
+            is_done: false,
+        });
+    }
+
+    pub fn on_released(&mut self) {
+        if let Some(leave) = &mut self.leave {
+            leave.is_released = true;
+        }
+    }
+
+    /// Starts or restarts quiescing. Returns false if the halt is already past that step.
+    fn start_quiescing(&mut self) -> bool {
+        let may_start = matches!(self.halt, None | Some(Halt::Quiescing { .. }));
+        if may_start {
+            self.halt = Some(Halt::Quiescing { is_reported: false });
+        }
+        may_start
+    }
+
+    /// Reports once to the metaserver that a quiescing worker has answered all requests.
+    pub fn report_quiesced(
+        &mut self,
+        replicas: &Replicas,
+        meta: &MetaLink,
+        effects: &mut Vec<WorkerEffect>,
+    ) {
+        let is_due = self.halt == Some(Halt::Quiescing { is_reported: false });
+        if is_due && meta.is_up() && replicas.are_drained() {
+            self.halt = Some(Halt::Quiescing { is_reported: true });
+            effects.push(WorkerEffect::SendMeta { message: ToMeta::Quiet });
+        }
+    }
+
+    /// Syncs the store, and then ends the worker.
+    pub fn halt(&mut self, effects: &mut Vec<WorkerEffect>) {
+        if !matches!(self.halt, Some(Halt::Flushing | Halt::FinalAge)) {
+            self.halt = Some(Halt::Flushing);
+            effects.push(StoreEffect::Settle.into());
+        }
+    }
+
+    /// Everything that the store was given is durable, whether or not it was acknowledged.
+    pub fn on_flushed(
+        &mut self,
+        now: Time,
+        storage: &mut StorageReports,
+        meta: &MetaLink,
+        effects: &mut Vec<WorkerEffect>,
+    ) {
+        if self.halt != Some(Halt::Flushing) {
+            return;
+        }
+        self.halt = Some(Halt::FinalAge);
+        if !storage.request_final_age(now, effects) {
+            self.end(meta, effects);
+        }
+    }
+
+    /// Every age that this worker requested is durable.
+    pub fn on_age_durable(&mut self, meta: &MetaLink, effects: &mut Vec<WorkerEffect>) {
+        if self.halt == Some(Halt::FinalAge) {
+            self.end(meta, effects);
+        }
+    }
+
+    fn end(&mut self, meta: &MetaLink, effects: &mut Vec<WorkerEffect>) {
+        self.halt = Some(Halt::Ended);
+        meta.send_if_up(ToMeta::Halted, effects);
+        if self.leave.is_some() {
+            // Only this server is stopping, so the metaserver must learn that its process exits.
+            meta.send_if_up(ToMeta::Left, effects);
+        }
+        effects.push(WorkerEffect::MayExit);
+    }
+}
+
+impl Leave {
+    /// The key sets that may still depend on this server. A learner can be a member without knowing
+    /// it yet, so it counts until the metaserver has released the server.
+    fn remaining_sets(&self, replicas: &Replicas) -> Vec<KeySet> {
+        let remains = |it: &&Replica| it.is_member() || (it.is_learner() && !self.is_released);
+        replicas.iter().filter(remains).map(Replica::set).collect()
+    }
+
+    /// Repeats the request to leave, and tracks whether other servers are taking over.
+    fn retry(
+        &mut self,
+        now: Time,
+        timing: &Timing,
+        replicas: &Replicas,
+        meta: &MetaLink,
+        effects: &mut Vec<WorkerEffect>,
+    ) {
+        if meta.is_up() && self.last_request.is_none_or(|at| now.since(at) >= timing.retry) {
+            self.last_request = Some(now);
+            effects.push(WorkerEffect::SendMeta { message: ToMeta::Leaving });
+        }
+        // A learner of this server is about to take over. Resyncs to this server are not progress:
+        // other servers that are stopping too may start and abort them.
+        let memberships = replicas.iter().filter(|it| it.is_member()).count();
+        if memberships < self.memberships || replicas.iter().any(Replica::is_resyncing_learner) {
+            self.memberships = self.memberships.min(memberships);
+            self.last_progress = now;
+        }
+    }
+}
+
+impl Worker {
+    /// Refuses queued and new requests.
+    pub(super) fn quiesce(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
+        if self.shutdown.start_quiescing() {
+            self.for_each_replica(now, effects, Replica::refuse_queued);
+            self.shutdown.report_quiesced(&self.replicas, &self.meta, effects);
+        }
+    }
+
+    /// Takes the next step if this server is leaving.
+    pub(super) fn continue_leaving(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
+        let Some(leave) = &mut self.shutdown.leave else { return };
+        let sets = leave.remaining_sets(&self.replicas);
+        if sets.is_empty() {
+            if !std::mem::replace(&mut leave.is_done, true) {
+                if self.me.is_some() {
+                    self.meta.send_if_up(ToMeta::Left, effects);
+                }
+                effects.push(WorkerEffect::MayExit);
+            }
+            return;
+        }
+        leave.retry(now, &self.timing, &self.replicas, &self.meta, effects);
+        if !leave.is_delay_reported && now.since(leave.started) >= self.timing.stop {
+            leave.is_delay_reported = true;
+            effects.push(WorkerEffect::HeldUp { sets });
+        }
+        let (stalled, memberships) = (now.since(leave.last_progress), leave.memberships);
+        if self.storage.disk().is_none() || stalled < TAKEOVER_TIMEOUT {
+            return;
+        }
+        if !self.shutdown.is_halting() {
+            effects.push(WorkerEffect::Note { note: Note::Kept { sets: memberships } });
+            self.quiesce(now, effects);
+        }
+        if stalled >= TAKEOVER_TIMEOUT + DRAIN_TIMEOUT || self.replicas.are_drained() {
+            self.shutdown.halt(effects);
+        }
+    }
+}

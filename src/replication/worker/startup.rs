@@ -1,0 +1,76 @@
+//! Startup: the registration of the process, and the data that it found on disk (rules 10, 11).
+
+use std::collections::BTreeSet;
+
+use tandem_protocol::message::{Disk, Registration, StoredSet, ToMeta};
+use tandem_protocol::types::{Incarnation, KeySet, Member, ServerId};
+
+use crate::recovered_replica::RecoveredReplica;
+
+/// The state of a worker before registration, and the facts about its start that it reports later.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct Startup {
+    /// Sent on every new control link until it is answered. Only worker 0 has one.
+    registration: Option<Registration>,
+    /// Sent with the registration.
+    stored: Vec<StoredSet>,
+    /// The recovered replicas, until the process is registered.
+    recovered: Vec<RecoveredReplica>,
+    /// The previous incarnation, and the Unix time in seconds of its last write to the disk.
+    previous: Option<(Incarnation, i64)>,
+    /// The key sets of which the previous incarnation was a member.
+    previous_sets: BTreeSet<KeySet>,
+    process_id: u32,
+}
+
+impl Startup {
+    pub fn new(
+        recovered: Vec<RecoveredReplica>,
+        stored: Vec<StoredSet>,
+        previous: Option<(Incarnation, i64)>,
+    ) -> Startup {
+        let previous_sets = BTreeSet::new();
+        Startup { registration: None, stored, recovered, previous, previous_sets, process_id: 0 }
+    }
+
+    /// Makes this worker responsible for registering the process.
+    pub fn register_with(&mut self, registration: Registration) {
+        self.process_id = registration.process;
+        self.registration = Some(registration);
+    }
+
+    /// The message that registers the process, while its registration is unanswered.
+    pub fn registration(&self, disk: Option<Disk>) -> Option<ToMeta> {
+        let registration = self.registration.clone()?;
+        Some(match disk {
+            Some(disk) => ToMeta::EnrollWith { registration, disk, sets: self.stored.clone() },
+            None => ToMeta::Register(registration),
+        })
+    }
+
+    /// Ends the startup of `server`, and returns its recovered replicas.
+    pub fn finish(&mut self, server: ServerId) -> Vec<RecoveredReplica> {
+        self.registration = None;
+        self.stored = Vec::new();
+        if let Some((incarnation, _)) = self.previous {
+            let was_member = |replica: &&RecoveredReplica| {
+                let configuration = replica.persistent_state.configuration.as_ref();
+                configuration.is_some_and(|it| it.contains(Member { server, incarnation }))
+            };
+            self.previous_sets =
+                self.recovered.iter().filter(was_member).map(|it| it.set).collect();
+        }
+        std::mem::take(&mut self.recovered)
+    }
+
+    /// The process id that this worker registered, or 0 if another worker registered the process.
+    pub fn process_id(&self) -> u32 {
+        self.process_id
+    }
+
+    /// The Unix time in seconds of the last write to the recovered replica of `set`. It is known
+    /// only if the previous incarnation was a member: other replicas may be older than the disk.
+    pub fn last_write(&self, set: KeySet) -> Option<i64> {
+        self.previous.filter(|_| self.previous_sets.contains(&set)).map(|(_, time)| time)
+    }
+}

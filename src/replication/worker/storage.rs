@@ -1,0 +1,153 @@
+//! Reports about this server's storage: free space, replica sizes and the disk's age.
+//!
+//! The **age** is a counter that grows while the disk is written to (rules 10 and 11). The
+//! metaserver stores the highest age that a server has reported, so it can detect a disk that was
+//! rolled back to a snapshot. An age does not cover later writes, so a planned stop takes a final
+//! one.
+//!
+//! A replica's size is reported when it changes, in each new epoch, and on each new link (rule 36).
+//! The metaserver therefore has the current primary's figures, and an idle worker sends nothing.
+
+use std::collections::BTreeMap;
+
+use tandem_protocol::message::{Disk, ToMeta};
+use tandem_protocol::space::{DataSize, Level, Space};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{Age, Epoch, KeySet, WorkerId};
+
+use super::replicas::Replicas;
+use crate::effect::WorkerEffect;
+use crate::links::MetaLink;
+
+/// How often the age advances while the disk is written to.
+const AGE_INTERVAL: Span = Span::from_millis(1_000);
+
+/// The last size of each member replica, and the epoch in which it was measured.
+type Sizes = BTreeMap<KeySet, (Epoch, DataSize)>;
+
+/// The storage measurements of one worker.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct StorageReports {
+    /// Only worker 0 reports the server's space and age. Over several links, an older age could
+    /// arrive after a newer one, which would look like a rollback.
+    reports_for_server: bool,
+    /// `None` if space is not measured.
+    space: Option<Space>,
+    sizes: Sizes,
+    /// `None` with the in-memory engine.
+    age: Option<DiskAge>,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+struct DiskAge {
+    disk: Disk,
+    /// The disk may have been written to since the last request.
+    is_stale: bool,
+    last_request: Time,
+    requests_in_flight: u32,
+}
+
+impl DiskAge {
+    fn request(&mut self, now: Time, last: bool, effects: &mut Vec<WorkerEffect>) {
+        self.is_stale = false;
+        self.last_request = now;
+        self.requests_in_flight += 1;
+        effects.push(WorkerEffect::GrowOlder { last });
+    }
+}
+
+impl StorageReports {
+    pub fn new(worker: WorkerId, disk: Option<Disk>) -> StorageReports {
+        let age = disk.map(|disk| DiskAge {
+            disk,
+            is_stale: false,
+            last_request: Time(0),
+            requests_in_flight: 0,
+        });
+        let reports_for_server = worker == WorkerId(0);
+        StorageReports { reports_for_server, space: None, sizes: Sizes::new(), age }
+    }
+
+    pub fn disk(&self) -> Option<Disk> {
+        self.age.as_ref().map(|it| it.disk)
+    }
+
+    pub fn level(&self) -> Option<Level> {
+        self.space.map(|space| space.level)
+    }
+
+    /// Sends all measurements, on a new control link.
+    pub fn report_all(&self, meta: &MetaLink, effects: &mut Vec<WorkerEffect>) {
+        self.report_space(meta, effects);
+        self.report_sizes(&Sizes::new(), meta, effects);
+        self.report_age(meta, effects);
+    }
+
+    pub fn set_space(&mut self, space: Space) {
+        self.space = Some(space);
+    }
+
+    pub fn report_space(&self, meta: &MetaLink, effects: &mut Vec<WorkerEffect>) {
+        if let Some(space) = self.space.filter(|_| self.reports_for_server) {
+            meta.send_if_up(ToMeta::Space(space), effects);
+        }
+    }
+
+    /// Records the sizes that the engine measured, and reports those that changed.
+    pub fn on_sizes(
+        &mut self,
+        sizes: Vec<(KeySet, DataSize)>,
+        replicas: &Replicas,
+        meta: &MetaLink,
+        effects: &mut Vec<WorkerEffect>,
+    ) {
+        let of_member = |(set, size)| {
+            // A learner has only part of the data.
+            let replica = replicas.get(set).filter(|it| it.is_primary() || it.is_secondary())?;
+            Some((set, (replica.epoch(), size)))
+        };
+        let measured = sizes.into_iter().filter_map(of_member).collect();
+        let reported = std::mem::replace(&mut self.sizes, measured);
+        self.report_sizes(&reported, meta, effects);
+    }
+
+    fn report_sizes(&self, reported: &Sizes, meta: &MetaLink, effects: &mut Vec<WorkerEffect>) {
+        let changed = self.sizes.iter().filter(|&(set, size)| reported.get(set) != Some(size));
+        let changed: Vec<_> = changed.map(|(&set, &(_, size))| (set, size)).collect();
+        if !changed.is_empty() {
+            meta.send_if_up(ToMeta::SetSizes(changed), effects);
+        }
+    }
+
+    /// Requests a new age at most once per `AGE_INTERVAL`, and only after writes.
+    pub fn advance_age_if_due(&mut self, now: Time, wrote: bool, effects: &mut Vec<WorkerEffect>) {
+        let Some(age) = &mut self.age else { return };
+        age.is_stale |= wrote;
+        let is_due = age.requests_in_flight == 0 && now.since(age.last_request) >= AGE_INTERVAL;
+        if age.is_stale && is_due {
+            age.request(now, false, effects);
+        }
+    }
+
+    /// Requests the age that covers all writes of this worker. Returns false if there is no disk.
+    pub fn request_final_age(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) -> bool {
+        let Some(age) = &mut self.age else { return false };
+        age.request(now, true, effects);
+        true
+    }
+
+    /// A new age is durable; another worker may have requested it. Returns whether all of this
+    /// worker's requests have completed.
+    pub fn on_aged(&mut self, new: Age, was_requested: bool) -> bool {
+        let Some(age) = &mut self.age else { return false };
+        age.disk.age = age.disk.age.max(new);
+        age.requests_in_flight -= u32::from(was_requested);
+        age.requests_in_flight == 0
+    }
+
+    pub fn report_age(&self, meta: &MetaLink, effects: &mut Vec<WorkerEffect>) {
+        if let Some(disk) = self.disk().filter(|_| self.reports_for_server) {
+            meta.send_if_up(ToMeta::Aged { age: disk.age }, effects);
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Goal: with primary-only acknowledgement, a write is answered once the primary has it, and its
+//! later status is reported correctly.
+//! Method: one primary. The test controls the secondary's acknowledgements.
+
+use tandem_protocol::message::{Action, Expect, KeyRules, OnPending, Only, Update, WriteStatus};
+use tandem_protocol::types::Position;
+
+use super::*;
+
+/// The position in the reply to a write, if there is a reply.
+fn written(stage: &Stage, request: u64) -> Option<Position> {
+    match stage.answer(request) {
+        Some(&Reply::Written { position, .. }) => Some(position),
+        _ => None,
+    }
+}
+
+fn get(stage: &mut Stage) -> Option<Reply> {
+    let read = stage.request(Command::Get { key: Bytes::from_static(b"k") });
+    stage.answer(read).cloned()
+}
+
+#[test]
+fn a_write_is_acknowledged_before_the_secondaries_have_it() {
+    let mut stage = open_primary(Limits::default());
+    let (early, usual) = (stage.put_early("1"), stage.put("2"));
+    let position = written(&stage, early).expect("the own log has it");
+    assert_eq!((position.op, written(&stage, usual)), (Op(1), None));
+    let read = get(&mut stage);
+    let Some(Reply::Found { value, revision, .. }) = read else { panic!("{read:?}") };
+    assert_eq!((&value[..], revision), (&b"1"[..], position.revision()), "op 2 is not answered");
+    assert_eq!(stage.worker.fate(stage.now, SET, position), Some(WriteStatus::Pending));
+    let ack = stage.ack(1, 2);
+    stage.peer(10, ack);
+    assert_eq!(written(&stage, usual).map(|it| it.op), Some(Op(2)));
+    assert_eq!(stage.worker.fate(stage.now, SET, position), Some(WriteStatus::Kept));
+}
+
+#[test]
+fn the_acknowledgement_waits_for_the_primarys_log() {
+    let mut stage = open_primary(Limits::default());
+    stage.hangs = true;
+    let early = stage.put_early("1");
+    assert_eq!(written(&stage, early), None);
+    stage.input(WorkerInput::Appended { set: SET, through: Op(1) });
+    assert!(written(&stage, early).is_some());
+}
+
+#[test]
+fn a_primary_without_leases_acknowledges_nothing() {
+    let mut stage = open_primary(Limits::default());
+    stage.now += Timing::default().lease;
+    let early = stage.put_early("1");
+    assert_eq!(written(&stage, early), None);
+    let ack = stage.ack(1, 1);
+    stage.peer(10, ack);
+    assert!(written(&stage, early).is_some(), "all copies have it");
+}
+
+#[test]
+fn a_failover_loses_a_bounded_number_of_writes() {
+    let mut stage = open_primary(Limits::default());
+    let writes: Vec<u64> = (0..200).map(|_| stage.put_early("1")).collect();
+    let answered = writes.iter().filter(|&&it| written(&stage, it).is_some()).count();
+    assert_eq!(answered, Limits::default().early_ops_max);
+}
+
+#[test]
+fn a_later_primary_reports_which_writes_are_lost() {
+    let mut stage = successor_with_a_write();
+    let ack = stage.ack(2, 1);
+    stage.peer(30, ack);
+    let fate = |stage: &Stage, op| {
+        let write = Position { loss_epoch: LossEpoch(0), epoch: Epoch(1), op: Op(op) };
+        stage.worker.fate(stage.now, SET, write)
+    };
+    assert_eq!(
+        (fate(&stage, 1), fate(&stage, 2)),
+        (Some(WriteStatus::Kept), Some(WriteStatus::Lost))
+    );
+    // A no-op entry has its op now.
+    stage.put("other");
+    assert_eq!(fate(&stage, 2), Some(WriteStatus::Lost));
+}
+
+#[test]
+fn a_later_primary_does_not_reuse_the_revision_of_a_lost_write() {
+    let skipped = Limits::default().early_ops_max as u64;
+    let mut stage = successor_with_a_write();
+    let ack = stage.ack(2, 1);
+    stage.peer(30, ack);
+    let (first, second) = (stage.put("first"), stage.put("second"));
+    let ack = stage.ack(2, skipped + 3);
+    stage.peer(30, ack);
+    let ops = [first, second].map(|it| written(&stage, it).map(|it| it.op.0));
+    assert_eq!(ops, [Some(skipped + 2), Some(skipped + 3)]);
+}
+
+#[test]
+fn a_rule_does_not_apply_to_conditional_writes() {
+    let rules = KeyRules(vec![(Bytes::new(), Some(OnPending::Wait))]);
+    let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"v"));
+    let is_early = |command| rules.early(&command).is_some();
+    let update = |only| {
+        let update = Update { only, action: Action::Append };
+        is_early(Command::update(key.clone(), update, value.clone()))
+    };
+    assert!(update(Only::Always));
+    assert!(is_early(Command::Put { key: key.clone(), value: value.clone() }));
+    for only in [Only::Absent, Only::Present, Only::Revision(Default::default())] {
+        assert!(!update(only));
+    }
+    let lock = Command::CasWithTtl { key, expect: Expect::Absent, value, ttl_ms: 1 };
+    assert!(!is_early(lock));
+}
+
+#[test]
+fn a_write_behind_a_pending_one_waits_or_is_refused() {
+    let refused = Reply::Refused(Refusal::PreviousWriteUnreplicated);
+    for (on_pending, answer, ops) in
+        [(OnPending::Wait, None, 2), (OnPending::Refuse, Some(&refused), 1)]
+    {
+        let mut stage = open_primary(Limits::default());
+        stage.rule_all_keys(on_pending);
+        let (first, second) = (stage.put_early("1"), stage.put_early("2"));
+        assert!(written(&stage, first).is_some());
+        assert_eq!(stage.answer(second), answer);
+        let ack = stage.ack(1, ops);
+        stage.peer(10, ack);
+        let third = stage.put_early("3");
+        assert!(stage.answer(second).is_some() && written(&stage, third).is_some());
+    }
+}

@@ -1,0 +1,74 @@
+//! Goal: a full write window is shared fairly among key sets.
+//! Method: a primary of two key sets, one with many writes that fill the window, and one with a
+//! single write. The secondary acknowledges one write at a time.
+
+use tandem_protocol::placement;
+use tandem_protocol::types::KeySet;
+use tandem_protocol::view::{SetEntry, Update};
+
+use super::*;
+
+const SETS: [KeySet; 2] = [KeySet(0), KeySet(1)];
+
+/// A primary of both key sets, whose secondary has link 10.
+fn primary_of_two() -> Stage {
+    let mut stage = Stage::new(Limits::default());
+    let view = View::unborn(ClusterId([1; 16]), 2);
+    let start = Start::Attached { member: member(1), cluster: ClusterId([1; 16]), view };
+    let settings = WorkerSettings {
+        worker: WorkerId(0),
+        workers: 1,
+        timing: Timing::default(),
+        limits: Limits::default(),
+        start,
+        recovered_replica: Vec::new(),
+        disk: None,
+        stored: Vec::new(),
+        written: None,
+    };
+    stage.worker = Worker::new(settings, stage.now);
+    stage.input(WorkerInput::MetaUp);
+    let entry = |set| SetEntry {
+        set,
+        configuration: Some(configuration(1, 1, &[2])),
+        state: SetState::Available,
+    };
+    let update = Update { sets: SETS.map(entry).to_vec(), ..Update::default() };
+    stage.input(WorkerInput::FromMeta(ToServer::Update(update)));
+    stage.up(2, 10);
+    SETS.iter().for_each(|&set| acknowledge(&mut stage, set, 0));
+    stage
+}
+
+fn acknowledge(stage: &mut Stage, set: KeySet, op: u64) {
+    let (epoch, accepted, sent) = (Epoch(1), Op(op), stage.now);
+    stage.peer(10, PeerMessage::Ack { set, epoch, accepted, sent });
+    stage.settle();
+}
+
+/// A write so large that two of them fill the initial window.
+fn put(stage: &mut Stage, set: KeySet) {
+    let keys = (stage.requests * 100..).map(|number| Bytes::from(format!("key {number}")));
+    let key = keys.into_iter().find(|key| placement::key_set(key, 2) == set);
+    let (key, value) = (key.expect("one of many"), Bytes::from(vec![0; 600 << 10]));
+    stage.request(Command::Put { key, value });
+}
+
+fn prepared(stage: &Stage, set: KeySet) -> u64 {
+    stage.worker.replica(set).map_or(0, |it| it.log().prepared().0)
+}
+
+#[test]
+fn a_busy_key_set_does_not_starve_the_others() {
+    let mut stage = primary_of_two();
+    (0..9).for_each(|_| put(&mut stage, SETS[0]));
+    put(&mut stage, SETS[1]);
+    assert_eq!(SETS.map(|set| prepared(&stage, set)), [2, 0], "there is room for two");
+    acknowledge(&mut stage, SETS[0], 1);
+    acknowledge(&mut stage, SETS[0], 2);
+    assert_eq!(prepared(&stage, SETS[1]), 1, "it has its turn");
+    for op in 3..=9 {
+        acknowledge(&mut stage, SETS[0], op);
+    }
+    assert_eq!(prepared(&stage, SETS[0]), 9, "and the other has the rest");
+}
