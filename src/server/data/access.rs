@@ -1,8 +1,8 @@
-//! Keeps clients to what `[access]` allows them (rule 25).
+//! Enforces `[access]`: permissions, rate limits and quotas (rule 25).
 //!
-//! The metaserver tells the rules to worker 0, and all workers share them. A connection looks at
-//! its client's entry again once the rules have changed. Connections of clients that may do less
-//! than before are closed, so that nothing goes on that began under the old rules.
+//! The metaserver sends the rules to worker 0, and all workers share them. A connection caches its
+//! client's entry until the rules change. The connections of a client that loses a permission are
+//! closed, which ends the requests and watches that started under the old rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
@@ -16,40 +16,40 @@ use tandem_protocol::message::{Access, Grant, KeyRules, Refusal, Request};
 use tandem_protocol::time::{Span, Time};
 use tokio::sync::watch;
 
-use super::worker::Driver;
+use super::thread::Driver;
 
-/// A client may use at once what it may use in this time.
-const AHEAD: Span = Span::from_millis(1_000);
+/// A client may use this much of its rate in one burst.
+const BURST: Span = Span::from_millis(1_000);
 
-/// The rules that count now, for all workers of a server.
+/// The current rules, shared by all workers of a server.
 #[derive(Default)]
-pub struct Gate(watch::Sender<Arc<Rules>>);
+pub struct AccessControl(watch::Sender<Arc<Rules>>);
 
-/// The rules, and what each client with a limit has used.
+/// The rules, and the rate limiters of each client.
 #[derive(Default)]
 pub struct Rules {
     pub access: Access,
-    /// `[[keys]]`; none while an older metaserver sends them to each worker itself.
+    /// `[[keys]]`. `None` under an older metaserver, which sends them to each worker directly.
     pub keys: Option<KeyRules>,
-    /// The entries that have stored all that they may.
+    /// The clients that have reached their storage quota.
     over_quota: BTreeSet<String>,
-    used: Arc<Mutex<BTreeMap<String, Arc<Used>>>>,
+    used: Arc<Mutex<BTreeMap<String, Arc<RateLimits>>>>,
 }
 
-/// What a client has used at this server.
+/// One client's rate limiters at this server.
 #[derive(Default)]
-struct Used {
-    requests: Meter,
-    bytes: Meter,
+struct RateLimits {
+    requests: RateLimiter,
+    bytes: RateLimiter,
 }
 
-/// A rate limit that allows a burst of `AHEAD`.
+/// A rate limit that allows a burst of `BURST`.
 #[derive(Default)]
-struct Meter(TokenBucket);
+struct RateLimiter(TokenBucket);
 
-impl Meter {
+impl RateLimiter {
     fn is_over(&self, now: Time) -> bool {
-        self.0.backlog(now) > AHEAD
+        self.0.backlog(now) > BURST
     }
 
     fn add(&self, now: Time, amount: u64, per_second: u32) {
@@ -57,8 +57,8 @@ impl Meter {
     }
 }
 
-impl Gate {
-    /// Replaces the rules. Rate limits start over only if `access` has changed.
+impl AccessControl {
+    /// Replaces the rules. The rate limiters are reset only if `access` has changed.
     pub fn set(&self, access: Access, keys: Option<KeyRules>) {
         self.0.send_if_modified(|rules| {
             if rules.access == access && rules.keys == keys {
@@ -71,7 +71,7 @@ impl Gate {
         });
     }
 
-    /// Takes the entries that may store nothing more.
+    /// Sets the clients that have reached their storage quota.
     pub fn set_over_quota(&self, over_quota: BTreeSet<String>) {
         self.0.send_if_modified(|rules| {
             if rules.over_quota == over_quota {
@@ -83,50 +83,49 @@ impl Gate {
         });
     }
 
-    /// The rules, as they change.
+    /// Subscribes to changes of the rules.
     pub fn subscribe(&self) -> watch::Receiver<Arc<Rules>> {
         self.0.subscribe()
     }
 
-    /// What lets a client's requests in.
-    pub fn pass(&self, party: &Identity) -> Pass {
+    /// Creates the authorizer for a connection of `party`.
+    pub fn authorizer(&self, party: &Identity) -> Authorizer {
         let mut rules = self.0.subscribe();
         rules.mark_changed();
         let name = (party.role == PartyRole::Client).then(|| party.id.clone());
-        Pass {
+        Authorizer {
             rules,
             name,
             grant: None,
             is_over_quota: false,
             used: Arc::default(),
             sent: 0,
-            is_told: false,
+            is_refusal_logged: false,
         }
     }
 }
 
-/// Judges the requests of one connection.
-pub struct Pass {
+/// Authorizes the requests of one connection.
+pub struct Authorizer {
     rules: watch::Receiver<Arc<Rules>>,
-    /// None for an administrator, who may do everything.
+    /// `None` for an administrator, who has all permissions.
     name: Option<String>,
     grant: Option<Grant>,
     is_over_quota: bool,
-    used: Arc<Used>,
-    /// What the connection had sent at the last request.
+    used: Arc<RateLimits>,
+    /// The bytes that the connection had sent at the last request.
     sent: u64,
-    /// A refusal was logged.
-    is_told: bool,
+    is_refusal_logged: bool,
 }
 
-impl Pass {
+impl Authorizer {
     /// # Errors
-    /// The client may not do that, or does too much.
-    pub fn judge(&mut self, connection: &Connection, request: &Request) -> Result<(), Refusal> {
+    /// The client lacks the permission, or exceeds its rate limit or quota.
+    pub fn check(&mut self, connection: &Connection, request: &Request) -> Result<(), Refusal> {
         self.refresh();
         let Some(grant) = &self.grant else { return Ok(()) };
         if !grant.allows(&request.command) {
-            if !std::mem::replace(&mut self.is_told, true) {
+            if !std::mem::replace(&mut self.is_refusal_logged, true) {
                 let client = self.name.as_deref().unwrap_or_default();
                 let operation = request.command.name();
                 // Never log the key: it may be a secret, and logs go into debug bundles.
@@ -144,13 +143,13 @@ impl Pass {
         if self.used.requests.is_over(now) || self.used.bytes.is_over(now) {
             return Err(Refusal::Busy);
         }
-        if let Some(a_second) = grant.requests {
-            self.used.requests.add(now, 1, a_second);
+        if let Some(per_second) = grant.requests {
+            self.used.requests.add(now, 1, per_second);
         }
-        if let Some(a_second) = grant.bytes {
+        if let Some(per_second) = grant.bytes {
             let sent = connection.sent_bytes();
             let answers = sent - std::mem::replace(&mut self.sent, sent);
-            self.used.bytes.add(now, request.command.bytes() as u64 + answers, a_second);
+            self.used.bytes.add(now, request.command.bytes() as u64 + answers, per_second);
         }
         Ok(())
     }
@@ -178,25 +177,25 @@ impl Pass {
             Some(Grant { requests: None, bytes: None, .. }) | None => Arc::default(),
             Some(_) => used.entry(name.clone()).or_default().clone(),
         };
-        self.is_told = false;
+        self.is_refusal_logged = false;
     }
 }
 
-/// Closes connections of clients that may do less than before, whenever the rules change.
-pub async fn watch(driver: Driver, gate: Arc<Gate>) {
-    let mut rules = gate.subscribe();
+/// Closes the connections of clients that lose a permission when the rules change.
+pub async fn watch(driver: Driver, access: Arc<AccessControl>) {
+    let mut rules = access.subscribe();
     let mut before = rules.borrow_and_update().clone();
     while rules.changed().await.is_ok() {
         let now = rules.borrow_and_update().clone();
         let grant = |rules: &Rules, party: &Identity| {
             rules.access.of(&party.id).unwrap_or_else(Grant::everything)
         };
-        let closed = driver.with(|_, shell| {
+        let closed = driver.with(|_, runtime| {
             let is_over = |it: &&Connection| {
                 it.party().role == PartyRole::Client
                     && grant(&now, it.party()).takes_from(&grant(&before, it.party()))
             };
-            let over: Vec<Connection> = shell.clients.values().filter(is_over).cloned().collect();
+            let over: Vec<Connection> = runtime.clients.values().filter(is_over).cloned().collect();
             over.iter().for_each(|it| it.close(CloseReason::Done));
             over.len()
         });
@@ -207,39 +206,42 @@ pub async fn watch(driver: Driver, gate: Arc<Gate>) {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a client uses what it is allowed on average, whatever the size of a request. Method: a
-    //! meter on a clock by hand.
+    //! Goal: a client gets its configured average rate, whatever the size of its requests.
+    //! Method: a rate limiter with a manually advanced clock.
 
     use super::*;
 
     #[test]
-    fn a_meter_allows_its_rate() {
-        let meter = Meter::default();
+    fn a_rate_limiter_allows_its_rate() {
+        let limiter = RateLimiter::default();
         let mut used = 0;
         for now in (0..10_000).map(|it| Time(it * 1_000_000 + 1)) {
-            if !meter.is_over(now) {
-                meter.add(now, 7, 1_000);
+            if !limiter.is_over(now) {
+                limiter.add(now, 7, 1_000);
                 used += 7;
             }
         }
-        // Ten seconds, and the second that it may be ahead.
+        // Ten seconds, plus one second of burst.
         assert!((10_990..=11_010).contains(&used), "{used}");
     }
 
     /// The requests that pass at `ms`, at a rate of 100 a second.
-    fn burst(meter: &Meter, ms: u64) -> usize {
+    fn burst(limiter: &RateLimiter, ms: u64) -> usize {
         let now = Time(0) + Span::from_millis(ms);
-        (0..1_000).take_while(|_| !meter.is_over(now)).inspect(|_| meter.add(now, 1, 100)).count()
+        (0..1_000)
+            .take_while(|_| !limiter.is_over(now))
+            .inspect(|_| limiter.add(now, 1, 100))
+            .count()
     }
 
     #[test]
     fn a_burst_is_limited_to_one_second_of_the_rate() {
-        let meter = Meter::default();
+        let limiter = RateLimiter::default();
         // The request that crosses the limit still passes.
-        assert_eq!(burst(&meter, 0), 101);
-        assert_eq!(burst(&meter, 9), 0);
-        assert_eq!(burst(&meter, 10), 1);
-        assert_eq!(burst(&meter, 510), 50);
-        assert_eq!(burst(&meter, 3_600_000), 101, "idle time earns no further credit");
+        assert_eq!(burst(&limiter, 0), 101);
+        assert_eq!(burst(&limiter, 9), 0);
+        assert_eq!(burst(&limiter, 10), 1);
+        assert_eq!(burst(&limiter, 510), 50);
+        assert_eq!(burst(&limiter, 3_600_000), 101, "idle time earns no further credit");
     }
 }

@@ -22,8 +22,8 @@ impl FailoverWaiters {
         FailoverWaiters { latest: first.version, waiting: BTreeMap::new() }
     }
 
-    /// Holds a poll of a client that knows the view `known`. False if the client may have missed a
-    /// failover already, and has to be answered now.
+    /// Holds the poll of a client that knows the view `known`. Returns false if the client may
+    /// already have missed a failover, and must be answered now.
     pub fn hold(&mut self, link: LinkId, request: u64, known: ViewVersion) -> bool {
         let is_current = known >= self.latest;
         if is_current {

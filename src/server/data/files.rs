@@ -1,6 +1,6 @@
-//! Open files: how many a server needs, and how its workers share the limit of the process.
+//! Divides the process's limit on open files among its workers.
 //!
-//! Connections need no files of their own: all connections of a worker share its socket.
+//! Connections need no file descriptors: all connections of a worker share its UDP socket.
 
 use anyhow::{Result, bail};
 use tandem_protocol::types::ServerId;
@@ -8,13 +8,12 @@ use tandem_protocol::types::ServerId;
 /// Files of the process: standard streams, the state directory, libraries, measurements.
 const PROCESS: usize = 64;
 
-/// Files of a worker beside the tables that its store keeps open: socket, runtime, log, a
-/// checkpoint, and a merge, which reads all runs of the first level at once
-/// (`store/durable/merges`).
+/// Files of a worker besides its store's open tables: the socket, the runtime, the log, a
+/// checkpoint, and a compaction, which reads all runs of the first level at once.
 const WORKER: usize = 96;
 
-/// The most and the fewest tables that a store keeps open. More are of no use. With fewer, the
-/// store opens a table for nearly every read.
+/// The bounds on the tables that a store keeps open. More bring no benefit. With fewer, the store
+/// opens a table for nearly every read.
 const TABLES_MAX: usize = 900;
 const TABLES_MIN: usize = 16;
 

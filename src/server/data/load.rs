@@ -1,4 +1,4 @@
-//! Counts what clients ask of each key set, and tells the metaserver every second (rule 26).
+//! Counts the client load of each key set, and reports it to the metaserver every second (rule 26).
 
 use std::time::Duration;
 
@@ -7,16 +7,16 @@ use tandem_protocol::message::{Load, ToMeta};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::KeySet;
 
-use super::worker::Driver;
+use super::thread::Driver;
 
-const EVERY: Duration = Duration::from_secs(1);
+const INTERVAL: Duration = Duration::from_secs(1);
 
-/// What was asked since the last report, by key set.
-pub struct Counts(Vec<Load>);
+/// The load since the last report, by key set.
+pub struct LoadCounters(Vec<Load>);
 
-impl Counts {
-    pub fn new(key_sets: u16) -> Counts {
-        Counts(vec![Load::default(); key_sets.into()])
+impl LoadCounters {
+    pub fn new(key_sets: u16) -> LoadCounters {
+        LoadCounters(vec![Load::default(); key_sets.into()])
     }
 
     pub fn add(&mut self, set: KeySet, requests: u64, bytes: usize) {
@@ -26,7 +26,7 @@ impl Counts {
         }
     }
 
-    /// The load of each key set that had requests in this time. Counting begins again.
+    /// Returns the load of each key set that had requests during `span`, and resets the counters.
     fn take(&mut self, span: Span) -> Vec<(KeySet, Load)> {
         let rate = |count: u64| count * 1_000 / span.as_millis().max(1);
         let counts = (0..).map(KeySet).zip(self.0.iter_mut().map(std::mem::take));
@@ -37,16 +37,16 @@ impl Counts {
     }
 }
 
-/// Reports, for ever.
+/// Sends the reports, for the life of the worker.
 pub async fn report(driver: Driver) {
     loop {
         driver.until(|machine| !machine.is_idle()).await;
         let begun = clock::now();
-        tokio::time::sleep(EVERY).await;
-        driver.with(|_, shell| {
-            let loads = shell.load.take(clock::now().since(begun));
+        tokio::time::sleep(INTERVAL).await;
+        driver.with(|_, runtime| {
+            let loads = runtime.load.take(clock::now().since(begun));
             if !loads.is_empty() {
-                shell.send_meta(&ToMeta::Load(loads), false);
+                runtime.send_meta(&ToMeta::Load(loads), false);
             }
         });
     }

@@ -9,22 +9,22 @@
 //! process ends once every worker may exit, or at once if the metaserver refuses it.
 
 mod access;
+mod batch;
 mod codec;
+mod context;
 mod failovers;
-mod figures;
 mod files;
 mod links;
 mod load;
-mod plan;
+mod metrics;
 mod quotas;
+mod runtime;
 mod settings;
-mod shell;
 mod sizes;
 mod space;
 pub mod storage;
-mod turn;
+mod thread;
 mod warmup;
-mod worker;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,8 +32,8 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, bail};
 use tokio::sync::mpsc;
 
-use self::plan::Plan;
-pub use self::shell::ANSWERS_BYTES_MAX;
+use self::context::ServerContext;
+pub use self::runtime::ANSWERS_BYTES_MAX;
 use tandem_config::ClusterConfig;
 use tandem_net as net;
 use tandem_os::clock;
@@ -45,24 +45,22 @@ use tandem_protocol::types::{
 };
 use tandem_protocol::view::View;
 
-use crate::metrics;
 use crate::process::notify::Watchdog;
 use crate::process::{
     self, KnownCluster, OwnIdentity, StateDir, StateError, inherited, notify, open_files,
 };
 use crate::{finish_logs, process_config};
 
-/// Sends reports to the main thread.
+/// The channel from the workers to the main thread.
 pub(super) type Reports = mpsc::UnboundedSender<Report>;
 
 /// A message from a worker to the main thread.
 pub(super) enum Report {
-    /// The worker has read what its disk holds. `identity` is the incarnation whose memory that is,
-    /// if any.
+    /// The worker has opened its data. `identity` is the incarnation that wrote the data, if any.
     Recovered {
         worker: WorkerId,
         identity: Option<Incarnation>,
-        /// What the worker holds of each of its key sets.
+        /// The key sets that the worker found.
         stored: Vec<StoredSet>,
     },
     /// Worker 0: the process has its identity.
@@ -81,8 +79,8 @@ pub(super) enum Report {
     MayExit {
         worker: WorkerId,
     },
-    /// The worker asks for a new age of the disk, and waits for it.
-    GrowsOlder {
+    /// The worker requests a new age for the disk, and waits for it.
+    AgeRequested {
         worker: WorkerId,
         /// The worker ends after this age.
         last: bool,
@@ -95,11 +93,11 @@ pub(super) enum Report {
     },
     /// Worker 0 has accepted these cluster settings.
     Settings(Box<VersionedSettings>),
-    /// A signal asks to stop.
-    StopAsked,
-    /// The metaserver asks the process to start over. The program in its place has this version, or
-    /// the restart is refused for this reason.
-    StartOverAsked {
+    /// A signal requests a shutdown.
+    StopRequested,
+    /// The metaserver requests a restart. `version` is that of the installed binary, or the reason
+    /// to refuse the restart.
+    RestartRequested {
         version: Result<String, String>,
     },
     Failed {
@@ -116,19 +114,19 @@ pub fn run(config: &ClusterConfig, id: ServerId) -> Result<()> {
     open_files::raise();
     process::remember_program();
     let (reports, mut inbox) = mpsc::unbounded_channel();
-    let mut main = Main::start(config, id, std::process::id(), &reports, |index, body| {
-        let thread = std::thread::Builder::new().name(format!("worker-{index}"));
-        thread.spawn(move || body.run()).context("cannot start a worker thread")?;
+    let mut main = MainThread::start(config, id, std::process::id(), &reports, |index, thread| {
+        let builder = std::thread::Builder::new().name(format!("worker-{index}"));
+        builder.spawn(move || thread.run()).context("cannot start a worker thread")?;
         Ok(())
     })?;
     watch_signals(reports, main.watchdog.clone())?;
     tracing::info!(server = id.0, process = std::process::id(), "server starts");
     while let Some(report) = inbox.blocking_recv() {
         if main.on_report(report)? {
-            if !main.starts_over {
+            if !main.is_restarting {
                 return Ok(());
             }
-            // Its next process locks the state directory.
+            // The next process must be able to lock the state directory.
             drop(main);
             finish_logs();
             return Err(process::restart_in_place()).context("cannot restart the server");
@@ -150,15 +148,15 @@ pub async fn run_here(
     mut stop: mpsc::UnboundedReceiver<()>,
 ) -> Result<()> {
     let (reports, mut inbox) = mpsc::unbounded_channel();
-    let mut main = Main::start(config, id, process, &reports, |_, body| {
-        tokio::task::spawn_local(body.run_here());
+    let mut main = MainThread::start(config, id, process, &reports, |_, thread| {
+        tokio::task::spawn_local(thread.run_here());
         Ok(())
     })?;
     loop {
         let report = tokio::select! {
             biased;
             Some(report) = inbox.recv() => report,
-            Some(()) = stop.recv() => Report::StopAsked,
+            Some(()) = stop.recv() => Report::StopRequested,
         };
         if main.on_report(report)? {
             return Ok(());
@@ -167,36 +165,36 @@ pub async fn run_here(
 }
 
 /// The state of the main thread.
-struct Main {
+struct MainThread {
     id: ServerId,
     state: StateDir,
     /// The age of the server's disk.
     age: Age,
     workers: Workers,
-    /// The incarnation whose memory each worker has, for the workers that have reported it.
+    /// The incarnation that wrote each worker's data, for the workers that have reported it.
     found: BTreeMap<WorkerId, Option<Incarnation>>,
     inherits: Option<Incarnation>,
-    /// What the workers found of each key set.
+    /// The key sets that the workers found on disk.
     stored: Vec<StoredSet>,
-    /// Workers that may not exit yet.
+    /// The number of workers that are still running.
     waiting: usize,
-    /// Worker 0 has written everything. It gets its last age once all other workers have ended.
-    wants_last_age: bool,
+    /// Worker 0 has flushed its data. It gets its final age once all other workers have ended.
+    wants_final_age: bool,
     stopping: bool,
-    /// A new process follows once this one may end.
-    starts_over: bool,
+    /// The process restarts in place once all workers have ended.
+    is_restarting: bool,
     watchdog: Watchdog,
 }
 
-impl Main {
+impl MainThread {
     /// Locks the state directory, and starts each worker with `start`.
     fn start(
         config: &ClusterConfig,
         id: ServerId,
         process: u32,
         reports: &Reports,
-        start: impl FnMut(usize, worker::Body) -> Result<()>,
-    ) -> Result<Main> {
+        start: impl FnMut(usize, thread::WorkerThread) -> Result<()>,
+    ) -> Result<MainThread> {
         let Some(server) = config.server(id) else {
             let known: Vec<String> =
                 config.servers().iter().map(|it| it.id.0.to_string()).collect();
@@ -207,20 +205,20 @@ impl Main {
                 known.join(", ")
             );
         };
-        let state = plan::lock(server)?;
-        let plan = Arc::new(Plan::new(config, server, &state, process)?);
-        let age = plan.disk.map_or(Age(0), |disk| disk.age);
-        let workers = Workers::start(&plan, reports, start)?;
+        let state = context::lock(server)?;
+        let context = Arc::new(ServerContext::new(config, server, &state, process)?);
+        let age = context.disk.map_or(Age(0), |disk| disk.age);
+        let workers = Workers::start(&context, reports, start)?;
         let (found, waiting) = (BTreeMap::new(), server.workers.len());
-        if let Some(address) = plan.metrics {
-            metrics::start(
+        if let Some(address) = context.metrics_address {
+            crate::metrics::start(
                 address,
                 process_config::metrics_tls(config),
-                figures::Server(plan.clone()),
+                metrics::ServerMetrics(context.clone()),
             );
         }
-        let watchdog = plan.watchdog.clone();
-        Ok(Main {
+        let watchdog = context.watchdog.clone();
+        Ok(MainThread {
             id,
             state,
             age,
@@ -229,21 +227,21 @@ impl Main {
             inherits: None,
             stored: Vec::new(),
             waiting,
-            wants_last_age: false,
+            wants_final_age: false,
             stopping: false,
-            starts_over: false,
+            is_restarting: false,
             watchdog,
         })
     }
 
-    /// Handles a report; true = the process may end.
+    /// Handles a report. Returns true if the process may exit.
     fn on_report(&mut self, report: Report) -> Result<bool> {
         match report {
             Report::Recovered { worker, identity, stored } => {
                 self.found.insert(worker, identity);
                 self.stored.extend(stored);
                 if self.found.len() == self.waiting {
-                    self.inherits = self.past()?;
+                    self.inherits = self.recovered_incarnation()?;
                     let mut stored = std::mem::take(&mut self.stored);
                     stored.sort_unstable_by_key(|it| it.set);
                     self.workers.register(self.inherits, stored);
@@ -260,53 +258,59 @@ impl Main {
                 tracing::info!(%member, %cluster, "registered");
                 notify::status(&format!("serving as {member}"));
                 let inherits = self.inherits;
-                self.workers.attach(&worker::Identified { member, cluster, view, inherits, clock });
+                self.workers.attach(&thread::ProcessIdentity {
+                    member,
+                    cluster,
+                    view,
+                    inherits,
+                    clock,
+                });
             }
             Report::KnowsEpoch { cluster, epoch } => {
                 self.state.store_cluster(KnownCluster { cluster, highest_epoch: epoch })?;
             }
             Report::MayExit { worker } => {
                 tracing::info!(worker = worker.0, "worker stopped serving");
-                // Workers that wait for an identity serve nothing either.
-                self.waiting -= 1 + self.workers.remove_surplus();
-                self.tend_last_age();
+                // Workers that are still waiting for an identity serve nothing either.
+                self.waiting -= 1 + self.workers.cancel_unstarted();
+                self.grant_final_age_if_due();
             }
-            Report::GrowsOlder { worker: WorkerId(0), last: true } => {
-                self.wants_last_age = true;
-                self.tend_last_age();
+            Report::AgeRequested { worker: WorkerId(0), last: true } => {
+                self.wants_final_age = true;
+                self.grant_final_age_if_due();
             }
-            Report::GrowsOlder { worker, .. } => self.grow_older(worker),
+            Report::AgeRequested { worker, .. } => self.advance_age(worker),
             Report::HeldUp { sets } => tracing::warn!(
                 sets = sets.len(),
                 "shutdown delayed: no other replica can take over these key sets; a second signal \
                  forces an immediate exit and may lose their data"
             ),
             Report::Settings(current) => settings::store(&self.state, &current),
-            Report::Deposed { reason } => bail!(deposed(reason)),
-            // It hands over already, and no new process is to follow.
-            Report::StopAsked if self.starts_over => {
-                self.starts_over = false;
+            Report::Deposed { reason } => bail!(refusal_message(reason)),
+            // The handover is already in progress, and the restart is cancelled.
+            Report::StopRequested if self.is_restarting => {
+                self.is_restarting = false;
                 tracing::info!("shutdown requested");
                 notify::stopping();
             }
-            Report::StopAsked if self.stopping => bail!("shutdown forced by a second signal"),
+            Report::StopRequested if self.stopping => bail!("shutdown forced by a second signal"),
             // The process is not registered yet, and a worker may be waiting for disk space.
-            Report::StopAsked if self.found.len() < self.waiting => return Ok(true),
-            Report::StopAsked => {
+            Report::StopRequested if self.found.len() < self.waiting => return Ok(true),
+            Report::StopRequested => {
                 self.stopping = true;
                 tracing::info!("shutdown requested: handing over key sets");
                 notify::stopping();
                 self.workers.stop();
             }
-            Report::StartOverAsked { .. } if self.stopping => {}
-            Report::StartOverAsked { version: Ok(version) } => {
-                // To a service manager, the process goes on.
-                (self.stopping, self.starts_over) = (true, true);
+            Report::RestartRequested { .. } if self.stopping => {}
+            Report::RestartRequested { version: Ok(version) } => {
+                // For the service manager, the process keeps running.
+                (self.stopping, self.is_restarting) = (true, true);
                 tracing::info!(%version, "restart requested: handing over key sets");
                 notify::status("handing over key sets before a restart");
                 self.workers.stop();
             }
-            Report::StartOverAsked { version: Err(error) } => {
+            Report::RestartRequested { version: Err(error) } => {
                 tracing::error!("restart refused; the server keeps running because {error}");
             }
             Report::Failed { worker, error } => {
@@ -316,17 +320,17 @@ impl Main {
         Ok(self.waiting == 0)
     }
 
-    /// Gives worker 0 its last age if all other workers have ended.
-    fn tend_last_age(&mut self) {
-        if self.wants_last_age && self.waiting == 1 {
-            self.wants_last_age = false;
-            self.grow_older(WorkerId(0));
+    /// Gives worker 0 its final age if all other workers have ended.
+    fn grant_final_age_if_due(&mut self) {
+        if self.wants_final_age && self.waiting == 1 {
+            self.wants_final_age = false;
+            self.advance_age(WorkerId(0));
         }
     }
 
-    /// Gives the disk a new age. If that fails, the disk keeps its age and the server goes on: an
-    /// older copy of this disk is then harder to detect.
-    fn grow_older(&mut self, worker: WorkerId) {
+    /// Advances the disk's age. After a failure the server continues with the old age, which makes
+    /// a rollback of this disk harder to detect.
+    fn advance_age(&mut self, worker: WorkerId) {
         let next = Age(self.age.0 + 1);
         match self.state.store_age(next, clock::wall_clock().unix_timestamp()) {
             Ok(()) => self.age = next,
@@ -335,16 +339,16 @@ impl Main {
                  rollback of this directory may go undetected. Check its space and permissions"
             ),
         }
-        let aged = |asked| worker::Order::Aged { age: self.age, asked };
-        self.workers.tell(worker, aged(true));
+        let aged = |asked| thread::WorkerCommand::Aged { age: self.age, asked };
+        self.workers.send(worker, aged(true));
         // Worker 0 reports the age to the metaserver.
         if worker != WorkerId(0) {
-            self.workers.tell(WorkerId(0), aged(false));
+            self.workers.send(WorkerId(0), aged(false));
         }
     }
 
-    /// The incarnation whose memory the process has, if any.
-    fn past(&self) -> Result<Option<Incarnation>> {
+    /// The incarnation whose data this process has recovered, if any.
+    fn recovered_incarnation(&self) -> Result<Option<Incarnation>> {
         match self.state.identity() {
             Err(error @ StateError::Corrupt { .. }) => {
                 tracing::error!("{error}; resyncing this server's data from other replicas");
@@ -352,20 +356,20 @@ impl Main {
             }
             read => {
                 let registered = read?.filter(|it| it.member.server == self.id);
-                Ok(past(self.found.values().copied(), registered))
+                Ok(recovered_incarnation(self.found.values().copied(), registered))
             }
         }
     }
 }
 
-/// The incarnation whose memory a process has: the last one that was registered here, if every
-/// worker has all the data that it stored.
+/// The incarnation whose data a process has recovered: the last one that registered from this
+/// directory, provided that every worker has all the data that it stored.
 ///
 /// An incarnation that wrote nothing in a worker acknowledged nothing there, and that worker's log
-/// still names an earlier incarnation. The log is complete if that one is not older than the oldest
-/// one that the last incarnation found ([`OwnIdentity::memory`]). Without a record of the
-/// registration, all workers must name the same incarnation.
-fn past(
+/// still names an earlier incarnation. The log is complete if that incarnation is not older than
+/// the oldest one that the last incarnation found ([`OwnIdentity::memory`]). Without a record of
+/// the registration, all workers must name the same incarnation.
+fn recovered_incarnation(
     found: impl Iterator<Item = Option<Incarnation>> + Clone,
     registered: Option<OwnIdentity>,
 ) -> Option<Incarnation> {
@@ -378,8 +382,8 @@ fn past(
     }
 }
 
-/// The message for a person whose server the metaserver refuses.
-fn deposed(reason: RegistrationRefusal) -> String {
+/// The error message for a server that the metaserver refuses.
+fn refusal_message(reason: RegistrationRefusal) -> String {
     match reason {
         RegistrationRefusal::UnknownServer => {
             "the metaserver does not list this server: add the server to the metaserver's \
@@ -412,34 +416,37 @@ fn deposed(reason: RegistrationRefusal) -> String {
 
 /// The worker threads.
 struct Workers {
-    /// Starts worker 0's registration; none once that has begun.
-    register: Option<tokio::sync::oneshot::Sender<worker::Recovered>>,
-    starts: Vec<tokio::sync::oneshot::Sender<worker::Identified>>,
-    orders: Vec<mpsc::UnboundedSender<worker::Order>>,
+    /// Starts the registration by worker 0. `None` once it has been used.
+    register: Option<tokio::sync::oneshot::Sender<thread::Recovered>>,
+    starts: Vec<tokio::sync::oneshot::Sender<thread::ProcessIdentity>>,
+    commands: Vec<mpsc::UnboundedSender<thread::WorkerCommand>>,
 }
 
 impl Workers {
     fn start(
-        plan: &Arc<Plan>,
+        context: &Arc<ServerContext>,
         reports: &Reports,
-        mut start_body: impl FnMut(usize, worker::Body) -> Result<()>,
+        mut start_thread: impl FnMut(usize, thread::WorkerThread) -> Result<()>,
     ) -> Result<Workers> {
-        let mut workers = Workers { register: None, starts: Vec::new(), orders: Vec::new() };
-        for index in 0..plan.server.workers.len() {
+        let mut workers = Workers { register: None, starts: Vec::new(), commands: Vec::new() };
+        for index in 0..context.server.workers.len() {
             let worker = WorkerId(u16::try_from(index).context("too many workers")?);
-            let (order, orders) = mpsc::unbounded_channel();
-            workers.orders.push(order);
+            let (command, commands) = mpsc::unbounded_channel();
+            workers.commands.push(command);
             let start = if index == 0 {
                 let (register, found) = tokio::sync::oneshot::channel();
                 workers.register = Some(register);
-                worker::Starting::Registers(found)
+                thread::StartSignal::Register(found)
             } else {
-                let (start, identified) = tokio::sync::oneshot::channel();
+                let (start, identity) = tokio::sync::oneshot::channel();
                 workers.starts.push(start);
-                worker::Starting::Attaches(identified)
+                thread::StartSignal::Attach(identity)
             };
-            let (plan, reports) = (plan.clone(), reports.clone());
-            start_body(index, worker::Body { plan, worker, start, orders, reports })?;
+            let (context, reports) = (context.clone(), reports.clone());
+            start_thread(
+                index,
+                thread::WorkerThread { context, worker, start, commands, reports },
+            )?;
         }
         Ok(workers)
     }
@@ -447,32 +454,32 @@ impl Workers {
     fn register(&mut self, inherits: Option<Incarnation>, stored: Vec<StoredSet>) {
         if let Some(register) = self.register.take() {
             // A worker that failed has reported it.
-            let _ = register.send(worker::Recovered { inherits, stored });
+            let _ = register.send(thread::Recovered { inherits, stored });
         }
     }
 
-    fn attach(&mut self, identified: &worker::Identified) {
+    fn attach(&mut self, identity: &thread::ProcessIdentity) {
         for start in self.starts.drain(..) {
             // A worker that failed has reported it.
-            let _ = start.send(identified.clone());
+            let _ = start.send(identity.clone());
         }
     }
 
     /// Ends the workers that still wait for an identity, and returns their number.
-    fn remove_surplus(&mut self) -> usize {
+    fn cancel_unstarted(&mut self) -> usize {
         std::mem::take(&mut self.starts).len()
     }
 
     fn stop(&self) {
-        for order in &self.orders {
-            let _ = order.send(worker::Order::Stop);
+        for command in &self.commands {
+            let _ = command.send(thread::WorkerCommand::Stop);
         }
     }
 
-    fn tell(&self, worker: WorkerId, order: worker::Order) {
-        if let Some(orders) = self.orders.get(usize::from(worker.0)) {
+    fn send(&self, worker: WorkerId, command: thread::WorkerCommand) {
+        if let Some(commands) = self.commands.get(usize::from(worker.0)) {
             // A worker that failed has reported it.
-            let _ = orders.send(order);
+            let _ = commands.send(command);
         }
     }
 }
@@ -507,7 +514,7 @@ fn watch_signals(reports: Reports, watchdog: Watchdog) -> Result<()> {
                     }
                     () = &mut feeding => return,
                 }
-                if reports.send(Report::StopAsked).is_err() {
+                if reports.send(Report::StopRequested).is_err() {
                     return;
                 }
             }
@@ -518,42 +525,42 @@ fn watch_signals(reports: Reports, watchdog: Watchdog) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a server counts as recovered exactly if every worker has all that it acknowledged, and
-    //! the last age covers what every worker wrote.
-    //! Method: the test makes up what the workers report and what the state directory says.
+    //! Goal: a server counts as recovered if and only if every worker has all the data that it
+    //! acknowledged, and the final age covers the writes of every worker.
+    //! Method: made-up worker reports and state directory records.
 
     use super::*;
 
     #[test]
-    fn the_last_age_is_given_after_all_other_workers_ended() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let mut workers = Workers { register: None, starts: Vec::new(), orders: Vec::new() };
-        let (order, mut orders) = mpsc::unbounded_channel();
-        workers.orders.push(order);
-        let mut main = Main {
+    fn the_final_age_is_granted_after_all_other_workers_have_ended() {
+        let directory = tempfile::tempdir().expect("a folder");
+        let mut workers = Workers { register: None, starts: Vec::new(), commands: Vec::new() };
+        let (command, mut commands) = mpsc::unbounded_channel();
+        workers.commands.push(command);
+        let mut main = MainThread {
             id: ServerId(1),
-            state: StateDir::lock(folder.path()).expect("no process has it"),
+            state: StateDir::lock(directory.path()).expect("no process has it"),
             age: Age(5),
             workers,
             found: BTreeMap::new(),
             inherits: None,
             stored: Vec::new(),
             waiting: 3,
-            wants_last_age: false,
+            wants_final_age: false,
             stopping: false,
-            starts_over: false,
+            is_restarting: false,
             watchdog: Watchdog::new(3),
         };
         let mut report = |report| {
             let over = main.on_report(report).expect("nothing fails");
-            let told = std::iter::from_fn(|| orders.try_recv().ok());
-            let ages = told.map(|it| match it {
-                worker::Order::Aged { age, asked } => (age.0, asked),
-                worker::Order::Stop => panic!("no signal was sent"),
+            let commands_sent = std::iter::from_fn(|| commands.try_recv().ok());
+            let ages = commands_sent.map(|it| match it {
+                thread::WorkerCommand::Aged { age, asked } => (age.0, asked),
+                thread::WorkerCommand::Stop => panic!("no signal was sent"),
             });
             (over, ages.collect::<Vec<_>>())
         };
-        let aged = |worker, last| Report::GrowsOlder { worker: WorkerId(worker), last };
+        let aged = |worker, last| Report::AgeRequested { worker: WorkerId(worker), last };
         let ended = |worker| Report::MayExit { worker: WorkerId(worker) };
         assert_eq!(report(aged(0, false)), (false, vec![(6, true)]));
         assert_eq!(report(aged(0, true)), (false, vec![]), "two others may still write");
@@ -563,36 +570,35 @@ mod tests {
         assert_eq!(report(ended(0)), (true, vec![]));
     }
 
-    fn past_of(found: &[u64], registered: Option<(u64, u64)>) -> Option<u64> {
+    fn recovered_from(found: &[u64], registered: Option<(u64, u64)>) -> Option<u64> {
         let found = found.iter().map(|&it| (it > 0).then_some(Incarnation(it)));
         let registered = registered.map(|(incarnation, memory)| OwnIdentity {
             member: Member { server: ServerId(1), incarnation: Incarnation(incarnation) },
             memory: Incarnation(memory),
         });
-        past(found, registered).map(|it| it.0)
+        recovered_incarnation(found, registered).map(|it| it.0)
     }
 
     #[test]
     fn a_server_recovers_if_every_worker_has_its_data() {
-        assert_eq!(past_of(&[5, 5], Some((5, 3))), Some(5));
-        // The power failed before both workers, or any of them, had written down the last
-        // incarnation.
-        assert_eq!(past_of(&[5, 3], Some((5, 3))), Some(5));
-        assert_eq!(past_of(&[3, 3], Some((5, 3))), Some(5));
-        assert_eq!(past_of(&[7, 3], Some((9, 3))), Some(9));
+        assert_eq!(recovered_from(&[5, 5], Some((5, 3))), Some(5));
+        // The power failed before one or both workers had stored the last incarnation.
+        assert_eq!(recovered_from(&[5, 3], Some((5, 3))), Some(5));
+        assert_eq!(recovered_from(&[3, 3], Some((5, 3))), Some(5));
+        assert_eq!(recovered_from(&[7, 3], Some((9, 3))), Some(9));
         // The power failed before the state directory named the last incarnation.
-        assert_eq!(past_of(&[5, 3], Some((3, 3))), Some(5));
+        assert_eq!(recovered_from(&[5, 3], Some((3, 3))), Some(5));
     }
 
     #[test]
     fn a_server_does_not_recover_if_a_worker_lost_data() {
-        assert_eq!(past_of(&[5, 0], Some((5, 3))), None);
-        assert_eq!(past_of(&[0, 0], Some((5, 3))), None);
-        // One worker's files are older than what the last incarnation found.
-        assert_eq!(past_of(&[5, 2], Some((5, 3))), None);
-        assert_eq!(past_of(&[2, 2], Some((5, 3))), None);
-        // No record says how old the memory may be.
-        assert_eq!(past_of(&[5, 3], None), None);
-        assert_eq!(past_of(&[5, 5], None), Some(5));
+        assert_eq!(recovered_from(&[5, 0], Some((5, 3))), None);
+        assert_eq!(recovered_from(&[0, 0], Some((5, 3))), None);
+        // One worker's files are older than those that the last incarnation found.
+        assert_eq!(recovered_from(&[5, 2], Some((5, 3))), None);
+        assert_eq!(recovered_from(&[2, 2], Some((5, 3))), None);
+        // There is no record of how old the data may be.
+        assert_eq!(recovered_from(&[5, 3], None), None);
+        assert_eq!(recovered_from(&[5, 5], None), Some(5));
     }
 }

@@ -9,13 +9,13 @@ use tandem_protocol::types::{ClusterId, WorkerId};
 use tandem_replication::effect::WorkerInput;
 
 use super::Report;
-use super::access::Gate;
-use super::plan::Plan;
-use super::worker::Driver;
+use super::access::AccessControl;
+use super::context::ServerContext;
+use super::thread::Driver;
 use crate::process::StateDir;
 
 /// Enforces the stored settings from the start. The metaserver replaces a damaged copy.
-pub fn load(plan: &Plan, state: &StateDir) {
+pub fn load(context: &ServerContext, state: &StateDir) {
     let stored = state.settings().unwrap_or_else(|_| {
         tracing::warn!("cannot read the cached cluster settings; using the metaserver's settings");
         None
@@ -29,12 +29,12 @@ pub fn load(plan: &Plan, state: &StateDir) {
         });
         decoded.ok()
     });
-    let stored = stored.filter(|it| Some(it.cluster) == plan.registration.cluster);
-    stored.iter().for_each(|it| enforce(plan, it));
-    *cache(plan) = SettingsCache::new(stored);
+    let stored = stored.filter(|it| Some(it.cluster) == context.registration.cluster);
+    stored.iter().for_each(|it| enforce(context, it));
+    *cache(context) = SettingsCache::new(stored);
 }
 
-/// Stores settings durably. After a failure the next control link tries again.
+/// Stores the settings durably. After a failure, the next control link causes a retry.
 pub fn store(state: &StateDir, current: &VersionedSettings) {
     let encoded = postcard::to_stdvec(current).expect("settings always encode, into memory");
     if state.settings().is_ok_and(|it| it.as_ref() == Some(&encoded)) {
@@ -51,32 +51,32 @@ pub fn store(state: &StateDir, current: &VersionedSettings) {
 
 /// Reports the stored settings on a new control link of worker 0.
 pub fn report(driver: &Driver) {
-    driver.with(|_, shell| {
-        if shell.worker() == WorkerId(0) {
-            let message = cache(shell.plan()).report();
-            shell.send_meta(&message, false);
+    driver.with(|_, runtime| {
+        if runtime.worker() == WorkerId(0) {
+            let message = cache(runtime.context()).report();
+            runtime.send_meta(&message, false);
         }
     });
 }
 
 /// Enforces and stores the metaserver's settings, unless they are older than this server's.
 pub fn receive(driver: &Driver, offered: Box<VersionedSettings>) {
-    driver.with(|_, shell| {
-        let plan = shell.plan();
-        let registered = Some(shell.view.cluster).filter(|it| *it != ClusterId::default());
-        if !cache(plan).accept(registered.or(plan.registration.cluster), &offered) {
+    driver.with(|_, runtime| {
+        let context = runtime.context();
+        let registered = Some(runtime.view.cluster).filter(|it| *it != ClusterId::default());
+        if !cache(context).accept(registered.or(context.registration.cluster), &offered) {
             return;
         }
-        enforce(plan, &offered);
+        enforce(context, &offered);
         if offered.version > 0 {
-            shell.report(Report::Settings(offered));
+            runtime.report(Report::Settings(offered));
         }
     });
 }
 
-/// Hands `[[keys]]` to a worker's state machine, now and after every change.
-pub async fn follow_key_rules(driver: Driver, gate: Arc<Gate>) {
-    let mut rules = gate.subscribe();
+/// Passes `[[keys]]` to a worker's state machine, now and after every change.
+pub async fn follow_key_rules(driver: Driver, access: Arc<AccessControl>) {
+    let mut rules = access.subscribe();
     rules.mark_changed();
     while rules.changed().await.is_ok() {
         let keys = rules.borrow_and_update().keys.clone();
@@ -86,11 +86,11 @@ pub async fn follow_key_rules(driver: Driver, gate: Arc<Gate>) {
     }
 }
 
-fn enforce(plan: &Plan, current: &VersionedSettings) {
-    plan.credentials.set_revocations(&current.revocations);
-    plan.access.set(current.settings.access.clone(), Some(current.settings.key_rules()));
+fn enforce(context: &ServerContext, current: &VersionedSettings) {
+    context.credentials.set_revocations(&current.revocations);
+    context.access.set(current.settings.access.clone(), Some(current.settings.key_rules()));
 }
 
-fn cache(plan: &Plan) -> MutexGuard<'_, SettingsCache> {
-    plan.settings.lock().unwrap_or_else(PoisonError::into_inner)
+fn cache(context: &ServerContext) -> MutexGuard<'_, SettingsCache> {
+    context.settings.lock().unwrap_or_else(PoisonError::into_inner)
 }

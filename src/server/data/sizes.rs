@@ -10,10 +10,10 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::KeySet;
 use tandem_replication::effect::WorkerInput;
 
-use super::worker::Driver;
+use super::thread::Driver;
 
 /// The interval between two measurements.
-const EVERY: Span = Span::from_millis(1_000);
+const INTERVAL: Span = Span::from_millis(1_000);
 
 /// After each page a recount pauses this many times as long as the page took to read, so that it
 /// leaves most of the disk's time to requests.
@@ -24,14 +24,14 @@ const PAUSE_FACTOR: u32 = 3;
 pub async fn watch(driver: Driver) {
     let mut unreadable = BTreeSet::new();
     loop {
-        let next = clock::now() + EVERY;
+        let next = clock::now() + INTERVAL;
         recount(&driver, next, &mut unreadable).await;
         tokio::time::sleep(next.since(clock::now()).into()).await;
-        let (sizes, is_pending) = driver.with(|machine, shell| {
+        let (sizes, is_pending) = driver.with(|machine, runtime| {
             let sets = || machine.replicas().iter().map(|it| it.set());
-            let sizes = sets().filter_map(|set| Some((set, shell.engine.size(set)?))).collect();
+            let sizes = sets().filter_map(|set| Some((set, runtime.engine.size(set)?))).collect();
             let mut readable = sets().filter(|set| !unreadable.contains(set));
-            let engine = shell.engine.durable();
+            let engine = runtime.engine.durable();
             (sizes, engine.is_some_and(|it| readable.any(|set| it.page_to_count(set).is_some())))
         });
         driver.submit(WorkerInput::Sizes { sizes });
@@ -46,14 +46,14 @@ async fn recount(driver: &Driver, end: Time, unreadable: &mut BTreeSet<KeySet>) 
     let sets: Vec<_> = driver.with(|it, _| it.replicas().iter().map(|it| it.set()).collect());
     for set in sets {
         while clock::now() < end && !unreadable.contains(&set) {
-            let page = driver.with(|_, shell| shell.engine.durable()?.page_to_count(set));
+            let page = driver.with(|_, runtime| runtime.engine.durable()?.page_to_count(set));
             let Some(page) = page else { break };
             let Err(error) = count(driver, page).await else { continue };
             if matches!(error.downcast_ref(), Some(BaseError::Full(_))) {
-                // The store is closed until the disk has room. The next round retries.
+                // The store is closed until the disk has space. The next round retries.
                 return;
             }
-            // A statistic must not stop a server. A request that needs these rows does.
+            // A failed statistic must not stop the server. A request that needs these rows will.
             tracing::error!(%set, "cannot compute the size of the key set: {error:#}");
             unreadable.insert(set);
         }
@@ -66,7 +66,7 @@ async fn count(driver: &Driver, page: PageToCount) -> anyhow::Result<()> {
         page.read().map(|page| (page, Duration::from(clock::now().since(begun))))
     };
     let (page, took) = tokio::task::spawn_blocking(read).await??;
-    driver.with(|_, shell| shell.engine.durable().map(|it| it.count_page(page)));
+    driver.with(|_, runtime| runtime.engine.durable().map(|it| it.count_page(page)));
     tokio::time::sleep(took * PAUSE_FACTOR).await;
     Ok(())
 }

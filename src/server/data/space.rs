@@ -1,9 +1,9 @@
-//! Measures how full this server is, and tells its workers when that changes.
+//! Measures how full this server is, and notifies its workers of changes.
 //!
-//! A durable engine is limited by the file system of its state directory and by its capacity in
-//! `cluster.toml`, if it has one. An in-memory engine is limited by its capacity alone. The fullest
-//! of them counts. Writes are not measured one by one: the reserve above the last threshold covers
-//! what is written between two measurements.
+//! A durable engine is limited by the file system of its state directory, and by its capacity in
+//! `cluster.toml` if it has one. An in-memory engine is limited only by its capacity. The fullest
+//! resource determines the level. Writes are not measured individually: the reserve above the last
+//! threshold covers the writes between two measurements.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,12 +18,13 @@ use tandem_protocol::types::WorkerId;
 use tandem_replication::effect::WorkerInput;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use super::plan::Plan;
-use super::worker::Driver;
+use super::context::ServerContext;
+use super::thread::Driver;
 
-/// Interval between two measurements, and that of an idle worker: other programs fill disks, too.
-const EVERY: Duration = Duration::from_millis(200);
-const EVERY_IDLE: Duration = Duration::from_secs(3);
+/// The interval between measurements. An idle worker still measures, because other processes fill
+/// disks too.
+const INTERVAL: Duration = Duration::from_millis(200);
+const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The share of the capacity (1 / 32) that one log file of each worker may take, all workers
 /// together.
@@ -32,8 +33,8 @@ const LOG_SHARE: u64 = 32;
 /// The smallest size of a log file.
 const LOG_FILE_BYTES_MIN: u64 = 1 << 20;
 
-/// What is measured, and what all workers of this process hold in memory together.
-pub struct Gauge {
+/// The limits on this server's space, and the memory that its workers use.
+pub struct SpaceGauge {
     engine: Engine,
     thresholds: Thresholds,
     disk_capacity: Option<u64>,
@@ -43,11 +44,14 @@ pub struct Gauge {
     memory: Vec<AtomicU64>,
 }
 
-impl Gauge {
-    pub fn new(plan: &tandem_config::ClusterConfig, server: &tandem_config::ServerConfig) -> Gauge {
-        Gauge {
-            engine: plan.engine(),
-            thresholds: plan.thresholds(),
+impl SpaceGauge {
+    pub fn new(
+        context: &tandem_config::ClusterConfig,
+        server: &tandem_config::ServerConfig,
+    ) -> SpaceGauge {
+        SpaceGauge {
+            engine: context.engine(),
+            thresholds: context.thresholds(),
             disk_capacity: server.disk_capacity,
             memory_capacity: server.memory_capacity,
             state: server.state.as_path().into(),
@@ -55,7 +59,7 @@ impl Gauge {
         }
     }
 
-    /// Size of a file of a worker's log. On a small disk it is smaller than `usual`, because six or
+    /// The size of a worker's log files. It is less than `usual` on a small disk, because six or
     /// more files exist at a time.
     pub fn log_file_bytes(&self, usual: u64) -> u64 {
         let all = files::usage(&self.state).map_or(u64::MAX, |it| it.capacity);
@@ -77,7 +81,7 @@ impl Gauge {
         self.memory[usize::from(worker.0)].store(bytes, Ordering::Relaxed);
     }
 
-    /// How full the server is; `before` is its last level.
+    /// Measures the server's space. `before` is the previous level.
     fn measure(&self, before: Level) -> Result<Space> {
         let space = |of, Usage { used, capacity }: Usage| {
             let level = self.thresholds.level(used, capacity, before);
@@ -108,20 +112,20 @@ impl Gauge {
 }
 
 /// Measures for one worker as long as it runs.
-pub async fn watch(driver: Driver, plan: Arc<Plan>, worker: WorkerId) {
-    if !plan.gauge.measures() {
+pub async fn watch(driver: Driver, context: Arc<ServerContext>, worker: WorkerId) {
+    if !context.gauge.measures() {
         return;
     }
-    let mut looks = interval(EVERY);
+    let mut looks = interval(INTERVAL);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut known: Option<Space> = None;
     loop {
-        let _ = timeout(EVERY_IDLE, driver.until(|machine| !machine.is_idle())).await;
+        let _ = timeout(IDLE_INTERVAL, driver.until(|machine| !machine.is_idle())).await;
         looks.tick().await;
-        plan.gauge.hold(worker, driver.with(|_, shell| shell.memory_bytes()));
+        context.gauge.hold(worker, driver.with(|_, runtime| runtime.memory_bytes()));
         let before = known.map_or(Level::Ok, |it| it.level);
-        // A disk that does not answer must not hold up what is served from memory.
-        let measuring = plan.clone();
+        // A hung disk must not block requests that are served from memory.
+        let measuring = context.clone();
         let measured = tokio::task::spawn_blocking(move || measuring.gauge.measure(before)).await;
         let space = match measured {
             Ok(Ok(space)) => space,
@@ -131,9 +135,9 @@ pub async fn watch(driver: Driver, plan: Arc<Plan>, worker: WorkerId) {
             }
             Err(_) => continue,
         };
-        let is_tight = space.level >= Level::High;
-        if is_tight || before >= Level::High {
-            driver.with(|machine, shell| shell.set_tight(machine, is_tight));
+        let is_low_on_space = space.level >= Level::High;
+        if is_low_on_space || before >= Level::High {
+            driver.with(|machine, runtime| runtime.set_low_on_space(machine, is_low_on_space));
         }
         // Whole percents are shown, so smaller changes are not reported.
         let shown = |it: &Space| (it.level, it.of, it.capacity, it.per_mille() / 10);
@@ -141,16 +145,16 @@ pub async fn watch(driver: Driver, plan: Arc<Plan>, worker: WorkerId) {
             continue;
         }
         if worker == WorkerId(0) {
-            tell(before, &space);
+            log_level_change(before, &space);
         }
         known = Some(space);
-        plan.figures[usize::from(worker.0)].on_space(&space);
+        context.metrics[usize::from(worker.0)].on_space(&space);
         driver.submit(WorkerInput::Space { space });
     }
 }
 
 /// Logs a change of the level.
-fn tell(before: Level, space: &Space) {
+fn log_level_change(before: Level, space: &Space) {
     let (percent, of, capacity) = (space.per_mille() / 10, space.of, space.capacity);
     match space.level {
         level if level == before => {}
@@ -174,14 +178,14 @@ fn tell(before: Level, space: &Space) {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: the fullest resource counts, and an in-memory engine is measured by what all workers
-    //! hold.
-    //! Method: gauges with small capacities, over the folder of this module.
+    //! Goal: the fullest resource determines the level, and the usage of an in-memory engine is the
+    //! sum over all workers.
+    //! Method: gauges with small capacities, on this module's directory.
 
     use super::*;
 
-    fn gauge(engine: Engine, capacity: Option<u64>) -> Gauge {
-        Gauge {
+    fn gauge(engine: Engine, capacity: Option<u64>) -> SpaceGauge {
+        SpaceGauge {
             engine,
             thresholds: Thresholds { soft: 99, high: 100, hard: 100 },
             disk_capacity: capacity.filter(|_| engine == Engine::Durable),

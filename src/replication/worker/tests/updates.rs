@@ -202,9 +202,8 @@ fn a_read_returns_the_remaining_ttl() {
     assert!(matches!(reply, Some(Reply::Written { ack_level: AckLevel::Primary, .. })));
     let number = stage.request(Command::GetWithTtl { key: bytes("k") });
     let reply = stage.answer(number);
-    assert!(
-        matches!(reply, Some(Reply::FoundWithTtl { value, ttl_ms: Some(1_000), .. }) if value == "value")
-    );
+    let Some(Reply::FoundWithTtl { value, ttl_ms, .. }) = reply else { panic!("{reply:?}") };
+    assert_eq!((&value[..], *ttl_ms), (&b"value"[..], Some(1_000)));
     let number = stage.request(Command::Stat { key: bytes("k") });
     assert!(matches!(
         stage.answer(number),

@@ -15,10 +15,10 @@ use tandem_protocol::types::{LinkId, Member};
 use tandem_protocol::wire::{self, Frame, HelloRefusal, Kind, Local};
 use tandem_replication::effect::WorkerInput;
 
-use super::super::access::Pass;
-use super::super::figures::Figures;
-use super::super::turn::Turn;
-use super::super::worker::Driver;
+use super::super::access::Authorizer;
+use super::super::batch::InputBatch;
+use super::super::metrics::WorkerMetrics;
+use super::super::thread::Driver;
 use crate::data::codec;
 
 /// Admits connections according to the view, and hands them to the driver.
@@ -34,21 +34,23 @@ impl LinkAcceptor {
     fn on_peer(&self, connection: Connection, peer: Member) {
         let driver = self.driver.clone();
         tokio::task::spawn_local(async move {
-            let link = driver.with(|_, shell| {
-                // Only the newest link of a peer counts. An older one is closed: a peer that still
-                // relies on it then dials again.
-                if let Some(older) = shell.accepted_link(peer).and_then(|it| shell.peers.get(&it)) {
+            let link = driver.with(|_, runtime| {
+                // Only a peer's newest link is current. An older link is closed, so a peer that
+                // still relies on it reconnects.
+                if let Some(older) =
+                    runtime.accepted_link(peer).and_then(|it| runtime.peers.get(&it))
+                {
                     older.close(CloseReason::Done);
                 }
-                let link = shell.next_link();
-                shell.peers.insert(link, connection.clone());
+                let link = runtime.next_link();
+                runtime.peers.insert(link, connection.clone());
                 link
             });
             driver.submit(WorkerInput::PeerAccepted { peer, link });
             let reader = PeerReader::new(driver.clone(), link);
             let reason = connection.run(reader).await;
             tracing::debug!(%peer, "inbound replication connection closed: {reason}");
-            driver.with(|_, shell| shell.peers.remove(&link));
+            driver.with(|_, runtime| runtime.peers.remove(&link));
             driver.submit(WorkerInput::PeerDown { link });
         });
     }
@@ -64,26 +66,26 @@ impl LinkAcceptor {
     fn on_client(&self, connection: Connection) {
         let driver = self.driver.clone();
         tokio::task::spawn_local(async move {
-            let (link, figures, pass) = driver.with(|_, shell| {
-                let link = shell.next_link();
-                shell.clients.insert(link, connection.clone());
-                let pass = shell.plan().access.pass(connection.party());
-                (link, shell.figures.clone(), pass)
+            let (link, metrics, authorizer) = driver.with(|_, runtime| {
+                let link = runtime.next_link();
+                runtime.clients.insert(link, connection.clone());
+                let authorizer = runtime.context().access.authorizer(connection.party());
+                (link, runtime.metrics.clone(), authorizer)
             });
             let party = connection.party().to_string();
             let reader = ClientReader {
                 driver: driver.clone(),
-                figures,
-                pass,
+                metrics,
+                authorizer,
                 link,
                 connection: connection.clone(),
-                turn: Turn::default(),
+                batch: InputBatch::default(),
             };
             let reason = connection.run(reader).await;
             tracing::debug!(party, "client connection closed: {reason}");
-            driver.with(|_, shell| {
-                shell.clients.remove(&link);
-                shell.failover_waiters.forget_link(link);
+            driver.with(|_, runtime| {
+                runtime.clients.remove(&link);
+                runtime.failover_waiters.forget_link(link);
             });
             driver.submit(WorkerInput::ClientGone { link });
         });
@@ -92,11 +94,11 @@ impl LinkAcceptor {
 
 impl Acceptor for LinkAcceptor {
     fn judge(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
-        self.driver.with(|machine, shell| {
-            let local = Local { cluster: shell.view.cluster, member: shell.member };
+        self.driver.with(|machine, runtime| {
+            let local = Local { cluster: runtime.view.cluster, member: runtime.member };
             let mut ack = local.admit(hello)?;
             if let Some(from) = hello.from
-                && shell.view.is_dead(from)
+                && runtime.view.is_dead(from)
             {
                 return Err(HelloRefusal::Superseded { member: from });
             }
@@ -109,13 +111,13 @@ impl Acceptor for LinkAcceptor {
 
     /// An unregistered server cannot serve any connection.
     fn is_ready(&self) -> bool {
-        self.driver.with(|_, shell| shell.member.is_some())
+        self.driver.with(|_, runtime| runtime.member.is_some())
     }
 
     /// A server dials from the address on which it listens.
     fn knows(&self, remote: SocketAddr) -> bool {
-        self.driver.with(|_, shell| {
-            shell.view.servers.iter().any(|server| server.workers.contains(&remote))
+        self.driver.with(|_, runtime| {
+            runtime.view.servers.iter().any(|server| server.workers.contains(&remote))
         })
     }
 
@@ -135,12 +137,12 @@ impl Acceptor for LinkAcceptor {
 pub struct PeerReader {
     driver: Driver,
     link: LinkId,
-    turn: Turn,
+    batch: InputBatch,
 }
 
 impl PeerReader {
     pub fn new(driver: Driver, link: LinkId) -> PeerReader {
-        PeerReader { driver, link, turn: Turn::default() }
+        PeerReader { driver, link, batch: InputBatch::default() }
     }
 }
 
@@ -148,7 +150,7 @@ impl FrameHandler for PeerReader {
     fn on_frame(&mut self, _: net::Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let message = wire::decode_peer(frame).map_err(CloseReason::Wire)?;
         let message = wire::compat::upgrade_peer(message);
-        self.turn.push(WorkerInput::FromPeer { link: self.link, message });
+        self.batch.push(WorkerInput::FromPeer { link: self.link, message });
         Ok(())
     }
 
@@ -157,15 +159,15 @@ impl FrameHandler for PeerReader {
     }
 
     fn on_batch_end(&mut self) {
-        self.turn.hand_over(&self.driver);
+        self.batch.dispatch(&self.driver);
     }
 
     fn is_behind(&self) -> bool {
-        self.turn.is_behind()
+        self.batch.is_behind()
     }
 }
 
-/// Reads copy chunks. On the sending side of a bulk link, any message is an error.
+/// Reads resync chunks. On the sending side of a bulk connection, any message is an error.
 pub struct BulkReader {
     driver: Option<Driver>,
     peer: Option<Member>,
@@ -191,8 +193,8 @@ impl FrameHandler for BulkReader {
         if !is_chunk(&message) {
             return Err(CloseReason::Misbehaved("unexpected message on a bulk connection"));
         }
-        // Without its replication link the copy has ended, and the chunk is dropped.
-        if let Some(link) = driver.with(|_, shell| shell.accepted_link(peer)) {
+        // Without its replication link the resync has ended, so the chunk is dropped.
+        if let Some(link) = driver.with(|_, runtime| runtime.accepted_link(peer)) {
             driver.input(WorkerInput::FromPeer { link, message });
         }
         Ok(())
@@ -212,31 +214,31 @@ impl FrameHandler for BulkReader {
 /// Reads a client's requests.
 struct ClientReader {
     driver: Driver,
-    figures: Arc<Figures>,
-    pass: Pass,
+    metrics: Arc<WorkerMetrics>,
+    authorizer: Authorizer,
     link: LinkId,
     connection: Connection,
-    turn: Turn,
+    batch: InputBatch,
 }
 
 impl ClientReader {
-    /// A server answers requests for the view, and about key sets that it leads. All others need
-    /// the metaserver.
+    /// A server answers only requests for the view, and about the key sets that it leads. All
+    /// others are for the metaserver.
     fn answer(&mut self, frame: Frame<'_>) -> Result<(), CloseReason> {
         let answer = match wire::decode_cluster_request(frame).map_err(CloseReason::Wire)? {
             ClusterRequest::AwaitFailover { after }
-                if self.driver.with(|_, shell| {
-                    shell.failover_waiters.hold(self.link, frame.request, after)
+                if self.driver.with(|_, runtime| {
+                    runtime.failover_waiters.hold(self.link, frame.request, after)
                 }) =>
             {
                 return Ok(());
             }
             ClusterRequest::Ping => ClusterAnswer::Noted,
             ClusterRequest::View | ClusterRequest::AwaitFailover { .. } => {
-                let view = self.driver.with(|_, shell| shell.view.clone());
+                let view = self.driver.with(|_, runtime| runtime.view.clone());
                 ClusterAnswer::View((*view).clone())
             }
-            ClusterRequest::Lifetimes { .. } if !self.pass.reads_everything() => {
+            ClusterRequest::Lifetimes { .. } if !self.authorizer.reads_everything() => {
                 ClusterAnswer::Refused(ClusterRefusal::NotAdministrator)
             }
             ClusterRequest::Lifetimes { set } => {
@@ -250,8 +252,9 @@ impl ClientReader {
                 let now = clock::now();
                 let fate = self.driver.with(|machine, _| machine.fate(now, set, write));
                 if fate == Some(Fate::Lost) {
-                    self.driver
-                        .with(|_, shell| shell.send_meta(&ToMeta::LostWrite { set, write }, false));
+                    self.driver.with(|_, runtime| {
+                        runtime.send_meta(&ToMeta::LostWrite { set, write }, false)
+                    });
                 }
                 match fate {
                     Some(fate) => ClusterAnswer::Fate(fate),
@@ -278,7 +281,7 @@ pub fn send_cluster_answer(connection: &Connection, request: u64, answer: &Clust
 }
 
 impl ClientReader {
-    /// Sends an answer that needs no replica; false if the connection has ended.
+    /// Sends a reply that needs no replica. Returns false if the connection is closed.
     fn send(&self, request: u64, answer: &Reply) -> bool {
         codec::send_reply(&self.connection, request, answer).is_ok()
     }
@@ -286,7 +289,7 @@ impl ClientReader {
     /// Refuses a request before it reaches a replica.
     fn refuse(&self, ticket: Ticket, refusal: Refusal) {
         let reply = Reply::Refused(refusal);
-        self.figures.on_answer(ticket, &reply);
+        self.metrics.on_answer(ticket, &reply);
         self.send(ticket.request, &reply);
     }
 }
@@ -313,18 +316,18 @@ impl FrameHandler for ClientReader {
         {
             request.ack_level = AckLevel::Primary;
         }
-        self.figures.on_request(ticket, &request);
+        self.metrics.on_request(ticket, &request);
         tracing::debug!(request = self.connection.request_name(frame.request),
             operation = request.command.name(), from = %self.connection.party(), "received");
-        if let Err(refusal) = self.pass.judge(&self.connection, &request) {
+        if let Err(refusal) = self.authorizer.check(&self.connection, &request) {
             self.refuse(ticket, refusal);
             return Ok(());
         }
-        self.turn.push(WorkerInput::Request { ticket, request });
+        self.batch.push(WorkerInput::Request { ticket, request });
         Ok(())
     }
 
-    /// A client may know a higher limit, which other servers accept already.
+    /// The client may know a higher limit that other servers already accept.
     fn on_too_long(&mut self, request: u64) -> bool {
         let bytes_max = self.driver.with(|machine, _| machine.accepts().value_bytes_max);
         self.send(request, &Reply::Refused(Refusal::ValueTooLarge { bytes_max }))
@@ -335,10 +338,10 @@ impl FrameHandler for ClientReader {
     }
 
     fn on_batch_end(&mut self) {
-        self.turn.hand_over(&self.driver);
+        self.batch.dispatch(&self.driver);
     }
 
     fn is_behind(&self) -> bool {
-        self.turn.is_behind()
+        self.batch.is_behind()
     }
 }

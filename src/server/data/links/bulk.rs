@@ -1,4 +1,5 @@
-//! Sends copy chunks to a learner over a separate connection, and limits how much is in flight.
+//! Sends resync chunks to a learner over a separate connection, with a bound on the bytes in
+//! flight.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -9,47 +10,47 @@ use tandem_protocol::types::{KeySet, LinkId};
 use tandem_replication::effect::WorkerInput;
 use tokio::sync::Notify;
 
-use super::super::shell::queue;
-use super::super::worker::Driver;
+use super::super::runtime::queue;
+use super::super::thread::Driver;
 use super::accept::BulkReader;
 use super::dial::dial_peer;
 
-/// Bytes that may be queued in a bulk connection, and as many again in flight. Further chunks wait
-/// in `Bulk`. A learner's promises wait behind the data that it has not read yet, and once the
-/// learner is proposed, so do the clients of its primaries.
+/// The limit on queued bytes in a bulk connection, and also on bytes in flight. Further chunks wait
+/// in the `BulkQueue`. A learner's lease grants wait behind the data that it has not read yet, and
+/// once the learner is proposed, so do the clients of its primaries.
 const BYTES_MAX: usize = 512 << 10;
 
-/// The queue of chunks for a bulk connection. It is bounded by what each copy may have in flight.
+/// The chunks that wait for a bulk connection. Each resync's flow control bounds their number.
 #[derive(Default)]
-pub struct Bulk {
+pub struct BulkQueue {
     waiting: VecDeque<(KeySet, PeerMessage)>,
-    came: Rc<Notify>,
+    notify: Rc<Notify>,
 }
 
-impl Bulk {
+impl BulkQueue {
     pub fn send(&mut self, set: KeySet, message: PeerMessage) {
         self.waiting.push_back((set, message));
-        self.came.notify_one();
+        self.notify.notify_one();
     }
 }
 
-/// Passes chunks on as fast as the connection takes them, until the replication link is gone.
+/// Sends chunks as fast as the connection accepts them, until the replication link closes.
 async fn feed_bulk(driver: Driver, link: LinkId, connection: Connection) {
-    let figures = driver.with(|_, shell| shell.figures.clone());
+    let metrics = driver.with(|_, runtime| runtime.metrics.clone());
     let mut counted = 0;
     loop {
-        let next = driver.with(|_, shell| {
-            let bulk = shell.bulk.get_mut(&link)?;
-            Some((bulk.waiting.pop_front(), bulk.came.clone()))
+        let next = driver.with(|_, runtime| {
+            let bulk = runtime.bulk.get_mut(&link)?;
+            Some((bulk.waiting.pop_front(), bulk.notify.clone()))
         });
         match next {
             Some((Some((set, message)), _)) => {
                 connection.drained_to(BYTES_MAX).await;
                 send_chunk(&connection, set, &message);
                 let sent = connection.sent_bytes();
-                figures.on_copied(sent - std::mem::replace(&mut counted, sent));
+                metrics.on_copied(sent - std::mem::replace(&mut counted, sent));
             }
-            Some((None, came)) => came.notified().await,
+            Some((None, notify)) => notify.notified().await,
             None => return,
         }
     }
@@ -61,9 +62,10 @@ fn send_chunk(connection: &Connection, set: KeySet, message: &PeerMessage) {
     }
 }
 
-/// Keeps a bulk connection beside the replication link `beside`. When it breaks, its copies end.
-pub async fn keep_bulk_link(driver: Driver, beside: Connection, link: LinkId) {
-    let Some(peer) = beside.hello().to else { return };
+/// Runs the bulk connection of `replication_link`. If it breaks, the resyncs that use it are
+/// aborted.
+pub async fn maintain_bulk_link(driver: Driver, replication_link: Connection, link: LinkId) {
+    let Some(peer) = replication_link.hello().to else { return };
     let connection = dial_peer(&driver, peer, Purpose::Bulk).await;
     if let Some(connection) = connection {
         connection.limit_in_flight(BYTES_MAX);
@@ -77,6 +79,6 @@ pub async fn keep_bulk_link(driver: Driver, beside: Connection, link: LinkId) {
             () = feeder => connection.close(CloseReason::Done),
         }
     }
-    driver.with(|_, shell| shell.bulk.remove(&link));
+    driver.with(|_, runtime| runtime.bulk.remove(&link));
     driver.submit(WorkerInput::BulkDown { link });
 }

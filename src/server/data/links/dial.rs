@@ -1,4 +1,4 @@
-//! Links that a worker dials and keeps: to the metaserver and to its followers.
+//! Outbound links to the metaserver and to followers, with reconnection.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -21,55 +21,55 @@ use tandem_replication::effect::WorkerInput;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::super::plan::Plan;
+use super::super::context::ServerContext;
+use super::super::runtime::WorkerRuntime;
 use super::super::settings;
-use super::super::shell::ServerShell;
-use super::super::worker::Driver;
+use super::super::thread::Driver;
 use super::accept::PeerReader;
 use super::failures::DialFailures;
 
-/// Pause before the second attempt, and the longest one; it doubles in between.
-const PAUSE_FIRST: Duration = Duration::from_millis(20);
-const PAUSE_LONGEST: Duration = Duration::from_millis(200);
+/// The bounds of the exponential backoff between attempts.
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+const BACKOFF_MAX: Duration = Duration::from_millis(200);
 
-/// Pause after the metaserver refused this server's certificate as revoked.
-const PAUSE_REVOKED: Duration = Duration::from_secs(1);
+/// The backoff after the metaserver has refused this server's certificate as revoked.
+const BACKOFF_REVOKED: Duration = Duration::from_secs(1);
 
-/// If one of several metaservers says nothing for this long, all are dialled again. It answers each
-/// heartbeat.
+/// With several metaservers, all are dialled again after this much silence. The active one echoes
+/// every heartbeat.
 const SILENCE: Span = Span::from_millis(1_000);
 
-/// A link that is kept until `end`.
+/// Keeps a link alive until `end` is called.
 #[derive(Default)]
-pub struct Wanted {
+pub struct LinkHandle {
     ended: Cell<bool>,
     changed: Notify,
 }
 
-impl Wanted {
+impl LinkHandle {
     pub fn end(&self) {
         self.ended.set(true);
         self.changed.notify_one();
     }
 
-    /// Waits for `time`, or until the link is not wanted any more.
+    /// Sleeps for `time`, or until the link is no longer wanted.
     async fn pause(&self, time: Duration) {
-        // Either way the caller looks at `ended` next.
+        // In both cases the caller checks `ended` next.
         let _ = timeout(time, self.changed.notified()).await;
     }
 }
 
-/// Grows from the first pause to the longest.
+/// Exponential backoff.
 struct Backoff(Duration);
 
 impl Backoff {
     fn new() -> Backoff {
-        Backoff(PAUSE_FIRST)
+        Backoff(BACKOFF_MIN)
     }
 
     fn next(&mut self) -> Duration {
         let pause = self.0;
-        self.0 = (pause * 2).min(PAUSE_LONGEST);
+        self.0 = (pause * 2).min(BACKOFF_MAX);
         pause
     }
 }
@@ -93,10 +93,10 @@ fn hello(
     }
 }
 
-/// Keeps the control link to the metaserver for ever.
-pub async fn keep_control_link(
+/// Maintains the control link to the metaserver, for the life of the worker.
+pub async fn maintain_control_link(
     driver: Driver,
-    plan: Arc<Plan>,
+    context: Arc<ServerContext>,
     endpoint: Rc<Endpoint>,
     worker: WorkerId,
 ) {
@@ -104,38 +104,41 @@ pub async fn keep_control_link(
     let mut reported = false;
     let mut reported_revocation = None;
     loop {
-        let (member, cluster) = driver.with(|_, shell| (shell.member, shell.view.cluster));
-        let unregistered = Member { server: plan.server.id, incarnation: Incarnation(0) };
+        let (member, cluster) = driver.with(|_, runtime| (runtime.member, runtime.view.cluster));
+        let unregistered = Member { server: context.server.id, incarnation: Incarnation(0) };
         let from = member.unwrap_or(unregistered);
-        let cluster = match plan.registration.cluster {
+        let cluster = match context.registration.cluster {
             Some(known) if cluster == ClusterId::default() => known,
             Some(_) | None => cluster,
         };
         let hello = hello(cluster, Purpose::Control, from, worker, None);
-        let addresses = plan.book.find_all(Party::Meta);
+        let addresses = context.book.find_all(Party::Meta);
         let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-        match endpoint.dial_any(&addresses, &plan.meta_identity, hello).await {
+        match endpoint.dial_any(&addresses, &context.meta_identity, hello).await {
             Ok(connection) => {
                 (reported, reported_revocation) = (false, None);
                 backoff = Backoff::new();
-                tell_sizes(&connection, &plan);
-                driver.with(|_, shell| shell.meta = Some(connection.clone()));
+                report_sizes(&connection, &context);
+                driver.with(|_, runtime| runtime.meta = Some(connection.clone()));
                 settings::report(&driver);
                 driver.submit(WorkerInput::MetaUp);
                 let heard = Rc::new(Cell::new(clock::now()));
                 let (driver_here, heard_here) = (driver.clone(), heard.clone());
-                let reader =
-                    ControlReader { driver: driver_here, plan: plan.clone(), heard: heard_here };
+                let reader = ControlReader {
+                    driver: driver_here,
+                    context: context.clone(),
+                    heard: heard_here,
+                };
                 let reason = tokio::select! {
                     biased;
                     reason = connection.clone().run(reader) => reason,
-                    reason = tell_credentials(&connection, &plan, worker) => reason,
+                    reason = report_credentials(&connection, &context, worker) => reason,
                     () = until_silent(&driver, &heard), if addresses.len() > 1 => {
                         connection.close(CloseReason::Done);
                         CloseReason::TimedOut
                     }
                 };
-                driver.with(|_, shell| shell.meta = None);
+                driver.with(|_, runtime| runtime.meta = None);
                 driver.submit(WorkerInput::MetaDown);
                 if reason.is_shutdown() {
                     tracing::info!("connection to the metaserver closed: {reason}");
@@ -148,7 +151,7 @@ pub async fn keep_control_link(
                     tracing::error!("the metaserver rejected this server: {reason}");
                     reported_revocation = Some(reason);
                 }
-                pause(PAUSE_REVOKED).await;
+                pause(BACKOFF_REVOKED).await;
             }
             Err(error) => {
                 if !reported {
@@ -168,17 +171,17 @@ pub async fn keep_control_link(
 async fn until_silent(driver: &Driver, heard: &Cell<Time>) {
     while clock::now().since(heard.get()) < SILENCE {
         if driver.with(|machine, _| machine.is_idle()) {
-            // It wakes up when an echo is missing.
+            // An idle worker wakes up when an echo is missing.
             heard.set(clock::now());
         }
         pause(SILENCE.scaled(1, 4).into()).await;
     }
 }
 
-/// Reports to the metaserver which sizes of keys and values this server takes. The answer to this
-/// message comes before any other, so the server never accepts anything longer than was agreed.
-fn tell_sizes(connection: &Connection, plan: &Plan) {
-    let message = ToMeta::Takes { own: plan.limits.sizes(), accepts: plan.accepts() };
+/// Reports the key and value sizes that this server supports. The reply precedes all other
+/// messages, so the server never accepts more than the agreed sizes.
+fn report_sizes(connection: &Connection, context: &ServerContext) {
+    let message = ToMeta::Takes { own: context.limits.sizes(), accepts: context.accepts() };
     if let Some(message) = wire::compat::for_metaserver(connection.ack().features, &message) {
         let sent = connection.send(net::Lane::Control, |buffer, limits| {
             wire::encode_to_meta(buffer, limits, &message)
@@ -190,8 +193,12 @@ fn tell_sizes(connection: &Connection, plan: &Plan) {
 
 /// Reports to the metaserver how long this process's credentials are valid, and reports again after
 /// each renewal, while `connection` is open.
-async fn tell_credentials(connection: &Connection, plan: &Plan, worker: WorkerId) -> CloseReason {
-    let mut renewals = plan.credentials.renewals();
+async fn report_credentials(
+    connection: &Connection,
+    context: &ServerContext,
+    worker: WorkerId,
+) -> CloseReason {
+    let mut renewals = context.credentials.renewals();
     let asked = connection.ack().features & FEATURE_CREDENTIALS != 0;
     while asked && worker == WorkerId(0) {
         let message = ToMeta::Credentials(renewals.borrow_and_update().facts());
@@ -213,22 +220,21 @@ async fn pause(time: Duration) {
     tokio::time::sleep(time).await;
 }
 
-/// Keeps a replication link to a follower while it is wanted.
-pub async fn keep_peer_link(driver: Driver, peer: Member, wanted: Rc<Wanted>) {
+/// Maintains a replication link to a follower for as long as it is wanted.
+pub async fn maintain_peer_link(driver: Driver, peer: Member, wanted: Rc<LinkHandle>) {
     let mut backoff = Backoff::new();
     let mut failures = DialFailures::default();
     while !wanted.ended.get() {
         match try_dial_peer(&driver, peer, Purpose::Replication).await {
-            // A later task may already keep a link to the same peer, and this one must not replace
-            // it.
+            // A newer task may already have a link to this peer, which must not be replaced.
             Ok(connection) if wanted.ended.get() => connection.close(CloseReason::Done),
             Ok(connection) => {
                 failures = DialFailures::default();
                 backoff = Backoff::new();
-                let link = driver.with(|_, shell| {
-                    let link = shell.next_link();
-                    ServerShell::open_shared_lanes(&connection);
-                    shell.peers.insert(link, connection.clone());
+                let link = driver.with(|_, runtime| {
+                    let link = runtime.next_link();
+                    WorkerRuntime::open_shared_lanes(&connection);
+                    runtime.peers.insert(link, connection.clone());
                     link
                 });
                 if connection.ack().features & FEATURE_TRANSACTIONS != 0 {
@@ -245,9 +251,9 @@ pub async fn keep_peer_link(driver: Driver, peer: Member, wanted: Rc<Wanted>) {
                     }
                 };
                 tracing::debug!(%peer, "replication connection closed: {reason}");
-                driver.with(|_, shell| {
-                    shell.peers.remove(&link);
-                    shell.bulk.remove(&link);
+                driver.with(|_, runtime| {
+                    runtime.peers.remove(&link);
+                    runtime.bulk.remove(&link);
                 });
                 driver.submit(WorkerInput::PeerDown { link });
             }
@@ -273,16 +279,16 @@ pub async fn dial_peer(driver: &Driver, peer: Member, purpose: Purpose) -> Optio
 }
 
 async fn try_dial_peer(driver: &Driver, peer: Member, purpose: Purpose) -> Result<Connection> {
-    let (endpoint, from, worker, view, cluster) = driver.with(|_, shell| {
-        let cluster = shell.plan().cluster_name.clone();
-        (shell.endpoint.clone(), shell.member, shell.worker(), shell.view.clone(), cluster)
+    let (endpoint, from, worker, view, cluster) = driver.with(|_, runtime| {
+        let cluster = runtime.context().cluster_name.clone();
+        (runtime.endpoint.clone(), runtime.member, runtime.worker(), runtime.view.clone(), cluster)
     });
     let address = view.server(peer.server).and_then(|it| it.workers.get(usize::from(worker.0)));
     let address = *address.context("the metaserver has not announced the peer's address")?;
     let identity = Identity::new(&cluster, PartyRole::Server, &peer.server.0.to_string())?;
     let from = from.context("this server is not registered")?;
     let hello = hello(view.cluster, purpose, from, worker, Some(peer));
-    match driver.with(|_, shell| shell.plan().book.name_for_loopback(peer.server, address)) {
+    match driver.with(|_, runtime| runtime.context().book.name_for_loopback(peer.server, address)) {
         Some(name) => {
             let name = name.to_string();
             endpoint.dial_name(&name, &identity, hello).await.context(name)
@@ -294,8 +300,8 @@ async fn try_dial_peer(driver: &Driver, peer: Member, purpose: Purpose) -> Resul
 /// Reads the metaserver's messages.
 struct ControlReader {
     driver: Driver,
-    plan: Arc<Plan>,
-    /// When the last message came.
+    context: Arc<ServerContext>,
+    /// When the last message arrived.
     heard: Rc<Cell<Time>>,
 }
 
@@ -304,7 +310,7 @@ impl FrameHandler for ControlReader {
         self.heard.set(clock::now());
         let message = wire::decode_to_server(frame).map_err(CloseReason::Wire)?;
         if let ToServer::Access(access) = message {
-            self.plan.access.set(access, None);
+            self.context.access.set(access, None);
             return Ok(());
         }
         if let ToServer::Settings(offered) = message {
@@ -312,15 +318,15 @@ impl FrameHandler for ControlReader {
             return Ok(());
         }
         if let ToServer::OverQuota(entries) = message {
-            self.plan.access.set_over_quota(entries);
+            self.context.access.set_over_quota(entries);
             return Ok(());
         }
         if message == ToServer::StartOver {
-            self.driver.with(|_, shell| shell.prepare_to_start_over());
+            self.driver.with(|_, runtime| runtime.prepare_restart());
             return Ok(());
         }
         if let ToServer::Accept(limits) = message {
-            self.plan.accept(limits);
+            self.context.accept(limits);
         }
         self.driver.input(WorkerInput::FromMeta(message));
         Ok(())

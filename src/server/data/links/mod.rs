@@ -1,9 +1,9 @@
-//! A server's links: how they are opened and read.
+//! A server's connections.
 //!
 //! ```text
-//!   accept   reads links of every kind; lets clients and peers in
-//!   dial     opens links to other servers and to the metaserver, again and again
-//!   bulk     the connection beside a replication link that carries copies
+//!   accept   accepts clients and peers, and reads frames
+//!   dial     connects and reconnects to peers and to the metaserver
+//!   bulk     the second connection of a replication link, which carries resync chunks
 //! ```
 
 pub mod accept;

@@ -1,4 +1,4 @@
-//! A worker's engine: in memory, where every effect completes at once, or durable, with its disk.
+//! A worker's storage engine: in memory, where every effect completes immediately, or durable.
 
 use std::collections::VecDeque;
 
@@ -10,19 +10,19 @@ use tandem_replication::effect::{PageSize, StoreEffect, StoreRead, WorkerInput};
 use tandem_replication::worker::Worker;
 use tandem_store::{MemoryEngine, Page};
 
-use super::writer::{Disk, Told};
+use super::writer::{DiskEvent, DiskThreads};
 
-/// Where a worker's records are.
+/// The storage engine of one worker.
 pub enum WorkerStorage {
     Memory(MemoryEngine),
-    Durable(Box<DurableEngine>, Disk),
+    Durable(Box<DurableEngine>, DiskThreads),
 }
 
 impl WorkerStorage {
-    /// Performs an effect on the engine. What completes at once is appended to `inputs`.
+    /// Performs an effect, and appends any immediate completion to `inputs`.
     ///
     /// # Errors
-    /// The disk cannot be read: from then on the worker must not answer anything.
+    /// The disk cannot be read. The worker must not reply to anything after that.
     pub fn perform(
         &mut self,
         effect: StoreEffect,
@@ -35,10 +35,10 @@ impl WorkerStorage {
         Ok(())
     }
 
-    /// Reads from the engine. An answer that is there at once is appended to `inputs`.
+    /// Starts a read, and appends any immediate completion to `inputs`.
     ///
     /// # Errors
-    /// As `perform`.
+    /// As for `perform`.
     pub fn read(&mut self, read: StoreRead, inputs: &mut VecDeque<WorkerInput>) -> Result<()> {
         match self {
             WorkerStorage::Memory(engine) => inputs.push_back(engine.read(read)),
@@ -79,15 +79,15 @@ impl WorkerStorage {
         })
     }
 
-    /// Prefetches into the processor's caches what reads and writes of these keys need.
-    pub fn look_over(&self, keys: &[(KeySet, &[u8])]) {
+    /// Loads the records of these keys into the CPU cache.
+    pub fn prefetch(&self, keys: &[(KeySet, &[u8])]) {
         match self {
             WorkerStorage::Memory(engine) => engine.look_over(keys),
             WorkerStorage::Durable(..) => {}
         }
     }
 
-    /// Bytes that an in-memory engine takes; 0 for a durable one.
+    /// The size of an in-memory engine, or 0 for a durable one.
     pub fn memory_bytes(&self) -> u64 {
         match self {
             WorkerStorage::Memory(engine) => engine.stats().footprint(),
@@ -95,7 +95,7 @@ impl WorkerStorage {
         }
     }
 
-    /// The size of `set`; none while a durable engine counts it after a restart.
+    /// The size of `set`, or `None` while a durable engine recounts it after a restart.
     pub fn size(&self, set: KeySet) -> Option<DataSize> {
         match self {
             WorkerStorage::Memory(engine) => Some(engine.set_stats(set)),
@@ -110,7 +110,7 @@ impl WorkerStorage {
         }
     }
 
-    /// Everything written after this call belongs to the memory of `incarnation`.
+    /// Attributes all later writes to `incarnation`.
     pub fn become_incarnation(&mut self, incarnation: Incarnation) {
         match self {
             WorkerStorage::Memory(_) => {}
@@ -118,17 +118,16 @@ impl WorkerStorage {
         }
     }
 
-    /// Tells the engine whether the disk is nearly full.
-    pub fn set_tight(&mut self, is_tight: bool) {
+    /// Notifies the engine whether the disk is nearly full.
+    pub fn set_low_on_space(&mut self, is_low_on_space: bool) {
         match self {
             WorkerStorage::Memory(_) => {}
-            WorkerStorage::Durable(engine, _) => engine.set_tight(is_tight),
+            WorkerStorage::Durable(engine, _) => engine.set_tight(is_low_on_space),
         }
     }
 
-    /// Begins a checkpoint if one is due and the replicas of `machine` have adopted what a restart
-    /// found.
-    pub fn tend_checkpoint(&mut self, machine: &Worker) {
+    /// Starts a checkpoint if one is due and the replicas have taken over the recovered state.
+    pub fn checkpoint_if_due(&mut self, machine: &Worker) {
         if let WorkerStorage::Durable(engine, disk) = self
             && engine.wants_checkpoint()
             && let Some(holdings) = machine.holdings()
@@ -138,7 +137,7 @@ impl WorkerStorage {
         }
     }
 
-    /// Something waits to be written.
+    /// Whether writes are waiting to be submitted.
     pub fn is_due(&self) -> bool {
         match self {
             WorkerStorage::Memory(_) => false,
@@ -146,7 +145,7 @@ impl WorkerStorage {
         }
     }
 
-    /// Hands what waits to the disk.
+    /// Submits the waiting writes to the disk threads.
     pub fn settle(&mut self) {
         if let WorkerStorage::Durable(engine, disk) = self
             && let Some(batch) = engine.next_batch()
@@ -155,38 +154,42 @@ impl WorkerStorage {
         }
     }
 
-    /// Handles an outcome of the disk's work, and returns the completions.
+    /// Handles an event from the disk threads, and returns the completions.
     ///
     /// # Errors
     /// The disk failed.
-    pub fn on_told(&mut self, told: Told, machine: &Worker) -> Result<Vec<WorkerInput>> {
+    pub fn on_disk_event(
+        &mut self,
+        event: DiskEvent,
+        machine: &Worker,
+    ) -> Result<Vec<WorkerInput>> {
         let WorkerStorage::Durable(engine, disk) = self else { return Ok(Vec::new()) };
-        match told {
-            Told::Synced(number) => {
+        match event {
+            DiskEvent::Synced(number) => {
                 let done = engine.synced(number).collect();
-                self.tend_checkpoint(machine);
+                self.checkpoint_if_due(machine);
                 Ok(done)
             }
-            Told::Checkpointed(log_from) => {
+            DiskEvent::Checkpointed(log_from) => {
                 let written = engine.frozen();
                 disk.forget_below(engine.end_checkpoint(log_from), written);
                 Ok(Vec::new())
             }
-            Told::Found(rows) => {
+            DiskEvent::Found(rows) => {
                 let done = engine.on_disk_read(rows)?;
                 disk.look_up(engine.next_lookup())?;
                 Ok(done)
             }
-            Told::Failed(error) => Err(error),
+            DiskEvent::Failed(error) => Err(error),
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    //! Goal: no checkpoint begins before the replicas have adopted what a restart found.
-    //! Method: an unregistered worker finds a log that makes a checkpoint due, on a disk that is
-    //! nearly full.
+    //! Goal: no checkpoint starts before the replicas have taken over the recovered state.
+    //! Method: an unregistered worker recovers a log that makes a checkpoint due, on a nearly full
+    //! disk.
 
     use std::rc::Rc;
     use std::time::Duration;
@@ -211,8 +214,8 @@ mod tests {
     const KEY_SETS: u16 = 2;
     const FILE_BYTES: u64 = 4 << 10;
 
-    fn open(folder: &std::path::Path) -> RecoveredEngine {
-        let opened = opening::open(folder, KEY_SETS, &Limits::default(), FILE_BYTES, 32);
+    fn open(directory: &std::path::Path) -> RecoveredEngine {
+        let opened = opening::open(directory, KEY_SETS, &Limits::default(), FILE_BYTES, 32);
         opened.expect("a folder of its own")
     }
 
@@ -225,8 +228,8 @@ mod tests {
 
     #[test]
     fn a_checkpoint_waits_for_the_replicas() {
-        let folder = tempdir().expect("a folder");
-        let RecoveredEngine { mut engine, mut log, .. } = open(folder.path());
+        let directory = tempdir().expect("a folder");
+        let RecoveredEngine { mut engine, mut log, .. } = open(directory.path());
         engine.become_incarnation(Incarnation(1));
         for op in 1..=12 {
             let effect = StoreEffect::Append { set: KeySet(1), entries: vec![entry(op)] };
@@ -237,10 +240,11 @@ mod tests {
         log.sync().expect("this disk refuses nothing");
         drop((engine, log));
 
-        let RecoveredEngine { engine, log, recovered_replica, .. } = open(folder.path());
-        let (told, mut heard) = queue::unbounded_channel();
-        let disk = Disk::start(log, engine.base(), told, Duration::ZERO, Default::default())
-            .expect("a thread");
+        let RecoveredEngine { engine, log, recovered_replica, .. } = open(directory.path());
+        let (event, mut heard) = queue::unbounded_channel();
+        let disk =
+            DiskThreads::start(log, engine.base(), event, Duration::ZERO, Default::default())
+                .expect("a thread");
         let mut engine = WorkerStorage::Durable(Box::new(engine), disk);
         let (server, incarnation) = (ServerId(1), Incarnation(2));
         let registration = Registration {
@@ -269,13 +273,13 @@ mod tests {
             WorkerStorage::Durable(engine, _) => engine.wants_checkpoint(),
             WorkerStorage::Memory(_) => false,
         };
-        engine.set_tight(true);
+        engine.set_low_on_space(true);
         assert!(wants(&engine), "the log is long enough");
-        engine.tend_checkpoint(&worker(Start::Register(registration)));
+        engine.checkpoint_if_due(&worker(Start::Register(registration)));
         assert!(wants(&engine), "no replica has adopted what was found");
         let (cluster, member) = (ClusterId([1; 16]), Member { server, incarnation });
         let view = View::unborn(cluster, KEY_SETS);
-        engine.tend_checkpoint(&worker(Start::Attached { member, cluster, view }));
+        engine.checkpoint_if_due(&worker(Start::Attached { member, cluster, view }));
         assert!(!wants(&engine), "it has begun");
         // The disk's threads write until they have no work left.
         drop(engine);

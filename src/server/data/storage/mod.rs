@@ -1,14 +1,15 @@
-//! What a worker keeps: its engine, in memory or on the disk.
+//! A worker's storage engine, in memory or on disk.
 //!
 //! ```text
-//!   opening   opens a worker's folder, or puts aside what is damaged
-//!   found     what is there, before the process knows whether it may recover from it
-//!   engine    performs the worker's effects
-//!   writer    the threads that append to the log, write checkpoints and merge tables
+//!   opening   opens a worker's directory, and quarantines corrupt data
+//!   recovery  holds that data until the process knows whether it may recover from it
+//!   engine    performs the worker's store effects
+//!   writer    the threads that append to the log, write checkpoints and compact tables
+//!   usage     counts stored bytes for quotas
 //! ```
 
 pub mod engine;
-pub mod found;
 pub mod opening;
+pub mod recovery;
 pub mod usage;
 pub mod writer;

@@ -1,4 +1,4 @@
-//! Opens what a worker keeps on its disk, and puts aside what is damaged.
+//! Opens a worker's data directory, and quarantines corrupt data.
 
 use std::fs::File;
 use std::path::Path;
@@ -17,82 +17,84 @@ use super::writer::FULL_RETRY;
 /// Size of the store's cache of blocks.
 const CACHE_BYTES: u64 = 128 << 20;
 
-/// The file that marks a folder in which a read found damage.
-const CONDEMNED: &str = "damaged";
+/// The file that marks a directory in which a read found corruption.
+const CORRUPT_MARKER: &str = "damaged";
 
-/// Opens a worker's data in `folder`. The log has files of `file_bytes`, and the store keeps up to
-/// `files` tables open.
+/// Opens a worker's data in `directory`. The log has files of `file_bytes`, and the store keeps up
+/// to `files` tables open.
 ///
-/// Damaged data is put aside, and the worker starts empty: its key sets are copied from the other
-/// members. If the disk has no room even for a start, this waits until it has.
+/// Corrupt data is quarantined, and the worker starts empty, so its key sets are resynced from the
+/// other members. If the disk is too full even to start, this function waits for space.
 ///
 /// # Errors
-/// The data cannot be read, or another version of the program wrote it.
+/// The data cannot be read, or an incompatible version wrote it.
 pub fn open(
-    folder: &Path,
+    directory: &Path,
     key_sets: u16,
     limits: &Limits,
     file_bytes: u64,
     files: usize,
 ) -> Result<RecoveredEngine> {
-    if folder.join(CONDEMNED).exists() {
-        let directory = folder.display();
-        tracing::error!(%directory, "corrupt data quarantined; resyncing from other replicas");
-        discard(folder)?;
+    if directory.join(CORRUPT_MARKER).exists() {
+        tracing::error!(
+            directory = %directory.display(),
+            "corrupt data quarantined; resyncing from other replicas"
+        );
+        discard(directory)?;
     }
-    let mut opened = open_once(folder, key_sets, limits, file_bytes, files);
-    let mut room = Awaited::default();
+    let mut opened = open_once(directory, key_sets, limits, file_bytes, files);
+    let mut space_wait = DiskSpaceWait::default();
     while let Err(error) = &opened
         && error.is_full()
     {
-        if !release_reserve(folder)? {
-            room.wait(folder, error);
+        if !release_reserve(directory)? {
+            space_wait.wait(directory, error);
         }
-        opened = open_once(folder, key_sets, limits, file_bytes, files);
+        opened = open_once(directory, key_sets, limits, file_bytes, files);
     }
     match opened {
         Err(error) if error.is_damage() => {
             tracing::error!("{error}; quarantining the data and resyncing from other replicas");
-            discard(folder)?;
-            open_once(folder, key_sets, limits, file_bytes, files).map_err(Error::from)
+            discard(directory)?;
+            open_once(directory, key_sets, limits, file_bytes, files).map_err(Error::from)
         }
         opened => opened.map_err(Error::from),
     }
-    .with_context(|| format!("cannot open the data in {}", folder.display()))
+    .with_context(|| format!("cannot open the data in {}", directory.display()))
 }
 
 /// A start that waits for disk space.
 #[derive(Default)]
-pub struct Awaited {
-    told: bool,
+pub struct DiskSpaceWait {
+    is_logged: bool,
 }
 
-impl Awaited {
+impl DiskSpaceWait {
     /// Logs the error the first time, and pauses.
-    pub fn wait(&mut self, folder: &Path, error: &dyn std::fmt::Display) {
-        if !std::mem::replace(&mut self.told, true) {
+    pub fn wait(&mut self, directory: &Path, error: &dyn std::fmt::Display) {
+        if !std::mem::replace(&mut self.is_logged, true) {
             tracing::error!(
                 "{error}: free some space on the disk that holds {}; startup then resumes \
                  automatically",
-                folder.display()
+                directory.display()
             );
         }
         std::thread::sleep(FULL_RETRY);
     }
 }
 
-/// Like `open`, but returns damage and a full disk as errors.
+/// Like `open`, but returns corruption and a full disk as errors.
 ///
 /// # Errors
-/// The data is damaged or cannot be read, or the disk is full.
+/// The data is corrupt or cannot be read, or the disk is full.
 pub fn open_once(
-    folder: &Path,
+    directory: &Path,
     key_sets: u16,
     limits: &Limits,
     file_bytes: u64,
     files: usize,
 ) -> Result<RecoveredEngine, DurableError> {
-    let log_folder = folder.join("log");
+    let log_folder = directory.join("log");
     let log = Directory::open(&log_folder).map_err(|error| {
         let file = log_folder.display().to_string();
         if is_full(&error) {
@@ -102,17 +104,17 @@ pub fn open_once(
         }
     })?;
     let store = Arc::new(Store::open(
-        &folder.join("store"),
+        &directory.join("store"),
         StoreResources { cache_bytes: CACHE_BYTES, files },
     )?);
     DurableEngine::open(Box::new(log), store, key_sets, limits, file_bytes)
 }
 
-/// Frees the reserves of all workers of the server whose state directory is `state`; true = there
-/// was one.
+/// Frees the reserved space of all workers under the state directory `state`. Returns whether there
+/// was any.
 ///
 /// # Errors
-/// The file system refused.
+/// A file system operation failed.
 pub fn release_reserves(state: &Path, workers: usize) -> Result<bool> {
     let mut released = false;
     for worker in 0..workers {
@@ -121,9 +123,9 @@ pub fn release_reserves(state: &Path, workers: usize) -> Result<bool> {
     Ok(released)
 }
 
-/// Frees the space that is reserved for a start on a full disk; true = there was some.
-fn release_reserve(folder: &Path) -> Result<bool> {
-    let reserve = folder.join("log").join(RESERVE_NAME);
+/// Frees the space that is reserved for starting on a full disk. Returns whether there was any.
+fn release_reserve(directory: &Path) -> Result<bool> {
+    let reserve = directory.join("log").join(RESERVE_NAME);
     match std::fs::remove_file(&reserve) {
         Ok(()) => {
             tracing::error!("the disk is full: starting with the reserved space");
@@ -134,32 +136,32 @@ fn release_reserve(folder: &Path) -> Result<bool> {
     }
 }
 
-/// Marks a worker's data as damaged: the next start puts it aside without reading it.
+/// Marks a worker's data as corrupt, so that the next start quarantines it without reading it.
 ///
 /// # Errors
-/// The file system refused.
-pub fn condemn(folder: &Path) -> Result<()> {
+/// A file system operation failed.
+pub fn mark_corrupt(directory: &Path) -> Result<()> {
     let mark = || {
-        File::create(folder.join(CONDEMNED))?.sync_all()?;
-        persist::sync_folder(folder)
+        File::create(directory.join(CORRUPT_MARKER))?.sync_all()?;
+        persist::sync_folder(directory)
     };
-    mark().with_context(|| format!("cannot mark {} as corrupt", folder.display()))
+    mark().with_context(|| format!("cannot mark {} as corrupt", directory.display()))
 }
 
-/// Puts a worker's data aside, so that no process recovers from it. Data that was put aside earlier
-/// is removed.
+/// Quarantines a worker's data, so that no process recovers from it. Any previously quarantined
+/// data is deleted.
 ///
 /// # Errors
-/// The file system refused.
-pub fn discard(folder: &Path) -> Result<()> {
-    let aside = persist::with_suffix(folder, ".aside");
+/// A file system operation failed.
+pub fn discard(directory: &Path) -> Result<()> {
+    let aside = persist::with_suffix(directory, ".aside");
     let discard = || {
         match std::fs::remove_dir_all(&aside) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
             Ok(()) | Err(_) => {}
         }
-        std::fs::rename(folder, &aside)?;
-        persist::sync_folder(persist::parent(folder))
+        std::fs::rename(directory, &aside)?;
+        persist::sync_folder(persist::parent(directory))
     };
-    discard().with_context(|| format!("cannot quarantine {}", folder.display()))
+    discard().with_context(|| format!("cannot quarantine {}", directory.display()))
 }

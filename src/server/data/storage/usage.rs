@@ -1,8 +1,8 @@
-//! Usage: how many bytes each key set has under the prefixes that have a quota (rule 25).
+//! Counts the bytes of each key set under the prefixes that have a quota (rule 25).
 //!
-//! A scan counts what is there, a page at a time. Writes to keys that the scan has passed correct
-//! the count, at the cost of a read of the old value. Other writes cost nothing. Counts are not
-//! stored: a restart or a copy begins the scan again.
+//! A scan counts the existing keys, one page at a time. A write to a key that the scan has passed
+//! corrects the count, at the cost of reading the old value. Other writes cost nothing. Counts are
+//! not stored, so a restart or a resync restarts the scan.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -17,16 +17,16 @@ const PAGE: PageSize = PageSize::new(256, 64 << 10);
 /// The counts of one worker.
 #[derive(Default)]
 pub struct Usage {
-    /// In order.
+    /// Sorted.
     prefixes: Vec<Key>,
     /// Their lengths: a key is looked up once for each.
     lengths: BTreeSet<usize>,
-    sets: BTreeMap<KeySet, Count>,
+    sets: BTreeMap<KeySet, SetUsage>,
 }
 
 /// The count of one key set.
 #[derive(Default)]
-struct Count {
+struct SetUsage {
     /// The index of the prefix that is being scanned, and the last key of it that was counted.
     scanning: usize,
     through: Option<Key>,
@@ -34,7 +34,7 @@ struct Count {
     bytes: BTreeMap<usize, u64>,
 }
 
-impl Count {
+impl SetUsage {
     fn has_passed(&self, prefix: usize, key: &Key) -> bool {
         (prefix, Some(key)) <= (self.scanning, self.through.as_ref())
     }

@@ -11,7 +11,7 @@
 //!
 //! If checkpoints do not keep up with the log, the writer delays each sync. The delay is too short
 //! for a follower to look stuck (`Timing::hold`), and primaries answer it by sending less at a time
-//! (`protocol/worker/pace`).
+//! (`tandem_replication::worker::write_window`).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,11 +27,11 @@ use tokio::sync::mpsc as queue;
 
 use crate::metrics::LatencyHistogram;
 
-/// Pause before work that a full disk refused is retried.
+/// The delay before retrying work that failed on a full disk.
 pub(super) const FULL_RETRY: Duration = Duration::from_millis(250);
 
-/// Work for the writer of a worker's log.
-enum Work {
+/// A task for the writer of a worker's log.
+enum WriterTask {
     /// Append this batch, and sync it after this delay or a longer one.
     Write(Batch, Duration),
     /// Append this batch, then cut the log and write this checkpoint.
@@ -43,8 +43,8 @@ enum Work {
     Forget(u64, Option<Arc<Overlay>>),
 }
 
-/// Outcomes of the work, and of reads.
-pub enum Told {
+/// The results of the disk threads' work.
+pub enum DiskEvent {
     /// All batches up to this number are durable.
     Synced(u64),
     /// The checkpoint is durable, and covers the log before this file.
@@ -55,62 +55,64 @@ pub enum Told {
     Failed(Error),
 }
 
-/// A worker's disk. Its threads end with it.
-pub struct Disk {
-    work: mpsc::Sender<Work>,
-    told: queue::UnboundedSender<Told>,
+/// The disk threads of one worker. They end when this is dropped.
+pub struct DiskThreads {
+    work: mpsc::Sender<WriterTask>,
+    events: queue::UnboundedSender<DiskEvent>,
     /// The longest delay of a sync.
     hold_max: Duration,
 }
 
-impl Disk {
+impl DiskThreads {
     /// Starts the writer of `log` and the thread that merges the tables of `base`. Both report
-    /// their outcomes on `told`. The writer notes in `syncs` how long batches take.
+    /// their outcomes on `events`. The writer notes in `syncs` how long batches take.
     pub fn start(
         log: Log,
         base: Arc<dyn BaseStore>,
-        told: queue::UnboundedSender<Told>,
+        events: queue::UnboundedSender<DiskEvent>,
         hold_max: Duration,
         syncs: LatencyHistogram,
-    ) -> Result<Disk> {
+    ) -> Result<DiskThreads> {
         let (work, inbox) = mpsc::channel();
         let (merges, awaited) = mpsc::channel();
-        let merger = told.clone();
+        let merger = events.clone();
         let thread = std::thread::Builder::new().name("fjall:merge".to_owned());
         thread
             .spawn(move || merge(&*base, &awaited, &merger))
             .context("cannot start the compaction thread")?;
         let thread = std::thread::Builder::new().name("log".to_owned());
-        let teller = told.clone();
-        let writer = Writer { log, told, merges, waiting: VecDeque::new(), full: false, syncs };
+        let teller = events.clone();
+        let writer = Writer { log, events, merges, waiting: VecDeque::new(), full: false, syncs };
         thread
             .spawn(move || writer.run(&inbox))
             .context("cannot start the storage writer thread")?;
-        Ok(Disk { work, told: teller, hold_max })
+        Ok(DiskThreads { work, events: teller, hold_max })
     }
 
     /// `strain`: how long the sync is delayed, from 0 (not at all) to 1 (`hold_max`).
     pub fn write(&self, batch: Batch, strain: f64) {
-        self.ask(Work::Write(batch, self.hold_max.mul_f64(strain)));
+        self.ask(WriterTask::Write(batch, self.hold_max.mul_f64(strain)));
     }
 
     pub fn checkpoint(&self, batch: Batch, checkpoint: Checkpoint) {
-        self.ask(Work::Checkpoint(batch, checkpoint));
+        self.ask(WriterTask::Checkpoint(batch, checkpoint));
     }
 
     /// Removes the log's files below `file`, and frees the memory of what a checkpoint has written.
     pub fn forget_below(&self, file: u64, written: Option<Arc<Overlay>>) {
-        self.ask(Work::Forget(file, written));
+        self.ask(WriterTask::Forget(file, written));
     }
 
     /// Runs a read on its own thread, so that the worker does not wait for it.
     pub fn look_up(&self, lookup: Option<DiskRead>) -> Result<()> {
         let Some(lookup) = lookup else { return Ok(()) };
-        let told = self.told.clone();
+        let events = self.events.clone();
         let read = move || {
-            let found = lookup.read().map_or_else(|error| Told::Failed(error.into()), Told::Found);
+            let found = lookup
+                .read()
+                .map_or_else(|error| DiskEvent::Failed(error.into()), DiskEvent::Found);
             // The worker is gone only when the process ends.
-            let _ = told.send(found);
+            let _ = events.send(found);
         };
         std::thread::Builder::new()
             .name("read".to_owned())
@@ -119,17 +121,19 @@ impl Disk {
         Ok(())
     }
 
-    fn ask(&self, work: Work) {
+    fn ask(&self, work: WriterTask) {
         // The writer ends only after it has reported why.
         let _ = self.work.send(work);
     }
 }
 
-impl Work {
+impl WriterTask {
     fn hold(&self) -> Duration {
         match self {
-            Work::Write(_, hold) => *hold,
-            Work::Checkpoint(..) | Work::Cut(_) | Work::Forget(..) => Duration::ZERO,
+            WriterTask::Write(_, hold) => *hold,
+            WriterTask::Checkpoint(..) | WriterTask::Cut(_) | WriterTask::Forget(..) => {
+                Duration::ZERO
+            }
         }
     }
 }
@@ -139,14 +143,14 @@ impl Work {
 fn merge(
     base: &dyn BaseStore,
     awaited: &mpsc::Receiver<bool>,
-    told: &queue::UnboundedSender<Told>,
+    events: &queue::UnboundedSender<DiskEvent>,
 ) {
     let mut reclaims = false;
     loop {
         let reclaimed = if reclaims { base.reclaim() } else { Ok(()) };
         if let Err(error) = reclaimed.and_then(|()| base.merge()) {
             // The worker is gone only when the process ends.
-            let _ = told.send(Told::Failed(Error::from(error).context("compaction failed")));
+            let _ = events.send(DiskEvent::Failed(Error::from(error).context("compaction failed")));
             return;
         }
         let Ok(first) = awaited.recv() else { return };
@@ -156,11 +160,11 @@ fn merge(
 
 struct Writer {
     log: Log,
-    told: queue::UnboundedSender<Told>,
+    events: queue::UnboundedSender<DiskEvent>,
     /// Wakes the thread that merges.
     merges: mpsc::Sender<bool>,
     /// Work that is not done yet.
-    waiting: VecDeque<Work>,
+    waiting: VecDeque<WriterTask>,
     /// The disk had no room for the first item of `waiting`.
     full: bool,
     /// How long batches took.
@@ -168,7 +172,7 @@ struct Writer {
 }
 
 impl Writer {
-    fn run(mut self, inbox: &mpsc::Receiver<Work>) {
+    fn run(mut self, inbox: &mpsc::Receiver<WriterTask>) {
         loop {
             let next = if self.full {
                 inbox.recv_timeout(FULL_RETRY)
@@ -181,22 +185,22 @@ impl Writer {
                 Err(RecvTimeoutError::Disconnected) => return,
             }
             self.waiting.extend(inbox.try_iter());
-            let held = self.waiting.iter().map(Work::hold).max().unwrap_or_default();
+            let held = self.waiting.iter().map(WriterTask::hold).max().unwrap_or_default();
             if !held.is_zero() && !self.full {
                 std::thread::sleep(held);
                 self.waiting.extend(inbox.try_iter());
             }
             let begun = clock::now();
-            let told = match self.work() {
+            let events = match self.work() {
                 Ok(None) => continue,
                 Ok(Some(number)) => {
                     self.syncs.note(clock::now().since(begun).0 as f64 / 1e9);
-                    Told::Synced(number)
+                    DiskEvent::Synced(number)
                 }
-                Err(error) => Told::Failed(error),
+                Err(error) => DiskEvent::Failed(error),
             };
-            let over = matches!(told, Told::Failed(_));
-            if self.told.send(told).is_err() || over {
+            let over = matches!(events, DiskEvent::Failed(_));
+            if self.events.send(events).is_err() || over {
                 return;
             }
         }
@@ -224,10 +228,12 @@ impl Writer {
                 Err(error) => return Err(error.into()),
             }
             match work {
-                Work::Checkpoint(_, checkpoint) => self.waiting.push_front(Work::Cut(checkpoint)),
-                Work::Cut(checkpoint) => self.start_checkpoint(checkpoint)?,
-                Work::Forget(_, written) => drop(written),
-                Work::Write(..) => {}
+                WriterTask::Checkpoint(_, checkpoint) => {
+                    self.waiting.push_front(WriterTask::Cut(checkpoint))
+                }
+                WriterTask::Cut(checkpoint) => self.start_checkpoint(checkpoint)?,
+                WriterTask::Forget(_, written) => drop(written),
+                WriterTask::Write(..) => {}
             }
             if std::mem::take(&mut self.full) {
                 tracing::info!("disk space is available again");
@@ -241,14 +247,14 @@ impl Writer {
 
     /// Does the log's part of one piece of work. Returns the number of the batch that it appended,
     /// if any.
-    fn perform(&mut self, work: &Work) -> Result<Option<u64>, LogError> {
+    fn perform(&mut self, work: &WriterTask) -> Result<Option<u64>, LogError> {
         match work {
-            Work::Write(batch, _) | Work::Checkpoint(batch, _) => {
+            WriterTask::Write(batch, _) | WriterTask::Checkpoint(batch, _) => {
                 self.log.append(&batch.payload.joined())?;
                 Ok(Some(batch.number))
             }
-            Work::Cut(_) => self.log.cut().map(|_| None),
-            Work::Forget(file, _) => self.log.forget_below(*file).map(|()| None),
+            WriterTask::Cut(_) => self.log.cut().map(|_| None),
+            WriterTask::Forget(file, _) => self.log.forget_below(*file).map(|()| None),
         }
     }
 
@@ -257,7 +263,7 @@ impl Writer {
     fn forget_first(&mut self) -> Result<(), LogError> {
         for work in std::mem::take(&mut self.waiting) {
             match work {
-                Work::Forget(file, _) => self.log.forget_below(file)?,
+                WriterTask::Forget(file, _) => self.log.forget_below(file)?,
                 work => self.waiting.push_back(work),
             }
         }
@@ -266,29 +272,29 @@ impl Writer {
 
     /// Writes a checkpoint of everything before the log's newest file.
     fn start_checkpoint(&self, mut checkpoint: Checkpoint) -> Result<()> {
-        let (told, log_from) = (self.told.clone(), self.log.number());
+        let (events, log_from) = (self.events.clone(), self.log.number());
         let merges = self.merges.clone();
         let thread = std::thread::Builder::new().name("checkpoint".to_owned());
         let write = move || {
             let mut put_off = false;
             let outcome = loop {
                 match checkpoint.write(log_from) {
-                    Ok(()) => break Told::Checkpointed(log_from),
+                    Ok(()) => break DiskEvent::Checkpointed(log_from),
                     // The log keeps everything until the checkpoint is written.
-                    Err(BaseError::Full(detail)) if !told.is_closed() => {
+                    Err(BaseError::Full(detail)) if !events.is_closed() => {
                         if !std::mem::replace(&mut put_off, true) {
                             tracing::error!(detail, "checkpoint postponed: the disk is full");
                         }
                         std::thread::sleep(FULL_RETRY);
                     }
                     Err(error) => {
-                        break Told::Failed(Error::from(error).context("checkpoint failed"));
+                        break DiskEvent::Failed(Error::from(error).context("checkpoint failed"));
                     }
                 }
             };
             // The worker is gone only when the process ends, and the merging thread only after it
             // has reported why.
-            let _ = told.send(outcome);
+            let _ = events.send(outcome);
             let _ = merges.send(checkpoint.reclaims());
         };
         thread.spawn(write).context("cannot start the checkpoint thread")?;

@@ -1,7 +1,7 @@
-//! Performs a worker's effects: sends, replies, store, links.
+//! Performs a worker's effects on the network and the storage engine.
 //!
-//! This module makes no decisions. Effects that the engine completes at once become inputs of the
-//! same batch.
+//! This module makes no decisions. An effect that the engine completes immediately becomes an input
+//! of the same batch.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -20,83 +20,83 @@ use tokio::sync::mpsc as queue;
 use tokio::task::spawn_local;
 use tracing::Level;
 
+use super::context::ServerContext;
 use super::failovers::FailoverWaiters;
-use super::figures::Figures;
 use super::links::accept::send_cluster_answer;
-use super::links::bulk::{Bulk, keep_bulk_link};
+use super::links::bulk::{BulkQueue, maintain_bulk_link};
 use super::links::dial;
-use super::load::Counts;
-use super::plan::Plan;
+use super::load::LoadCounters;
+use super::metrics::WorkerMetrics;
 use super::storage::engine::WorkerStorage;
 use super::storage::usage::Usage;
-use super::storage::writer::Told;
-use super::storage::{found, opening};
-use super::worker::Driver;
+use super::storage::writer::DiskEvent;
+use super::storage::{opening, recovery};
+use super::thread::Driver;
 use super::{Report, Reports};
 use crate::driver::Runtime;
 use crate::process;
 use crate::summary;
 
-/// How many streams servers of earlier versions share among all key sets of a replication link, in
-/// both directions.
+/// The number of streams that older servers share among all key sets of a replication link, in both
+/// directions.
 const SHARED_LANES: u16 = 2;
 
-/// Bytes of answers that may be queued for a client. Beyond them its reads are refused as busy, and
-/// its connection stays open.
+/// The limit on the reply bytes that are queued for one client. Above it, the client's reads are
+/// refused as busy, and its connection stays open.
 pub const ANSWERS_BYTES_MAX: usize = 32 << 20;
 
-/// After any other answer, pages of scans leave a little at a time until so many were sent.
+/// After any other reply, this many scan pages are paced.
 const SLOW_PAGES: u8 = 16;
 
-/// What a worker's effects need.
-pub struct ServerShell {
-    plan: Arc<Plan>,
-    pub figures: Arc<Figures>,
+/// The connections and the storage of one worker.
+pub struct WorkerRuntime {
+    context: Arc<ServerContext>,
+    pub metrics: Arc<WorkerMetrics>,
     worker: WorkerId,
     pub endpoint: Rc<Endpoint>,
     reports: Reports,
     done: queue::UnboundedSender<()>,
-    /// The driver of this shell, for the tasks that it starts; set by `begin`.
+    /// The driver of this runtime, for the tasks that it spawns. Set by `begin`.
     driver: Option<Driver>,
     pub engine: WorkerStorage,
-    pub load: Counts,
+    pub load: LoadCounters,
     pub usage: Usage,
     pub member: Option<Member>,
     pub view: Rc<View>,
     pub failover_waiters: FailoverWaiters,
-    links_last: u64,
+    last_link: u64,
     /// Replication links, dialled and accepted.
     pub peers: BTreeMap<LinkId, Connection>,
-    /// Bulk connections beside the dialled links.
-    pub bulk: BTreeMap<LinkId, Bulk>,
+    /// The bulk connection of each outbound link that has one.
+    pub bulk: BTreeMap<LinkId, BulkQueue>,
     pub clients: BTreeMap<LinkId, Connection>,
     pub meta: Option<Connection>,
-    /// Followers that links are kept to.
-    pub wanted: BTreeMap<Member, Rc<dial::Wanted>>,
-    /// Key sets that paused in this turn.
+    /// The followers that this worker stays connected to.
+    pub wanted: BTreeMap<Member, Rc<dial::LinkHandle>>,
+    /// The number of key sets that paused in this batch.
     paused: usize,
-    /// The last read was of a range, so a page that follows is a scan's and not a watch's.
+    /// The last read was a range read, so a page that follows belongs to a scan.
     read_range: bool,
-    /// What is left of `SLOW_PAGES`.
+    /// The remainder of `SLOW_PAGES`.
     slow_pages: u8,
     knows_epoch: bool,
     /// The process is about to end: no more effects are performed.
     failed: bool,
 }
 
-impl ServerShell {
+impl WorkerRuntime {
     pub fn new(
-        plan: Arc<Plan>,
+        context: Arc<ServerContext>,
         worker: WorkerId,
         endpoint: Rc<Endpoint>,
         reports: Reports,
         done: queue::UnboundedSender<()>,
         engine: WorkerStorage,
-    ) -> ServerShell {
-        ServerShell {
-            figures: plan.figures[usize::from(worker.0)].clone(),
-            load: Counts::new(plan.key_sets),
-            plan,
+    ) -> WorkerRuntime {
+        WorkerRuntime {
+            metrics: context.metrics[usize::from(worker.0)].clone(),
+            load: LoadCounters::new(context.key_sets),
+            context,
             worker,
             endpoint,
             reports,
@@ -107,7 +107,7 @@ impl ServerShell {
             member: None,
             view: Rc::new(View::default()),
             failover_waiters: FailoverWaiters::default(),
-            links_last: 0,
+            last_link: 0,
             peers: BTreeMap::new(),
             bulk: BTreeMap::new(),
             clients: BTreeMap::new(),
@@ -121,7 +121,7 @@ impl ServerShell {
         }
     }
 
-    /// Gives the shell its driver, and the machine's identity and view.
+    /// Sets the driver, and copies the worker's identity and view.
     pub fn begin(&mut self, driver: &Driver, machine: &Worker) {
         self.driver = Some(driver.clone());
         if let Some(member) = machine.member() {
@@ -132,8 +132,8 @@ impl ServerShell {
         self.failover_waiters = FailoverWaiters::new(&self.view);
     }
 
-    pub fn plan(&self) -> &Arc<Plan> {
-        &self.plan
+    pub fn context(&self) -> &Arc<ServerContext> {
+        &self.context
     }
 
     pub fn worker(&self) -> WorkerId {
@@ -142,8 +142,8 @@ impl ServerShell {
 
     /// A new link id. A worker never uses one twice.
     pub fn next_link(&mut self) -> LinkId {
-        self.links_last += 1;
-        LinkId(self.links_last)
+        self.last_link += 1;
+        LinkId(self.last_link)
     }
 
     /// The newest replication link that `peer` dialled. The peer's copy chunks belong to it.
@@ -152,12 +152,12 @@ impl ServerShell {
         links.find(|(_, it)| !it.dialled() && it.hello().from == Some(peer)).map(|(&link, _)| link)
     }
 
-    /// Prefetches into the processor's caches what reads and writes of these keys need.
-    pub fn look_over(&self, keys: &[(KeySet, &[u8])]) {
-        self.engine.look_over(keys);
+    /// Loads the records of these keys into the CPU cache.
+    pub fn prefetch(&self, keys: &[(KeySet, &[u8])]) {
+        self.engine.prefetch(keys);
     }
 
-    /// Counts another page of `set` for the quotas; false if none is left.
+    /// Counts another page of `set` for the quotas. Returns false if none is left.
     pub fn count_page(&mut self, set: KeySet) -> bool {
         self.usage.scan(&self.engine, set).unwrap_or_else(|error| {
             self.fail(error);
@@ -165,24 +165,25 @@ impl ServerShell {
         })
     }
 
-    /// Bytes that an in-memory engine takes; 0 for a durable one.
+    /// The size of an in-memory engine, or 0 for a durable one.
     pub fn memory_bytes(&self) -> u64 {
         self.engine.memory_bytes()
     }
 
-    /// Tells the engine whether the server is nearly full. If it is, the engine checkpoints
-    /// earlier, to free the space of removed data.
-    pub fn set_tight(&mut self, machine: &Worker, is_tight: bool) {
-        self.engine.set_tight(is_tight);
-        self.engine.tend_checkpoint(machine);
+    /// Notifies the engine whether the server is nearly full. It then checkpoints earlier, to free
+    /// the space of deleted data.
+    pub fn set_low_on_space(&mut self, machine: &Worker, is_low_on_space: bool) {
+        self.engine.set_low_on_space(is_low_on_space);
+        self.engine.checkpoint_if_due(machine);
     }
 
-    /// Checks the program and the configuration on a new thread, and reports to the main thread.
-    pub fn prepare_to_start_over(&self) {
+    /// Checks the installed binary and the configuration on a new thread, and reports the result to
+    /// the main thread.
+    pub fn prepare_restart(&self) {
         let reports = self.reports.clone();
         std::thread::spawn(move || {
             // The main thread is gone only when the process ends.
-            let _ = reports.send(Report::StartOverAsked { version: process::check_restart() });
+            let _ = reports.send(Report::RestartRequested { version: process::check_restart() });
         });
     }
 
@@ -192,7 +193,7 @@ impl ServerShell {
     }
 
     fn reply(&mut self, ticket: Ticket, answer: &Reply) {
-        self.figures.on_answer(ticket, answer);
+        self.metrics.on_answer(ticket, answer);
         let Some(connection) = self.clients.get(&ticket.link) else { return };
         let is_behind = answer.has_data() && connection.queued_bytes() > ANSWERS_BYTES_MAX;
         let answer = if is_behind { &Reply::Refused(Refusal::Busy) } else { answer };
@@ -252,8 +253,7 @@ impl ServerShell {
         };
         let Err(error) = sent else { return };
         match (lane, self.peers.get(&link)) {
-            // Later messages on its lane would follow a gap, so the link is closed and has to start
-            // from scratch.
+            // Later messages on this stream would follow a gap, so the link must be reopened.
             (Lane::Set(_), Some(connection)) if matches!(error, net::SendError::Frame(_)) => {
                 tracing::error!(%link, "cannot send a message to a peer; closing the connection: \
                     {error}");
@@ -263,8 +263,7 @@ impl ServerShell {
         }
     }
 
-    /// Opens the streams on which a server of an earlier version answers. Such a server cannot open
-    /// any.
+    /// Opens the streams on which an older server replies, because such a server cannot open any.
     pub fn open_shared_lanes(connection: &Connection) {
         for number in 0..SHARED_LANES {
             // If the link is closed already, its reader reports that.
@@ -277,41 +276,44 @@ impl ServerShell {
             return;
         };
         let bulk = self.bulk.entry(link).or_insert_with(|| {
-            let (driver, beside) = (driver.clone(), connection.clone());
-            spawn_local(keep_bulk_link(driver, beside, link));
-            Bulk::default()
+            let (driver, replication_link) = (driver.clone(), connection.clone());
+            spawn_local(maintain_bulk_link(driver, replication_link, link));
+            BulkQueue::default()
         });
         bulk.send(set, message.clone());
     }
 
-    /// Handles an outcome of the disk's work, and returns the completions.
-    pub fn on_told(&mut self, told: Told, machine: &Worker) -> Vec<WorkerInput> {
+    /// Handles an event from the disk threads, and returns the completions.
+    pub fn on_disk_event(&mut self, event: DiskEvent, machine: &Worker) -> Vec<WorkerInput> {
         if self.failed {
             return Vec::new();
         }
-        self.engine.on_told(told, machine).unwrap_or_else(|error| {
+        self.engine.on_disk_event(event, machine).unwrap_or_else(|error| {
             self.fail(error);
             Vec::new()
         })
     }
 
-    /// Ends the process: from here on nothing may be acknowledged or answered.
+    /// Ends the process. Nothing may be acknowledged or answered after this.
     fn fail(&mut self, error: anyhow::Error) {
         if std::mem::replace(&mut self.failed, true) {
             return;
         }
         let damage = matches!(error.downcast_ref(), Some(BaseError::Corrupt(_)));
-        let condemned =
-            if damage { opening::condemn(&found::folder(&self.plan, self.worker)) } else { Ok(()) };
-        let error = condemned.err().unwrap_or(error);
+        let marked = if damage {
+            opening::mark_corrupt(&recovery::directory(&self.context, self.worker))
+        } else {
+            Ok(())
+        };
+        let error = marked.err().unwrap_or(error);
         self.report(Report::Failed { worker: self.worker, error });
     }
 
     fn connect(&mut self, peer: Member) {
         let Some(driver) = self.driver.clone() else { return };
-        let wanted = Rc::new(dial::Wanted::default());
+        let wanted = Rc::new(dial::LinkHandle::default());
         if self.wanted.insert(peer, wanted.clone()).is_none() {
-            spawn_local(dial::keep_peer_link(driver, peer, wanted));
+            spawn_local(dial::maintain_peer_link(driver, peer, wanted));
         }
     }
 
@@ -321,9 +323,9 @@ impl ServerShell {
         }
     }
 
-    /// Fails if the view has another number of key sets than `cluster.toml`.
-    fn look_at(&mut self, view: &View) {
-        let (ours, theirs) = (usize::from(self.plan.key_sets), view.sets.len());
+    /// Fails if the view and `cluster.toml` disagree on the number of key sets.
+    fn check_key_set_count(&mut self, view: &View) {
+        let (ours, theirs) = (usize::from(self.context.key_sets), view.sets.len());
         if theirs != 0 && theirs != ours {
             self.fail(anyhow::anyhow!(
                 "cluster.toml has key_sets = {ours}, but the cluster was created with {theirs}: \
@@ -333,7 +335,7 @@ impl ServerShell {
     }
 
     fn on_view(&mut self, view: View) {
-        self.look_at(&view);
+        self.check_key_set_count(&view);
         let epoch = view.sets.iter().filter_map(|it| Some(it.configuration.as_ref()?.epoch)).max();
         if let Some(epoch) = epoch.filter(|&epoch| !self.knows_epoch && epoch > Epoch(0)) {
             self.knows_epoch = true;
@@ -352,7 +354,7 @@ impl ServerShell {
     }
 }
 
-impl Runtime<Worker> for ServerShell {
+impl Runtime<Worker> for WorkerRuntime {
     fn perform(&mut self, effect: WorkerEffect, inputs: &mut VecDeque<WorkerInput>) {
         if self.failed {
             return;
@@ -384,7 +386,7 @@ impl Runtime<Worker> for ServerShell {
             WorkerEffect::SendMetaDatagram { message } => self.send_meta(&message, true),
             WorkerEffect::Reply { ticket, answer } => self.reply(ticket, &answer),
             WorkerEffect::Registered { member, cluster, view, clock } => {
-                self.look_at(&view);
+                self.check_key_set_count(&view);
                 if self.failed {
                     return;
                 }
@@ -393,7 +395,7 @@ impl Runtime<Worker> for ServerShell {
                 self.report(Report::Registered { member, cluster, view, clock });
             }
             WorkerEffect::GrowOlder { last } => {
-                self.report(Report::GrowsOlder { worker: self.worker, last });
+                self.report(Report::AgeRequested { worker: self.worker, last });
             }
             WorkerEffect::Deposed { reason } => self.report(Report::Deposed { reason }),
             WorkerEffect::ViewChanged { view } => self.on_view(view),
@@ -411,13 +413,13 @@ impl Runtime<Worker> for ServerShell {
     fn settle(&mut self) {
         self.engine.settle();
         if self.paused > 0 {
-            self.figures.on_paused(std::mem::take(&mut self.paused));
+            self.metrics.on_paused(std::mem::take(&mut self.paused));
         }
     }
 }
 
-/// The stream for messages of `set`. On a link that a server of an earlier version dialled, the key
-/// set may have no stream of its own, and uses a shared one.
+/// The stream for the messages of `set`. On a link that an older server dialled, the key set may
+/// have to use a shared stream.
 fn lane_of(connection: &Connection, set: KeySet) -> net::Lane {
     if connection.dialled() || connection.has_lane(set) {
         net::Lane::Set(set)
@@ -477,7 +479,10 @@ fn log_note(note: Note, paused: &mut usize) {
             );
         }
         Note::Unheeded { reason } => {
-            tracing::error!("continuing without this metaserver: {}", super::deposed(reason));
+            tracing::error!(
+                "continuing without this metaserver: {}",
+                super::refusal_message(reason)
+            );
         }
         Note::Disowned { set } => {
             let message = "this disk is missing acknowledged writes; resyncing from other replicas";

@@ -1,11 +1,11 @@
-//! The inputs that a link brings in one turn: prefetched first, then handled key set by key set.
+//! Batches the inputs from one link: prefetches their data, then handles them grouped by key set.
 //!
-//! Replicas and records are larger than the processor's caches. If inputs were handled one after
-//! the other, each would wait for memory several times. Prefetching lets all of them wait at once,
-//! and the inputs of one key set are handled in a row. Inputs of different key sets need no order.
+//! Replicas and records do not fit into the CPU cache, so each input would stall on memory several
+//! times. Prefetching overlaps those stalls, and grouping reuses the cached replica. Inputs of
+//! different key sets need no order.
 //!
-//! A turn ends after a millisecond, even if it has inputs left. Otherwise a few expensive requests
-//! could delay heartbeats and other clients.
+//! A batch yields after a millisecond even if inputs are left, so that expensive requests do not
+//! delay heartbeats and other clients.
 
 use std::hint::black_box;
 
@@ -17,87 +17,85 @@ use tandem_protocol::types::{KeySet, Op, Origin};
 use tandem_replication::effect::WorkerInput;
 use tandem_replication::worker::Worker;
 
-use super::shell::ServerShell;
-use super::worker::Driver;
+use super::runtime::WorkerRuntime;
+use super::thread::Driver;
 
-/// How many of the writes that one message commits are prefetched. A message that commits more is a
-/// long batch anyway.
+/// The limit on prefetched writes among those that one message commits.
 const WRITES_MAX: usize = 8;
 
-/// A turn ends after the input with which it has lasted this long.
-const LASTS_MAX: Span = Span::from_millis(1);
+/// A batch yields once it has run for this long.
+const BATCH_TIME_MAX: Span = Span::from_millis(1);
 
-/// A turn also ends after a single input that takes this long, such as a page of a scan: other
+/// A batch also yields after a single input that takes this long, such as a scan page. Other
 /// requests wait for it at each of their steps, and a write has four.
-const INPUT_LASTS_MAX: Span = Span::from_micros(100);
+const INPUT_TIME_MAX: Span = Span::from_micros(100);
 
-/// The inputs of a turn.
+/// A batch of inputs.
 #[derive(Default)]
-pub struct Turn {
-    /// In the order of arrival; none once an input is handed over.
+pub struct InputBatch {
+    /// In arrival order. An input is taken out when it is dispatched.
     inputs: Vec<Option<WorkerInput>>,
-    /// The order in which they are handed over.
-    places: Vec<Place>,
+    /// The dispatch order.
+    order: Vec<SortKey>,
 }
 
-/// The position of an input in its turn: row, key set and index, packed into one number because
-/// that is sorted faster.
+/// The group, key set and index of an input, packed into one integer for fast sorting.
 ///
-/// The inputs of each key set are grouped and keep their order. An input without a key set is a row
-/// of its own: no other input moves past it.
+/// Sorting is stable within a key set. An input without a key set forms a group of its own, and so
+/// is a barrier that no other input moves past.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
-struct Place(u64);
+struct SortKey(u64);
 
-impl Place {
+impl SortKey {
     const INDEX_BITS: u32 = 23;
     const SET_BITS: u32 = 17;
 
-    fn new(row: usize, set: Option<KeySet>, index: usize) -> Place {
+    fn new(group: usize, set: Option<KeySet>, index: usize) -> SortKey {
         let set = set.map_or(0, |set| u64::from(set.0) + 1);
-        assert!(index >> Place::INDEX_BITS == 0, "a turn has fewer inputs");
-        let row = (row as u64) << (Place::SET_BITS + Place::INDEX_BITS);
-        Place(row | set << Place::INDEX_BITS | index as u64)
+        assert!(index >> SortKey::INDEX_BITS == 0, "a turn has fewer inputs");
+        let group = (group as u64) << (SortKey::SET_BITS + SortKey::INDEX_BITS);
+        SortKey(group | set << SortKey::INDEX_BITS | index as u64)
     }
 
     fn index(self) -> usize {
-        (self.0 & ((1 << Place::INDEX_BITS) - 1)) as usize
+        (self.0 & ((1 << SortKey::INDEX_BITS) - 1)) as usize
     }
 
     fn set(self) -> Option<KeySet> {
-        let set = self.0 >> Place::INDEX_BITS & ((1 << Place::SET_BITS) - 1);
+        let set = self.0 >> SortKey::INDEX_BITS & ((1 << SortKey::SET_BITS) - 1);
         u16::try_from(set.checked_sub(1)?).ok().map(KeySet)
     }
 }
 
-impl Turn {
+impl InputBatch {
     pub fn push(&mut self, input: WorkerInput) {
         self.inputs.push(Some(input));
     }
 
-    /// Whether something waits to be handed over.
+    /// Whether inputs are waiting to be dispatched.
     pub fn is_behind(&self) -> bool {
         !self.inputs.is_empty()
     }
 
-    /// Hands the inputs to the driver, as many as there is time for.
-    pub fn hand_over(&mut self, driver: &Driver) {
-        let begun = clock::now();
-        driver.with(|machine, shell| {
+    /// Passes inputs to the driver until the time slice ends.
+    pub fn dispatch(&mut self, driver: &Driver) {
+        let started = clock::now();
+        driver.with(|machine, runtime| {
             self.sort(machine.view().spread());
             if self.inputs.len() > 1 {
-                look_over(machine, shell, self.in_order());
+                prefetch(machine, runtime, self.in_order());
             }
         });
-        let mut last = begun;
-        for place in self.places.drain(..) {
-            if let Some(input) = self.inputs[place.index()].take() {
-                if let (Some(set), WorkerInput::Request { request, .. }) = (place.set(), &input) {
-                    driver.with(|_, shell| shell.load.add(set, 1, request.command.bytes()));
+        let mut last = started;
+        for key in self.order.drain(..) {
+            if let Some(input) = self.inputs[key.index()].take() {
+                if let (Some(set), WorkerInput::Request { request, .. }) = (key.set(), &input) {
+                    driver.with(|_, runtime| runtime.load.add(set, 1, request.command.bytes()));
                 }
                 driver.input(input);
             }
             let now = driver.now();
-            if now.since(begun) >= LASTS_MAX || now.since(last) >= INPUT_LASTS_MAX {
+            if now.since(started) >= BATCH_TIME_MAX || now.since(last) >= INPUT_TIME_MAX {
                 break;
             }
             last = now;
@@ -107,20 +105,20 @@ impl Turn {
     }
 
     fn sort(&mut self, spread: Spread) {
-        self.places.clear();
-        let mut row = 0;
+        self.order.clear();
+        let mut group = 0;
         for (index, input) in self.inputs.iter().flatten().enumerate() {
             let set = key_set(input, spread);
-            row += usize::from(set.is_none());
-            self.places.push(Place::new(row, set, index));
-            row += usize::from(set.is_none());
+            group += usize::from(set.is_none());
+            self.order.push(SortKey::new(group, set, index));
+            group += usize::from(set.is_none());
         }
-        self.places.sort_unstable();
+        self.order.sort_unstable();
     }
 
     fn in_order(&self) -> impl Iterator<Item = (Option<KeySet>, &WorkerInput)> {
-        let at = |it: &Place| Some((it.set(), self.inputs[it.index()].as_ref()?));
-        self.places.iter().filter_map(at)
+        let at = |it: &SortKey| Some((it.set(), self.inputs[it.index()].as_ref()?));
+        self.order.iter().filter_map(at)
     }
 }
 
@@ -133,10 +131,10 @@ fn key_set(input: &WorkerInput, spread: Spread) -> Option<KeySet> {
     }
 }
 
-/// Prefetches what the inputs need, and changes nothing.
-fn look_over<'a>(
+/// Loads the data that the inputs need into the CPU cache.
+fn prefetch<'a>(
     machine: &'a Worker,
-    shell: &ServerShell,
+    runtime: &WorkerRuntime,
     inputs: impl Iterator<Item = (Option<KeySet>, &'a WorkerInput)>,
 ) {
     let mut wanted: Vec<(KeySet, &[u8])> = Vec::with_capacity(inputs.size_hint().1.unwrap_or(0));
@@ -168,8 +166,8 @@ fn look_over<'a>(
     // The inputs of a key set are adjacent, so its replica is read once.
     let mut last = None;
     let once = all.filter(|&set| last.replace(set) != Some(set));
-    let points = once.filter_map(|set| machine.replica(set)).map(|it| it.prefetch());
-    black_box(points.fold(0, u64::wrapping_add));
+    let fields = once.filter_map(|set| machine.replica(set)).map(|it| it.prefetch());
+    black_box(fields.fold(0, u64::wrapping_add));
     for (set, through) in committing {
         let Some(replica) = machine.replica(set) else { continue };
         let writes = replica.log().window().take(WRITES_MAX);
@@ -182,14 +180,13 @@ fn look_over<'a>(
         .iter()
         .filter_map(|&(set, it)| Some(machine.replica(set)?.dedup().touch(it.session)));
     black_box(records.fold(0, u64::wrapping_add));
-    shell.look_over(&wanted);
+    runtime.prefetch(&wanted);
 }
 
 #[cfg(test)]
 mod tests {
-    //! Goal: inputs of one key set stay in their order, and no input moves past one that concerns
-    //! many key sets.
-    //! Method: acknowledgements of several sets around a grant, sorted.
+    //! Goal: the inputs of one key set keep their order, and no input moves past a barrier.
+    //! Method: sort acknowledgements of several key sets around a lease grant.
 
     use tandem_protocol::time::Time;
     use tandem_protocol::types::{Epoch, LinkId};
@@ -209,12 +206,12 @@ mod tests {
 
     #[test]
     fn inputs_are_grouped_by_key_set_and_keep_their_order() {
-        let mut turn = Turn::default();
+        let mut batch = InputBatch::default();
         for input in [ack(9, 1), ack(2, 7), ack(9, 2), grant(), ack(5, 1), ack(2, 8)] {
-            turn.push(input);
+            batch.push(input);
         }
-        turn.sort(256.into());
-        let sorted: Vec<WorkerInput> = turn.in_order().map(|(_, input)| input.clone()).collect();
+        batch.sort(256.into());
+        let sorted: Vec<WorkerInput> = batch.in_order().map(|(_, input)| input.clone()).collect();
         assert_eq!(sorted, [ack(2, 7), ack(9, 1), ack(9, 2), grant(), ack(2, 8), ack(5, 1)]);
     }
 }

@@ -1,4 +1,4 @@
-//! What a server's process needs to know before its workers start.
+//! The configuration and the shared state of a server process, set up before its workers start.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,8 +16,8 @@ use tandem_protocol::time::Span;
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::Epoch;
 
-use super::access::Gate;
-use super::figures::Figures;
+use super::access::AccessControl;
+use super::metrics::WorkerMetrics;
 use super::storage::opening;
 use super::{files, settings, space};
 use crate::process::notify::Watchdog;
@@ -27,8 +27,8 @@ use crate::process::{OwnIdentity, StateDir, StateError, open_files};
 /// small checkpoints do not slow writes down.
 const LAG_FILE_BYTES: u64 = 32 << 20;
 
-/// What all workers of a process share, read-only.
-pub struct Plan {
+/// The state that all workers of a process share.
+pub struct ServerContext {
     pub server: ServerConfig,
     pub cluster_name: String,
     pub key_sets: u16,
@@ -37,40 +37,39 @@ pub struct Plan {
     pub engine: Engine,
     /// Size of a file of a durable engine's log.
     pub log_file_bytes: u64,
-    /// Bytes by which the log may exceed the size at which a checkpoint is due, while one is under
-    /// way.
+    /// How far the log may grow past the checkpoint threshold while a checkpoint is in progress.
     pub log_lag_bytes: u64,
     /// Tables that the store of a worker may keep open.
     pub store_files: usize,
-    pub gauge: space::Gauge,
+    pub gauge: space::SpaceGauge,
     pub timing: Timing,
     pub idle_after: Span,
     pub limits: Limits,
-    /// Where the metaserver is.
+    /// The addresses of the metaservers.
     pub book: AddressBook,
     pub meta_identity: Identity,
     pub credentials: LiveCredentials,
     pub registration: Registration,
-    /// The place and the age of a durable engine's disk.
+    /// The identity and the age of a durable engine's disk.
     pub disk: Option<Disk>,
-    /// When the disk got its age, in seconds since 1970.
+    /// The Unix time in seconds at which the disk got its age.
     pub written: Option<i64>,
     /// See `EndpointOptions`.
     pub reset_seed: [u8; 32],
     /// The sizes of keys and values that all workers accept from clients.
     pub accepts: Mutex<SizeLimits>,
-    /// What clients may do.
-    pub access: Arc<Gate>,
+    /// The access rules for clients.
+    pub access: Arc<AccessControl>,
     pub settings: Mutex<SettingsCache>,
     /// Watches the workers' loops.
     pub watchdog: Watchdog,
-    /// Where metrics are served, if they are, and what each worker counts for them.
-    pub metrics: Option<SocketAddr>,
-    pub figures: Vec<Arc<Figures>>,
+    /// The address of the metrics endpoint, if it is enabled.
+    pub metrics_address: Option<SocketAddr>,
+    pub metrics: Vec<Arc<WorkerMetrics>>,
 }
 
-impl Plan {
-    /// The plan of a server whose state directory is locked.
+impl ServerContext {
+    /// Creates the context of a server whose state directory is locked.
     ///
     /// # Errors
     /// The server's files cannot be read, or its configuration does not match its stored data.
@@ -79,9 +78,9 @@ impl Plan {
         server: &ServerConfig,
         state: &StateDir,
         process: u32,
-    ) -> Result<Plan> {
+    ) -> Result<ServerContext> {
         let known = state.cluster()?;
-        check_kept(config, server, state)?;
+        check_stored_layout(config, server, state)?;
         let identity = config.server_identity(server.id);
         let files = config.credential_files(&identity);
         let credentials = LiveCredentials::load(&config.ca_file(), &files.certificate, &files.key)?;
@@ -97,10 +96,10 @@ impl Plan {
             Engine::Durable => Some(Disk { place: state.place()?, age: state.age()? }),
             Engine::Memory => None,
         };
-        let gauge = space::Gauge::new(config, server);
+        let gauge = space::SpaceGauge::new(config, server);
         let file_bytes = u64::from(config.checkpoint_log()) / CHECKPOINT_FILES;
         let store_files = files::tables(server.id, server.workers.len(), open_files::allowed())?;
-        let plan = Plan {
+        let context = ServerContext {
             server: server.clone(),
             cluster_name: config.name().to_owned(),
             key_sets: config.key_sets(),
@@ -124,18 +123,18 @@ impl Plan {
             settings: Mutex::default(),
             watchdog: Watchdog::new(server.workers.len()),
             replicas: config.replicas(),
-            metrics: config.metrics(),
-            figures: {
-                let waits = Arc::default();
-                server.workers.iter().map(|_| Arc::new(Figures::new(&waits))).collect()
+            metrics_address: config.metrics(),
+            metrics: {
+                let latencies = Arc::default();
+                server.workers.iter().map(|_| Arc::new(WorkerMetrics::new(&latencies))).collect()
             },
         };
-        settings::load(&plan, state);
-        Ok(plan)
+        settings::load(&context, state);
+        Ok(context)
     }
 }
 
-impl Plan {
+impl ServerContext {
     pub fn accepts(&self) -> SizeLimits {
         *self.accepts.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -151,12 +150,12 @@ impl Plan {
 /// # Errors
 /// Another process has it, or the disk refused.
 pub fn lock(server: &ServerConfig) -> Result<StateDir> {
-    let mut room = opening::Awaited::default();
+    let mut space_wait = opening::DiskSpaceWait::default();
     loop {
         match StateDir::lock(&server.state) {
             Err(StateError::Io { path, error }) if is_full(&error) => {
                 if !opening::release_reserves(&server.state, server.workers.len())? {
-                    room.wait(&path, &error);
+                    space_wait.wait(&path, &error);
                 }
             }
             locked => return Ok(locked?),
@@ -164,19 +163,23 @@ pub fn lock(server: &ServerConfig) -> Result<StateDir> {
     }
 }
 
-/// Checks that the stored data fits the configuration. The data is divided among the workers: with
-/// another number of workers, none would find its own, and an in-memory engine would ignore it.
+/// Checks that the stored data fits the configuration. The data is partitioned by worker, so a
+/// different number of workers would not find it, and the in-memory engine would ignore it.
 ///
 /// # Errors
-/// `cluster.toml` does not match what the state directory holds.
-fn check_kept(config: &ClusterConfig, server: &ServerConfig, state: &StateDir) -> Result<()> {
+/// `cluster.toml` does not match the contents of the state directory.
+fn check_stored_layout(
+    config: &ClusterConfig,
+    server: &ServerConfig,
+    state: &StateDir,
+) -> Result<()> {
     let count = server.workers.len();
-    let (file, folder) = (config.path().display(), state.path().display());
+    let (file, directory) = (config.path().display(), state.path().display());
     let id = server.id.0;
     match state.identity() {
         Ok(Some(OwnIdentity { member, .. })) if member.server != server.id => bail!(
-            "{folder} is the state directory of server {}, not of server {id}: check whether two \
-             disks, or two `state` settings in {file}, were swapped. Nothing was changed",
+            "{directory} is the state directory of server {}, not of server {id}: check whether \
+             two disks, or two `state` settings in {file}, were swapped. Nothing was changed",
             member.server.0
         ),
         // A damaged file is reported and replaced where it is used.
@@ -185,12 +188,12 @@ fn check_kept(config: &ClusterConfig, server: &ServerConfig, state: &StateDir) -
     let or = "or, if all of its key sets have replicas on other servers, move the directory \
         elsewhere and the server will resync";
     match (config.engine(), state.workers()?) {
-        (Engine::Durable, Some(kept)) if kept != count => bail!(
-            "{file} lists {count} `workers` for server {id}, but the data in {folder} is \
-             partitioned for {kept}: list {kept} workers again; {or}"
+        (Engine::Durable, Some(stored)) if stored != count => bail!(
+            "{file} lists {count} `workers` for server {id}, but the data in {directory} is \
+             partitioned for {stored}: list {stored} workers again; {or}"
         ),
         (Engine::Memory, Some(_)) => bail!(
-            "{file} has engine = \"memory\", but {folder} contains durable data of server {id}: \
+            "{file} has engine = \"memory\", but {directory} contains durable data of server {id}: \
              set engine = \"durable\" again; {or}"
         ),
         (Engine::Durable, None) => Ok(state.store_workers(count)?),

@@ -1,7 +1,7 @@
-//! What a server counts of itself, for its metrics.
+//! The metrics of a server.
 //!
-//! Each worker writes its own figures, so that counting costs it no lock. The thread of the metrics
-//! reads them.
+//! Each worker writes only its own counters, so counting needs no lock. The metrics thread reads
+//! them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,36 +16,36 @@ use tandem_protocol::types::Ticket;
 use tandem_protocol::types::{LinkId, WorkerId};
 use tandem_replication::replica::Replica;
 
-use super::plan::Plan;
+use super::context::ServerContext;
+use super::thread::Driver;
 use super::warmup::{self, Warmup};
-use super::worker::Driver;
 use crate::metrics::{LatencyHistogram, MetricsSource, Sheet};
 
-/// One request in so many is timed.
-const TIMED: u64 = 64;
+/// The latency of one in this many requests is sampled.
+const SAMPLE_EVERY: u64 = 64;
 
-/// A request that was not answered by then is timed no more.
-const GIVEN_UP: Span = Span::from_millis(30_000);
+/// A sample is abandoned if its request is not answered within this time.
+const SAMPLE_TIMEOUT: Span = Span::from_millis(30_000);
 
-/// Between two looks at what a worker holds.
-const EVERY: Duration = Duration::from_secs(1);
+/// The interval at which a worker updates its gauges.
+const INTERVAL: Duration = Duration::from_secs(1);
 
-/// What all workers of a server note together.
+/// The latency histograms that all workers share.
 #[derive(Debug, Default)]
-pub struct Shared {
+pub struct Latencies {
     requests: [LatencyHistogram; Command::NAMES.len()],
-    /// From the first batch that waits for the disk until it is durable.
+    /// The time from the first batch that waits for the disk until it is durable.
     pub syncs: LatencyHistogram,
 }
 
-/// The figures of one worker.
+/// The counters and gauges of one worker.
 #[derive(Debug, Default)]
-pub struct Figures {
+pub struct WorkerMetrics {
     requests: [AtomicU64; Command::NAMES.len()],
     answers: [AtomicU64; Reply::NAMES.len()],
-    /// The request that is being timed, since when, and its operation; 0 if there is none.
-    timed: [AtomicU64; 4],
-    waits: Arc<Shared>,
+    /// The request that is being sampled, its start time and its operation. Zero if there is none.
+    sample: [AtomicU64; 4],
+    latencies: Arc<Latencies>,
     replicated: AtomicU64,
     copied: AtomicU64,
     pauses: AtomicU64,
@@ -62,37 +62,36 @@ pub struct Figures {
     capacity: AtomicU64,
 }
 
-/// Adds to a figure that only this thread writes.
-fn add(figure: &AtomicU64, more: u64) {
-    figure.store(figure.load(Relaxed) + more, Relaxed);
+/// Adds to a counter that only this thread writes.
+fn add(counter: &AtomicU64, more: u64) {
+    counter.store(counter.load(Relaxed) + more, Relaxed);
 }
 
-impl Figures {
-    /// Figures of a worker that notes its waits in `waits`.
+impl WorkerMetrics {
     #[must_use]
-    pub fn new(waits: &Arc<Shared>) -> Figures {
-        Figures { waits: waits.clone(), ..Figures::default() }
+    pub fn new(latencies: &Arc<Latencies>) -> WorkerMetrics {
+        WorkerMetrics { latencies: latencies.clone(), ..WorkerMetrics::default() }
     }
 
-    /// What the server waits for its disk.
+    /// The histogram of sync latencies.
     #[must_use]
     pub fn syncs(&self) -> LatencyHistogram {
-        self.waits.syncs.clone()
+        self.latencies.syncs.clone()
     }
 
-    /// So many more bytes were sent for copies.
+    /// Counts bytes that were sent for resyncs.
     pub fn on_copied(&self, bytes: u64) {
         add(&self.copied, bytes);
     }
 
-    /// A client's request has come.
+    /// Counts a client's request.
     pub fn on_request(&self, ticket: Ticket, request: &Request) {
         let kind = request.command.name_index();
         add(&self.requests[kind], 1);
-        if self.requests[kind].load(Relaxed).is_multiple_of(TIMED) {
-            let [link, request, since, operation] = &self.timed;
+        if self.requests[kind].load(Relaxed).is_multiple_of(SAMPLE_EVERY) {
+            let [link, request, since, operation] = &self.sample;
             let (now, begun) = (clock::now(), since.load(Relaxed));
-            if begun == 0 || now.since(Time(begun)) > GIVEN_UP {
+            if begun == 0 || now.since(Time(begun)) > SAMPLE_TIMEOUT {
                 link.store(ticket.link.0, Relaxed);
                 request.store(ticket.request, Relaxed);
                 operation.store(kind as u64, Relaxed);
@@ -101,23 +100,23 @@ impl Figures {
         }
     }
 
-    /// A request is answered.
+    /// Counts a reply.
     pub fn on_answer(&self, ticket: Ticket, answer: &Reply) {
         let kind = answer.name_index();
         add(&self.answers[kind], 1);
-        let [link, request, since, operation] = &self.timed;
+        let [link, request, since, operation] = &self.sample;
         let begun = since.load(Relaxed);
         if begun > 0
             && request.load(Relaxed) == ticket.request
             && link.load(Relaxed) == ticket.link.0
         {
             since.store(0, Relaxed);
-            let waits = &self.waits.requests[operation.load(Relaxed) as usize];
-            waits.note(clock::now().since(Time(begun)).0 as f64 / 1e9);
+            let latencies = &self.latencies.requests[operation.load(Relaxed) as usize];
+            latencies.note(clock::now().since(Time(begun)).0 as f64 / 1e9);
         }
     }
 
-    /// Key sets whose leases ran out.
+    /// Counts key sets whose leases expired.
     pub fn on_paused(&self, sets: usize) {
         add(&self.pauses, sets as u64);
     }
@@ -128,56 +127,56 @@ impl Figures {
     }
 }
 
-/// Notes every second what a worker holds.
-pub async fn watch(driver: Driver, plan: Arc<Plan>, worker: WorkerId) {
-    if plan.metrics.is_none() {
+/// Updates a worker's gauges every second.
+pub async fn watch(driver: Driver, context: Arc<ServerContext>, worker: WorkerId) {
+    if context.metrics_address.is_none() {
         return;
     }
-    let figures = plan.figures[usize::from(worker.0)].clone();
-    // What each link to another server had sent at the last look.
+    let metrics = context.metrics[usize::from(worker.0)].clone();
+    // The bytes that each peer link had sent at the last update.
     let mut sent: BTreeMap<LinkId, u64> = BTreeMap::new();
     let mut warmup = Warmup::default();
     loop {
-        driver.with(|machine, shell| {
+        driver.with(|machine, runtime| {
             let replicas = machine.replicas();
             let count =
                 |is: fn(&Replica) -> bool| replicas.iter().filter(|it| is(it)).count() as u64;
-            figures.primaries.store(count(|it| it.is_primary()), Relaxed);
-            figures.open.store(count(|it| it.base().is_some()), Relaxed);
-            figures.secondaries.store(count(|it| it.is_secondary()), Relaxed);
-            figures.learners.store(count(|it| it.is_learner()), Relaxed);
-            figures.clients.store(shell.clients.len() as u64, Relaxed);
-            sent.retain(|link, _| shell.peers.contains_key(link));
-            for (&link, connection) in &shell.peers {
+            metrics.primaries.store(count(|it| it.is_primary()), Relaxed);
+            metrics.open.store(count(|it| it.base().is_some()), Relaxed);
+            metrics.secondaries.store(count(|it| it.is_secondary()), Relaxed);
+            metrics.learners.store(count(|it| it.is_learner()), Relaxed);
+            metrics.clients.store(runtime.clients.len() as u64, Relaxed);
+            sent.retain(|link, _| runtime.peers.contains_key(link));
+            for (&link, connection) in &runtime.peers {
                 let now = connection.sent_bytes();
-                add(&figures.replicated, now - sent.insert(link, now).unwrap_or_default());
+                add(&metrics.replicated, now - sent.insert(link, now).unwrap_or_default());
             }
-            figures.is_registered.store(machine.member().is_some().into(), Relaxed);
-            figures.has_metaserver.store(shell.meta.is_some().into(), Relaxed);
+            metrics.is_registered.store(machine.member().is_some().into(), Relaxed);
+            metrics.has_metaserver.store(runtime.meta.is_some().into(), Relaxed);
             if let Some(member) = machine.member()
                 && worker == WorkerId(0)
                 && !warmup.is_over()
             {
-                let awaited = warmup::awaited(machine.view(), member, plan.replicas);
-                let is_learning = plan.figures.iter().any(|it| it.learners.load(Relaxed) > 0);
-                warmup.sample(clock::now(), awaited, is_learning || shell.meta.is_none());
-                figures.is_warm.store(warmup.is_over(), Relaxed);
+                let awaited = warmup::awaited(machine.view(), member, context.replicas);
+                let is_learning = context.metrics.iter().any(|it| it.learners.load(Relaxed) > 0);
+                warmup.sample(clock::now(), awaited, is_learning || runtime.meta.is_none());
+                metrics.is_warm.store(warmup.is_over(), Relaxed);
             }
         });
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(INTERVAL).await;
     }
 }
 
-/// The whole server.
-pub struct Server(pub Arc<Plan>);
+/// The sum of the metrics of all workers.
+pub struct ServerMetrics(pub Arc<ServerContext>);
 
-impl Server {
-    fn sum(&self, of: impl Fn(&Figures) -> &AtomicU64) -> u64 {
-        self.0.figures.iter().map(|it| of(it).load(Relaxed)).sum()
+impl ServerMetrics {
+    fn sum(&self, of: impl Fn(&WorkerMetrics) -> &AtomicU64) -> u64 {
+        self.0.metrics.iter().map(|it| of(it).load(Relaxed)).sum()
     }
 }
 
-impl MetricsSource for Server {
+impl MetricsSource for ServerMetrics {
     async fn sheet(&self) -> Sheet {
         let mut sheet = Sheet::default();
         let rows = |names: &[&'static str], label, of: &dyn Fn(usize) -> u64| {
@@ -191,12 +190,12 @@ impl MetricsSource for Server {
         let answers = rows(&Reply::NAMES, "outcome", &|kind| self.sum(|it| &it.answers[kind]));
         sheet.counters("answers", "Responses to clients by outcome", answers);
         let help = "Server-side request latency, sampled from 1 in 64 requests";
-        let waits = &self.0.figures[0].waits;
-        let by_operation = Command::NAMES.iter().zip(&waits.requests);
+        let latencies = &self.0.metrics[0].latencies;
+        let by_operation = Command::NAMES.iter().zip(&latencies.requests);
         sheet.waits("request_seconds", help, "operation", by_operation);
         let help = "Disk commit latency, from the first write of a batch until the batch is \
             durable";
-        sheet.waits("sync_seconds", help, "of", [(&"log", &waits.syncs)]);
+        sheet.waits("sync_seconds", help, "of", [(&"log", &latencies.syncs)]);
         let sent = [
             (vec![("for", "replication".to_owned())], self.sum(|it| &it.replicated)),
             (vec![("for", "copies".to_owned())], self.sum(|it| &it.copied)),
@@ -219,9 +218,9 @@ impl MetricsSource for Server {
         );
         let clients = self.sum(|it| &it.clients) as f64;
         sheet.gauge("clients", "Open client connections", clients);
-        let up = self.0.figures[0].has_metaserver.load(Relaxed) as f64;
+        let up = self.0.metrics[0].has_metaserver.load(Relaxed) as f64;
         sheet.gauge("metaserver_connected", "1 if the server is connected to the metaserver", up);
-        let space = &self.0.figures[0];
+        let space = &self.0.metrics[0];
         sheet.gauge(
             "space_used_bytes",
             "Bytes used of the server's fullest resource",
@@ -240,10 +239,10 @@ impl MetricsSource for Server {
     }
 
     async fn readiness(&self) -> Result<(), String> {
-        if self.0.figures.iter().any(|it| it.is_registered.load(Relaxed) == 0) {
+        if self.0.metrics.iter().any(|it| it.is_registered.load(Relaxed) == 0) {
             return Err("not registered with the metaserver yet".to_owned());
         }
-        if !self.0.figures[0].is_warm.load(Relaxed) {
+        if !self.0.metrics[0].is_warm.load(Relaxed) {
             return Err("still receiving its replicas".to_owned());
         }
         let (primaries, open) = (self.sum(|it| &it.primaries), self.sum(|it| &it.open));

@@ -1,0 +1,104 @@
+//! The data that a worker finds at startup, before it knows whether it may recover from it.
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+use tandem_config as config;
+use tandem_disk::durable::RecoveredEngine;
+use tandem_protocol::message::StoredSet;
+use tandem_protocol::types::{Incarnation, WorkerId};
+use tandem_replication::recovered_replica::RecoveredReplica;
+use tandem_store::MemoryEngine;
+use tokio::sync::mpsc as queue;
+
+use super::super::context::ServerContext;
+use super::engine::WorkerStorage;
+use super::opening;
+use super::writer::{DiskEvent, DiskThreads};
+
+/// The data that a worker starts with.
+pub enum StoredData {
+    /// An empty engine in memory.
+    Empty(MemoryEngine),
+    Found(Box<RecoveredEngine>),
+}
+
+/// An engine, its recovered replicas, and the events of its disk threads.
+pub type Started =
+    (WorkerStorage, Vec<RecoveredReplica>, Option<queue::UnboundedReceiver<DiskEvent>>);
+
+impl StoredData {
+    /// Opens the data of `worker` in the state directory.
+    pub fn open(context: &ServerContext, worker: WorkerId) -> Result<StoredData> {
+        match context.engine {
+            config::Engine::Memory => Ok(StoredData::Empty(MemoryEngine::new(context.key_sets))),
+            config::Engine::Durable => {
+                let (directory, file_bytes) = (directory(context, worker), context.log_file_bytes);
+                let files = context.store_files;
+                let found = opening::open(
+                    &directory,
+                    context.key_sets,
+                    &context.limits,
+                    file_bytes,
+                    files,
+                )?;
+                Ok(StoredData::Found(Box::new(found)))
+            }
+        }
+    }
+
+    /// The incarnation that wrote the data.
+    pub fn identity(&self) -> Option<Incarnation> {
+        match self {
+            StoredData::Empty(_) => None,
+            StoredData::Found(found) => found.identity,
+        }
+    }
+
+    /// The key sets that this worker has stored.
+    pub fn stored(&self) -> Vec<StoredSet> {
+        let recovered_replica = match self {
+            StoredData::Empty(_) => &[][..],
+            StoredData::Found(found) => &found.recovered_replica,
+        };
+        // Here, other workers' key sets have no configuration.
+        let known =
+            recovered_replica.iter().filter(|it| it.persistent_state.configuration.is_some());
+        known.map(RecoveredReplica::stored).collect()
+    }
+
+    /// Quarantines the data of earlier incarnations, because the process does not recover from it.
+    pub fn discard_data(self, context: &ServerContext, worker: WorkerId) -> Result<StoredData> {
+        if self.identity().is_none() {
+            return Ok(self);
+        }
+        tracing::warn!("this worker's stored data is unusable; resyncing from other replicas");
+        drop(self);
+        opening::discard(&directory(context, worker))?;
+        StoredData::open(context, worker)
+    }
+
+    /// Starts the engine.
+    pub fn start(self, context: &ServerContext) -> Result<Started> {
+        match self {
+            StoredData::Empty(engine) => Ok((WorkerStorage::Memory(engine), Vec::new(), None)),
+            StoredData::Found(found) => {
+                let RecoveredEngine { mut engine, log, recovered_replica, identity } = *found;
+                engine.allow_lag(context.log_lag_bytes);
+                let (events, heard) = queue::unbounded_channel();
+                let syncs = context.metrics[0].syncs();
+                let hold = context.timing.hold().into();
+                let disk = DiskThreads::start(log, engine.base(), events, hold, syncs)?;
+                // A store that never had an incarnation has nothing to recover.
+                let recovered_replica =
+                    if identity.is_some() { recovered_replica } else { Vec::new() };
+                Ok((WorkerStorage::Durable(Box::new(engine), disk), recovered_replica, Some(heard)))
+            }
+        }
+    }
+}
+
+/// The directory with the data of `worker`.
+pub fn directory(context: &ServerContext, worker: WorkerId) -> PathBuf {
+    context.server.state.join(format!("worker-{}", worker.0))
+}

@@ -1,0 +1,231 @@
+//! One worker thread: its async runtime, its endpoint, its driver and its background tasks.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use tandem_net::{self as net, Endpoint, EndpointOptions};
+use tandem_os::clock;
+use tandem_protocol::message::{Registration, StoredSet, ToServer};
+use tandem_protocol::ttl_clock::TtlClock;
+use tandem_protocol::types::{Age, ClusterId, Incarnation, Member, WorkerId};
+use tandem_protocol::view::View;
+use tandem_protocol::wire;
+use tandem_replication::effect::WorkerInput;
+use tandem_replication::worker::{Start, Worker, WorkerSettings};
+use tokio::sync::{mpsc as queue, oneshot};
+use tokio::task::spawn_local;
+
+use super::context::ServerContext;
+use super::links::accept::LinkAcceptor;
+use super::links::dial;
+use super::runtime::WorkerRuntime;
+use super::storage::recovery::StoredData;
+use super::storage::writer::DiskEvent;
+use super::{Report, Reports, access, load, metrics, quotas, settings, sizes, space};
+use crate::driver::{DriverHandle, Tickable};
+
+/// How long an exiting worker waits for its last replies to be sent.
+const LAST_REPLIES: Duration = Duration::from_millis(100);
+
+/// The identity that the process received when worker 0 registered it.
+#[derive(Clone)]
+pub struct ProcessIdentity {
+    pub member: Member,
+    pub cluster: ClusterId,
+    pub view: View,
+    /// The incarnation whose data the process has recovered, if any.
+    pub inherits: Option<Incarnation>,
+    pub clock: Option<TtlClock>,
+}
+
+/// A worker's driver.
+pub type Driver = DriverHandle<Worker, WorkerRuntime>;
+
+impl Tickable for Worker {
+    fn tick() -> WorkerInput {
+        WorkerInput::Tick
+    }
+}
+
+/// The data that the workers of a process found on disk.
+pub struct Recovered {
+    /// The incarnation that wrote the data, if any.
+    pub inherits: Option<Incarnation>,
+    pub stored: Vec<StoredSet>,
+}
+
+/// The signal that a worker waits for before it starts.
+pub enum StartSignal {
+    /// Worker 0 waits until all workers have opened their data.
+    Register(oneshot::Receiver<Recovered>),
+    /// Any other worker waits until worker 0 has registered the process.
+    Attach(oneshot::Receiver<ProcessIdentity>),
+}
+
+/// A message from the main thread to a worker.
+#[derive(Clone, Copy, Debug)]
+pub enum WorkerCommand {
+    Stop,
+    /// The disk has a new age. `asked` is true if this worker requested it.
+    Aged {
+        age: Age,
+        asked: bool,
+    },
+}
+
+/// The parameters of a worker thread.
+pub struct WorkerThread {
+    pub context: Arc<ServerContext>,
+    pub worker: WorkerId,
+    pub start: StartSignal,
+    pub commands: queue::UnboundedReceiver<WorkerCommand>,
+    pub reports: Reports,
+}
+
+impl WorkerThread {
+    /// Runs the worker on this thread until it may exit, and reports if it failed.
+    pub fn run(self) {
+        let reported = self.reports.clone();
+        let worker = self.worker;
+        let served = net::run_on_thread(serve(self)).map_err(anyhow::Error::from);
+        if let Err(error) = served.flatten() {
+            // The main thread is gone only when the process ends.
+            let _ = reported.send(Report::Failed { worker, error });
+        }
+    }
+
+    /// Like `run`, but within the current `LocalSet`.
+    #[cfg(feature = "hooks")]
+    pub async fn run_here(self) {
+        let (reported, worker) = (self.reports.clone(), self.worker);
+        if let Err(error) = serve(self).await {
+            let _ = reported.send(Report::Failed { worker, error });
+        }
+    }
+}
+
+async fn serve(thread: WorkerThread) -> Result<()> {
+    let WorkerThread { context, worker, start, mut commands, reports } = thread;
+    let address = context.server.workers[usize::from(worker.0)];
+    let options = EndpointOptions {
+        limits: wire::Limits {
+            key_bytes_max: context.limits.key_bytes_max,
+            value_bytes_max: context.limits.value_bytes_max,
+        },
+        queue_bytes_max: context.limits.link_bytes_max(),
+        lanes_max: u32::from(context.key_sets) + 8,
+        silence_max: net::SILENCE_MAX + Duration::from(context.limits.silence()),
+        reset_seed: Some(context.reset_seed),
+        ..EndpointOptions::default()
+    };
+    // The endpoint is bound before registration: a registered server listens (rule 11).
+    let endpoint = Rc::new(Endpoint::bind(address, context.credentials.clone(), options)?);
+    let mut stored_data = StoredData::open(&context, worker)?;
+    // The main thread is gone only when the process ends.
+    let _ = reports.send(Report::Recovered {
+        worker,
+        identity: stored_data.identity(),
+        stored: stored_data.stored(),
+    });
+    let mut all_stored = Vec::new();
+    spawn_local(context.watchdog.clone().follow(usize::from(worker.0)));
+    let (start, inherits, ttl_clock) = match start {
+        StartSignal::Register(found) => {
+            let Ok(Recovered { inherits, stored }) = found.await else { return Ok(()) };
+            all_stored = stored;
+            let registration = Registration { inherits, ..context.registration.clone() };
+            (Start::Register(registration), inherits, None)
+        }
+        StartSignal::Attach(identity) => {
+            let Ok(known) = identity.await else { return Ok(()) };
+            let ProcessIdentity { member, cluster, view, inherits, clock } = known;
+            (Start::Attached { member, cluster, view }, inherits, clock)
+        }
+    };
+    if inherits.is_none() {
+        stored_data = stored_data.discard_data(&context, worker)?;
+    }
+    let (engine, recovered_replica, disk_events) = stored_data.start(&context)?;
+    let settings = WorkerSettings {
+        worker,
+        workers: u16::try_from(context.server.workers.len()).unwrap_or(u16::MAX),
+        timing: context.timing,
+        limits: context.limits,
+        start,
+        recovered_replica,
+        disk: context.disk,
+        stored: all_stored,
+        written: inherits.zip(context.written),
+    };
+    let machine = Worker::new(settings, clock::now());
+    let (done, mut finished) = queue::unbounded_channel();
+    let (endpoint_here, reports_here) = (endpoint.clone(), reports.clone());
+    let runtime =
+        WorkerRuntime::new(context.clone(), worker, endpoint_here, reports_here, done, engine);
+    let driver = DriverHandle::new(machine, runtime);
+    driver.with(|machine, runtime| runtime.begin(&driver, machine));
+    if let Some(clock) = ttl_clock {
+        driver.input(WorkerInput::InheritClock(clock));
+    }
+    spawn_tasks(&driver, &context, &endpoint, worker, disk_events);
+    loop {
+        tokio::select! {
+            biased;
+            Some(command) = commands.recv() => driver.submit(match command {
+                WorkerCommand::Stop => WorkerInput::Stop,
+                WorkerCommand::Aged { age, asked } => WorkerInput::Aged { age, asked },
+            }),
+            _ = finished.recv() => break,
+        }
+    }
+    // Replies may still be in flight, so the endpoint stays open a little longer.
+    let _ = tokio::time::timeout(LAST_REPLIES, std::future::pending::<()>()).await;
+    endpoint.shutdown().await;
+    // The main thread is gone only when the process ends.
+    let _ = reports.send(Report::MayExit { worker });
+    Ok(())
+}
+
+/// Spawns the tasks that produce the worker's inputs. Each runs as long as the worker.
+fn spawn_tasks(
+    driver: &Driver,
+    context: &Arc<ServerContext>,
+    endpoint: &Rc<Endpoint>,
+    worker: WorkerId,
+    disk_events: Option<queue::UnboundedReceiver<DiskEvent>>,
+) {
+    driver.input(WorkerInput::WallClock { ahead_ms: clock::wall_ahead_ms() });
+    driver.input(WorkerInput::MayIdle { after: context.idle_after });
+    // The limits that worker 0 may have received before this worker started.
+    driver.input(WorkerInput::FromMeta(ToServer::Accept(context.accepts())));
+    spawn_local(driver.clone().run_timer());
+    if let Some(disk_events) = disk_events {
+        spawn_local(forward_disk_events(driver.clone(), disk_events));
+    }
+    spawn_local(dial::maintain_control_link(
+        driver.clone(),
+        context.clone(),
+        endpoint.clone(),
+        worker,
+    ));
+    spawn_local(space::watch(driver.clone(), context.clone(), worker));
+    spawn_local(metrics::watch(driver.clone(), context.clone(), worker));
+    spawn_local(access::watch(driver.clone(), context.access.clone()));
+    spawn_local(settings::follow_key_rules(driver.clone(), context.access.clone()));
+    spawn_local(sizes::watch(driver.clone()));
+    spawn_local(load::report(driver.clone()));
+    spawn_local(quotas::watch(driver.clone(), context.access.clone()));
+    let (listener, acceptor) = (endpoint.clone(), Rc::new(LinkAcceptor::new(driver.clone())));
+    spawn_local(async move { listener.serve(acceptor).await });
+}
+
+/// Forwards the events of the disk threads to the driver.
+async fn forward_disk_events(driver: Driver, mut disk_events: queue::UnboundedReceiver<DiskEvent>) {
+    while let Some(disk_events) = disk_events.recv().await {
+        let done = driver.with(|machine, runtime| runtime.on_disk_event(disk_events, machine));
+        done.into_iter().for_each(|completion| driver.input(completion));
+        driver.settle();
+    }
+}
