@@ -1,37 +1,37 @@
-//! Patterns of keys: `*`, `?`, `[a-c]`, `[^x]`, and `\` before a character that stands for itself.
+//! Redis's glob patterns: `*`, `?`, `[a-c]`, `[^x]`, and `\` to escape a character.
 
-/// Whether `text` is as the pattern says. The time grows with the product of both lengths at most.
+/// Whether `text` matches the pattern, in O(pattern length * text length).
 #[must_use]
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
-    let (mut at, mut place) = (0, 0);
-    // Where the last star was, and where the text behind it begins: tried again one byte later.
-    let mut again: Option<(usize, usize)> = None;
+    let (mut at, mut offset) = (0, 0);
+    // Backtracking point: the pattern offset after the last `*`, and the text offset to retry from.
+    let mut backtrack: Option<(usize, usize)> = None;
     loop {
-        let step = match pattern.get(at) {
+        let matched = match pattern.get(at) {
             Some(b'*') => {
-                again = Some((at + 1, place));
+                backtrack = Some((at + 1, offset));
                 at += 1;
                 continue;
             }
-            Some(_) => text.get(place).and_then(|&byte| one(&pattern[at..], byte)),
-            None if place == text.len() => return true,
+            Some(_) => text.get(offset).and_then(|&byte| match_token(&pattern[at..], byte)),
+            None if offset == text.len() => return true,
             None => None,
         };
-        match (step, again) {
+        match (matched, backtrack) {
             (Some(length), _) => {
                 at += length;
-                place += 1;
+                offset += 1;
             }
-            (None, Some((behind, begun))) if begun < text.len() => {
-                again = Some((behind, begun + 1));
-                (at, place) = (behind, begun + 1);
+            (None, Some((after_star, start))) if start < text.len() => {
+                backtrack = Some((after_star, start + 1));
+                (at, offset) = (after_star, start + 1);
             }
             (None, _) => return false,
         }
     }
 }
 
-/// What every matching key begins with.
+/// The literal prefix that all matching keys share.
 #[must_use]
 pub fn prefix(mut pattern: &[u8]) -> Vec<u8> {
     let mut prefix = Vec::new();
@@ -46,15 +46,15 @@ pub fn prefix(mut pattern: &[u8]) -> Vec<u8> {
     }
 }
 
-/// The length of the pattern's first part, if `byte` is as it says.
-fn one(pattern: &[u8], byte: u8) -> Option<usize> {
+/// The length of the pattern's first token, if the token matches `byte`.
+fn match_token(pattern: &[u8], byte: u8) -> Option<usize> {
     match pattern {
         [b'?', ..] => Some(1),
         [b'\\', escaped, ..] => (*escaped == byte).then_some(2),
         [b'[', rest @ ..] => {
-            let is_not = rest.first() == Some(&b'^');
-            let mut at = usize::from(is_not);
-            let mut is_in = false;
+            let is_negated = rest.first() == Some(&b'^');
+            let mut at = usize::from(is_negated);
+            let mut is_member = false;
             while let Some(&first) = rest.get(at) {
                 let (low, high, length) = match rest[at..] {
                     [b']', ..] => break,
@@ -62,10 +62,10 @@ fn one(pattern: &[u8], byte: u8) -> Option<usize> {
                     [low, b'-', high, ..] if high != b']' => (low.min(high), low.max(high), 3),
                     _ => (first, first, 1),
                 };
-                is_in |= (low..=high).contains(&byte);
+                is_member |= (low..=high).contains(&byte);
                 at += length;
             }
-            (is_in != is_not).then_some((at + 2).min(pattern.len()))
+            (is_member != is_negated).then_some((at + 2).min(pattern.len()))
         }
         [first, ..] => (*first == byte).then_some(1),
         [] => None,
@@ -74,13 +74,13 @@ fn one(pattern: &[u8], byte: u8) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: patterns match as in Redis, and none takes long.
-    //! Method: patterns of its documentation, and one that has too many ways to match.
+    //! Goal: patterns match as in Redis, without exponential backtracking.
+    //! Method: the examples of Redis's documentation, and a pathological pattern.
 
     use super::*;
 
     #[test]
-    fn patterns_match_what_they_say() {
+    fn patterns_match_as_in_redis() {
         for (pattern, text, is_match) in [
             ("*", "", true),
             ("h?llo", "hallo", true),

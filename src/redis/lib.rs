@@ -1,46 +1,29 @@
-//! Redis's protocol in front of a cluster: a side-car that every language's Redis library can use.
+//! The Redis sidecar: a RESP server that lets any Redis client library use a cluster.
 //!
 //! ```text
-//!   program --RESP, on this machine--> side-car --QUIC with mutual TLS--> primaries
+//!   application --RESP, on this machine--> sidecar --QUIC with mutual TLS--> primaries
 //! ```
 //!
-//! The sidecar runs on one thread, beside the loop of its client.
+//! The sidecar runs on one thread, which it shares with the event loop of its cluster client.
 //!
-//! | file | |
+//! | Directory | Purpose |
 //! |---|---|
-//! | `port.rs`, `connection.rs` | sockets; the state and the loop of one connection |
-//! | `input.rs`, `request.rs`, `output.rs`, `reply.rs` | buffers, parsing and encoding |
-//! | `commands.rs`, `plan.rs` | the table of commands, and what each does |
-//! | `dispatch.rs` | runs commands in order |
-//! | `step.rs`, `wave.rs` | one operation on one key; operations that are sent together |
-//! | `multi_key.rs` | `MGET`, `MSET`, `DEL` and `EXISTS`, atomic per key set |
-//! | `transaction.rs`, `key_locks.rs` | `MULTI` and `WATCH`; the queue for hot keys |
-//! | `keyspace.rs`, `cursors.rs` | commands on all keys |
-//! | `own.rs` | commands about the connection |
-//! | `script/` | scripts in Lua |
-//! | `subscriptions.rs` | notifications of changed keys |
+//! | `server/` | the listener, and the state and limits that all connections share |
+//! | `resp/` | the request parser and the reply encoder |
+//! | `connection/` | one client: buffers, command order, `MULTI`, `WATCH` and subscriptions |
+//! | `commands/` | the command table (`table.rs`) and the argument parsers |
+//! | `execution/` | runs parsed commands against the cluster |
+//! | `script/` | Lua scripts |
 
 mod commands;
 mod connection;
-mod cursors;
-mod dispatch;
+mod execution;
 mod glob;
-mod input;
-mod key_locks;
-mod keyspace;
-mod multi_key;
-mod number;
-mod output;
-mod own;
-mod plan;
-mod port;
-mod reply;
-mod request;
+mod resp;
 mod script;
-mod socket_file;
-mod step;
-mod subscriptions;
-mod transaction;
-mod wave;
+mod server;
 
-pub use port::{Listen, Options, Port, Socket};
+/// The released name of [`RespServer`].
+pub use server::RespServer as Port;
+pub use server::listener::{Listen, Socket};
+pub use server::{Options, RespServer};

@@ -3,58 +3,66 @@
 use bytes::Bytes;
 use tandem_client::Action;
 
-use super::{Planned, is, number, one, syntax};
-use crate::number::integer;
-use crate::plan::Plan;
-use crate::reply::Reply;
-use crate::step::{Deed, Range, Step, Tell};
+use super::parsed::ParsedCommand;
+use super::{ParseResult, is_keyword, number, single_key, syntax_error};
+use crate::execution::key_command::{KeyCommand, KeyOp};
+use crate::execution::reply_format::{BitRange, ReplyFormat};
+use crate::resp::number::integer;
+use crate::resp::reply::Reply;
 
-/// The place of a bit.
-fn place(word: &[u8]) -> Result<u64, Reply> {
-    let place = integer(word).and_then(|it| u64::try_from(it).ok()).filter(|it| *it < 1 << 32);
-    place.ok_or_else(|| Reply::error("ERR bit offset is not an integer or out of range"))
+/// Parses a bit offset.
+fn bit_offset(arg: &[u8]) -> Result<u64, Reply> {
+    let bit_offset = integer(arg).and_then(|it| u64::try_from(it).ok()).filter(|it| *it < 1 << 32);
+    bit_offset.ok_or_else(|| Reply::error("ERR bit offset is not an integer or out of range"))
 }
 
-fn bit(word: &[u8]) -> Result<bool, Reply> {
-    match word {
+fn parse_bit(arg: &[u8]) -> Result<bool, Reply> {
+    match arg {
         b"0" => Ok(false),
         b"1" => Ok(true),
         _ => Err(Reply::error("ERR bit is not an integer or out of range")),
     }
 }
 
-pub fn setbit(words: &[Bytes]) -> Planned {
-    let action = Action::SetBit(place(&words[2])?, bit(&words[3])?);
-    Ok(Plan::One(Step::change(&words[1], action, &Bytes::new(), Tell::Number)))
+pub fn setbit(args: &[Bytes]) -> ParseResult {
+    let action = Action::SetBit(bit_offset(&args[2])?, parse_bit(&args[3])?);
+    Ok(ParsedCommand::SingleKey(KeyCommand::change(
+        &args[1],
+        action,
+        &Bytes::new(),
+        ReplyFormat::Number,
+    )))
 }
 
-pub fn getbit(words: &[Bytes]) -> Planned {
-    one(words, Deed::Get, Tell::Bit(place(&words[2])?))
+pub fn getbit(args: &[Bytes]) -> ParseResult {
+    single_key(args, KeyOp::Get, ReplyFormat::Bit(bit_offset(&args[2])?))
 }
 
 /// `[start [end [BYTE | BIT]]]`
-fn range(words: &[Bytes]) -> Result<Option<Range>, Reply> {
-    let [first, rest @ ..] = words else { return Ok(None) };
+fn parse_range(args: &[Bytes]) -> Result<Option<BitRange>, Reply> {
+    let [first, rest @ ..] = args else { return Ok(None) };
     if rest.len() > 2 {
-        return Err(syntax());
+        return Err(syntax_error());
     }
     let first = number(first)?;
     let in_bits = match rest.get(1) {
-        Some(unit) if !is(unit, "bit") && !is(unit, "byte") => return Err(syntax()),
-        unit => unit.is_some_and(|it| is(it, "bit")),
+        Some(unit) if !is_keyword(unit, "bit") && !is_keyword(unit, "byte") => {
+            return Err(syntax_error());
+        }
+        unit => unit.is_some_and(|it| is_keyword(it, "bit")),
     };
     let last = rest.first().map(|it| number(it)).transpose()?;
-    Ok(Some(Range { first, last: last.unwrap_or(-1), in_bits, has_end: last.is_some() }))
+    Ok(Some(BitRange { first, last: last.unwrap_or(-1), in_bits, has_end: last.is_some() }))
 }
 
-pub fn bitcount(words: &[Bytes]) -> Planned {
-    one(words, Deed::Get, Tell::Bits(range(&words[2..])?))
+pub fn bitcount(args: &[Bytes]) -> ParseResult {
+    single_key(args, KeyOp::Get, ReplyFormat::BitCount(parse_range(&args[2..])?))
 }
 
-pub fn bitpos(words: &[Bytes]) -> Planned {
-    let on = match number(&words[2])? {
-        bit @ (0 | 1) => bit == 1,
+pub fn bitpos(args: &[Bytes]) -> ParseResult {
+    let on = match number(&args[2])? {
+        parse_bit @ (0 | 1) => parse_bit == 1,
         _ => return Err(Reply::error("ERR The bit argument must be 1 or 0.")),
     };
-    one(words, Deed::Get, Tell::FirstBit(on, range(&words[3..])?))
+    single_key(args, KeyOp::Get, ReplyFormat::BitPos(on, parse_range(&args[3..])?))
 }

@@ -4,10 +4,12 @@ use bytes::Bytes;
 use tandem_client::{Action, Lifetime, Only, Update, When};
 use tandem_os::clock;
 
-use super::{Planned, is, number, one, quoted, read_then, syntax};
-use crate::plan::{Plan, Together};
-use crate::reply::Reply;
-use crate::step::{Deed, Step, Tell};
+use super::parsed::{AtomicCommand, ParsedCommand};
+use super::strings::get_and_update;
+use super::{ParseResult, is_keyword, number, quoted, single_key, syntax_error};
+use crate::execution::key_command::{KeyCommand, KeyOp};
+use crate::execution::reply_format::ReplyFormat;
+use crate::resp::reply::Reply;
 
 /// Milliseconds since 1970.
 fn wall_ms() -> i64 {
@@ -25,22 +27,24 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    fn parse(words: &'a [Bytes], names: &[&'static str]) -> Result<Options<'a>, Reply> {
+    fn parse(args: &'a [Bytes], names: &[&'static str]) -> Result<Options<'a>, Reply> {
         let mut options = Options::default();
-        let mut rest = words.iter();
-        while let Some(word) = rest.next() {
-            let name = *names.iter().find(|it| is(word, it)).ok_or_else(syntax)?;
+        let mut rest = args.iter();
+        while let Some(arg) = rest.next() {
+            let name = *names.iter().find(|it| is_keyword(arg, it)).ok_or_else(syntax_error)?;
             match (name, &options.only) {
                 ("get", _) => options.returns_value = true,
                 ("nx", Only::Always | Only::Absent) => options.only = Only::Absent,
                 ("xx", Only::Always | Only::Present) => options.only = Only::Present,
                 ("ifeq", Only::Always) => {
-                    options.only = Only::Value(rest.next().ok_or_else(syntax)?.clone());
+                    options.only = Only::Value(rest.next().ok_or_else(syntax_error)?.clone());
                 }
-                ("nx" | "xx" | "ifeq", _) => return Err(syntax()),
-                _ if options.ttl.is_some_and(|(known, _)| known != name) => return Err(syntax()),
+                ("nx" | "xx" | "ifeq", _) => return Err(syntax_error()),
+                _ if options.ttl.is_some_and(|(known, _)| known != name) => {
+                    return Err(syntax_error());
+                }
                 ("keepttl" | "persist", _) => options.ttl = Some((name, b"")),
-                _ => options.ttl = Some((name, rest.next().ok_or_else(syntax)?)),
+                _ => options.ttl = Some((name, rest.next().ok_or_else(syntax_error)?)),
             }
         }
         Ok(options)
@@ -65,12 +69,13 @@ fn invalid_time(command: &str) -> Reply {
     Reply::Error(format!("ERR invalid expire time in '{command}' command"))
 }
 
-/// A lifetime in `unit` milliseconds; 0 if it is over.
-fn lifetime(time: i64, unit: i64, is_date: bool, command: &str) -> Result<Lifetime, Reply> {
+/// Converts a duration or Unix time, in multiples of `unit` milliseconds, to a TTL. A past time
+/// gives 0.
+fn lifetime(time: i64, unit: i64, is_absolute: bool, command: &str) -> Result<Lifetime, Reply> {
     let wrong = || invalid_time(command);
     let time = time.checked_mul(unit).ok_or_else(wrong)?;
     let now = wall_ms();
-    let left = if is_date {
+    let left = if is_absolute {
         time.saturating_sub(now)
     } else {
         time.checked_add(now).ok_or_else(wrong)?;
@@ -79,59 +84,59 @@ fn lifetime(time: i64, unit: i64, is_date: bool, command: &str) -> Result<Lifeti
     Ok(Lifetime::Milliseconds(u64::try_from(left).unwrap_or(0)))
 }
 
-pub fn set(words: &[Bytes]) -> Planned {
-    let (key, value) = (&words[1], &words[2]);
+pub fn set(args: &[Bytes]) -> ParseResult {
+    let (key, value) = (&args[1], &args[2]);
     let names = ["ex", "px", "nx", "xx", "get", "exat", "pxat", "keepttl", "ifeq"];
-    let options = Options::parse(&words[3..], &names)?;
+    let options = Options::parse(&args[3..], &names)?;
     let (lifetime, only) = (options.lifetime("set")?, options.only);
     if options.returns_value {
         let (key, operand) = (key.clone(), value.clone());
         let update = Update { only, action: Action::Put(lifetime) };
-        return Ok(Plan::Together(Together::ReadThen { key, update, operand }));
+        return Ok(ParsedCommand::Atomic(AtomicCommand::GetAndUpdate { key, update, operand }));
     }
-    let deed = match (only, lifetime) {
-        (Only::Always, Lifetime::Endless) => Deed::Put(value.clone(), None),
+    let op = match (only, lifetime) {
+        (Only::Always, Lifetime::Endless) => KeyOp::Put(value.clone(), None),
         (Only::Always, Lifetime::Milliseconds(left)) if left > 0 => {
-            Deed::Put(value.clone(), Some(left))
+            KeyOp::Put(value.clone(), Some(left))
         }
         (only, lifetime) => {
-            Deed::Update(Update { only, action: Action::Put(lifetime) }, value.clone())
+            KeyOp::Update(Update { only, action: Action::Put(lifetime) }, value.clone())
         }
     };
-    Ok(Plan::One(Step::new(key, deed, Tell::Ok)))
+    Ok(ParsedCommand::SingleKey(KeyCommand::new(key, op, ReplyFormat::Ok)))
 }
 
-pub fn setex(words: &[Bytes], unit: i64) -> Planned {
+pub fn setex(args: &[Bytes], unit: i64) -> ParseResult {
     let name = if unit == 1 { "psetex" } else { "setex" };
-    let time = number(&words[2])?;
+    let time = number(&args[2])?;
     let lifetime = match time {
         1.. => lifetime(time, unit, false, name)?,
         _ => return Err(invalid_time(name)),
     };
     let Lifetime::Milliseconds(left) = lifetime else { return Err(invalid_time(name)) };
-    one(words, Deed::Put(words[3].clone(), Some(left)), Tell::Ok)
+    single_key(args, KeyOp::Put(args[3].clone(), Some(left)), ReplyFormat::Ok)
 }
 
-pub fn getex(words: &[Bytes]) -> Planned {
-    let options = Options::parse(&words[2..], &["ex", "px", "exat", "pxat", "persist"])?;
+pub fn getex(args: &[Bytes]) -> ParseResult {
+    let options = Options::parse(&args[2..], &["ex", "px", "exat", "pxat", "persist"])?;
     let (lifetime, when) = match options.lifetime("getex")? {
-        _ if options.ttl.is_none() => return one(words, Deed::Get, Tell::Value),
+        _ if options.ttl.is_none() => return single_key(args, KeyOp::Get, ReplyFormat::Value),
         Lifetime::Endless => (Lifetime::Endless, When::Expiring),
         lifetime => (lifetime, When::Always),
     };
-    read_then(&words[1], Only::Present, Action::Expire(lifetime, when))
+    get_and_update(&args[1], Only::Present, Action::Expire(lifetime, when))
 }
 
-pub fn expire(words: &[Bytes], unit: i64, is_date: bool) -> Planned {
-    let name = String::from_utf8_lossy(&words[0]).to_lowercase();
+pub fn expire(args: &[Bytes], unit: i64, is_absolute: bool) -> ParseResult {
+    let name = String::from_utf8_lossy(&args[0]).to_lowercase();
     let (mut nx, mut xx, mut gt, mut lt) = (false, false, false, false);
-    for word in &words[3..] {
-        match word {
-            _ if is(word, "nx") => nx = true,
-            _ if is(word, "xx") => xx = true,
-            _ if is(word, "gt") => gt = true,
-            _ if is(word, "lt") => lt = true,
-            _ => return Err(Reply::Error(format!("ERR Unsupported option {}", quoted(word)))),
+    for arg in &args[3..] {
+        match arg {
+            _ if is_keyword(arg, "nx") => nx = true,
+            _ if is_keyword(arg, "xx") => xx = true,
+            _ if is_keyword(arg, "gt") => gt = true,
+            _ if is_keyword(arg, "lt") => lt = true,
+            _ => return Err(Reply::Error(format!("ERR Unsupported option {}", quoted(arg)))),
         }
     }
     if nx && (xx || gt || lt) {
@@ -150,11 +155,11 @@ pub fn expire(words: &[Bytes], unit: i64, is_date: bool) -> Planned {
         (_, true, ..) => When::Expiring,
         _ => When::Always,
     };
-    let lifetime = lifetime(number(&words[2])?, unit, is_date, &name)?;
-    Ok(Plan::One(Step::expire(&words[1], lifetime, when)))
+    let lifetime = lifetime(number(&args[2])?, unit, is_absolute, &name)?;
+    Ok(ParsedCommand::SingleKey(KeyCommand::expire(&args[1], lifetime, when)))
 }
 
-pub fn until(words: &[Bytes], seconds: bool) -> Planned {
+pub fn expiretime(args: &[Bytes], seconds: bool) -> ParseResult {
     let now = u64::try_from(wall_ms()).unwrap_or(0);
-    one(words, Deed::Measure, Tell::Until { seconds, now })
+    single_key(args, KeyOp::Stat, ReplyFormat::ExpireTime { seconds, now })
 }

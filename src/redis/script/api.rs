@@ -9,7 +9,7 @@ use super::convert::{self, error_table, tagged};
 use super::failure::raise;
 use super::native::{Call, Library, as_number, until_nul};
 use crate::commands::find;
-use crate::reply::{Reply, Version, double_text};
+use crate::resp::reply::{Reply, RespVersion, double_text};
 
 const CONSTANTS: &[(&str, i64)] = &[
     ("LOG_DEBUG", 0),
@@ -57,15 +57,15 @@ pub fn define(redis: &Library, private: &Library) -> mlua::Result<()> {
     private.define("must_wait", must_wait)
 }
 
-/// The arguments as the words of a command, or the error reply.
-fn words(call: &Call) -> mlua::Result<Result<Vec<Bytes>, &'static str>> {
+/// The arguments as the arguments of a command, or the error reply.
+fn args(call: &Call) -> mlua::Result<Result<Vec<Bytes>, &'static str>> {
     if call.count() == 0 {
         return Ok(Err("ERR Please specify at least one argument for this call"));
     }
-    let mut words = Vec::with_capacity(call.count());
+    let mut args = Vec::with_capacity(call.count());
     let mut bytes = 0;
     for argument in &call.arguments {
-        words.push(match (argument, as_number(argument)) {
+        args.push(match (argument, as_number(argument)) {
             (Value::String(text), _) => {
                 let text = text.as_bytes();
                 // One string on the heap can be passed thousands of times.
@@ -80,12 +80,12 @@ fn words(call: &Call) -> mlua::Result<Result<Vec<Bytes>, &'static str>> {
             (_, None) => return Ok(Err("ERR Command arguments must be strings or integers")),
         });
     }
-    Ok(Ok(words))
+    Ok(Ok(args))
 }
 
 fn command(call: &Call) -> mlua::Result<Reply> {
-    match words(call)? {
-        Ok(words) => call.host.execution().call(&words).map_err(|stop| call.host.budget.stop(stop)),
+    match args(call)? {
+        Ok(args) => call.host.execution().call(&args).map_err(|stop| call.host.budget.stop(stop)),
         Err(text) => Ok(Reply::error(text)),
     }
 }
@@ -101,7 +101,7 @@ fn must_wait(call: &Call) -> mlua::Result<bool> {
     if !call.host.execution().missing.is_empty() {
         return Err(call.host.budget.stop(Stop::MissingKeys));
     }
-    Ok(words(call)?.is_ok_and(|words| call.host.execution().must_wait(&words)))
+    Ok(args(call)?.is_ok_and(|args| call.host.execution().must_wait(&args)))
 }
 
 /// The first word of the text is the error code. A single word gets the code `ERR`.
@@ -140,8 +140,8 @@ fn setresp(call: &Call) -> mlua::Result<()> {
         return Err(raise("ERR server.setresp() requires one argument."));
     }
     call.host.execution().version = match call.int(1) {
-        Ok(2) => Version::Two,
-        Ok(3) => Version::Three,
+        Ok(2) => RespVersion::Resp2,
+        Ok(3) => RespVersion::Resp3,
         _ => return Err(raise("ERR RESP version must be 2 or 3.")),
     };
     Ok(())
@@ -174,7 +174,7 @@ fn set_repl(call: &Call) -> mlua::Result<()> {
 
 /// True for every known command: the servers check access rights, not the sidecar.
 fn acl_check_cmd(call: &Call) -> mlua::Result<bool> {
-    match find(&words(call)?.map_err(raise)?[0]) {
+    match find(&args(call)?.map_err(raise)?[0]) {
         Some(_) => Ok(true),
         None => Err(raise("ERR Invalid command passed to server.acl_check_cmd()")),
     }

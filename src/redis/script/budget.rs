@@ -10,7 +10,7 @@ use std::time::Duration;
 use tandem_os::clock;
 use tandem_protocol::message::TRANSACTION_KEYS_MAX;
 
-use crate::reply::Reply;
+use crate::resp::reply::Reply;
 
 /// Processor time for all attempts of one script. The rest of a second is left for the
 /// instructions between two checks and for freeing the script's memory.

@@ -14,8 +14,8 @@ use mlua::chunk::ChunkMode;
 use mlua::{Lua, LuaOptions, StdLib};
 
 use super::budget::BYTES_MAX;
-use crate::reply::Reply;
-use crate::request;
+use crate::resp::parser::split_inline;
+use crate::resp::reply::Reply;
 
 /// How Lua's messages refer to the script.
 pub const CHUNK_NAME: &str = "@user_script";
@@ -70,15 +70,15 @@ pub fn compile(source: &[u8]) -> Result<Program, Reply> {
 }
 
 fn shebang(line: &[u8]) -> Result<Writes, Reply> {
-    let refuse = |cause: &str, word: &[u8], end: &str| {
-        Err(Reply::Error(format!("ERR {cause}{}{end}", String::from_utf8_lossy(word))))
+    let refuse = |cause: &str, arg: &[u8], end: &str| {
+        Err(Reply::Error(format!("ERR {cause}{}{end}", String::from_utf8_lossy(arg))))
     };
-    let words = request::words(line).unwrap_or_default();
-    let Some(engine) = words.first().and_then(|it| it.strip_prefix(b"#!")) else {
+    let args = split_inline(line).unwrap_or_default();
+    let Some(engine) = args.first().and_then(|it| it.strip_prefix(b"#!")) else {
         return Err(Reply::error("ERR Invalid engine in script shebang"));
     };
     let mut writes = Writes::Possible;
-    for option in &words[1..] {
+    for option in &args[1..] {
         let Some(flags) = option.strip_prefix(b"flags=") else {
             return refuse("Unknown lua shebang option: ", option, "");
         };
@@ -97,8 +97,8 @@ fn shebang(line: &[u8]) -> Result<Writes, Reply> {
 }
 
 fn on_thread(body: Bytes) -> Result<Vec<u8>, String> {
-    let words = body.split(|it| !it.is_ascii_alphabetic() && *it != b'_');
-    if words.filter(|it| matches!(*it, b"and" | b"or" | b"elseif" | b"break")).count() > JUMPS_MAX {
+    let args = body.split(|it| !it.is_ascii_alphabetic() && *it != b'_');
+    if args.filter(|it| matches!(*it, b"and" | b"or" | b"elseif" | b"break")).count() > JUMPS_MAX {
         return Err(format!("over {JUMPS_MAX} uses of 'and', 'or', 'elseif' and 'break'"));
     }
     if let Some(thread) = ABANDONED.take().filter(|it| !it.is_finished()) {

@@ -5,7 +5,7 @@ use mlua::{IntoLua, Lua, LuaString, Table, Value};
 
 use super::budget::{BYTES_MAX, Limit, REPLY_DEPTH_MAX};
 use super::native::{Call, Host, as_number, truncate, until_nul};
-use crate::reply::{Reply, Version};
+use crate::resp::reply::{Reply, RespVersion};
 
 /// What one element of a reply costs besides its text, including spare capacity of its list.
 const ELEMENT_BYTES: usize = 64;
@@ -29,7 +29,7 @@ pub fn error_text(text: &[u8]) -> String {
 }
 
 /// The reply to a command, as a script that chose this protocol version sees it.
-pub fn value(call: &Call, reply: &Reply, version: Version) -> mlua::Result<Value> {
+pub fn value(call: &Call, reply: &Reply, version: RespVersion) -> mlua::Result<Value> {
     let lua = call.lua;
     call.host.budget.check()?;
     let list = |items: &mut dyn Iterator<Item = &Reply>| {
@@ -40,16 +40,18 @@ pub fn value(call: &Call, reply: &Reply, version: Version) -> mlua::Result<Value
         Ok(Value::Table(list))
     };
     match (reply, version) {
-        (Reply::Word(word), _) => tagged(lua, "ok", *word),
+        (Reply::Simple(text), _) => tagged(lua, "ok", *text),
         (Reply::Status(text), _) => tagged(lua, "ok", lua.create_string(text)?),
         (Reply::Error(text), _) => error_table(lua, text.as_bytes()),
-        (Reply::Number(number), _) => Ok(Value::Number(*number as f64)),
-        (Reply::Text(text), _) => lua.create_string(text).map(Value::String),
-        (Reply::Null | Reply::NullList, Version::Two) => Ok(Value::Boolean(false)),
-        (Reply::Null | Reply::NullList, Version::Three) => Ok(Value::Nil),
-        (Reply::List(items) | Reply::Push(items), _) => list(&mut items.iter()),
-        (Reply::Map(pairs), Version::Two) => list(&mut pairs.iter().flat_map(|(a, b)| [a, b])),
-        (Reply::Map(pairs), Version::Three) => {
+        (Reply::Integer(number), _) => Ok(Value::Number(*number as f64)),
+        (Reply::Bulk(text), _) => lua.create_string(text).map(Value::String),
+        (Reply::Null | Reply::NullArray, RespVersion::Resp2) => Ok(Value::Boolean(false)),
+        (Reply::Null | Reply::NullArray, RespVersion::Resp3) => Ok(Value::Nil),
+        (Reply::Array(items) | Reply::Push(items), _) => list(&mut items.iter()),
+        (Reply::Map(pairs), RespVersion::Resp2) => {
+            list(&mut pairs.iter().flat_map(|(a, b)| [a, b]))
+        }
+        (Reply::Map(pairs), RespVersion::Resp3) => {
             let map = lua.create_table()?;
             for (key, item) in pairs {
                 map.raw_set(value(call, key, version)?, value(call, item, version)?)?;
@@ -70,7 +72,7 @@ pub fn reply(host: &Host, value: &Value) -> mlua::Result<Reply> {
 /// A reply can be far larger than its Lua value, whose tables and strings may be shared.
 struct Conversion<'a> {
     host: &'a Host,
-    version: Version,
+    version: RespVersion,
     bytes: usize,
 }
 
@@ -91,11 +93,11 @@ impl Conversion<'_> {
     fn reply(&mut self, value: &Value, depth: usize) -> mlua::Result<Reply> {
         self.charge(ELEMENT_BYTES)?;
         Ok(match value {
-            Value::String(text) => Reply::Text(self.copy(&text.as_bytes())?),
-            Value::Integer(number) => Reply::Number(truncate(*number as f64)),
-            Value::Number(number) => Reply::Number(truncate(*number)),
-            Value::Boolean(flag) if self.version == Version::Three => Reply::Boolean(*flag),
-            Value::Boolean(true) => Reply::Number(1),
+            Value::String(text) => Reply::Bulk(self.copy(&text.as_bytes())?),
+            Value::Integer(number) => Reply::Integer(truncate(*number as f64)),
+            Value::Number(number) => Reply::Integer(truncate(*number)),
+            Value::Boolean(flag) if self.version == RespVersion::Resp3 => Reply::Boolean(*flag),
+            Value::Boolean(true) => Reply::Integer(1),
             Value::Table(_) if depth >= REPLY_DEPTH_MAX => {
                 return Err(self.host.budget.exceed(Limit::ReplyDepth));
             }
@@ -153,7 +155,7 @@ impl Conversion<'_> {
         let items = table.sequence_values::<Value>().map(|item| self.reply(&item?, depth));
         let mut items: Vec<Reply> = items.collect::<mlua::Result<_>>()?;
         items.shrink_to_fit();
-        Ok(Reply::List(items))
+        Ok(Reply::Array(items))
     }
 }
 

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use super::Script;
 use super::cache::{Cache, Origin};
 use super::compile::{Program, Writes, compile};
-use crate::commands::{is, wrong_count};
-use crate::number::integer;
-use crate::plan::Plan;
-use crate::reply::Reply;
+use crate::commands::parsed::ParsedCommand;
+use crate::commands::{is_keyword, wrong_arity};
+use crate::resp::number::integer;
+use crate::resp::reply::Reply;
 
 const SOURCE_BYTES_MAX: usize = 1 << 20;
 const DIGEST_BYTES: usize = 40;
@@ -41,60 +41,60 @@ thread_local! {
 ///
 /// # Errors
 /// The reply to a malformed command, an unknown digest or a script that does not compile.
-pub fn eval(words: &[Bytes]) -> Result<Plan, Reply> {
-    let has_source = is(&words[0], "eval") || is(&words[0], "eval_ro");
-    if !has_source && words[1].len() != DIGEST_BYTES {
+pub fn eval(args: &[Bytes]) -> Result<ParsedCommand, Reply> {
+    let has_source = is_keyword(&args[0], "eval") || is_keyword(&args[0], "eval_ro");
+    if !has_source && args[1].len() != DIGEST_BYTES {
         return Err(no_script());
     }
-    let count = integer(&words[2]);
+    let count = integer(&args[2]);
     let count = count.ok_or_else(|| Reply::error("ERR value is not an integer or out of range"))?;
     let count =
         usize::try_from(count).map_err(|_| Reply::error("ERR Number of keys can't be negative"))?;
-    let Some((keys, arguments)) = words[3..].split_at_checked(count) else {
+    let Some((keys, arguments)) = args[3..].split_at_checked(count) else {
         return Err(Reply::error("ERR Number of keys can't be greater than number of args"));
     };
-    let program = if has_source { load(&words[1], Origin::Eval)?.1 } else { cached(&words[1])? };
-    let is_read_only = is(&words[0], "eval_ro") || is(&words[0], "evalsha_ro");
+    let program = if has_source { load(&args[1], Origin::Eval)?.1 } else { cached(&args[1])? };
+    let is_read_only = is_keyword(&args[0], "eval_ro") || is_keyword(&args[0], "evalsha_ro");
     if is_read_only && program.writes == Writes::Possible {
         let message = "ERR Can not execute a script with write flag using *_ro command.";
         return Err(Reply::error(message));
     }
     let is_read_only = is_read_only || program.writes == Writes::Forbidden;
     let (keys, arguments) = (keys.to_vec(), arguments.to_vec());
-    Ok(Plan::Eval(Script { program, keys, arguments, is_read_only }))
+    Ok(ParsedCommand::Eval(Script { program, keys, arguments, is_read_only }))
 }
 
 /// `SCRIPT`, which takes effect immediately.
 ///
 /// # Errors
 /// The error reply.
-pub fn manage(words: &[Bytes]) -> Result<Plan, Reply> {
-    let name = String::from_utf8_lossy(&words[1][..words[1].len().min(128)]);
-    let reply = match (name.to_ascii_lowercase().as_str(), &words[2..]) {
-        ("load", [source]) => Reply::text(load(source, Origin::Load)?.0),
-        ("show", [digest]) => Reply::Text(cached(digest)?.source.clone()),
+pub fn manage(args: &[Bytes]) -> Result<ParsedCommand, Reply> {
+    let name = String::from_utf8_lossy(&args[1][..args[1].len().min(128)]);
+    let reply = match (name.to_ascii_lowercase().as_str(), &args[2..]) {
+        ("load", [source]) => Reply::bulk(load(source, Origin::Load)?.0),
+        ("show", [digest]) => Reply::Bulk(cached(digest)?.source.clone()),
         ("exists", digests @ [_, ..]) => CACHE.with_borrow(|cache| {
             let exists = |it: &Bytes| normalized(it).is_some_and(|it| cache.contains(&it));
-            Reply::List(digests.iter().map(|it| Reply::Number(exists(it).into())).collect())
+            Reply::Array(digests.iter().map(|it| Reply::Integer(exists(it).into())).collect())
         }),
         ("flush", []) => flush(),
-        ("flush", [mode]) if is(mode, "sync") || is(mode, "async") => flush(),
+        ("flush", [mode]) if is_keyword(mode, "sync") || is_keyword(mode, "async") => flush(),
         ("flush", _) => Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"),
         ("kill", []) => Reply::error("NOTBUSY No scripts in execution right now."),
-        ("debug", [mode] | [mode, _]) if is(mode, "no") => Reply::OK,
-        ("debug", [mode] | [mode, _]) if is(mode, "yes") || is(mode, "sync") => {
+        ("debug", [mode] | [mode, _]) if is_keyword(mode, "no") => Reply::OK,
+        ("debug", [mode] | [mode, _]) if is_keyword(mode, "yes") || is_keyword(mode, "sync") => {
             Reply::error("ERR the Lua debugger is not supported")
         }
         ("debug", [_, ..]) => Reply::error("ERR Use SCRIPT DEBUG YES/SYNC/NO"),
-        ("help", []) => Reply::List(HELP.iter().copied().map(Reply::Word).collect()),
+        ("help", []) => Reply::Array(HELP.iter().copied().map(Reply::Simple).collect()),
         (known @ ("load" | "show" | "exists" | "kill" | "debug" | "help"), _) => {
-            wrong_count(&format!("script|{known}"))
+            wrong_arity(&format!("script|{known}"))
         }
         _ => Reply::Error(format!("ERR unknown subcommand '{name}'. Try SCRIPT HELP.")),
     };
     match reply {
         Reply::Error(_) => Err(reply),
-        _ => Ok(Plan::Reply(reply)),
+        _ => Ok(ParsedCommand::Reply(reply)),
     }
 }
 

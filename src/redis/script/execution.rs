@@ -10,9 +10,10 @@ use tandem_os::clock;
 
 use super::budget::{BYTES_MAX, Limit, Stop};
 use super::math::Random;
+use crate::commands::parsed::ParsedCommand;
 use crate::commands::{find, unknown};
-use crate::plan::{Plan, draft};
-use crate::reply::{Reply, Version};
+use crate::execution::transactional::apply_to_transaction;
+use crate::resp::reply::{Reply, RespVersion};
 
 /// Commands that are refused by name, because planning them can have side effects.
 const SCRIPTING: &[&str] = &["eval", "eval_ro", "evalsha", "evalsha_ro", "function", "script"];
@@ -34,11 +35,11 @@ impl Inputs {
 }
 
 pub struct Execution {
-    pub draft: Transaction,
-    /// The keys that the last command needs and the draft has not read.
+    pub transaction: Transaction,
+    /// The keys that the last command needs and the transaction has not read.
     pub missing: Vec<Bytes>,
     /// The protocol in which the script sees replies (`redis.setresp`).
-    pub version: Version,
+    pub version: RespVersion,
     pub random: Random,
     inputs: Inputs,
     /// The current length of each value that the script wrote, and their sum.
@@ -47,11 +48,11 @@ pub struct Execution {
 }
 
 impl Execution {
-    pub fn new(draft: Transaction, inputs: Inputs) -> Execution {
+    pub fn new(transaction: Transaction, inputs: Inputs) -> Execution {
         Execution {
-            draft,
+            transaction,
             missing: Vec::new(),
-            version: Version::Two,
+            version: RespVersion::Resp2,
             random: Random::new(inputs.seed),
             inputs,
             written: HashMap::new(),
@@ -59,41 +60,42 @@ impl Execution {
         }
     }
 
-    /// Runs a command on the draft. `words` is not empty.
-    pub fn call(&mut self, words: &[Bytes]) -> Result<Reply, Stop> {
-        let plan = match self.plan(words) {
-            Ok(plan) => plan,
+    /// Runs a command on the transaction. `args` is not empty.
+    pub fn call(&mut self, args: &[Bytes]) -> Result<Reply, Stop> {
+        let parsed = match self.parse(args) {
+            Ok(parsed) => parsed,
             Err(reply) => return Ok(reply),
         };
-        if self.find_missing(words) {
+        if self.find_missing(args) {
             return Err(Stop::MissingKeys);
         }
-        let reply = match Box::pin(draft(&plan, &mut self.draft)).now_or_never() {
-            Some(Ok(reply)) => reply,
-            Some(Err(error)) => Reply::Error(format!("ERR {error}")),
-            // The draft has all keys of the command, so a command on keys does not wait.
-            None => not_allowed(),
-        };
-        self.count_writes(words)?;
+        let reply =
+            match Box::pin(apply_to_transaction(&parsed, &mut self.transaction)).now_or_never() {
+                Some(Ok(reply)) => reply,
+                Some(Err(error)) => Reply::Error(format!("ERR {error}")),
+                // The transaction has all keys of the command, so a command on keys does not wait.
+                None => not_allowed(),
+            };
+        self.count_writes(args)?;
         Ok(reply)
     }
 
     /// Whether a valid command needs keys that were not read. They are noted in `missing`.
-    pub fn must_wait(&mut self, words: &[Bytes]) -> bool {
-        self.plan(words).is_ok() && self.find_missing(words)
+    pub fn must_wait(&mut self, args: &[Bytes]) -> bool {
+        self.parse(args).is_ok() && self.find_missing(args)
     }
 
-    fn plan(&self, words: &[Bytes]) -> Result<Plan, Reply> {
-        let Some(command) = find(&words[0]) else {
+    fn parse(&self, args: &[Bytes]) -> Result<ParsedCommand, Reply> {
+        let Some(command) = find(&args[0]) else {
             // The reply to a command of an unsupported data type names the cause.
-            return Err(match unknown(&[words[0].slice(..words[0].len().min(128))]) {
+            return Err(match unknown(&[args[0].slice(..args[0].len().min(128))]) {
                 Reply::Error(text) if text.starts_with("ERR unknown command") => {
                     Reply::error("ERR Unknown command called from script")
                 }
                 unsupported => unsupported,
             });
         };
-        if command.check_arity(words).is_err() {
+        if command.check_arity(args).is_err() {
             return Err(Reply::error("ERR Wrong number of args calling command from script"));
         }
         if SCRIPTING.contains(&command.name) {
@@ -104,32 +106,32 @@ impl Execution {
         }
         if command.name == "time" {
             let now = self.inputs.unix_microseconds;
-            let parts = [now / 1_000_000, now % 1_000_000].map(|it| Reply::text(it.to_string()));
-            return Ok(Plan::Reply(Reply::List(parts.into())));
+            let parts = [now / 1_000_000, now % 1_000_000].map(|it| Reply::bulk(it.to_string()));
+            return Ok(ParsedCommand::Reply(Reply::Array(parts.into())));
         }
-        match command.plan(words)? {
-            Plan::Own(..) | Plan::Eval(_) => Err(not_allowed()),
-            Plan::Keys(_) => Err(Reply::Error(format!(
+        match command.parse(args)? {
+            ParsedCommand::Local(..) | ParsedCommand::Eval(_) => Err(not_allowed()),
+            ParsedCommand::Keyspace(_) => Err(Reply::Error(format!(
                 "ERR {} operates on the whole keyspace and is not allowed from script",
                 command.name.to_uppercase()
             ))),
-            plan => Ok(plan),
+            parsed => Ok(parsed),
         }
     }
 
-    fn find_missing(&mut self, words: &[Bytes]) -> bool {
-        let keys = find(&words[0]).into_iter().flat_map(|command| command.keys_of(words));
-        self.missing = keys.filter(|it| !self.draft.has(it)).cloned().collect();
+    fn find_missing(&mut self, args: &[Bytes]) -> bool {
+        let keys = find(&args[0]).into_iter().flat_map(|command| command.keys_of(args));
+        self.missing = keys.filter(|it| !self.transaction.has(it)).cloned().collect();
         self.missing.sort_unstable();
         self.missing.dedup();
         !self.missing.is_empty()
     }
 
     /// `SETRANGE` and `APPEND` create values that are larger than anything on Lua's heap.
-    fn count_writes(&mut self, words: &[Bytes]) -> Result<(), Stop> {
-        let writer = find(&words[0]).filter(|command| command.is_write);
-        for key in writer.into_iter().flat_map(|command| command.keys_of(words)) {
-            let length = match self.draft.get(key.clone()).now_or_never() {
+    fn count_writes(&mut self, args: &[Bytes]) -> Result<(), Stop> {
+        let writer = find(&args[0]).filter(|command| command.is_write);
+        for key in writer.into_iter().flat_map(|command| command.keys_of(args)) {
+            let length = match self.transaction.get(key.clone()).now_or_never() {
                 Some(Ok(Some(value))) => value.len(),
                 _ => 0,
             };

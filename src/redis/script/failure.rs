@@ -11,7 +11,7 @@ use super::budget::Limit;
 use super::compile::CHUNK_NAME;
 use super::convert::{error_table, error_text};
 use super::native::{Call, Host, Library};
-use crate::reply::Reply;
+use crate::resp::reply::Reply;
 
 pub const PRELUDE_NAME: &str = "=sandbox";
 

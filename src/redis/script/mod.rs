@@ -35,7 +35,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tandem_client::{Error, Transaction};
 
-use super::reply::Reply;
+use crate::resp::reply::Reply;
 use compile::Program;
 
 pub use entry::{eval, manage};

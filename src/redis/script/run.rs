@@ -14,7 +14,7 @@ use super::Script;
 use super::budget::{BYTES_MAX, Limit, Stop, TIME_MAX, Tier, UNDECLARED_KEYS_MAX};
 use super::execution::{Execution, Inputs};
 use super::sandbox::Sandbox;
-use crate::reply::Reply;
+use crate::resp::reply::Reply;
 
 const RESTARTS_BEFORE_DRY_RUN: usize = 4;
 
@@ -86,7 +86,7 @@ impl Run<'_> {
             let (outcome, execution) = attempt.map_err(Aborted::Interpreter)?;
             match outcome {
                 Ok(reply) => {
-                    *transaction = execution.draft;
+                    *transaction = execution.transaction;
                     return Ok(reply);
                 }
                 Err(Stop::Exceeded(Limit::Memory)) if tier == Tier::SMALL => tier = Tier::LARGE,
@@ -106,9 +106,9 @@ impl Run<'_> {
     }
 
     /// The keys that the script reads, as far as it can be suspended.
-    async fn dry_run(&mut self, draft: Transaction) -> Result<Vec<Bytes>, Aborted> {
+    async fn dry_run(&mut self, transaction: Transaction) -> Result<Vec<Bytes>, Aborted> {
         let script = self.script;
-        let mut execution = Execution::new(draft, self.inputs.clone());
+        let mut execution = Execution::new(transaction, self.inputs.clone());
         let dry_run = self.timed(|deadline| Sandbox::dry_run(script, deadline));
         // The next attempt handles a script that is too large for a dry run.
         let Ok(dry_run) = dry_run else { return Ok(Vec::new()) };
@@ -120,7 +120,7 @@ impl Run<'_> {
             if !is_suspended || missing.is_empty() {
                 return Ok(undeclared.keys);
             }
-            undeclared.read(&missing, &mut execution.draft).await?;
+            undeclared.read(&missing, &mut execution.transaction).await?;
         }
     }
 

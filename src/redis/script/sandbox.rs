@@ -19,7 +19,7 @@ use super::compile::CHUNK_NAME;
 use super::execution::Execution;
 use super::native::{Host, Library};
 use super::{Script, api, convert, failure, math, strings, tables};
-use crate::reply::Reply;
+use crate::resp::reply::Reply;
 
 /// The hook enforces the tier's heap limit. The allocator only refuses this much above it, so
 /// that the interpreter has room to unwind.
@@ -123,10 +123,10 @@ impl Sandbox {
         let prelude: Table = lua.registry_value(&self.prelude)?;
         let chunk = lua.load(&script.program.bytecode[..]).set_mode(ChunkMode::Binary);
         let chunk = chunk.set_name(CHUNK_NAME).set_environment(prelude.raw_get("globals")?);
-        let list = |words: &[Bytes]| {
-            let list = lua.create_table_with_capacity(words.len(), 0)?;
-            for (index, word) in words.iter().enumerate() {
-                list.raw_set(index + 1, Value::String(lua.create_string(word)?))?;
+        let list = |args: &[Bytes]| {
+            let list = lua.create_table_with_capacity(args.len(), 0)?;
+            for (index, arg) in args.iter().enumerate() {
+                list.raw_set(index + 1, Value::String(lua.create_string(arg)?))?;
             }
             mlua::Result::Ok(list)
         };

@@ -5,8 +5,8 @@
 //! | `__keyspace@0__:KEY` | `set` or `del` |
 //! | `__keyevent@0__:set`, `__keyevent@0__:del` | the key |
 //!
-//! A watch is asked for more only when its client has taken the last messages. So a client that
-//! does not read holds no growing queue here: it falls behind, and is told so.
+//! A watch is polled only after the client has read the previous messages (backpressure). A slow
+//! client therefore builds no queue in the sidecar: it falls behind and gets an error.
 
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -16,22 +16,22 @@ use bytes::Bytes;
 use futures_util::stream::{self, LocalBoxStream, StreamExt};
 use tandem_client::{self as client, Session, Watch, WatchEvent, WatchFrom};
 
-use super::glob;
-use super::port::Port;
-use super::reply::Reply;
-use super::step::failed;
+use crate::execution::errors::error_reply;
+use crate::glob;
+use crate::resp::reply::Reply;
+use crate::server::RespServer;
 
 const KEYSPACE: &[u8] = b"__keyspace@0__:";
 const KEYEVENT: &[u8] = b"__keyevent@0__:";
 const EVENTS: [&str; 2] = ["set", "del"];
 
-/// The most subscriptions of all clients: each has a request under way for each key set.
+/// The limit across all clients. Each subscription has one request in flight per key set.
 const SUBSCRIPTIONS_MAX: usize = 1_000;
 
 /// The longest name of a channel or pattern.
 const NAME_BYTES_MAX: usize = 4 << 10;
 
-/// What the name of a subscription is.
+/// Whether a subscription names a channel or a pattern.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Topic {
     Channel,
@@ -39,9 +39,9 @@ pub enum Topic {
 }
 
 impl Topic {
-    /// The protocol's word for a channel, with a `p` before it for a pattern.
-    fn word(self, word: &str) -> Reply {
-        Reply::text(if self == Topic::Pattern { format!("p{word}") } else { word.to_owned() })
+    /// The type of a Pub/Sub message, prefixed with `p` for a pattern.
+    fn kind(self, kind: &str) -> Reply {
+        Reply::bulk(if self == Topic::Pattern { format!("p{kind}") } else { kind.to_owned() })
     }
 
     fn matches(self, name: &[u8], channel: &[u8]) -> bool {
@@ -60,26 +60,26 @@ struct Subscription {
     topic: Topic,
     name: Bytes,
     events: LocalBoxStream<'static, client::Result<WatchEvent>>,
-    _place: Place,
+    _permit: SubscriptionPermit,
 }
 
-/// Counts as one of the port's subscriptions until it is dropped.
-struct Place(Rc<Port>);
+/// Counts against `SUBSCRIPTIONS_MAX` until it is dropped.
+struct SubscriptionPermit(Rc<RespServer>);
 
-impl Place {
-    fn take(port: &Rc<Port>) -> Result<Place, Reply> {
-        if port.subscriptions.get() >= SUBSCRIPTIONS_MAX {
+impl SubscriptionPermit {
+    fn take(server: &Rc<RespServer>) -> Result<SubscriptionPermit, Reply> {
+        if server.subscriptions.get() >= SUBSCRIPTIONS_MAX {
             return Err(Reply::Error(format!(
                 "ERR the sidecar has reached its limit of {SUBSCRIPTIONS_MAX} subscriptions; \
                  subscribe to a pattern instead"
             )));
         }
-        port.subscriptions.update(|it| it + 1);
-        Ok(Place(port.clone()))
+        server.subscriptions.update(|it| it + 1);
+        Ok(SubscriptionPermit(server.clone()))
     }
 }
 
-impl Drop for Place {
+impl Drop for SubscriptionPermit {
     fn drop(&mut self) {
         self.0.subscriptions.update(|it| it - 1);
     }
@@ -91,13 +91,13 @@ impl Subscriptions {
         self.0.is_empty()
     }
 
-    /// Subscribes. All changes after the reply are told.
+    /// Subscribes. Every change after the reply is delivered.
     ///
     /// # Errors
     /// The name is no channel of keys, there are too many, or the cluster refuses the watch.
     pub async fn add(
         &mut self,
-        port: &Rc<Port>,
+        server: &Rc<RespServer>,
         session: &Session,
         topic: Topic,
         name: &[u8],
@@ -109,61 +109,63 @@ impl Subscriptions {
         }
         let name = Bytes::copy_from_slice(name);
         if !self.0.iter().any(|it| it.topic == topic && it.name == name) {
-            let place = Place::take(port)?;
+            let permit = SubscriptionPermit::take(server)?;
             let mut watch = watch(session, topic, &name).ok_or_else(|| {
                 Reply::error(
                     "ERR unsupported channel; only __keyspace@0__:KEY, __keyevent@0__:set and \
                      __keyevent@0__:del are supported",
                 )
             })?;
-            let begun = tokio::time::timeout(port.options.timeout, watch.ready()).await;
-            let begun =
-                begun.map_err(|_| Reply::error("TRYAGAIN timed out waiting for the cluster"))?;
-            begun.map_err(|error| failed(&error))?;
+            let ready = tokio::time::timeout(server.options.timeout, watch.ready()).await;
+            let ready =
+                ready.map_err(|_| Reply::error("TRYAGAIN timed out waiting for the cluster"))?;
+            ready.map_err(|error| error_reply(&error))?;
             let next = |mut watch: Watch| async move { Some((watch.next().await, watch)) };
             let events = stream::unfold(watch, next).boxed_local();
-            self.0.push(Subscription { topic, name: name.clone(), events, _place: place });
+            self.0.push(Subscription { topic, name: name.clone(), events, _permit: permit });
         }
-        Ok(self.confirm(topic.word("subscribe"), Some(name)))
+        Ok(self.confirm(topic.kind("subscribe"), Some(name)))
     }
 
-    /// Ends these subscriptions, or all of that kind. There is a reply for each, and at least one.
+    /// Removes the named subscriptions, or all of that kind if `names` is empty. Returns one reply
+    /// per subscription, and at least one.
     pub fn remove(&mut self, topic: Topic, names: &[Bytes]) -> Vec<Reply> {
         let all = self.0.iter().filter(|it| it.topic == topic).map(|it| it.name.clone());
         let names = if names.is_empty() { all.collect() } else { names.to_vec() };
         if names.is_empty() {
-            return vec![self.confirm(topic.word("unsubscribe"), None)];
+            return vec![self.confirm(topic.kind("unsubscribe"), None)];
         }
         let remove = |name: Bytes| {
             self.0.retain(|it| it.topic != topic || it.name != name);
-            self.confirm(topic.word("unsubscribe"), Some(name))
+            self.confirm(topic.kind("unsubscribe"), Some(name))
         };
         names.into_iter().map(remove).collect()
     }
 
-    fn confirm(&self, word: Reply, name: Option<Bytes>) -> Reply {
-        Reply::Push(vec![word, Reply::value(name), Reply::Number(self.0.len() as i64)])
+    fn confirm(&self, kind: Reply, name: Option<Bytes>) -> Reply {
+        Reply::Push(vec![kind, Reply::value(name), Reply::Integer(self.0.len() as i64)])
     }
 
-    /// Waits for a change, and returns its messages, if any. Dropping the future loses nothing.
+    /// Waits for a change, and returns its messages, if any. Cancel safe.
     ///
     /// # Errors
     /// Changes were missed, or may not be read any more: the connection has to end.
     pub async fn next(&mut self) -> Result<Vec<Reply>, Reply> {
         poll_fn(|context| {
-            let mut told: Option<Vec<Reply>> = None;
+            let mut messages: Option<Vec<Reply>> = None;
             for it in &mut self.0 {
                 let Poll::Ready(Some(event)) = it.events.poll_next_unpin(context) else { continue };
-                let WatchEvent::Changed { key, value, .. } = event.map_err(|it| failed(&it))?
+                let WatchEvent::Changed { key, value, .. } =
+                    event.map_err(|it| error_reply(&it))?
                 else {
-                    let words =
+                    let message =
                         "ERR notifications were missed; subscribe again and reread the keys";
-                    return Poll::Ready(Err(Reply::error(words)));
+                    return Poll::Ready(Err(Reply::error(message)));
                 };
                 let event = EVENTS[usize::from(value.is_none())].into();
-                told.get_or_insert_default().extend(it.messages(&key, &event));
+                messages.get_or_insert_default().extend(it.messages(&key, &event));
             }
-            told.map_or(Poll::Pending, |it| Poll::Ready(Ok(it)))
+            messages.map_or(Poll::Pending, |it| Poll::Ready(Ok(it)))
         })
         .await
     }
@@ -176,17 +178,17 @@ impl Subscription {
             both.into_iter().filter(|(channel, _)| self.topic.matches(&self.name, channel));
         wanted
             .map(|(channel, message)| {
-                let mut parts = vec![self.topic.word("message")];
+                let mut parts = vec![self.topic.kind("message")];
                 parts
-                    .extend((self.topic == Topic::Pattern).then(|| Reply::Text(self.name.clone())));
-                parts.extend([Reply::Text(channel.into()), Reply::Text(message.clone())]);
+                    .extend((self.topic == Topic::Pattern).then(|| Reply::Bulk(self.name.clone())));
+                parts.extend([Reply::Bulk(channel.into()), Reply::Bulk(message.clone())]);
                 Reply::Push(parts)
             })
             .collect()
     }
 }
 
-/// A watch of all keys that a subscription may be told of; none if it would be told of none.
+/// A watch that covers all keys that the subscription can match, or `None` if it can match no key.
 fn watch(session: &Session, topic: Topic, name: &[u8]) -> Option<Watch> {
     let fixed = if topic == Topic::Pattern { glob::prefix(name) } else { name.to_vec() };
     if let Some(key) = fixed.strip_prefix(KEYSPACE).map(Bytes::copy_from_slice) {

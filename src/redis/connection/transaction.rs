@@ -1,7 +1,7 @@
 //! `MULTI`, `WATCH` and `EXEC`, and single commands that need a transaction (rule 22).
 //!
 //! ```text
-//!   queue for the keys --> read them --> run the commands on a draft --> commit
+//!   queue for the keys --> read them --> apply the commands locally  --> commit
 //!                              ^------------------ conflict ---------------'
 //! ```
 
@@ -13,33 +13,34 @@ use tandem_os::clock;
 use tandem_protocol::message::TRANSACTION_KEYS_MAX;
 use tandem_protocol::time::{Span, Time};
 
-use super::commands::Command;
-use super::connection::{Connection, POLL_INTERVAL};
 use super::dispatch::cancelled;
-use super::multi_key::{Observation, submit_all};
-use super::output::value_bytes;
-use super::plan::{Plan, draft};
-use super::reply::Reply;
-use super::step::{Deed, commit_failed, contended, failed};
+use super::{Connection, POLL_INTERVAL};
+use crate::commands::CommandSpec;
+use crate::commands::parsed::ParsedCommand;
+use crate::execution::errors::{commit_failed, contended, error_reply};
+use crate::execution::key_command::KeyOp;
+use crate::execution::multi_key::{Observation, submit_all};
+use crate::execution::transactional::apply_to_transaction;
+use crate::resp::reply::{Reply, value_bytes};
 
-/// The most commands of a transaction.
+/// The maximum number of commands in a transaction.
 const COMMANDS_MAX: usize = 1 << 16;
 
-/// A command as it was sent. It is planned when it runs, as Redis checks its arguments only then.
-struct Queued {
-    command: &'static Command,
-    words: Vec<Bytes>,
+/// A queued command. It is parsed when it runs, because Redis checks its arguments only then.
+struct QueuedCommand {
+    command: &'static CommandSpec,
+    args: Vec<Bytes>,
 }
 
 /// The commands since `MULTI`.
 #[derive(Default)]
-pub struct Queue {
-    commands: Vec<Queued>,
+pub struct MultiState {
+    commands: Vec<QueuedCommand>,
     bytes: usize,
     is_aborted: bool,
 }
 
-impl Queue {
+impl MultiState {
     /// Makes `EXEC` fail.
     pub fn abort(&mut self) {
         self.is_aborted = true;
@@ -48,7 +49,7 @@ impl Queue {
 
 /// The keys since `WATCH`.
 #[derive(Default)]
-pub struct Watched {
+pub struct WatchedKeys {
     /// The condition that each key is unchanged.
     guards: BTreeMap<Bytes, Only>,
     /// A `WATCH` failed. Its client may have pipelined the `EXEC`, which must not run unguarded.
@@ -58,23 +59,23 @@ pub struct Watched {
 impl Connection {
     pub(super) fn enqueue(
         &mut self,
-        command: &'static Command,
-        words: Vec<Bytes>,
+        command: &'static CommandSpec,
+        args: Vec<Bytes>,
     ) -> Result<(), Reply> {
-        let (name, bytes_max) = (command.name, self.port.sizes().command_bytes_max);
-        let queue = self.queue.as_mut().expect("the client is in MULTI");
+        let (name, bytes_max) = (command.name, self.server.limits().command_bytes_max);
+        let multi = self.multi.as_mut().expect("the client is in MULTI");
         if matches!(name, "multi" | "watch") || name.ends_with("subscribe") {
             let message = format!("ERR Command '{name}' not allowed inside a transaction");
             return Err(Reply::Error(message));
         }
         // Each argument counts with its overhead, because empty ones take memory too.
-        queue.bytes += words.iter().map(|it| it.len() + size_of::<Bytes>()).sum::<usize>();
-        if queue.commands.len() >= COMMANDS_MAX || queue.bytes > bytes_max {
+        multi.bytes += args.iter().map(|it| it.len() + size_of::<Bytes>()).sum::<usize>();
+        if multi.commands.len() >= COMMANDS_MAX || multi.bytes > bytes_max {
             return Err(Reply::Error(format!(
                 "ERR a transaction can queue at most {COMMANDS_MAX} commands and {bytes_max} bytes"
             )));
         }
-        queue.commands.push(Queued { command, words });
+        multi.commands.push(QueuedCommand { command, args });
         Ok(())
     }
 
@@ -94,7 +95,7 @@ impl Connection {
             let message = format!("ERR a client can watch at most {TRANSACTION_KEYS_MAX} keys");
             return Err(Reply::Error(message));
         }
-        let answers = submit_all(&self.session, new.iter().map(|&key| (key, &Deed::Measure))).await;
+        let answers = submit_all(&self.session, new.iter().map(|&key| (key, &KeyOp::Stat))).await;
         for (key, answer) in new.into_iter().zip(answers) {
             let Observation { position, revision } = Observation::of(&answer)?;
             let only = revision.map_or(Only::AbsentSince(position.revision()), Only::Revision);
@@ -104,10 +105,10 @@ impl Connection {
     }
 
     pub(super) async fn exec(&mut self) -> Result<Reply, Reply> {
-        let Some(Queue { commands, is_aborted, .. }) = self.queue.take() else {
+        let Some(MultiState { commands, is_aborted, .. }) = self.multi.take() else {
             return Err(Reply::error("ERR EXEC without MULTI"));
         };
-        let Watched { guards, is_incomplete } = std::mem::take(&mut self.watched);
+        let WatchedKeys { guards, is_incomplete } = std::mem::take(&mut self.watched);
         if is_aborted {
             return Err(Reply::error(
                 "EXECABORT Transaction discarded because of previous errors.",
@@ -117,42 +118,45 @@ impl Connection {
             return Err(cancelled());
         }
         if is_incomplete {
-            return Ok(Reply::NullList);
+            return Ok(Reply::NullArray);
         }
-        if self.port.options.may_split && guards.is_empty() {
+        if self.server.options.may_split && guards.is_empty() {
             let keys = Vec::from_iter(self.keys_of(&commands));
-            if !self.session.are_together(&keys).await.map_err(|error| failed(&error))? {
+            if !self.session.are_together(&keys).await.map_err(|error| error_reply(&error))? {
                 return Ok(self.run_separately(commands).await);
             }
         }
-        Ok(self.commit(&commands, guards).await?.map_or(Reply::NullList, Reply::List))
+        Ok(self.commit(&commands, guards).await?.map_or(Reply::NullArray, Reply::Array))
     }
 
     /// Runs the commands of a transaction like a pipeline.
-    async fn run_separately(&mut self, commands: Vec<Queued>) -> Reply {
+    async fn run_separately(&mut self, commands: Vec<QueuedCommand>) -> Reply {
         let mut replies = Vec::with_capacity(commands.len());
-        for Queued { command, words } in commands {
-            let plan = self.plan(command, &words);
-            replies.push(Box::pin(self.run(command, &words, plan)).await);
+        for QueuedCommand { command, args } in commands {
+            let parsed = self.parse(command, &args);
+            replies.push(Box::pin(self.run(command, &args, parsed)).await);
         }
-        Reply::List(replies)
+        Reply::Array(replies)
     }
 
     /// Runs one command as a transaction. It neither depends on `WATCH` nor ends it.
     pub(super) async fn commit_one(
         &mut self,
-        command: &'static Command,
-        words: &[Bytes],
+        command: &'static CommandSpec,
+        args: &[Bytes],
     ) -> Result<Reply, Reply> {
-        let commands = [Queued { command, words: words.to_vec() }];
+        let commands = [QueuedCommand { command, args: args.to_vec() }];
         let replies = self.commit(&commands, BTreeMap::new()).await?;
         Ok(replies.and_then(|mut it| it.pop()).expect("a command without guards has a reply"))
     }
 
     /// The valid keys that commands name.
-    fn keys_of<'a>(&self, commands: impl IntoIterator<Item = &'a Queued>) -> BTreeSet<Bytes> {
-        let keys = commands.into_iter().flat_map(|it| it.command.keys_of(&it.words));
-        keys.filter(|it| self.port.check_key(it).is_ok()).cloned().collect()
+    fn keys_of<'a>(
+        &self,
+        commands: impl IntoIterator<Item = &'a QueuedCommand>,
+    ) -> BTreeSet<Bytes> {
+        let keys = commands.into_iter().flat_map(|it| it.command.keys_of(&it.args));
+        keys.filter(|it| self.server.check_key(it).is_ok()).cloned().collect()
     }
 
     /// Runs commands atomically, and retries conflicts until the timeout. Returns none if a watched
@@ -160,28 +164,28 @@ impl Connection {
     /// only let another sidecar win every race, so there is none.
     async fn commit(
         &mut self,
-        commands: &[Queued],
+        commands: &[QueuedCommand],
         guards: BTreeMap<Bytes, Only>,
     ) -> Result<Option<Vec<Reply>>, Reply> {
-        let port = self.port.clone();
-        let deadline = clock::now() + Span::from(port.options.timeout);
+        let server = self.server.clone();
+        let deadline = clock::now() + Span::from(server.options.timeout);
         let mut keys = self.keys_of(commands);
         if keys.len() > TRANSACTION_KEYS_MAX {
             return Err(commit_failed(&self.session.transaction_too_large().into()));
         }
         let (mut locks, mut locked_keys) = (Vec::new(), 0);
-        let plans = loop {
+        let results = loop {
             // A script may have used keys that it did not declare.
             if locked_keys < keys.len() {
                 locks.clear();
-                locks = until(deadline, port.key_locks.lock(keys.clone())).await?;
+                locks = until(deadline, server.key_locks.lock(keys.clone())).await?;
                 locked_keys = keys.len();
             }
             let mut transaction = self.guarded(&guards);
-            let plans = self.draft_all(commands, &mut transaction).await?;
+            let results = self.apply_all(commands, &mut transaction).await?;
             keys.extend(transaction.keys().cloned());
             if commit(transaction).await? {
-                break plans;
+                break results;
             }
             if !commit(self.guarded(&guards)).await? {
                 return Ok(None);
@@ -192,12 +196,12 @@ impl Connection {
         };
         drop(locks);
         // Commands about the connection take effect once, and only after a commit.
-        let mut replies = Vec::with_capacity(plans.len());
-        for plan in plans {
-            replies.push(match plan {
-                Plan::Own(own, words) => self.own(own, &words).await,
-                Plan::Reply(reply) => reply,
-                _ => unreachable!("all other commands ran on the draft"),
+        let mut replies = Vec::with_capacity(results.len());
+        for parsed in results {
+            replies.push(match parsed {
+                ParsedCommand::Local(local, args) => self.run_local(local, &args).await,
+                ParsedCommand::Reply(reply) => reply,
+                _ => unreachable!("all other commands ran in the transaction"),
             });
         }
         Ok(Some(replies))
@@ -209,12 +213,13 @@ impl Connection {
         transaction
     }
 
-    /// Runs commands on a draft. Each result is a `Plan::Reply`, or a `Plan::Own` that has not run.
-    async fn draft_all(
+    /// Applies commands to the uncommitted transaction. Each result is a reply, or a connection
+    /// command that has not run.
+    async fn apply_all(
         &self,
-        commands: &[Queued],
+        commands: &[QueuedCommand],
         transaction: &mut Transaction,
-    ) -> Result<Vec<Plan>, Reply> {
+    ) -> Result<Vec<ParsedCommand>, Reply> {
         // A key that is overwritten first is never read, so other writers do not conflict with it.
         let mut is_read = BTreeMap::new();
         for queued in commands {
@@ -224,20 +229,22 @@ impl Connection {
             }
         }
         let keys: Vec<Bytes> = is_read.into_iter().filter(|it| it.1).map(|it| it.0).collect();
-        transaction.prefetch(&keys).await.map_err(|error| failed(&error))?;
+        transaction.prefetch(&keys).await.map_err(|error| error_reply(&error))?;
         let mut results = Vec::with_capacity(commands.len());
         let (mut reply_bytes, mut yielded_at) = (0, clock::now());
-        for Queued { command, words } in commands {
-            let result = match self.plan(command, words) {
-                own @ Plan::Own(..) => own,
-                plan => {
-                    let reply = draft(&plan, transaction).await.map_err(|it| failed(&it))?;
+        for QueuedCommand { command, args } in commands {
+            let result = match self.parse(command, args) {
+                local @ ParsedCommand::Local(..) => local,
+                parsed => {
+                    let reply = apply_to_transaction(&parsed, transaction)
+                        .await
+                        .map_err(|it| error_reply(&it))?;
                     reply_bytes += value_bytes(&reply);
-                    Plan::Reply(reply)
+                    ParsedCommand::Reply(reply)
                 }
             };
             results.push(result);
-            self.port.check_reply_size(reply_bytes)?;
+            self.server.check_reply_size(reply_bytes)?;
             if clock::now().since(yielded_at) >= POLL_INTERVAL {
                 tokio::task::yield_now().await;
                 yielded_at = clock::now();

@@ -1,31 +1,31 @@
-//! What clients are answered, in either version of the protocol.
+//! Replies, and their encoding in RESP2 and RESP3.
 
 use bytes::{Bytes, BytesMut};
 
-/// Which version of the protocol a client speaks.
+/// The protocol version of a connection.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub enum Version {
+pub enum RespVersion {
     #[default]
-    Two,
-    Three,
+    Resp2,
+    Resp3,
 }
 
-/// An answer.
+/// A reply to a Redis client.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// A short word of the protocol: `OK`, `PONG`.
-    Word(&'static str),
-    /// Begins with its kind, as in `ERR syntax error`.
+    /// A simple string, such as `OK` or `PONG`.
+    Simple(&'static str),
+    /// Starts with an error code, as in `ERR syntax error`.
     Error(String),
-    Number(i64),
-    Text(Bytes),
-    /// There is no such value.
+    Integer(i64),
+    Bulk(Bytes),
+    /// A missing value.
     Null,
-    /// There is no such list: an aborted transaction.
-    NullList,
-    List(Vec<Reply>),
+    /// The reply to an aborted transaction.
+    NullArray,
+    Array(Vec<Reply>),
     Map(Vec<(Reply, Reply)>),
-    /// What concerns a subscription.
+    /// A Pub/Sub message or confirmation.
     Push(Vec<Reply>),
     /// A status reply with a script's own text.
     Status(Bytes),
@@ -41,66 +41,68 @@ pub enum Reply {
 }
 
 impl Reply {
-    pub const OK: Reply = Reply::Word("OK");
+    pub const OK: Reply = Reply::Simple("OK");
 
     #[must_use]
-    pub fn error(words: impl Into<String>) -> Reply {
-        Reply::Error(words.into())
+    pub fn error(message: impl Into<String>) -> Reply {
+        Reply::Error(message.into())
     }
 
     #[must_use]
-    pub fn text(text: impl Into<String>) -> Reply {
-        Reply::Text(text.into().into())
+    pub fn bulk(text: impl Into<String>) -> Reply {
+        Reply::Bulk(text.into().into())
     }
 
-    /// A value, or that there is none.
+    /// A bulk string, or null.
     #[must_use]
     pub fn value(value: Option<Bytes>) -> Reply {
-        value.map_or(Reply::Null, Reply::Text)
+        value.map_or(Reply::Null, Reply::Bulk)
     }
 
-    /// Appends the reply as it is sent.
-    pub fn write(&self, version: Version, out: &mut BytesMut) {
+    /// Appends the encoded reply to `out`.
+    pub fn write(&self, version: RespVersion, out: &mut BytesMut) {
         match (self, version) {
-            (Reply::Word(word), _) => line(out, b'+', word.as_bytes()),
+            (Reply::Simple(text), _) => line(out, b'+', text.as_bytes()),
             (Reply::Status(text), _) => line(out, b'+', &one_line(text)),
-            (Reply::Error(words), _) => line(out, b'-', &one_line(words.as_bytes())),
-            (Reply::Number(number), _) => head(out, b':', *number),
-            (Reply::Boolean(flag), Version::Two) => head(out, b':', i64::from(*flag)),
-            (Reply::Boolean(flag), Version::Three) => {
+            (Reply::Error(message), _) => line(out, b'-', &one_line(message.as_bytes())),
+            (Reply::Integer(number), _) => header(out, b':', *number),
+            (Reply::Boolean(flag), RespVersion::Resp2) => header(out, b':', i64::from(*flag)),
+            (Reply::Boolean(flag), RespVersion::Resp3) => {
                 line(out, b'#', if *flag { b"t" } else { b"f" });
             }
-            (Reply::Double(number), Version::Two) => bulk(out, double_text(*number).as_bytes()),
-            (Reply::Double(number), Version::Three) => {
+            (Reply::Double(number), RespVersion::Resp2) => {
+                bulk(out, double_text(*number).as_bytes())
+            }
+            (Reply::Double(number), RespVersion::Resp3) => {
                 line(out, b',', double_text(*number).as_bytes());
             }
-            (Reply::BigNumber(digits), Version::Two) => bulk(out, &one_line(digits)),
-            (Reply::BigNumber(digits), Version::Three) => line(out, b'(', &one_line(digits)),
-            (Reply::Verbatim { format, text }, Version::Three) => {
-                head(out, b'=', (format.len() + 1 + text.len()) as i64);
+            (Reply::BigNumber(digits), RespVersion::Resp2) => bulk(out, &one_line(digits)),
+            (Reply::BigNumber(digits), RespVersion::Resp3) => line(out, b'(', &one_line(digits)),
+            (Reply::Verbatim { format, text }, RespVersion::Resp3) => {
+                header(out, b'=', (format.len() + 1 + text.len()) as i64);
                 out.extend_from_slice(format);
                 line(out, b':', text);
             }
-            (Reply::Text(text) | Reply::Verbatim { text, .. }, _) => bulk(out, text),
-            (Reply::Null, Version::Two) => out.extend_from_slice(b"$-1\r\n"),
-            (Reply::NullList, Version::Two) => out.extend_from_slice(b"*-1\r\n"),
-            (Reply::Null | Reply::NullList, Version::Three) => out.extend_from_slice(b"_\r\n"),
-            (Reply::Push(replies), Version::Three) => {
-                head(out, b'>', replies.len() as i64);
+            (Reply::Bulk(text) | Reply::Verbatim { text, .. }, _) => bulk(out, text),
+            (Reply::Null, RespVersion::Resp2) => out.extend_from_slice(b"$-1\r\n"),
+            (Reply::NullArray, RespVersion::Resp2) => out.extend_from_slice(b"*-1\r\n"),
+            (Reply::Null | Reply::NullArray, RespVersion::Resp3) => out.extend_from_slice(b"_\r\n"),
+            (Reply::Push(replies), RespVersion::Resp3) => {
+                header(out, b'>', replies.len() as i64);
                 replies.iter().for_each(|it| it.write(version, out));
             }
-            (Reply::Set(replies), Version::Three) => {
-                head(out, b'~', replies.len() as i64);
+            (Reply::Set(replies), RespVersion::Resp3) => {
+                header(out, b'~', replies.len() as i64);
                 replies.iter().for_each(|it| it.write(version, out));
             }
-            (Reply::List(replies) | Reply::Push(replies) | Reply::Set(replies), _) => {
-                head(out, b'*', replies.len() as i64);
+            (Reply::Array(replies) | Reply::Push(replies) | Reply::Set(replies), _) => {
+                header(out, b'*', replies.len() as i64);
                 replies.iter().for_each(|it| it.write(version, out));
             }
             (Reply::Map(pairs), _) => {
                 match version {
-                    Version::Two => head(out, b'*', 2 * pairs.len() as i64),
-                    Version::Three => head(out, b'%', pairs.len() as i64),
+                    RespVersion::Resp2 => header(out, b'*', 2 * pairs.len() as i64),
+                    RespVersion::Resp3 => header(out, b'%', pairs.len() as i64),
                 }
                 for (key, value) in pairs {
                     key.write(version, out);
@@ -108,6 +110,18 @@ impl Reply {
                 }
             }
         }
+    }
+}
+
+/// The bytes of the values in a reply. Values are shared until they are written, so a short command
+/// can have a reply that is larger than memory.
+#[must_use]
+pub fn value_bytes(reply: &Reply) -> usize {
+    match reply {
+        Reply::Bulk(text) => text.len(),
+        Reply::Array(replies) => replies.iter().map(value_bytes).sum(),
+        Reply::Map(pairs) => pairs.iter().map(|it| value_bytes(&it.0) + value_bytes(&it.1)).sum(),
+        _ => 0,
     }
 }
 
@@ -139,7 +153,7 @@ fn one_line(text: &[u8]) -> Vec<u8> {
 
 fn bulk(out: &mut BytesMut, text: &[u8]) {
     out.reserve(text.len() + 32);
-    head(out, b'$', text.len() as i64);
+    header(out, b'$', text.len() as i64);
     out.extend_from_slice(text);
     out.extend_from_slice(b"\r\n");
 }
@@ -151,8 +165,8 @@ fn line(out: &mut BytesMut, kind: u8, text: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
-fn head(out: &mut BytesMut, kind: u8, number: i64) {
-    // As many digits as the longest number has, and its sign.
+fn header(out: &mut BytesMut, kind: u8, number: i64) {
+    // Fits `i64::MIN` with its sign.
     let mut digits = [0; 20];
     let mut at = digits.len();
     let mut rest = number.unsigned_abs();
@@ -173,40 +187,43 @@ fn head(out: &mut BytesMut, kind: u8, number: i64) {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: replies are understood in both versions of the protocol.
-    //! Method: an independent library reads what is written.
+    //! Goal: replies are valid in RESP2 and RESP3.
+    //! Method: an independent library decodes them.
 
     use redis_protocol::resp2::{decode::decode, types::OwnedFrame};
     use redis_protocol::resp3;
 
     use super::*;
 
-    fn written(reply: &Reply, version: Version) -> Vec<u8> {
+    fn written(reply: &Reply, version: RespVersion) -> Vec<u8> {
         let mut out = BytesMut::new();
         reply.write(version, &mut out);
         out.to_vec()
     }
 
     #[test]
-    fn others_read_what_is_written() {
+    fn an_independent_decoder_accepts_the_replies() {
         let text = |it: &str| OwnedFrame::BulkString(it.into());
-        let map = Reply::Map(vec![(Reply::text("a"), Reply::Null)]);
+        let map = Reply::Map(vec![(Reply::bulk("a"), Reply::Null)]);
         for (reply, two) in [
             (Reply::OK, OwnedFrame::SimpleString("OK".into())),
             (Reply::error("ERR a\r\nb"), OwnedFrame::Error("ERR a  b".into())),
-            (Reply::Number(i64::MIN), OwnedFrame::Integer(i64::MIN)),
-            (Reply::Number(0), OwnedFrame::Integer(0)),
-            (Reply::text("one\r\ntwo"), text("one\r\ntwo")),
+            (Reply::Integer(i64::MIN), OwnedFrame::Integer(i64::MIN)),
+            (Reply::Integer(0), OwnedFrame::Integer(0)),
+            (Reply::bulk("one\r\ntwo"), text("one\r\ntwo")),
             (Reply::Null, OwnedFrame::Null),
-            (Reply::NullList, OwnedFrame::Null),
+            (Reply::NullArray, OwnedFrame::Null),
             (map.clone(), OwnedFrame::Array(vec![text("a"), OwnedFrame::Null])),
-            (Reply::List(vec![Reply::Number(7)]), OwnedFrame::Array(vec![OwnedFrame::Integer(7)])),
+            (
+                Reply::Array(vec![Reply::Integer(7)]),
+                OwnedFrame::Array(vec![OwnedFrame::Integer(7)]),
+            ),
         ] {
-            let bytes = written(&reply, Version::Two);
+            let bytes = written(&reply, RespVersion::Resp2);
             let read = decode(&bytes).expect("it is well formed");
             assert_eq!(read, Some((two, bytes.len())), "{reply:?}");
         }
-        let bytes = written(&Reply::List(vec![map, Reply::NullList]), Version::Three);
+        let bytes = written(&Reply::Array(vec![map, Reply::NullArray]), RespVersion::Resp3);
         let read = resp3::decode::complete::decode(&bytes).expect("it is well formed");
         let Some((resp3::types::OwnedFrame::Array { data, .. }, _)) = read else {
             panic!("{read:?}");

@@ -1,4 +1,4 @@
-//! Numbers as Redis reads and writes them.
+//! Parsing and formatting of numbers, compatible with Redis.
 
 pub use tandem_protocol::message::canonical_integer as integer;
 
@@ -8,9 +8,10 @@ pub fn float(text: &[u8]) -> Option<f64> {
     std::str::from_utf8(text).ok()?.parse().ok().filter(|it: &f64| !it.is_nan())
 }
 
-/// The sum of two decimal numbers as text; none if one is no number, or the sum is not finite.
+/// The sum of two decimal numbers as text. `None` if an operand is invalid or the sum is not
+/// finite.
 ///
-/// Decimal fractions are added as such, so that 0.1 and 0.2 are 0.3.
+/// Uses fixed-point arithmetic where possible, so that 0.1 + 0.2 is 0.3.
 #[must_use]
 pub fn sum(one: &[u8], other: &[u8]) -> Option<String> {
     let (one, other) = (std::str::from_utf8(one).ok()?, std::str::from_utf8(other).ok()?);
@@ -23,46 +24,46 @@ pub fn sum(one: &[u8], other: &[u8]) -> Option<String> {
     sum.is_finite().then(|| format!("{sum}"))
 }
 
-/// A number with up to 17 digits behind its point.
+/// A fixed-point number with up to 17 decimal places.
 #[derive(Clone, Copy)]
 struct Decimal {
     digits: i128,
-    behind: u32,
+    scale: u32,
 }
 
-const BEHIND_MAX: u32 = 17;
+const SCALE_MAX: u32 = 17;
 
 impl Decimal {
     fn read(text: &str) -> Option<Decimal> {
         let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-        let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+        let (integral, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
         if !fraction.bytes().all(|it| it.is_ascii_digit()) {
             return None;
         }
-        let digits: i128 = format!("{whole}{fraction}").parse().ok()?;
-        let behind = i32::try_from(fraction.len()).ok()?.checked_sub(exponent.parse().ok()?)?;
-        match u32::try_from(behind) {
-            Ok(behind) => (behind <= BEHIND_MAX).then_some(Decimal { digits, behind }),
+        let digits: i128 = format!("{integral}{fraction}").parse().ok()?;
+        let scale = i32::try_from(fraction.len()).ok()?.checked_sub(exponent.parse().ok()?)?;
+        match u32::try_from(scale) {
+            Ok(scale) => (scale <= SCALE_MAX).then_some(Decimal { digits, scale }),
             Err(_) => {
-                let digits = digits.checked_mul(10i128.checked_pow(behind.unsigned_abs())?)?;
-                Some(Decimal { digits, behind: 0 })
+                let digits = digits.checked_mul(10i128.checked_pow(scale.unsigned_abs())?)?;
+                Some(Decimal { digits, scale: 0 })
             }
         }
     }
 
     fn plus(self, other: Decimal) -> Option<Decimal> {
-        let behind = self.behind.max(other.behind);
-        let scaled = |it: Decimal| it.digits.checked_mul(10i128.pow(behind - it.behind));
-        Some(Decimal { digits: scaled(self)?.checked_add(scaled(other)?)?, behind })
+        let scale = self.scale.max(other.scale);
+        let scaled = |it: Decimal| it.digits.checked_mul(10i128.pow(scale - it.scale));
+        Some(Decimal { digits: scaled(self)?.checked_add(scaled(other)?)?, scale })
     }
 
     fn text(self) -> String {
-        let (unit, sign) = (10u128.pow(self.behind), if self.digits < 0 { "-" } else { "" });
+        let (unit, sign) = (10u128.pow(self.scale), if self.digits < 0 { "-" } else { "" });
         let digits = self.digits.unsigned_abs();
         if digits.is_multiple_of(unit) {
             return format!("{sign}{}", digits / unit);
         }
-        let width = self.behind as usize;
+        let width = self.scale as usize;
         let text = format!("{sign}{}.{:0width$}", digits / unit, digits % unit);
         text.trim_end_matches('0').to_owned()
     }
@@ -70,13 +71,13 @@ impl Decimal {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: sums read as a person would write them.
-    //! Method: numbers by hand.
+    //! Goal: sums have no binary rounding artifacts, and integers must be canonical.
+    //! Method: hand-picked numbers.
 
     use super::*;
 
     #[test]
-    fn fractions_are_added_as_written() {
+    fn decimal_fractions_are_added_exactly() {
         for (one, other, wanted) in [
             ("0.1", "0.2", "0.3"),
             ("1", "-1.1", "-0.1"),
@@ -97,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_numbers_are_written_in_one_way() {
+    fn only_canonical_integers_are_accepted() {
         assert_eq!(integer(b"-12"), Some(-12));
         for wrong in ["", "+1", " 1", "1 ", "01", "-0", "9223372036854775808"] {
             assert_eq!(integer(wrong.as_bytes()), None, "{wrong}");

@@ -1,4 +1,4 @@
-//! The replies that a client has not read yet.
+//! A connection's output buffer.
 //!
 //! Writing never blocks a connection below the limit of its buffer, because a client that is still
 //! writing a pipeline does not read, and both sides would wait forever.
@@ -9,7 +9,7 @@ use bytes::{Buf, BytesMut};
 use futures_util::FutureExt;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-use super::reply::{Reply, Version};
+use crate::resp::reply::{Reply, RespVersion};
 
 /// The writing half of a connection.
 pub struct Output {
@@ -24,13 +24,13 @@ impl Output {
         Output { writer: Some(writer), buffer: BytesMut::new() }
     }
 
-    pub fn push(&mut self, reply: &Reply, version: Version) {
+    pub fn push(&mut self, reply: &Reply, version: RespVersion) {
         if self.writer.is_some() {
             reply.write(version, &mut self.buffer);
         }
     }
 
-    /// Waits until the socket takes some of the buffer. Dropping the future loses nothing.
+    /// Waits until the socket accepts part of the buffer. Cancel safe.
     pub async fn write_some(&mut self) {
         let Some(writer) = &mut self.writer else { return };
         match writer.write(&self.buffer).await {
@@ -39,7 +39,7 @@ impl Output {
         }
     }
 
-    /// Writes what the socket takes without waiting.
+    /// Writes as much as the socket accepts without waiting.
     pub fn try_write(&mut self) {
         while !self.buffer.is_empty()
             && tokio::task::unconstrained(self.write_some()).now_or_never().is_some()
@@ -59,17 +59,5 @@ impl Output {
             Some(writer) => writer.shutdown().await,
             None => Ok(()),
         }
-    }
-}
-
-/// The bytes of the values in a reply. Values are shared until they are written, so a short command
-/// can have a reply that is larger than memory.
-#[must_use]
-pub fn value_bytes(reply: &Reply) -> usize {
-    match reply {
-        Reply::Text(text) => text.len(),
-        Reply::List(replies) => replies.iter().map(value_bytes).sum(),
-        Reply::Map(pairs) => pairs.iter().map(|it| value_bytes(&it.0) + value_bytes(&it.1)).sum(),
-        _ => 0,
     }
 }

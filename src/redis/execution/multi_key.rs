@@ -16,38 +16,39 @@ use tandem_protocol::placement::Spread;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Position, Revision};
 
-use super::output::value_bytes;
-use super::plan::Join;
-use super::port::Port;
-use super::reply::Reply;
-use super::step::{Deed, Outcome, Step, commit_failed, contended, failed};
+use super::errors::{commit_failed, contended, error_reply};
+use super::key_command::{KeyCommand, KeyOp, KeyOutcome};
+use crate::commands::parsed::Aggregate;
+use crate::resp::reply::{Reply, value_bytes};
+use crate::server::RespServer;
 
-/// The most keys of the groups that run concurrently. A session allows twice as many operations.
+/// The maximum number of keys in concurrent groups. A session allows twice as many operations.
 const KEYS_IN_FLIGHT_MAX: usize = 2 * TRANSACTION_KEYS_MAX;
 
 /// An upper bound on what a key adds to an encoded transaction, besides its name and value.
 const UPDATE_OVERHEAD_BYTES: usize = 24;
 
-/// Runs steps that all have the same kind of deed.
+/// Runs per-key commands that all have the same kind of operation.
 ///
 /// # Errors
 /// A group failed.
 pub async fn run(
-    port: &Port,
+    server: &RespServer,
     session: &Session,
-    steps: Vec<Step>,
-    join: Join,
+    key_commands: Vec<KeyCommand>,
+    aggregate: Aggregate,
 ) -> Result<Reply, Reply> {
-    let deadline = clock::now() + Span::from(port.options.timeout);
-    // Of two values for one key, the later one counts.
-    let distinct: HashMap<&Bytes, &Step> = steps.iter().map(|it| (&it.key, it)).collect();
-    let spread = port.spread().await?;
-    let groups = group(distinct.values().copied(), spread, port.options.value_bytes_max);
+    let deadline = clock::now() + Span::from(server.options.timeout);
+    // If a key is repeated, its last value wins.
+    let distinct: HashMap<&Bytes, &KeyCommand> =
+        key_commands.iter().map(|it| (&it.key, it)).collect();
+    let spread = server.spread().await?;
+    let groups = group(distinct.values().copied(), spread, server.options.value_bytes_max);
     let mut replies: HashMap<&Bytes, Reply> = HashMap::with_capacity(distinct.len());
     let (mut rest, mut reply_bytes) = (&groups[..], 0);
     while !rest.is_empty() {
         let mut keys = 0;
-        let fits = |group: &&Vec<&Step>| {
+        let fits = |group: &&Vec<&KeyCommand>| {
             keys += group.len();
             keys <= KEYS_IN_FLIGHT_MAX
         };
@@ -58,25 +59,26 @@ pub async fn run(
         for (group, result) in round.iter().zip(results) {
             match result {
                 Ok(outcomes) => {
-                    for (step, outcome) in group.iter().zip(outcomes) {
-                        let reply = step.tell.reply(outcome);
+                    for (key_command, outcome) in group.iter().zip(outcomes) {
+                        let reply = key_command.format.reply(outcome);
                         reply_bytes += value_bytes(&reply);
-                        replies.insert(&step.key, reply);
+                        replies.insert(&key_command.key, reply);
                     }
                 }
                 Err(error) => errors.push(error),
             }
         }
         if !errors.is_empty() {
-            let is_change = |it: &&Reply| steps[0].deed.is_write() && **it != Reply::Number(0);
+            let is_change =
+                |it: &&Reply| key_commands[0].op.is_write() && **it != Reply::Integer(0);
             return Err(combine(errors, replies.values().filter(is_change).count()));
         }
-        port.check_reply_size(reply_bytes)?;
+        server.check_reply_size(reply_bytes)?;
     }
     // A key that is named twice is read twice, but deleted once.
-    Ok(join.reply(match steps[0].deed.is_write() {
+    Ok(aggregate.reply(match key_commands[0].op.is_write() {
         true => replies.into_values().collect(),
-        false => steps.iter().map(|it| replies[&it.key].clone()).collect(),
+        false => key_commands.iter().map(|it| replies[&it.key].clone()).collect(),
     }))
 }
 
@@ -93,30 +95,30 @@ pub fn combine(mut errors: Vec<Reply>, changed: usize) -> Reply {
     }
 }
 
-/// Splits steps into groups that each fit into one transaction.
+/// Splits the keys into groups that each fit into one transaction.
 fn group<'a>(
-    steps: impl Iterator<Item = &'a Step>,
+    key_commands: impl Iterator<Item = &'a KeyCommand>,
     spread: Spread,
     bytes_max: usize,
-) -> Vec<Vec<&'a Step>> {
-    let mut groups: Vec<Vec<&Step>> = Vec::new();
+) -> Vec<Vec<&'a KeyCommand>> {
+    let mut groups: Vec<Vec<&KeyCommand>> = Vec::new();
     // The index and the size of each key set's last group.
     let mut open = BTreeMap::new();
-    for step in steps {
-        let value = if let Deed::Put(value, _) = &step.deed { value.len() } else { 0 };
-        let bytes = step.key.len() + value + UPDATE_OVERHEAD_BYTES;
-        let set = spread.key_set(&step.key);
+    for key_command in key_commands {
+        let value = if let KeyOp::Put(value, _) = &key_command.op { value.len() } else { 0 };
+        let bytes = key_command.key.len() + value + UPDATE_OVERHEAD_BYTES;
+        let set = spread.key_set(&key_command.key);
         match open.get_mut(&set) {
             Some(&mut (index, ref mut size))
                 if *size + bytes <= bytes_max
                     && Vec::len(&groups[index]) < TRANSACTION_KEYS_MAX =>
             {
                 *size += bytes;
-                Vec::push(&mut groups[index], step);
+                Vec::push(&mut groups[index], key_command);
             }
             _ => {
                 open.insert(set, (groups.len(), bytes));
-                groups.push(vec![step]);
+                groups.push(vec![key_command]);
             }
         }
     }
@@ -125,18 +127,20 @@ fn group<'a>(
 
 async fn run_group(
     session: &Session,
-    steps: &[&Step],
+    key_commands: &[&KeyCommand],
     deadline: Time,
-) -> Result<Vec<Outcome>, Reply> {
+) -> Result<Vec<KeyOutcome>, Reply> {
     loop {
-        let outcomes = match steps[0].deed {
-            _ if steps.len() == 1 => {
-                let answer = submit_all(session, [(&steps[0].key, &steps[0].deed)]).await.remove(0);
-                Some(vec![steps[0].deed.outcome(answer)?])
+        let outcomes = match key_commands[0].op {
+            _ if key_commands.len() == 1 => {
+                let answer = submit_all(session, [(&key_commands[0].key, &key_commands[0].op)])
+                    .await
+                    .remove(0);
+                Some(vec![key_commands[0].op.outcome(answer)?])
             }
-            Deed::Put(..) => put(session, steps).await?,
-            Deed::Delete => delete(session, steps).await?,
-            _ => read(session, steps).await?,
+            KeyOp::Put(..) => put(session, key_commands).await?,
+            KeyOp::Delete => delete(session, key_commands).await?,
+            _ => read(session, key_commands).await?,
         };
         match outcomes {
             Some(outcomes) => return Ok(outcomes),
@@ -152,69 +156,84 @@ async fn commit(session: &Session, updates: Vec<KeyUpdate>) -> Result<bool, Repl
     Ok(commit != Commit::Conflict)
 }
 
-async fn put(session: &Session, steps: &[&Step]) -> Result<Option<Vec<Outcome>>, Reply> {
+async fn put(
+    session: &Session,
+    key_commands: &[&KeyCommand],
+) -> Result<Option<Vec<KeyOutcome>>, Reply> {
     let update = Update { only: Only::Always, action: Action::Put(Lifetime::Endless) };
-    let updates = steps.iter().filter_map(|Step { key, deed, .. }| {
-        let Deed::Put(value, _) = deed else { return None };
+    let updates = key_commands.iter().filter_map(|KeyCommand { key, op, .. }| {
+        let KeyOp::Put(value, _) = op else { return None };
         Some(KeyUpdate { key: key.clone(), update: update.clone(), operand: value.clone() })
     });
-    Ok(commit(session, updates.collect()).await?.then(|| vec![Outcome::Done(1); steps.len()]))
+    Ok(commit(session, updates.collect())
+        .await?
+        .then(|| vec![KeyOutcome::Done(1); key_commands.len()]))
 }
 
 /// Deletes the keys that exist, on the condition that no key was created or deleted meanwhile.
-async fn delete(session: &Session, steps: &[&Step]) -> Result<Option<Vec<Outcome>>, Reply> {
-    let answers = submit_all(session, steps.iter().map(|it| (&it.key, &Deed::Measure))).await;
+async fn delete(
+    session: &Session,
+    key_commands: &[&KeyCommand],
+) -> Result<Option<Vec<KeyOutcome>>, Reply> {
+    let answers = submit_all(session, key_commands.iter().map(|it| (&it.key, &KeyOp::Stat))).await;
     let (mut updates, mut outcomes) = (Vec::new(), Vec::new());
-    for (step, answer) in steps.iter().zip(&answers) {
-        let mut update = KeyUpdate::check(step.key.clone(), Only::Absent);
+    for (key_command, answer) in key_commands.iter().zip(&answers) {
+        let mut update = KeyUpdate::check(key_command.key.clone(), Only::Absent);
         let exists = Observation::of(answer)?.revision.is_some();
         if exists {
             update.update = Update { only: Only::Present, action: Action::Delete };
         }
         updates.push(update);
-        outcomes.push(if exists { Outcome::Done(1) } else { Outcome::Unmet });
+        outcomes.push(if exists { KeyOutcome::Done(1) } else { KeyOutcome::Unmet });
     }
     Ok(commit(session, updates).await?.then_some(outcomes))
 }
 
 /// Reads the keys concurrently. If their positions do not prove a snapshot, the primary reads them
 /// in one transaction, or else validates the reads.
-async fn read(session: &Session, steps: &[&Step]) -> Result<Option<Vec<Outcome>>, Reply> {
-    let answers = submit_all(session, steps.iter().map(|it| (&it.key, &it.deed))).await;
+async fn read(
+    session: &Session,
+    key_commands: &[&KeyCommand],
+) -> Result<Option<Vec<KeyOutcome>>, Reply> {
+    let answers = submit_all(session, key_commands.iter().map(|it| (&it.key, &it.op))).await;
     let seen: Vec<Observation> = answers.iter().map(Observation::of).collect::<Result<_, _>>()?;
     if !is_snapshot(&seen) {
-        let needs_values = steps[0].deed == Deed::Get;
-        let keys = steps.iter().map(|it| &it.key);
+        let needs_values = key_commands[0].op == KeyOp::Get;
+        let keys = key_commands.iter().map(|it| &it.key);
         if needs_values
             && let Some(mut values) =
-                session.read_atomically(keys).await.map_err(|it| failed(&it))?
+                session.read_atomically(keys).await.map_err(|it| error_reply(&it))?
         {
             return Ok(Some(
-                steps.iter().map(|it| Outcome::Value(values.remove(&it.key))).collect(),
+                key_commands.iter().map(|it| KeyOutcome::Value(values.remove(&it.key))).collect(),
             ));
         }
-        let check = |(step, seen): (&&Step, &Observation)| {
+        let check = |(key_command, seen): (&&KeyCommand, &Observation)| {
             let only = match seen.revision {
                 Some(revision) if needs_values => Only::Revision(revision),
                 Some(_) => Only::Present,
                 None => Only::Absent,
             };
-            KeyUpdate::check(step.key.clone(), only)
+            KeyUpdate::check(key_command.key.clone(), only)
         };
-        if !commit(session, steps.iter().zip(&seen).map(check).collect()).await? {
+        if !commit(session, key_commands.iter().zip(&seen).map(check).collect()).await? {
             return Ok(None);
         }
     }
-    steps.iter().zip(answers).map(|(step, answer)| step.deed.outcome(answer).map(Some)).collect()
+    key_commands
+        .iter()
+        .zip(answers)
+        .map(|(key_command, answer)| key_command.op.outcome(answer).map(Some))
+        .collect()
 }
 
 /// Runs one operation per key concurrently, and returns the answers in order.
 pub async fn submit_all<'a>(
     session: &Session,
-    deeds: impl IntoIterator<Item = (&'a Bytes, &'a Deed)>,
+    ops: impl IntoIterator<Item = (&'a Bytes, &'a KeyOp)>,
 ) -> Vec<Result<ServerReply, Error>> {
     let mut pipeline = session.command_pipeline();
-    (0..).zip(deeds).for_each(|(tag, (key, deed))| deed.submit(key, &mut pipeline, tag));
+    (0..).zip(ops).for_each(|(tag, (key, op))| op.submit(key, &mut pipeline, tag));
     let mut ended = Vec::new();
     while pipeline.in_flight() > 0 {
         pipeline.next_batch(&mut ended).await;
@@ -223,7 +242,7 @@ pub async fn submit_all<'a>(
     ended.into_iter().map(|(_, answer)| answer).collect()
 }
 
-/// What a read has shown about a key.
+/// The revision of a key, and the log position at which the key was read.
 #[derive(Clone, Copy, Debug)]
 pub struct Observation {
     pub position: Position,
@@ -235,7 +254,7 @@ impl Observation {
     /// # Errors
     /// The read failed.
     pub fn of(answer: &Result<ServerReply, Error>) -> Result<Observation, Reply> {
-        let (position, revision) = match answer.as_ref().map_err(failed)? {
+        let (position, revision) = match answer.as_ref().map_err(error_reply)? {
             ServerReply::Found { position, revision, .. } => (position, Some(*revision)),
             ServerReply::Stat { position, revision, .. } => (position, Some(*revision)),
             ServerReply::Absent { position } => (position, None),

@@ -8,85 +8,85 @@ use tandem_client::{Error, Operation, ScanOptions, Session};
 use tandem_protocol::message::{Command, Reply as ServerReply};
 use tandem_protocol::types::{Key, KeySet};
 
-use super::cursors::{Cursors, Place};
-use super::glob;
+use super::cursors::{Cursors, ScanPosition};
+use super::errors::error_reply;
 use super::multi_key::combine;
-use super::plan::Keys;
-use super::reply::Reply;
-use super::step::failed;
+use crate::commands::parsed::KeyspaceCommand;
+use crate::glob;
+use crate::resp::reply::Reply;
 
-/// The most keys that `KEYS` returns, and after which a page of `SCAN` ends.
+/// The maximum number of keys in a reply to `KEYS`, and the cap on the `COUNT` of `SCAN`.
 const KEYS_MAX: usize = 1 << 20;
 
-/// Key sets that are read at a time.
-const SETS_AT_ONCE: usize = 32;
+/// The number of key sets that are scanned concurrently.
+const CONCURRENT_SETS: usize = 32;
 
 /// # Errors
 /// The cluster did not serve a read or a delete.
 pub async fn run(
     session: &Session,
     cursors: &RefCell<Cursors>,
-    keys: &Keys,
+    keys: &KeyspaceCommand,
 ) -> Result<Reply, Reply> {
     let result = match keys {
-        Keys::Matching(pattern) => matching(session, pattern).await,
-        Keys::Scan { cursor, pattern, count, is_other_type } => {
+        KeyspaceCommand::Matching(pattern) => matching(session, pattern).await,
+        KeyspaceCommand::Scan { cursor, pattern, count, is_other_type } => {
             let start = cursors.borrow().find(*cursor);
             // Servers filter by the prefix, which is also all that `[access]` has to allow.
             page(session, &glob::prefix(pattern).into(), start, *count).await.map(
                 |(found, next)| {
                     let is_in = |it: &Key| !is_other_type && glob::matches(pattern, it);
-                    let found = found.into_iter().filter(is_in).map(Reply::Text).collect();
-                    let next = next.map_or(0, |place| cursors.borrow_mut().issue(place));
-                    Reply::List(vec![Reply::text(next.to_string()), Reply::List(found)])
+                    let found = found.into_iter().filter(is_in).map(Reply::Bulk).collect();
+                    let next = next.map_or(0, |position| cursors.borrow_mut().issue(position));
+                    Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(found)])
                 },
             )
         }
-        Keys::Count => count(session).await,
-        Keys::Random => random(session).await,
-        Keys::DeleteAll => return delete_all(session).await,
+        KeyspaceCommand::Count => count(session).await,
+        KeyspaceCommand::Random => random(session).await,
+        KeyspaceCommand::DeleteAll => return delete_all(session).await,
     };
-    result.map_err(|error| failed(&error))
+    result.map_err(|error| error_reply(&error))
 }
 
 async fn matching(session: &Session, pattern: &Bytes) -> Result<Reply, Error> {
-    let mut scan = session.scan_keys(glob::prefix(pattern), wide());
+    let mut scan = session.scan_keys(glob::prefix(pattern), large_pages());
     let mut found = Vec::new();
     while let Some(record) = scan.next().await? {
         if glob::matches(pattern, &record.key) {
-            found.push(Reply::Text(record.key));
+            found.push(Reply::Bulk(record.key));
         }
         if found.len() > KEYS_MAX {
             return Ok(Reply::Error(format!("ERR more than {KEYS_MAX} keys match; use SCAN")));
         }
     }
-    Ok(Reply::List(found))
+    Ok(Reply::Array(found))
 }
 
-fn wide() -> ScanOptions {
+fn large_pages() -> ScanOptions {
     ScanOptions { page_items_max: 1_024, ..ScanOptions::default() }
 }
 
 async fn count(session: &Session) -> Result<Reply, Error> {
-    let mut scan = session.scan_keys(Bytes::new(), wide());
+    let mut scan = session.scan_keys(Bytes::new(), large_pages());
     let mut count = 0;
     while scan.next().await?.is_some() {
         count += 1;
     }
-    Ok(Reply::Number(count))
+    Ok(Reply::Integer(count))
 }
 
 /// A page of keys with a prefix, and where the next page starts; none at the end.
 async fn page(
     session: &Session,
     prefix: &Key,
-    Place { mut set, mut after }: Place,
+    ScanPosition { mut set, mut after }: ScanPosition,
     count: u32,
-) -> Result<(Vec<Key>, Option<Place>), Error> {
+) -> Result<(Vec<Key>, Option<ScanPosition>), Error> {
     let sets = usize::from(session.key_sets().await?);
     let mut found = Vec::new();
     while set < sets {
-        let last = sets.min(set + SETS_AT_ONCE);
+        let last = sets.min(set + CONCURRENT_SETS);
         let pages = (set..last).map(|number| Command::Scan {
             set: KeySet(number as u16),
             prefix: prefix.clone(),
@@ -100,26 +100,26 @@ async fn page(
             found.extend(records.into_iter().map(|it| it.key));
             if more {
                 let after = found.last().cloned();
-                return Ok((found, Some(Place { set, after })));
+                return Ok((found, Some(ScanPosition { set, after })));
             }
             set += 1;
             if found.len() >= KEYS_MAX.min(count as usize) {
-                return Ok((found, (set < sets).then_some(Place { set, after: None })));
+                return Ok((found, (set < sets).then_some(ScanPosition { set, after: None })));
             }
         }
     }
     Ok((found, None))
 }
 
-/// One of the first keys of a key set.
+/// One of the first keys of a random key set.
 async fn random(session: &Session) -> Result<Reply, Error> {
     let sets = usize::from(session.key_sets().await?).max(1);
     let draw = random_number() as usize;
     for begin in [draw % sets, 0] {
         let (found, ..) =
-            page(session, &Key::new(), Place { set: begin, after: None }, 100).await?;
+            page(session, &Key::new(), ScanPosition { set: begin, after: None }, 100).await?;
         if !found.is_empty() {
-            return Ok(Reply::Text(found[draw / sets % found.len()].clone()));
+            return Ok(Reply::Bulk(found[draw / sets % found.len()].clone()));
         }
     }
     Ok(Reply::Null)
@@ -131,10 +131,11 @@ pub fn random_number() -> u64 {
 }
 
 async fn delete_all(session: &Session) -> Result<Reply, Reply> {
-    let mut scan = session.scan_keys(Bytes::new(), wide());
+    let mut scan = session.scan_keys(Bytes::new(), large_pages());
     let (mut deletes, mut deleted) = (Vec::new(), 0);
     loop {
-        let next = scan.next().await.map_err(|error| combine(vec![failed(&error)], deleted))?;
+        let next =
+            scan.next().await.map_err(|error| combine(vec![error_reply(&error)], deleted))?;
         let is_end = next.is_none();
         deletes.extend(next.map(|it| Operation::Delete { key: it.key }));
         if deletes.len() >= 1_024 || is_end {
@@ -142,7 +143,7 @@ async fn delete_all(session: &Session) -> Result<Reply, Reply> {
             let errors: Vec<_> = results.iter().filter_map(|it| it.as_ref().err()).collect();
             deleted += results.len() - errors.len();
             if !errors.is_empty() {
-                return Err(combine(errors.into_iter().map(failed).collect(), deleted));
+                return Err(combine(errors.into_iter().map(error_reply).collect(), deleted));
             }
         }
         if is_end {

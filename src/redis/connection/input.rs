@@ -1,4 +1,4 @@
-//! The bytes that a client has sent, and the commands in them.
+//! A connection's input buffer and its parser.
 //!
 //! Many libraries write a whole pipeline before they read a reply, under a socket timeout. So a
 //! connection reads ahead while its commands run.
@@ -9,8 +9,8 @@ use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
 use tokio::io::AsyncRead;
 
-use super::port::Port;
-use super::request::{Fault, Received, Requests};
+use crate::resp::parser::{ProtocolError, RequestParser, RespRequest};
+use crate::server::RespServer;
 
 /// The most bytes that a connection reads ahead of its parser.
 const AHEAD_BYTES_MAX: usize = 64 << 20;
@@ -18,8 +18,8 @@ const AHEAD_BYTES_MAX: usize = 64 << 20;
 /// The reading half of a connection.
 pub struct Input {
     reader: Box<dyn AsyncRead + Unpin>,
-    requests: Requests,
-    /// What was read ahead. Separate chunks keep the parser's buffer, which is copied, small.
+    parser: RequestParser,
+    /// Data that was read ahead. Separate chunks keep the parser's buffer, which is copied, small.
     ahead: VecDeque<Bytes>,
     ahead_bytes: usize,
     received_bytes: u64,
@@ -28,43 +28,43 @@ pub struct Input {
 
 impl Input {
     #[must_use]
-    pub fn new(reader: Box<dyn AsyncRead + Unpin>, requests: Requests) -> Input {
+    pub fn new(reader: Box<dyn AsyncRead + Unpin>, parser: RequestParser) -> Input {
         let ahead = VecDeque::new();
-        Input { reader, requests, ahead, ahead_bytes: 0, received_bytes: 0, has_ended: false }
+        Input { reader, parser, ahead, ahead_bytes: 0, received_bytes: 0, has_ended: false }
     }
 
     /// The next complete command. Stricter size limits apply until the client has authenticated.
     ///
     /// # Errors
     /// The client violates the protocol.
-    pub fn next(&mut self, is_stranger: bool) -> Result<Option<Received>, Fault> {
-        self.requests.is_stranger = is_stranger;
+    pub fn next(&mut self, needs_auth: bool) -> Result<Option<RespRequest>, ProtocolError> {
+        self.parser.needs_auth = needs_auth;
         loop {
-            if let Some(received) = self.requests.next()? {
+            if let Some(received) = self.parser.next()? {
                 return Ok(Some(received));
             }
             let Some(chunk) = self.ahead.pop_front() else { return Ok(None) };
             self.ahead_bytes -= chunk.len();
-            self.requests.received.extend_from_slice(&chunk);
+            self.parser.received.extend_from_slice(&chunk);
         }
     }
 
-    /// Waits for more bytes, once `next` has returned none. Dropping the future loses nothing.
-    pub async fn read(&mut self, port: &Port) {
+    /// Waits for more bytes, once `next` has returned none. Cancel safe.
+    pub async fn read(&mut self, server: &RespServer) {
         // Thousands of idle connections may wait here.
-        if self.requests.received.is_empty() {
-            self.requests.received = BytesMut::new();
+        if self.parser.received.is_empty() {
+            self.parser.received = BytesMut::new();
         }
-        let count = port.read(&mut self.reader, &mut self.requests.received).await;
+        let count = server.read(&mut self.reader, &mut self.parser.received).await;
         self.note_read(count.unwrap_or(0));
     }
 
-    /// Reads what has arrived, without waiting.
-    pub fn read_ahead(&mut self, port: &Port) {
-        let bytes_max = AHEAD_BYTES_MAX.min(self.ahead_bytes + port.free_buffer_bytes());
-        while !self.has_ended && !self.requests.is_stranger && self.ahead_bytes < bytes_max {
+    /// Reads the available data without waiting.
+    pub fn read_ahead(&mut self, server: &RespServer) {
+        let bytes_max = AHEAD_BYTES_MAX.min(self.ahead_bytes + server.free_buffer_bytes());
+        while !self.has_ended && !self.parser.needs_auth && self.ahead_bytes < bytes_max {
             let mut chunk = BytesMut::new();
-            let read = tokio::task::unconstrained(port.read(&mut self.reader, &mut chunk));
+            let read = tokio::task::unconstrained(server.read(&mut self.reader, &mut chunk));
             let Some(count) = read.now_or_never() else { break };
             self.note_read(count.unwrap_or(0));
             self.ahead_bytes += chunk.len();
@@ -85,7 +85,7 @@ impl Input {
 
     #[must_use]
     pub fn buffered_bytes(&self) -> usize {
-        self.requests.received.len() + self.ahead_bytes
+        self.parser.received.len() + self.ahead_bytes
     }
 
     /// The offset of the end of all input so far.

@@ -1,8 +1,10 @@
-//! The port on which clients of Redis connect, and what its connections share.
+//! The accept loop, and the state and limits that all connections share.
+
+pub mod listener;
+mod socket_file;
 
 use std::cell::{Cell, RefCell};
 use std::io;
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Poll, ready};
@@ -14,69 +16,58 @@ use tandem_os::clock;
 use tandem_protocol::placement::Spread;
 use tandem_protocol::time::{Span, Time};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
-use tokio::net::TcpListener;
 use tokio::task::spawn_local;
 
-use super::connection::Connection;
-use super::cursors::Cursors;
-use super::key_locks::KeyLocks;
-use super::keyspace::random_number;
-use super::reply::{Reply, Version};
-use super::request::Sizes;
-use super::socket_file::SocketFile;
-use super::wave::Wave;
+use crate::connection::Connection;
+use crate::execution::batch::CommandBatch;
+use crate::execution::cursors::Cursors;
+use crate::execution::key_locks::KeyLocks;
+use crate::execution::keyspace::random_number;
+use crate::resp::parser::RequestLimits;
+use crate::resp::reply::{Reply, RespVersion};
+use listener::Socket;
 
-/// Where clients connect.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Listen {
-    /// `host:port`.
-    Tcp(String),
-    /// A socket in the file system.
-    Unix(PathBuf),
-}
-
-/// How the side-car serves.
+/// The sidecar's options.
 #[derive(Clone, Debug)]
 pub struct Options {
     pub password: Option<Vec<u8>>,
     /// Whether `FLUSHALL` may delete all keys.
     pub may_flush: bool,
-    /// Whether the commands of a transaction may be done one by one, where their keys are in
-    /// several key sets.
+    /// Whether a transaction whose keys span several key sets may run without atomicity.
     pub may_split: bool,
     /// Whether the single-key commands of a pipeline run concurrently.
     pub is_unordered: bool,
-    /// The most bytes of replies that a connection buffers.
+    /// The limit on a connection's reply buffer.
     pub reply_bytes_max: usize,
-    /// The most connections.
+    /// The connection limit.
     pub clients_max: usize,
-    /// How long an operation may take.
+    /// The timeout of an operation.
     pub timeout: Duration,
     pub key_bytes_max: usize,
     pub value_bytes_max: usize,
 }
 
 /// Bytes of commands and replies that all connections may buffer, beyond one full reply buffer.
-const HELD_BYTES_MAX: usize = 1 << 30;
+const BUFFERED_BYTES_MAX: usize = 1 << 30;
 
-/// A connection that holds no more than this is never closed for what others hold.
-const HELD_BYTES_FREE: usize = 64 << 10;
+/// A connection that buffers at most this much is exempt from the shared limit.
+const EXEMPT_BYTES: usize = 64 << 10;
 
-/// Bytes that are read at once.
+/// The size of the shared read buffer.
 const READ_BYTES: usize = 64 << 10;
 
-/// How many spare waves are kept, and the most steps of one.
+/// The size of the buffer pool, and the largest batch capacity that is pooled.
 const SPARES_MAX: usize = 128;
-const SPARE_STEPS_MAX: usize = 256;
+const SPARE_COMMANDS_MAX: usize = 256;
 
 /// How often an HTTP request is logged.
 const HTTP_REPORT_INTERVAL: Span = Span::from_millis(60_000);
 
-/// How long a port that cannot accept rests.
-const REST: Duration = Duration::from_millis(100);
+/// The delay after a failed `accept`.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// What the connections share.
-pub struct Port {
+/// The RESP server: the state that all connections share.
+pub struct RespServer {
     pub client: Client,
     pub options: Options,
     pub cursors: RefCell<Cursors>,
@@ -88,49 +79,20 @@ pub struct Port {
     pub clients: Cell<usize>,
     pub commands: Cell<u64>,
     pub subscriptions: Cell<usize>,
-    /// Sessions of clients that have left. A client of the cluster opens a limited number.
+    /// Sessions of closed connections, reused because a cluster client can open only a limited
+    /// number.
     sessions: RefCell<Vec<Session>>,
     last_id: Cell<u64>,
-    held: Cell<usize>,
+    buffered_bytes: Cell<usize>,
     buffer: RefCell<Box<[u8]>>,
-    /// Empty waves and buffers for answers, of connections that rest.
-    spares: RefCell<Vec<(Wave, BytesMut)>>,
+    /// A pool of empty batches and reply buffers that idle connections have released.
+    spares: RefCell<Vec<(CommandBatch, BytesMut)>>,
 }
 
-/// A socket that clients connect to.
-pub enum Socket {
-    Tcp(TcpListener),
-    Unix(SocketFile),
-}
-
-impl Socket {
-    /// Opens a socket.
-    ///
-    /// # Errors
-    /// The system refuses it.
-    pub async fn open(listen: &Listen) -> io::Result<Socket> {
-        match listen {
-            Listen::Tcp(address) => Ok(Socket::Tcp(TcpListener::bind(address).await?)),
-            Listen::Unix(path) => Ok(Socket::Unix(SocketFile::bind(path).await?)),
-        }
-    }
-
-    /// Where it is.
+impl RespServer {
     #[must_use]
-    pub fn place(&self) -> String {
-        match self {
-            Socket::Tcp(socket) => {
-                socket.local_addr().map_or_else(|_| String::new(), |it| it.to_string())
-            }
-            Socket::Unix(file) => format!("unix:{}", file.path.display()),
-        }
-    }
-}
-
-impl Port {
-    #[must_use]
-    pub fn new(client: Client, options: Options) -> Rc<Port> {
-        Rc::new(Port {
+    pub fn new(client: Client, options: Options) -> Rc<RespServer> {
+        Rc::new(RespServer {
             client,
             options,
             cursors: RefCell::new(Cursors::new(random_number())),
@@ -143,18 +105,18 @@ impl Port {
             sessions: RefCell::default(),
             subscriptions: Cell::new(0),
             last_id: Cell::new(0),
-            held: Cell::new(0),
+            buffered_bytes: Cell::new(0),
             spares: RefCell::default(),
             buffer: RefCell::new(vec![0; READ_BYTES].into()),
         })
     }
 
-    /// Accepts clients for ever. Runs on a thread of `net::run_on_thread`.
-    pub async fn accept(self: Rc<Port>, socket: Socket) {
+    /// Accepts connections forever. Must run on a thread of `net::run_on_thread`.
+    pub async fn accept(self: Rc<RespServer>, socket: Socket) {
         loop {
             let accepted = match &socket {
                 Socket::Tcp(socket) => socket.accept().await.map(|(stream, _)| {
-                    // Answers are written as a whole.
+                    // Replies are already coalesced, so Nagle's algorithm would only add latency.
                     let _ = stream.set_nodelay(true);
                     let (reader, writer) = stream.into_split();
                     spawn_local(self.clone().serve(Box::new(reader), Box::new(writer)));
@@ -166,19 +128,19 @@ impl Port {
             };
             if let Err(error) = accepted {
                 tracing::warn!("cannot accept a Redis connection: {error}");
-                tokio::time::sleep(REST).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
 
     async fn serve(
-        self: Rc<Port>,
+        self: Rc<RespServer>,
         reader: Box<dyn AsyncRead + Unpin>,
         mut writer: Box<dyn AsyncWrite + Unpin>,
     ) {
         if self.clients.get() >= self.options.clients_max {
             let mut out = BytesMut::new();
-            Reply::error("ERR max number of clients reached").write(Version::Two, &mut out);
+            Reply::error("ERR max number of clients reached").write(RespVersion::Resp2, &mut out);
             let _ = writer.write_all(&out).await;
             return;
         }
@@ -197,7 +159,7 @@ impl Port {
         self.clients.set(self.clients.get() - 1);
     }
 
-    /// Reads what has come from a client. All share one buffer, so that those who rest need none.
+    /// Reads from a client through the shared buffer, so that idle connections need no buffer.
     ///
     /// # Errors
     /// The connection broke.
@@ -216,24 +178,24 @@ impl Port {
         .await
     }
 
-    /// Keeps the memory of a connection that rests for the next one with work, unless it is large.
-    pub(super) fn keep_spare(&self, wave: Wave, answers: BytesMut) {
-        assert!(wave.is_empty() && answers.is_empty(), "no client gets another one's answers");
+    /// Returns an idle connection's buffers to the pool, unless they are large.
+    pub(super) fn keep_spare(&self, batch: CommandBatch, replies: BytesMut) {
+        assert!(batch.is_empty() && replies.is_empty(), "no client gets another client's replies");
         let mut spares = self.spares.borrow_mut();
-        let is_small = wave.capacity() <= SPARE_STEPS_MAX && answers.capacity() <= READ_BYTES;
+        let is_small = batch.capacity() <= SPARE_COMMANDS_MAX && replies.capacity() <= READ_BYTES;
         if is_small && spares.len() < SPARES_MAX {
-            spares.push((wave, answers));
+            spares.push((batch, replies));
         }
     }
 
-    pub(super) fn take_spare(&self) -> (Wave, BytesMut) {
+    pub(super) fn take_spare(&self) -> (CommandBatch, BytesMut) {
         self.spares.borrow_mut().pop().unwrap_or_default()
     }
 
     #[must_use]
-    pub fn sizes(&self) -> Sizes {
-        let word_bytes_max = self.options.value_bytes_max;
-        Sizes { word_bytes_max, command_bytes_max: 2 * word_bytes_max + (16 << 20) }
+    pub fn limits(&self) -> RequestLimits {
+        let arg_bytes_max = self.options.value_bytes_max;
+        RequestLimits { arg_bytes_max, command_bytes_max: 2 * arg_bytes_max + (16 << 20) }
     }
 
     /// # Errors
@@ -293,38 +255,40 @@ impl Port {
     /// The bytes that connections may still buffer.
     #[must_use]
     pub fn free_buffer_bytes(&self) -> usize {
-        HELD_BYTES_MAX.saturating_add(self.options.reply_bytes_max).saturating_sub(self.held.get())
+        BUFFERED_BYTES_MAX
+            .saturating_add(self.options.reply_bytes_max)
+            .saturating_sub(self.buffered_bytes.get())
     }
 
     pub fn count_command(&self) {
         self.commands.set(self.commands.get() + 1);
     }
 
-    /// What a new connection holds of the shared room: nothing yet.
+    /// An empty reservation for a new connection.
     #[must_use]
-    pub fn hold(self: &Rc<Port>) -> Hold {
-        Hold { port: self.clone(), bytes: 0 }
+    pub fn reserve_buffer(self: &Rc<RespServer>) -> BufferReservation {
+        BufferReservation { server: self.clone(), bytes: 0 }
     }
 }
 
-/// The bytes that a connection buffers.
-pub struct Hold {
-    port: Rc<Port>,
+/// A connection's share of the buffer memory, released on drop.
+pub struct BufferReservation {
+    server: Rc<RespServer>,
     bytes: usize,
 }
 
-impl Hold {
-    /// Notes how much the connection holds. False if that is too much.
-    pub fn hold(&mut self, bytes: usize) -> bool {
-        let held = self.port.held.get() - self.bytes + bytes;
-        self.port.held.set(held);
+impl BufferReservation {
+    /// Sets the size of the reservation. Returns false if the shared limit is exceeded.
+    pub fn resize(&mut self, bytes: usize) -> bool {
+        let buffered_bytes = self.server.buffered_bytes.get() - self.bytes + bytes;
+        self.server.buffered_bytes.set(buffered_bytes);
         self.bytes = bytes;
-        self.port.free_buffer_bytes() > 0 || bytes <= HELD_BYTES_FREE
+        self.server.free_buffer_bytes() > 0 || bytes <= EXEMPT_BYTES
     }
 }
 
-impl Drop for Hold {
+impl Drop for BufferReservation {
     fn drop(&mut self) {
-        self.port.held.set(self.port.held.get() - self.bytes);
+        self.server.buffered_bytes.set(self.server.buffered_bytes.get() - self.bytes);
     }
 }

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 
 use tandem_protocol::types::Key;
 
-/// The most bookmarks, and bytes of their keys. The oldest are evicted.
+/// Limits on the number of bookmarks and the total size of their keys. Eviction is FIFO.
 const BOOKMARKS_MAX: usize = 65_536;
 const BOOKMARK_BYTES_MAX: usize = 16 << 20;
 
@@ -19,7 +19,7 @@ const ID_BITS: u32 = 40;
 
 /// Where a scan continues.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Place {
+pub struct ScanPosition {
     pub set: usize,
     pub after: Option<Key>,
 }
@@ -39,10 +39,10 @@ impl Cursors {
         Cursors { bookmarks: VecDeque::new(), bytes: 0, first_id }
     }
 
-    pub fn issue(&mut self, Place { set, after }: Place) -> u64 {
+    pub fn issue(&mut self, ScanPosition { set, after }: ScanPosition) -> u64 {
         let Some(after) = after else { return set as u64 };
         self.bytes += after.len();
-        // The key is a slice of a whole page.
+        // Copied, because the key is a slice that would keep its scan page in memory.
         self.bookmarks.push_back(Key::copy_from_slice(&after));
         while self.bookmarks.len() > BOOKMARKS_MAX || self.bytes > BOOKMARK_BYTES_MAX {
             self.bytes -= self.bookmarks.pop_front().map_or(0, |it| it.len());
@@ -52,34 +52,35 @@ impl Cursors {
     }
 
     #[must_use]
-    pub fn find(&self, cursor: u64) -> Place {
+    pub fn find(&self, cursor: u64) -> ScanPosition {
         let index = (cursor >> SET_BITS).checked_sub(self.first_id);
         let after = index.and_then(|it| self.bookmarks.get(usize::try_from(it).ok()?)).cloned();
-        Place { set: (cursor & ((1 << SET_BITS) - 1)) as usize, after }
+        ScanPosition { set: (cursor & ((1 << SET_BITS) - 1)) as usize, after }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a cursor leads back to its place or to the start of its key set, never past a key.
+    //! Goal: a cursor resumes at its position or at the start of its key set, never past a key.
     //! Method: more cursors than bookmarks, and cursors of another process.
 
     use super::*;
 
-    fn place(number: usize) -> Place {
-        Place { set: number % 64, after: Some(Key::from(number.to_string())) }
+    fn position(number: usize) -> ScanPosition {
+        ScanPosition { set: number % 64, after: Some(Key::from(number.to_string())) }
     }
 
     #[test]
-    fn a_cursor_leads_back_or_restarts_its_key_set() {
+    fn a_cursor_resumes_or_restarts_its_key_set() {
         let (mut cursors, mut restarted) = (Cursors::new(u64::MAX), Cursors::new(77));
-        let issued: Vec<u64> = (0..BOOKMARKS_MAX + 10).map(|it| cursors.issue(place(it))).collect();
+        let issued: Vec<u64> =
+            (0..BOOKMARKS_MAX + 10).map(|it| cursors.issue(position(it))).collect();
         assert!(issued.iter().all(|it| *it < 1 << 53));
-        assert_eq!(cursors.find(issued[3]), Place { set: 3, after: None });
+        assert_eq!(cursors.find(issued[3]), ScanPosition { set: 3, after: None });
         for number in [10, 700, BOOKMARKS_MAX + 9] {
-            assert_eq!(cursors.find(issued[number]), place(number));
+            assert_eq!(cursors.find(issued[number]), position(number));
         }
-        restarted.issue(place(64));
-        assert_eq!(restarted.find(issued[0]), Place { set: 0, after: None });
+        restarted.issue(position(64));
+        assert_eq!(restarted.find(issued[0]), ScanPosition { set: 0, after: None });
     }
 }

@@ -1,0 +1,116 @@
+//! Parsers of commands that apply to keys of any type, such as `DEL`, `RENAME` and `SCAN`.
+
+use bytes::Bytes;
+use tandem_client::{Action, Only, Update};
+
+use super::parsed::{Aggregate, AtomicCommand, KeyspaceCommand, ParsedCommand};
+use super::server::check_database;
+use super::{ParseResult, is_keyword, multi_key, number, quoted, single_key, syntax_error};
+use crate::execution::key_command::{KeyCommand, KeyOp};
+use crate::execution::reply_format::ReplyFormat;
+use crate::resp::reply::Reply;
+
+pub(super) fn delete(args: &[Bytes]) -> ParseResult {
+    if args.len() == 2 {
+        return single_key(args, KeyOp::Delete, ReplyFormat::Done);
+    }
+    multi_key(args, KeyOp::Delete, ReplyFormat::Done, Aggregate::Sum)
+}
+
+pub(super) fn delete_if(key: &Bytes, only: Only) -> ParseResult {
+    let update = Update { only, action: Action::Delete };
+    Ok(ParsedCommand::SingleKey(KeyCommand::new(
+        key,
+        KeyOp::Update(update, Bytes::new()),
+        ReplyFormat::Done,
+    )))
+}
+
+pub(super) fn delex(args: &[Bytes]) -> ParseResult {
+    match args {
+        [_, key] => delete_if(key, Only::Always),
+        [_, key, condition, value] if is_keyword(condition, "ifeq") => {
+            delete_if(key, Only::Value(value.clone()))
+        }
+        _ => Err(syntax_error()),
+    }
+}
+
+pub(super) fn rename(args: &[Bytes], only_new: bool) -> ParseResult {
+    let (from, to) = (args[1].clone(), args[2].clone());
+    Ok(ParsedCommand::Atomic(AtomicCommand::Rename { from, to, only_new }))
+}
+
+pub(super) fn copy(args: &[Bytes]) -> ParseResult {
+    let (from, to) = (args[1].clone(), args[2].clone());
+    let mut replace = false;
+    let mut rest = args[3..].iter();
+    while let Some(arg) = rest.next() {
+        match rest.as_slice().first() {
+            _ if is_keyword(arg, "replace") => replace = true,
+            Some(database) if is_keyword(arg, "db") => {
+                check_database(database)?;
+                rest.next();
+            }
+            _ => return Err(syntax_error()),
+        }
+    }
+    if from == to {
+        return Err(Reply::error("ERR source and destination objects are the same"));
+    }
+    Ok(ParsedCommand::Atomic(AtomicCommand::Copy { from, to, replace }))
+}
+
+pub(super) fn object(args: &[Bytes]) -> ParseResult {
+    let Some(key) = args.get(2) else {
+        return Err(Reply::error(
+            "ERR syntax error; use OBJECT ENCODING|REFCOUNT|IDLETIME|FREQ key",
+        ));
+    };
+    let key_command = |op, format| Ok(ParsedCommand::SingleKey(KeyCommand::new(key, op, format)));
+    match &args[1] {
+        arg if is_keyword(arg, "encoding") => key_command(KeyOp::Get, ReplyFormat::Encoding),
+        arg if is_keyword(arg, "refcount") => key_command(KeyOp::Stat, ReplyFormat::Exists),
+        arg if is_keyword(arg, "idletime") || is_keyword(arg, "freq") => {
+            key_command(KeyOp::Stat, ReplyFormat::Idle)
+        }
+        _ => Err(syntax_error()),
+    }
+}
+
+pub(super) fn flush(args: &[Bytes]) -> ParseResult {
+    match &args[1..] {
+        [] => Ok(ParsedCommand::Keyspace(KeyspaceCommand::DeleteAll)),
+        [how] if is_keyword(how, "async") || is_keyword(how, "sync") => {
+            Ok(ParsedCommand::Keyspace(KeyspaceCommand::DeleteAll))
+        }
+        _ => Err(syntax_error()),
+    }
+}
+
+pub(super) fn scan(args: &[Bytes]) -> ParseResult {
+    let cursor = std::str::from_utf8(&args[1]).ok().and_then(|it| it.parse().ok());
+    let cursor = cursor.ok_or_else(|| Reply::error("ERR invalid cursor"))?;
+    let (mut pattern, mut count, mut is_other_type) = (Bytes::from_static(b"*"), 10, false);
+    for pair in args[2..].chunks(2) {
+        let [name, value] = pair else { return Err(syntax_error()) };
+        if is_keyword(name, "match") {
+            pattern = value.clone();
+        } else if is_keyword(name, "count") {
+            let asked = number(value)?;
+            if asked < 1 {
+                return Err(syntax_error());
+            }
+            count = u32::try_from(asked).unwrap_or(u32::MAX);
+        } else if is_keyword(name, "type") {
+            is_other_type = !is_keyword(value, "string");
+            let others = ["hash", "list", "set", "stream", "zset"];
+            if is_other_type && !others.iter().any(|it| is_keyword(value, it)) {
+                return Err(Reply::Error(format!("ERR unknown type name '{}'", quoted(value))));
+            }
+        } else {
+            return Err(syntax_error());
+        }
+    }
+    Ok(ParsedCommand::Keyspace(KeyspaceCommand::Scan { cursor, pattern, count, is_other_type }))
+}

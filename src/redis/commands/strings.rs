@@ -1,0 +1,84 @@
+//! Parsers of string and counter commands. `SET` and `GETEX` are in `expiry.rs`.
+
+use bytes::Bytes;
+use tandem_client::{Action, Lifetime, Only, Update};
+
+use super::parsed::{Aggregate, AtomicCommand, ParsedCommand};
+use super::{ParseResult, number, single_key, wrong_arity};
+use crate::execution::key_command::{KeyCommand, KeyOp};
+use crate::execution::reply_format::ReplyFormat;
+use crate::resp::reply::Reply;
+
+pub(super) fn add(args: &[Bytes], by: i64) -> ParseResult {
+    single_key(args, KeyOp::Add(by), ReplyFormat::Number)
+}
+
+pub(super) fn decrby(args: &[Bytes]) -> ParseResult {
+    let by = number(&args[2])?.checked_neg();
+    add(args, by.ok_or_else(|| Reply::error("ERR decrement would overflow"))?)
+}
+
+pub(super) fn incrbyfloat(args: &[Bytes]) -> ParseResult {
+    let (key, by) = (args[1].clone(), args[2].clone());
+    Ok(ParsedCommand::Atomic(AtomicCommand::AddFloat { key, by }))
+}
+
+pub(super) fn append(args: &[Bytes]) -> ParseResult {
+    Ok(ParsedCommand::SingleKey(KeyCommand::change(
+        &args[1],
+        Action::Append,
+        &args[2],
+        ReplyFormat::Number,
+    )))
+}
+
+pub(super) fn setrange(args: &[Bytes]) -> ParseResult {
+    let offset = number(&args[2])?;
+    if offset < 0 {
+        return Err(Reply::error("ERR offset is out of range"));
+    }
+    if args[3].is_empty() {
+        return single_key(args, KeyOp::Stat, ReplyFormat::Length);
+    }
+    let offset = u32::try_from(offset)
+        .map_err(|_| Reply::error("ERR string exceeds maximum allowed size"))?;
+    Ok(ParsedCommand::SingleKey(KeyCommand::change(
+        &args[1],
+        Action::Overwrite(offset),
+        &args[3],
+        ReplyFormat::Number,
+    )))
+}
+
+pub(super) fn getrange(args: &[Bytes]) -> ParseResult {
+    single_key(args, KeyOp::Get, ReplyFormat::Substring(number(&args[2])?, number(&args[3])?))
+}
+
+pub(super) fn pairs(args: &[Bytes]) -> Result<Vec<(Bytes, Bytes)>, Reply> {
+    if args.len().is_multiple_of(2) {
+        let name = String::from_utf8_lossy(&args[0]).to_lowercase();
+        return Err(wrong_arity(&name));
+    }
+    Ok(args[1..].chunks(2).map(|it| (it[0].clone(), it[1].clone())).collect())
+}
+
+pub(super) fn mset(args: &[Bytes]) -> ParseResult {
+    let key_command = |(key, value): (Bytes, Bytes)| KeyCommand {
+        key,
+        op: KeyOp::Put(value, None),
+        format: ReplyFormat::Ok,
+    };
+    Ok(ParsedCommand::MultiKey(pairs(args)?.into_iter().map(key_command).collect(), Aggregate::Ok))
+}
+
+pub(super) fn get_and_update(key: &Bytes, only: Only, action: Action) -> ParseResult {
+    let (key, operand) = (key.clone(), Bytes::new());
+    let update = Update { only, action };
+    Ok(ParsedCommand::Atomic(AtomicCommand::GetAndUpdate { key, update, operand }))
+}
+
+pub(super) fn getset(args: &[Bytes]) -> ParseResult {
+    let (key, operand) = (args[1].clone(), args[2].clone());
+    let update = Update { only: Only::Always, action: Action::Put(Lifetime::Endless) };
+    Ok(ParsedCommand::Atomic(AtomicCommand::GetAndUpdate { key, update, operand }))
+}

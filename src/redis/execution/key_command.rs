@@ -1,0 +1,127 @@
+//! A command on one key: the operation for the cluster, and the format of its reply.
+//!
+//! The key's primary evaluates the operation. Inside a transaction, `transactional.rs` evaluates
+//! the same operation on the transaction's buffered state.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tandem_client::UpdateAnswer;
+use tandem_client::{Action, CommandPipeline, Error, Lifetime, Only, Update, update_answer};
+use tandem_protocol::message::Command;
+use tandem_protocol::message::Reply as ServerReply;
+use tandem_protocol::types::Written;
+
+use super::errors::error_reply;
+use super::reply_format::ReplyFormat;
+use crate::resp::reply::Reply;
+
+/// An operation on one key.
+#[derive(Clone, Debug, PartialEq)]
+pub enum KeyOp {
+    Get,
+    /// Reads the value's length and TTL.
+    Stat,
+    /// An unconditional write, with an optional TTL in milliseconds.
+    Put(Bytes, Option<u64>),
+    Delete,
+    Add(i64),
+    Update(Update, Bytes),
+}
+
+/// The result of a `KeyOp`.
+#[derive(Clone, Debug, PartialEq)]
+pub enum KeyOutcome {
+    Value(Option<Bytes>),
+    Stat(Option<u64>, Option<Duration>),
+    /// A write was applied. The number is the result of its action.
+    Done(i64),
+    /// A condition does not hold, or there was nothing to delete.
+    Unmet,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct KeyCommand {
+    pub key: Bytes,
+    pub op: KeyOp,
+    pub format: ReplyFormat,
+}
+
+impl KeyCommand {
+    #[must_use]
+    pub fn new(key: &Bytes, op: KeyOp, format: ReplyFormat) -> KeyCommand {
+        KeyCommand { key: key.clone(), op, format }
+    }
+
+    /// An update without a condition.
+    #[must_use]
+    pub fn change(key: &Bytes, action: Action, operand: &Bytes, format: ReplyFormat) -> KeyCommand {
+        let update = Update { only: Only::Always, action };
+        KeyCommand::new(key, KeyOp::Update(update, operand.clone()), format)
+    }
+
+    /// An update of the key's TTL.
+    #[must_use]
+    pub fn expire(key: &Bytes, lifetime: Lifetime, when: tandem_client::When) -> KeyCommand {
+        KeyCommand::change(key, Action::Expire(lifetime, when), &Bytes::new(), ReplyFormat::Done)
+    }
+}
+
+impl KeyOp {
+    /// Submits the operation. `outcome` decodes the response.
+    pub fn submit(&self, key: &Bytes, pipeline: &mut CommandPipeline, tag: u64) {
+        let key = key.clone();
+        let command = match self {
+            KeyOp::Get => Command::Get { key },
+            KeyOp::Stat => Command::Stat { key },
+            KeyOp::Put(value, None) => Command::Put { key, value: value.clone() },
+            &KeyOp::Put(ref value, Some(ttl_ms)) => {
+                Command::PutWithTtl { key, value: value.clone(), ttl_ms }
+            }
+            KeyOp::Delete => Command::Delete { key },
+            KeyOp::Add(by) => {
+                let update = Update { only: Only::Always, action: Action::Increment(*by) };
+                Command::update(key, update, Bytes::new())
+            }
+            KeyOp::Update(update, operand) => Command::update(key, update.clone(), operand.clone()),
+        };
+        pipeline.submit(command, tag);
+    }
+
+    /// Decodes the server's response to this operation.
+    pub fn outcome(&self, answer: Result<ServerReply, Error>) -> Result<KeyOutcome, Reply> {
+        let answer = answer.map_err(|error| error_reply(&error))?;
+        let outcome = match self {
+            KeyOp::Get => match answer {
+                ServerReply::Found { value, .. } => Some(KeyOutcome::Value(Some(value))),
+                ServerReply::Absent { .. } => Some(KeyOutcome::Value(None)),
+                _ => None,
+            },
+            KeyOp::Stat => match answer {
+                ServerReply::Stat { length, ttl_ms, .. } => {
+                    Some(KeyOutcome::Stat(Some(length), ttl_ms.map(Duration::from_millis)))
+                }
+                ServerReply::Absent { .. } => Some(KeyOutcome::Stat(None, None)),
+                _ => None,
+            },
+            KeyOp::Put(..) | KeyOp::Delete | KeyOp::Add(_) => match answer {
+                ServerReply::Written { written: Written::Counter(sum), .. } => {
+                    Some(KeyOutcome::Done(sum))
+                }
+                ServerReply::Written { .. } => Some(KeyOutcome::Done(1)),
+                ServerReply::Absent { .. } => Some(KeyOutcome::Unmet),
+                _ => None,
+            },
+            KeyOp::Update(..) => update_answer(answer).map(|it| match it {
+                UpdateAnswer::Done { result, .. } => KeyOutcome::Done(result),
+                UpdateAnswer::Unmet { .. } => KeyOutcome::Unmet,
+            }),
+        };
+        outcome.ok_or_else(|| Reply::error("ERR the server's response does not match the request"))
+    }
+
+    #[must_use]
+    pub fn is_write(&self) -> bool {
+        !matches!(self, KeyOp::Get | KeyOp::Stat)
+    }
+}

@@ -1,0 +1,239 @@
+//! Converts the outcome of a single-key operation to the reply that its command expects.
+
+use bytes::Bytes;
+
+use super::key_command::KeyOutcome;
+use crate::resp::reply::Reply;
+
+/// How a `KeyOutcome` is converted to a reply.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum ReplyFormat {
+    Value,
+    /// A substring, with the offsets of `GETRANGE`.
+    Substring(i64, i64),
+    Bit(u64),
+    /// The number of set bits in the range.
+    BitCount(Option<BitRange>),
+    BitPos(bool, Option<BitRange>),
+    Length,
+    /// 1 if the key exists.
+    Exists,
+    /// `OK`, or null if a condition failed.
+    Ok,
+    Number,
+    /// 1 if the write was applied.
+    Done,
+    /// The remaining TTL, in seconds or milliseconds.
+    Ttl {
+        seconds: bool,
+    },
+    /// The expiry as a Unix time. `now` is the wall clock in milliseconds.
+    ExpireTime {
+        seconds: bool,
+        now: u64,
+    },
+    Type,
+    Encoding,
+    /// 0 if the key exists, because accesses are not tracked.
+    Idle,
+}
+
+/// An inclusive range of bytes or bits. Negative offsets count from the end.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct BitRange {
+    pub first: i64,
+    pub last: i64,
+    pub in_bits: bool,
+    /// Whether `last` was given.
+    pub has_end: bool,
+}
+
+impl ReplyFormat {
+    /// Converts an outcome to a reply.
+    #[must_use]
+    pub fn reply(self, outcome: KeyOutcome) -> Reply {
+        match (self, outcome) {
+            (ReplyFormat::Value, KeyOutcome::Value(value)) => Reply::value(value),
+            (ReplyFormat::Substring(first, last), _) if is_reversed(first, last) => Reply::bulk(""),
+            (ReplyFormat::BitCount(Some(it)), _) if is_reversed(it.first, it.last) => {
+                Reply::Integer(0)
+            }
+            (ReplyFormat::Substring(first, last), KeyOutcome::Value(value)) => {
+                let value = value.unwrap_or_default();
+                // A slice would keep the whole value in memory.
+                Reply::Bulk(Bytes::copy_from_slice(&value[byte_range(first, last, value.len())]))
+            }
+            (ReplyFormat::Bit(offset), KeyOutcome::Value(value)) => {
+                Reply::Integer(i64::from(bit_at(&value.unwrap_or_default(), offset)))
+            }
+            (ReplyFormat::BitCount(range), KeyOutcome::Value(value)) => {
+                Reply::Integer(count_bits(&value.unwrap_or_default(), range))
+            }
+            (ReplyFormat::BitPos(on, range), KeyOutcome::Value(value)) => {
+                Reply::Integer(first_bit(value.as_deref(), on, range))
+            }
+            (ReplyFormat::Encoding, KeyOutcome::Value(Some(value))) => {
+                Reply::bulk(encoding(&value))
+            }
+            (
+                ReplyFormat::Encoding | ReplyFormat::Idle,
+                KeyOutcome::Value(None) | KeyOutcome::Stat(None, _),
+            ) => Reply::Null,
+            (ReplyFormat::Length, KeyOutcome::Stat(length, _)) => {
+                Reply::Integer(length.unwrap_or(0) as i64)
+            }
+            (ReplyFormat::Exists, KeyOutcome::Stat(length, _)) => {
+                Reply::Integer(i64::from(length.is_some()))
+            }
+            (ReplyFormat::Idle, KeyOutcome::Stat(Some(_), _)) => Reply::Integer(0),
+            (ReplyFormat::Type, KeyOutcome::Stat(Some(_), _)) => Reply::Simple("string"),
+            (ReplyFormat::Type, KeyOutcome::Stat(None, _)) => Reply::Simple("none"),
+            (
+                ReplyFormat::Ttl { .. } | ReplyFormat::ExpireTime { .. },
+                KeyOutcome::Stat(None, _),
+            ) => Reply::Integer(-2),
+            (
+                ReplyFormat::Ttl { .. } | ReplyFormat::ExpireTime { .. },
+                KeyOutcome::Stat(Some(_), None),
+            ) => Reply::Integer(-1),
+            (ReplyFormat::Ttl { seconds }, KeyOutcome::Stat(Some(_), Some(ttl))) => {
+                time(ttl.as_millis() as u64, seconds)
+            }
+            (ReplyFormat::ExpireTime { seconds, now }, KeyOutcome::Stat(Some(_), Some(ttl))) => {
+                time(now + ttl.as_millis() as u64, seconds)
+            }
+            (ReplyFormat::Ok, KeyOutcome::Done(_)) => Reply::OK,
+            (ReplyFormat::Ok, KeyOutcome::Unmet) => Reply::Null,
+            (ReplyFormat::Done, KeyOutcome::Done(_)) => Reply::Integer(1),
+            (ReplyFormat::Done | ReplyFormat::Number, KeyOutcome::Unmet) => Reply::Integer(0),
+            (ReplyFormat::Number, KeyOutcome::Done(number)) => Reply::Integer(number),
+            (_, _) => Reply::error("ERR internal error: unexpected result for this command"),
+        }
+    }
+}
+
+fn time(milliseconds: u64, seconds: bool) -> Reply {
+    Reply::Integer(if seconds { (milliseconds + 500) / 1_000 } else { milliseconds } as i64)
+}
+
+/// `GETRANGE` and `BITCOUNT` take such a range as empty, even if both ends are before the start.
+fn is_reversed(first: i64, last: i64) -> bool {
+    last < first && first < 0
+}
+
+/// The bytes from `first` to `last`, counted from the end where negative.
+fn byte_range(first: i64, last: i64, length: usize) -> std::ops::Range<usize> {
+    let length = length as i64;
+    let offset = |it: i64| if it < 0 { (length.saturating_add(it)).max(0) } else { it };
+    let (first, last) = (offset(first), offset(last).min(length - 1));
+    if length == 0 || first > last { 0..0 } else { first as usize..last as usize + 1 }
+}
+
+fn bit_at(value: &[u8], offset: u64) -> bool {
+    let byte = usize::try_from(offset / 8).ok().and_then(|it| value.get(it));
+    byte.is_some_and(|it| it & (0x80 >> (offset % 8)) != 0)
+}
+
+/// The bit offsets that a range covers.
+fn bit_offsets(length: usize, range: Option<BitRange>) -> std::ops::Range<u64> {
+    let Some(range) = range else { return 0..8 * length as u64 };
+    if range.in_bits {
+        let bits = byte_range(range.first, range.last, 8 * length);
+        return bits.start as u64..bits.end as u64;
+    }
+    let bytes = byte_range(range.first, range.last, length);
+    8 * bytes.start as u64..8 * bytes.end as u64
+}
+
+fn count_bits(value: &[u8], range: Option<BitRange>) -> i64 {
+    let bit_offsets = bit_offsets(value.len(), range);
+    let (first, last) = (bit_offsets.start.div_ceil(8), bit_offsets.end / 8);
+    if first >= last {
+        return bit_offsets.filter(|&it| bit_at(value, it)).count() as i64;
+    }
+    let full_bytes = &value[first as usize..last as usize];
+    let inner: u32 = full_bytes.iter().map(|it| it.count_ones()).sum();
+    let edges = (bit_offsets.start..first * 8).chain(last * 8..bit_offsets.end);
+    i64::from(inner) + edges.filter(|&it| bit_at(value, it)).count() as i64
+}
+
+/// The offset of the first bit that equals `on`, or -1.
+fn first_bit(value: Option<&[u8]>, on: bool, range: Option<BitRange>) -> i64 {
+    let Some(value) = value else { return if on { -1 } else { 0 } };
+    let mut bit_offsets = bit_offsets(value.len(), range);
+    let end = bit_offsets.end;
+    let skipped = if on { 0 } else { 0xff };
+    while let Some(offset) = bit_offsets.next() {
+        if offset % 8 == 0 && offset + 8 <= end && value[(offset / 8) as usize] == skipped {
+            bit_offsets.start = offset + 8;
+        } else if bit_at(value, offset) == on {
+            return offset as i64;
+        }
+    }
+    // Without an explicit end, the value counts as padded with zeros.
+    if !on && range.is_none_or(|it| !it.has_end) && end > 0 { end as i64 } else { -1 }
+}
+
+fn encoding(value: &[u8]) -> &'static str {
+    let number = std::str::from_utf8(value).ok().and_then(|it| it.parse::<i64>().ok());
+    if number.is_some_and(|it| it.to_string().as_bytes() == value) {
+        "int"
+    } else if value.len() <= 44 {
+        "embstr"
+    } else {
+        "raw"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: substrings and bit ranges match Redis.
+    //! Method: the examples of Redis's documentation, and every range of a short value, bit by bit.
+
+    use super::*;
+
+    fn value(text: &'static str) -> KeyOutcome {
+        KeyOutcome::Value(Some(Bytes::from_static(text.as_bytes())))
+    }
+
+    #[test]
+    fn negative_offsets_count_from_the_end() {
+        let reply =
+            |first, last| ReplyFormat::Substring(first, last).reply(value("This is a string"));
+        assert_eq!(reply(0, 3), Reply::bulk("This"));
+        assert_eq!(reply(-3, -1), Reply::bulk("ing"));
+        assert_eq!(reply(0, -1), Reply::bulk("This is a string"));
+        assert_eq!(reply(10, 100), Reply::bulk("string"));
+        assert_eq!(reply(5, 3), Reply::bulk(""));
+        assert_eq!(reply(-100, i64::MIN), Reply::bulk(""));
+        assert_eq!(ReplyFormat::Substring(0, -1).reply(KeyOutcome::Value(None)), Reply::bulk(""));
+    }
+
+    #[test]
+    fn bits_are_counted_in_every_range() {
+        let text: &[u8] = b"\xff\x00\x0fo";
+        for first in -34..34i64 {
+            for last in -34..34i64 {
+                let range = BitRange { first, last, in_bits: true, has_end: true };
+                let bit_offsets = bit_offsets(text.len(), Some(range));
+                let counted = bit_offsets.clone().filter(|&it| bit_at(text, it)).count() as i64;
+                assert_eq!(count_bits(text, Some(range)), counted, "{first} {last}");
+                for on in [true, false] {
+                    let found = bit_offsets.clone().find(|&it| bit_at(text, it) == on);
+                    let found = found.map_or(-1, |it| it as i64);
+                    assert_eq!(first_bit(Some(text), on, Some(range)), found, "{first} {last}");
+                }
+            }
+        }
+        let bytes = BitRange { first: 1, last: 1, in_bits: false, has_end: true };
+        assert_eq!(count_bits(b"foobar", Some(bytes)), 6);
+        let reversed = Some(BitRange { first: -2, last: -5, ..bytes });
+        assert_eq!(ReplyFormat::BitCount(reversed).reply(value("7")), Reply::Integer(0));
+        assert_eq!(ReplyFormat::BitPos(true, reversed).reply(value("7")), Reply::Integer(2));
+        assert_eq!(
+            (count_bits(b"foobar", None), first_bit(Some(b"\xff\xff"), false, None)),
+            (26, 16)
+        );
+        assert_eq!((first_bit(None, false, None), first_bit(None, true, None)), (0, -1));
+    }
+}
