@@ -31,20 +31,20 @@ use crate::systems::children::Children;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Measures a Tandem cluster on this machine, alone and beside Redis and the bare network.
+/// Benchmarks a local Tandem cluster, alone and against Redis and the bare network.
 ///
-/// Every figure depends on the machine and on what else runs on it; ratios of figures that were
-/// measured in turn say more than the figures themselves.
+/// Results depend on the machine and its other load. Ratios from alternating runs are more
+/// meaningful than absolute numbers.
 #[derive(Debug, Parser)]
 #[command(name = "tools/bench")]
 struct Arguments {
-    /// The built `tandem`.
+    /// Path of the `tandem` binary.
     #[arg(long, hide = true, default_value = "tandem")]
     binary: PathBuf,
-    /// Where the processes' files go.
+    /// Working directory of the cluster.
     #[arg(long, hide = true, default_value = "bench")]
     folder: PathBuf,
-    /// How results are told: as a table, or as JSON on standard output, one object a line.
+    /// Output format: a table, or one JSON object per line on standard output.
     #[arg(short, long, global = true, value_enum, default_value = "text")]
     output: Output,
     #[command(subcommand)]
@@ -53,43 +53,44 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Task {
-    /// Run one workload on a cluster of its own.
+    /// Run one workload on a new cluster.
     Run(run::Options),
-    /// Measure Tandem, Redis, etcd and a bare QUIC echo under the same load, in turn.
+    /// Compare Tandem, Redis, etcd and a bare QUIC echo under the same load.
     Compare(compare::Options),
-    /// Measure gets and puts beside another build of Tandem, in turn.
+    /// Compare gets and puts with another build of Tandem.
     Against(against::Options),
-    /// Measure what a stream for each key set saves under loss and beside a blocked key set.
+    /// Measure the benefit of one stream per key set under packet loss and head-of-line blocking.
     Streams(streams::Options),
     /// Kill servers under load and measure the pause that clients see.
     Failover(failover::Options),
-    /// Stop servers in order and measure the pause of each key set.
+    /// Stop servers gracefully and measure the write pause of each key set.
     Handover(handover::Options),
-    /// Copy a lost server's key sets from scratch and measure how fast, and what reads notice.
+    /// Measure the speed of a full resync and its effect on reads.
     Bulk(bulk::Options),
-    /// Keep this machine busy and measure what clients of Tandem and etcd notice.
+    /// Overload this machine and compare the effect on Tandem and etcd.
     Busy(busy::Options),
-    /// Measure how long reads wait while another client scans, backs up or restores.
+    /// Measure read latency while another client scans, backs up or restores.
     Neighbours(neighbours::Options),
-    /// Measure the memory of a key over its own bytes, beside Redis.
+    /// Compare the memory overhead per key with Redis.
     Memory(memory::Options),
-    /// Kill a server, let it miss writes, and measure what it is sent when it is back.
+    /// Kill a server, let it miss writes, and measure its incremental resync.
     Rejoin(rejoin::Options),
-    /// Measure gets and puts through the side-car for Redis's protocol, beside Redis.
+    /// Compare gets and puts through the Redis sidecar with Redis.
     Redis(sidecar::Options),
-    /// Measure what it costs when Prometheus reads the metrics every second.
+    /// Measure the overhead of a Prometheus scrape every second.
     Metrics(metrics::Options),
-    /// Measure what a thousand watches cost those who write.
+    /// Measure the overhead of a thousand watches on writes.
     Watchers(watchers::Options),
-    /// Measure what rules for a thousand clients cost reads, and how soon a revoked one is out.
+    /// Measure the read overhead of access rules for a thousand clients, and revocation time.
     Access(access::Options),
-    /// Measure throughput and memory as keys, values, key sets, clients, servers and copies grow.
+    /// Measure how throughput and memory scale with keys, values, key sets, clients, servers and
+    /// replicas.
     Curves(curves::Options),
-    /// The process on the other side of the bare echo.
+    /// The server process of the echo benchmark.
     #[command(hide = true)]
     Echo {
         config: PathBuf,
-        /// Only count what comes.
+        /// Count received bytes without echoing them.
         #[arg(long)]
         sink: bool,
     },

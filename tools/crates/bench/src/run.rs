@@ -17,48 +17,47 @@ use crate::{BenchContext, scan};
 /// The time allowed for startup and preloading.
 const SETUP_TIME: Duration = Duration::from_secs(600);
 
-/// Runs one workload on a Tandem cluster of its own: a metaserver and servers on this machine.
+/// Runs one workload on a new local cluster.
 ///
-/// Without --rate the loop is closed: a session begins an operation when one ends, and the
-/// figure to look at is the throughput. With --rate it is open: operations begin by the clock,
-/// each wait counts from when the operation was due, and the figures to look at are the waits.
+/// Without --rate the loop is closed: a session starts an operation when another completes, which
+/// measures throughput. With --rate the loop is open: operations start on a fixed schedule, and
+/// latency is measured from the scheduled start.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
-    /// What is done.
+    /// The workload.
     #[arg(value_enum)]
     workload: Workload,
-    /// Shares of operations for `mixed`, as YCSB's workloads of that letter.
+    /// The YCSB operation mix for `mixed`.
     #[arg(long, value_enum, default_value = "a")]
     mix: YcsbMix,
-    /// How keys are chosen; `mixed --mix d` reads the newest unless you say otherwise.
+    /// Key distribution [default for `mixed --mix d`: latest].
     #[arg(long = "keys", value_enum)]
     choice: Option<KeyDistribution>,
-    /// Client sessions, and operations that each keeps in flight; with --rate, how many of those
-    /// that are due it is given at a time.
+    /// Sessions x operations in flight each. With --rate, the second number is the batch size.
     #[arg(long, default_value = "50x16")]
     load: LoadShape,
-    /// Operations a second over all sessions, in an open loop.
+    /// Total operations per second, in an open loop.
     #[arg(long)]
     rate: Option<f64>,
-    /// Give each session of the client a connection to each server of its own.
+    /// Give each session its own connection to each server.
     #[arg(long)]
     own_connections: bool,
-    /// Any copy answers reads, with values of at most this age; 0s = as at the primary.
+    /// Allow follower reads with at most this staleness; 0s is linearizable.
     #[arg(long, value_name = "AGE", conflicts_with = "own_connections",
           value_parser = humantime::parse_duration)]
     any_copy: Option<Duration>,
-    /// Writes are done once their primary has them, before the other copies.
+    /// Acknowledge writes as soon as the primary has them.
     #[arg(long, conflicts_with_all = ["own_connections", "any_copy"])]
     early: bool,
-    /// Bytes of a value; 100, for `bulk` 65536.
+    /// Value size in bytes [default: 100, or 65536 for `bulk`].
     #[arg(long)]
     value: Option<usize>,
-    /// Keys that are stored before; 100000, for `bulk` 2000.
+    /// Keys to preload [default: 100000, or 2000 for `bulk`].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     key_count: Option<u64>,
     #[arg(long, default_value = "5s", value_parser = humantime::parse_duration)]
     length: Duration,
-    /// What comes before and does not count.
+    /// Warm-up time before the measurement.
     #[arg(long, default_value = "1s", value_parser = humantime::parse_duration)]
     warm_up: Duration,
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
@@ -67,17 +66,17 @@ pub struct Options {
     replicas: u16,
     #[arg(long, default_value_t = KEY_SETS, value_parser = clap::value_parser!(u16).range(1..))]
     key_sets: u16,
-    /// Workers (threads) of each server.
+    /// Worker threads per server.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     workers: u16,
-    /// Servers keep what they hold on the disk, and sync it before they acknowledge it.
+    /// Use the durable engine, which syncs writes before it acknowledges them.
     #[arg(long)]
     durable: bool,
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }
 
-/// What is done.
+/// The workload.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
 enum Workload {
     /// Reads.
@@ -86,9 +85,9 @@ enum Workload {
     Put,
     /// Reads and writes, see --mix.
     Mixed,
-    /// Scans of everything, in order, again and again.
+    /// Repeated full scans in key order.
     Scan,
-    /// Large values written one after the other (64 KiB unless --value says otherwise).
+    /// Sequential writes of large values (64 KiB by default).
     Bulk,
 }
 
@@ -166,9 +165,9 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
         Output::Text => {
             print_text(options, &found);
             if options.rate.is_some_and(|it| !found.kept_up(it)) {
-                println!("  it did not keep up with this rate");
+                println!("  the rate was not sustained");
             }
-            println!("  {false_failovers} servers were taken for dead, and none was");
+            println!("  {false_failovers} servers were falsely declared dead");
         }
         Output::Json => print_json(options, &found, false_failovers),
     }
@@ -191,7 +190,7 @@ fn scan(
     let scan::ScanStats { records_per_second, bytes_per_second, scans } = scanned;
     match bench.output {
         Output::Text => println!(
-            "{records_per_second:.0} records a second, {:.1} MB/s, {scans} scans of everything",
+            "{records_per_second:.0} records per second, {:.1} MB/s, {scans} full scans",
             bytes_per_second / 1e6
         ),
         Output::Json => println!(
@@ -207,11 +206,11 @@ fn scan(
 
 fn print_text(options: &Options, found: &RunStats) {
     let bytes = found.per_second() * options.value() as f64;
-    println!("{:.0} operations a second, {:.1} MB/s of values", found.per_second(), bytes / 1e6);
+    println!("{:.0} operations per second, {:.1} MB/s of values", found.per_second(), bytes / 1e6);
     for (kind, latencies) in found.kinds() {
         let us = |quantile: f64| latencies.value_at_quantile(quantile) as f64 / 1e3;
         println!(
-            "  {:<18} {:>10} operations; waits in us: p50 {:.1}, p99 {:.1}, p99.9 {:.1}, \
+            "  {:<18} {:>10} operations; latency in us: p50 {:.1}, p99 {:.1}, p99.9 {:.1}, \
              longest {:.1}",
             name(kind),
             latencies.len(),

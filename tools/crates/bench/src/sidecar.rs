@@ -16,11 +16,10 @@ use crate::harness::sut::{LoadShape, Peers, System, SystemsUnderTest};
 const WARM_UP: Duration = Duration::from_millis(500);
 const LENGTH: Duration = Duration::from_secs(2);
 
-/// Measures gets and puts of programs that use Redis's protocol, on Tandem and on Redis.
+/// Compares gets and puts of Redis clients on Tandem's sidecar and on Redis.
 ///
-/// Redis has a replica, TLS on every link, and a WAIT after every batch of writes. Tandem's clients
-/// are on the side-car's machine, without TLS up to there. Both keep everything in memory, in two
-/// copies.
+/// Redis has a replica, TLS on every connection, and a WAIT after every batch of writes. Tandem's
+/// clients reach the local sidecar without TLS. Both systems keep two replicas in memory.
 #[derive(Clone, Debug, Args)]
 pub struct Options {
     /// Sessions x operations in flight each.
@@ -83,7 +82,8 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
             let ratio = hundredth(tandem / redis);
             match bench.output {
                 Output::Text => println!(
-                    "{name} {shape:<8} Tandem {tandem:>9.0} a second, Redis {redis:>9.0}: {ratio}"
+                    "{name} {shape:<8} Tandem {tandem:>9.0} per second, Redis {redis:>9.0}: \
+                     {ratio}"
                 ),
                 Output::Json => println!(
                     "{}",

@@ -90,7 +90,7 @@ pub fn analyze(trace: &RunTrace, failure_log: &FailureLog) -> Analysis {
     let Analysis { baseline_per_s, chaos_per_s, served, .. } = &analysis;
     if trace.cuts.is_none() && chaos_per_s * THROUGHPUT_DIVISOR < *baseline_per_s {
         failure_log.record(format!(
-            "only {chaos_per_s:.0} operations a second of {baseline_per_s:.0} undisturbed ones"
+            "only {chaos_per_s:.0} operations per second against a baseline of {baseline_per_s:.0}"
         ));
     }
     if trace.cuts.is_none() && served.starved > 0 {
@@ -125,7 +125,7 @@ fn overdue(trace: &RunTrace, failure_log: &FailureLog) {
         let (from, to) = (Time(it.end_ns) - RECOVERY_TIME, Time(it.read.invoke_ns));
         if !trace.faults.iter().any(|fault| fault.overlaps(from, to)) {
             let text = format!("{}\n    {}", it.write, it.read);
-            failure_log.record(format!("a value was there long after its lifetime:\n    {text}"));
+            failure_log.record(format!("a value existed long after its TTL:\n    {text}"));
         }
     }
 }

@@ -162,7 +162,7 @@ impl ChaosCluster {
             let runs = |role: Role| running.iter().any(|it| it.role == role);
             let missing: Vec<Role> =
                 shared.expected.iter().copied().filter(|&it| !runs(it)).collect();
-            if missing.is_empty() { Ok(()) } else { Err(format!("{missing:?} do not run")) }
+            if missing.is_empty() { Ok(()) } else { Err(format!("{missing:?} are not running")) }
         })?;
         shared.expected.retain(|it| !victims.contains(it));
         shared.cluster.kill_those(|it| victims.contains(&it))
@@ -249,7 +249,7 @@ impl ChaosCluster {
         let options = ClientOptions::from_config(&self.config, ADMIN)?;
         let client = self.topology.on(Node::Observer, || Client::connect(options))??;
         requests.iter().try_for_each(|request| {
-            wait::until("the metaserver's answer to an administrator", ADMIN_TIMEOUT, || {
+            wait::until("the metaserver's reply to an admin request", ADMIN_TIMEOUT, || {
                 let answer = block_on(client.request(request.clone(), Duration::from_secs(2)));
                 answer.map(drop).map_err(|error| error.to_string())
             })
@@ -282,7 +282,7 @@ impl ChaosCluster {
         if names.is_empty() {
             Ok(())
         } else {
-            Err(format!("ended by itself: {}", names.join(", ")))
+            Err(format!("exited unexpectedly: {}", names.join(", ")))
         }
     }
 

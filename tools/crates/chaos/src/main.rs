@@ -36,7 +36,12 @@ use tandem_sim::rng::Rng;
 use crate::failures::FailureLog;
 use crate::nemesis::FaultKind;
 
-/// Tortures a real cluster on a network of its own, and judges every answer that clients got.
+/// Injects faults into a real cluster on an isolated network, and checks every client result.
+///
+/// Every process has its own network namespace (no root needed). A relay between them partitions
+/// links, and drops, delays, reorders, duplicates and corrupts packets, separately per direction.
+/// Servers and the metaserver are killed, paused and restarted on a seeded random schedule. Clients
+/// contend for a few keys, and their history is checked for linearizability.
 ///
 /// Every process has a network namespace (no root needed); a relay between them cuts links, and
 /// loses, delays, reorders, duplicates and corrupts packets, for each direction by itself. Servers
@@ -45,83 +50,77 @@ use crate::nemesis::FaultKind;
 ///
 /// A watch of all keys and an `admin archive` process run throughout. The watch must deliver every
 /// write exactly once and in order, and the archive must have no gap, unless all replicas of a key
-/// set restarted or `watch_history` overflowed. Afterwards `--restores` random moments are restored
-/// into new clusters and compared with the history.
-///
-/// Two Redis sidecars stall for longer than their timeout while they serve pipelines, MSET and
-/// transfers: no command may be lost, duplicated or reordered. Three `tandem lock` contenders get
-/// signals and partitions: no two commands may overlap, and fencing tokens must increase. These
-/// workloads and their faults are part of every run, whatever `--nemesis` says.
+/// set restarted or `watch_history` overflowed. Afterwards `--restores` random points in time are
+/// restored into new clusters and compared with the history.
 ///
 /// With `--nemesis power` the power is cut `--rounds` times, often shortly after some or all
-/// processes were killed: nothing that was acknowledged may be gone when they are back. As root
-/// every process has a disk of its own, an ext4 image that a cut leaves with what was synced.
-/// Otherwise a cut only kills everybody, and the run says that it could not do more.
+/// processes were killed. No acknowledged write may be lost. As root, every process has its own
+/// ext4 image, which keeps only synced data across a cut. Otherwise a cut only kills the processes,
+/// and the run reports that limitation.
 ///
-/// Exits 0 only if nothing acknowledged was lost, nothing stale was read, no process ended by
-/// itself, and the cluster served what it had to serve. The same seed gives the same schedule;
-/// what happens then is up to the machine.
+/// Exits with 0 only if no acknowledged write was lost, no read was stale, no process exited
+/// unexpectedly, and the cluster was available when required. The same seed gives the same
+/// schedule, but not the same timing.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "tools/chaos")]
 pub struct Arguments {
-    /// The built `tandem`.
+    /// Path of the `tandem` binary.
     #[arg(long, hide = true)]
     binary: PathBuf,
-    /// Where the cluster's files go.
+    /// Working directory of the cluster.
     #[arg(long, hide = true)]
     folder: PathBuf,
-    /// Only measures what the relay costs.
+    /// Only measure the relay's overhead.
     #[arg(long)]
     measure_relay: bool,
-    /// How long the load runs; start, healing and judging come on top.
+    /// Duration of the load, excluding startup, healing and checking.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u16).range(10..))]
     seconds: u16,
-    /// Kinds of faults, with commas between them; all but `power` unless told.
+    /// Comma-separated fault types [default: all except `power`].
     #[arg(long, value_delimiter = ',', value_enum)]
     nemesis: Vec<FaultKind>,
-    /// Power cuts of `--nemesis power`: every process killed at once, and all started again.
+    /// Number of power cuts for `--nemesis power`. Each kills and restarts all processes.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=2_000))]
     rounds: u16,
-    /// With `--nemesis power`: at every cut all disks lose what they had synced last. The run must
-    /// fail; it shows that what is lost is found.
+    /// With `--nemesis power`: disks lose their most recently synced data at every cut. The run
+    /// must fail, which shows that data loss is detected.
     #[arg(long)]
     disks_lie: bool,
-    /// With `--nemesis power`: `fsync` and its like do nothing in all processes. The run must fail;
-    /// it shows that the loss of unsynced data is found. Needs images.
+    /// With `--nemesis power`: turn `fsync` and related calls into no-ops. The run must fail, which
+    /// shows that the loss of unsynced data is detected. Needs disk images.
     #[arg(long)]
     never_sync: bool,
-    /// With `--nemesis power`: at every cut the metaserver's state is gone, and is made again with
-    /// `rebuild` from what servers have on their disks.
+    /// With `--nemesis power`: delete the metaserver's state at every cut, and recreate it from the
+    /// servers' disks with `rebuild`.
     #[arg(long)]
     lose_state: bool,
-    /// With `--nemesis power`: what state directories are on.
+    /// With `--nemesis power`: the storage for state directories.
     #[arg(long, value_enum, default_value = "auto")]
     disks: DiskKind,
-    /// Random moments of the archive that are restored and checked after the run.
+    /// Number of random points in time to restore from the archive and check after the run.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(..=1_000))]
     restores: u16,
-    /// Of the schedule and the load; a new one unless told.
+    /// Seed of the schedule and the load [default: random].
     #[arg(long)]
     seed: Option<u64>,
-    /// Keeps the history in this file (JSON lines).
+    /// Save the history to this file (JSON lines).
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
-    /// Draws the run into this file (SVG).
+    /// Write an SVG report of the run to this file.
     #[arg(long, value_name = "FILE.svg")]
     report: Option<PathBuf>,
-    /// How the end is told: in words, or as one JSON object on the last line.
+    /// Output format: text, or one JSON object on the last line.
     #[arg(short, long, value_enum, default_value = "text")]
     output: Output,
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=9))]
     servers: u8,
-    /// Where servers keep what they hold. A durable one that is killed comes back with its disk, or
-    /// with an empty one.
+    /// Storage engine. A killed durable server restarts with its disk or with an empty disk.
     #[arg(long, value_enum, default_value = "durable")]
     engine: Engine,
-    /// Workers of each server; durable ones have one to three, by the seed, unless told.
+    /// Workers per server [default for durable servers: one to three, chosen by the seed].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=8))]
     workers: Option<u16>,
-    /// Copies of each key set.
+    /// Replicas per key set.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(2..=9))]
     replicas: u8,
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=64))]
@@ -148,11 +147,11 @@ impl Engine {
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
 pub enum DiskKind {
-    /// Images where the machine allows it, else folders.
+    /// Disk images if the machine supports them, otherwise directories.
     Auto,
-    /// An ext4 image each, which loses at a cut what was not synced; or the run does not begin.
+    /// One ext4 image per process, which loses unsynced data at a cut. Fails if unsupported.
     Images,
-    /// Folders of this machine's disk, whose cache outlives a cut.
+    /// Plain directories, whose page cache survives a cut.
     Folders,
 }
 
@@ -209,7 +208,7 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if !topology::is_inside() {
         let Err(error) = topology::enter(arguments.cuts_power());
-        eprintln!("The chaos did not begin: {error:#}");
+        eprintln!("The chaos run could not start: {error:#}");
         return ExitCode::FAILURE;
     }
     if arguments.measure_relay {
@@ -234,7 +233,7 @@ fn main() -> ExitCode {
         let paths =
             ClusterPaths { binary: arguments.binary.clone(), folder: arguments.folder.clone() };
         if let Err(error) = paths.clear().and_then(|()| disks::release(&arguments.folder)) {
-            eprintln!("the kernel clears it away when this has ended: {error:#}");
+            eprintln!("the kernel cleans up when this process exits: {error:#}");
         }
     }
     match result {
@@ -243,7 +242,7 @@ fn main() -> ExitCode {
             if summary.passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
         Err(error) => {
-            eprintln!("The chaos failed (seed {seed}): {error:#}");
+            eprintln!("The chaos run failed (seed {seed}): {error:#}");
             eprintln!("logs: {}/logs", arguments.folder.display());
             if json {
                 let broken = [format!("{error:#}")];

@@ -99,8 +99,8 @@ impl Observer {
     pub fn status(&self) -> Result<Status, String> {
         match block_on(self.client.request(ClusterRequest::Status, REQUEST_TIMEOUT)) {
             Ok(ClusterAnswer::Status(status)) => Ok(*status),
-            Ok(other) => Err(format!("the metaserver does not tell its status: {other:?}")),
-            Err(error) => Err(format!("the metaserver does not tell its status: {error}")),
+            Ok(other) => Err(format!("the metaserver did not return its status: {other:?}")),
+            Err(error) => Err(format!("the metaserver did not return its status: {error}")),
         }
     }
 
@@ -141,7 +141,7 @@ impl Observations {
         });
         self.samples.push(StatusSample { at, servers: Some(servers.collect()), sets });
         for set in status.sets.iter().filter(|it| it.state == SetState::Lost) {
-            failure_log.record(format!("key set {} is LOST within the budget of faults", set.set));
+            failure_log.record(format!("key set {} is LOST within the fault budget", set.set));
         }
         let reopened = |it: &&SetStatus| {
             it.configuration.as_ref().is_some_and(|it| it.loss_epoch != LossEpoch(0))

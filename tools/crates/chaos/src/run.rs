@@ -78,7 +78,7 @@ pub fn run(arguments: &Arguments, seed: u64, failure_log: &FailureLog) -> Result
     let kinds = arguments.kinds();
     let names: Vec<&str> = kinds.iter().map(|it| it.name()).collect();
     println!(
-        "Chaos for {}, seed {seed}: {} servers ({}), {} copies of {} key sets, {} clients; \
+        "Chaos for {}, seed {seed}: {} servers ({}), {} replicas of {} key sets, {} clients; \
          nemesis {}",
         arguments.describe_length(),
         arguments.servers,
@@ -90,30 +90,30 @@ pub fn run(arguments: &Arguments, seed: u64, failure_log: &FailureLog) -> Result
     );
     ensure!(
         arguments.replicas <= arguments.servers,
-        "{} copies of everything need as many servers",
+        "{} replicas need at least as many servers",
         arguments.replicas
     );
     ensure!(
         !arguments.cuts_power() || arguments.nemesis == [FaultKind::Power],
-        "power cuts go alone: name no other kind beside them"
+        "--nemesis power cannot be combined with other faults"
     );
     ensure!(
         !arguments.cuts_power() || arguments.engine == Engine::Durable,
-        "what is in memory only is gone with the power: leave --engine memory out"
+        "the memory engine loses its data in a power cut: remove --engine memory"
     );
     ensure!(
         arguments.cuts_power() || !(arguments.never_sync || arguments.disks_lie),
-        "disks lie about what they have synced where the power is cut: add --nemesis power"
+        "disk sync faults apply only to power cuts: add --nemesis power"
     );
     ensure!(
         arguments.cuts_power() || !arguments.lose_state,
-        "the metaserver's state is lost where the power is cut: add --nemesis power"
+        "--lose-state applies only to power cuts: add --nemesis power"
     );
     tandem_local::scratch::clear(folder)?;
     let history = arguments.history.clone().unwrap_or_else(|| folder.join("history.jsonl"));
     let (trace, recording) = execute(arguments, seed, &history, failure_log)?;
     for line in log_errors(&folder.join("logs"))? {
-        failure_log.record(format!("a log tells of what must not be: {line}"));
+        failure_log.record(format!("a log contains a forbidden message: {line}"));
     }
     if let Some(apps) = &trace.apps {
         apps.record_failures(failure_log);
@@ -124,7 +124,7 @@ pub fn run(arguments: &Arguments, seed: u64, failure_log: &FailureLog) -> Result
     if let Some(path) = &arguments.report {
         std::fs::write(path, plot::draw(&trace, &analysis, &summary))
             .with_context(|| format!("writing {}", path.display()))?;
-        println!("  the picture of the run is {}", path.display());
+        println!("  the report is in {}", path.display());
     }
     Ok(summary)
 }
@@ -144,7 +144,7 @@ fn execute(
     cluster.start_all()?;
     let observer =
         Observer::start(cluster.connect(Node::Observer)?, failure_log.clone(), stop.clone())?;
-    wait::until("a whole cluster at the start", HEALTH_TIMEOUT, || {
+    wait::until("a healthy cluster at the start", HEALTH_TIMEOUT, || {
         is_healthy(&observer.status()?)
     })?;
     cluster.start_monitor(failure_log.clone(), stop.clone())?;
@@ -158,7 +158,7 @@ fn execute(
     std::thread::sleep(calm);
     let baseline_end = clock::now();
     let at = seconds(baseline_end.since(begin));
-    println!("  {at:7.1} s  undisturbed so far: {} operations done", load.done());
+    println!("  {at:7.1} s  baseline: {} operations completed", load.done());
     let timeline = Timeline::default();
     let nemesis = Nemesis {
         cluster: cluster.clone(),
@@ -182,14 +182,14 @@ fn execute(
     // Lost data never returns, and the failure is already recorded.
     let healthy =
         || if failure_log.has_failures() { Ok(()) } else { is_healthy(&observer.status()?) };
-    if let Err(error) = wait::until("a whole cluster at the end", HEALTH_TIMEOUT, healthy) {
+    if let Err(error) = wait::until("a healthy cluster at the end", HEALTH_TIMEOUT, healthy) {
         failure_log.record(format!("{error:#}"));
     }
     // The sessions stop one by one, so gaps between writes after this time are not outages.
     let end = clock::now();
     let samples = load.stop()?;
     let (aged, old) = load.stale_reads();
-    println!("  {aged} reads allowed an old value, and {old} got one");
+    println!("  {aged} reads allowed a stale value, and {old} got one");
     read_all(&cluster, &load, failure_log)?;
     let apps = apps.finish().inspect_err(|error| failure_log.record(format!("{error:#}"))).ok();
     let recording = Some(consumers).filter(|_| !failure_log.has_failures()).and_then(|consumers| {
@@ -262,13 +262,13 @@ fn disks_of(
             Ok((Some(disks), None))
         }
         Err(error) if arguments.disks == DiskKind::Images || arguments.never_sync => {
-            Err(error.context(format!("no disks of their own: {}", disks::REMEDY)))
+            Err(error.context(format!("no disk images: {}", disks::REMEDY)))
         }
         Err(error) => {
             disks::release(&arguments.folder)?;
             let text = format!(
-                "the loss of what no disk had synced, because there are no disks of their own \
-                 ({error:#}): cuts only killed every process. To try it {}",
+                "the loss of unsynced data, because disk images are unavailable ({error:#}): \
+                 power cuts only killed the processes. To test it, {}",
                 disks::REMEDY
             );
             println!("  NOT tried: {text}");

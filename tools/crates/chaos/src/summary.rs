@@ -43,8 +43,9 @@ impl RunSummary {
             None => lines.push("watch and archive: not checked, because the run failed".to_owned()),
         }
         let config = format!(
-            "seed {} \u{b7} {} \u{b7} {} servers ({}), {} copies of {} key sets, {} clients with \
-             {} sessions \u{b7} one network namespace a process, every packet through the relay",
+            "seed {} \u{b7} {} \u{b7} {} servers ({}), {} replicas of {} key sets, {} clients \
+             with {} sessions \u{b7} one network namespace per process, every packet through the \
+             relay",
             trace.seed,
             arguments.describe_length(),
             arguments.servers,
@@ -78,8 +79,8 @@ impl RunSummary {
         if let Some(text) = &self.not_tried {
             println!("  NOT tried: {text}");
         }
-        let passed = if self.passed() { "all holds that must" } else { "not all holds that must" };
-        println!("chaos: {passed}; nothing is left running");
+        let passed = if self.passed() { "all checks passed" } else { "some checks failed" };
+        println!("chaos: {passed}; all processes have stopped");
         if json {
             println!("{}", self.value);
         }
@@ -183,12 +184,12 @@ fn lines(trace: &RunTrace, analysis: &Analysis) -> Vec<String> {
     let (traffic, served) = (trace.traffic, analysis.served);
     let mut lines = vec![
         format!(
-            "{} operations in the history; {ok} done, {fail} surely not, {unknown} unknown",
+            "{} operations in the history; {ok} succeeded, {fail} failed, {unknown} unknown",
             trace.history.operations.len()
         ),
         checked(analysis),
         format!(
-            "{:.0} a second undisturbed, {:.0} under chaos; {} faults, {} recoveries",
+            "{:.0} per second at baseline, {:.0} under faults; {} faults, {} recoveries",
             analysis.baseline_per_s,
             analysis.chaos_per_s,
             trace.faults.len(),
@@ -199,10 +200,13 @@ fn lines(trace: &RunTrace, analysis: &Analysis) -> Vec<String> {
             served.demanded, served.starved, served.exempt
         ),
         format!(
-            "packets: {} passed, {} dropped, {} late, {} doubled, {} corrupt",
+            "packets: {} passed, {} dropped, {} delayed, {} duplicated, {} corrupted",
             traffic.passed, traffic.dropped, traffic.late, traffic.duplicated, traffic.corrupted
         ),
-        format!("longest time a key set took no write (grace {} ms):", trace.grace.as_millis()),
+        format!(
+            "longest write unavailability of a key set (grace {} ms):",
+            trace.grace.as_millis()
+        ),
     ];
     if let Some(cuts) = &trace.cuts {
         let crash_points: Vec<String> = cuts

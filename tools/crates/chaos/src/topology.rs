@@ -48,7 +48,7 @@ pub fn is_inside() -> bool {
 /// # Errors
 /// The process cannot be started; otherwise this does not return.
 pub fn enter(mounts: bool) -> Result<Infallible> {
-    let this = std::env::current_exe().context("finding this program")?;
+    let this = std::env::current_exe().context("locating this executable")?;
     let of_users: &[&str] = if mounts && is_root() { &[] } else { &["--user", "--map-root-user"] };
     let error = Command::new("unshare")
         .args(of_users)

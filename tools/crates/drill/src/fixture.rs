@@ -12,7 +12,7 @@ use crate::report::DrillReport;
 /// Acknowledged writes that show that the load has recovered from the previous step.
 const PROGRESS: u64 = 20;
 
-/// How many clients and key sets.
+/// The number of clients and key sets.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Scale {
     /// Clients, each with a writer and a reader.

@@ -26,17 +26,17 @@ use crate::operations::{autoscale, elastic, grow, halt, stop, upgrade};
 use crate::report::DrillReport;
 use crate::stress::{churn, compaction, flood, key_sets, reconnect_storm, throughput};
 
-/// Puts a Tandem cluster on this machine under load, failure, flood and attack, and measures it.
+/// Tests and measures a local Tandem cluster under load, failures, floods and attacks.
 #[derive(Debug, Parser)]
 #[command(name = "tools/drill")]
 struct Arguments {
-    /// The built `tandem`.
+    /// Path of the `tandem` binary.
     #[arg(long, hide = true)]
     binary: PathBuf,
-    /// Where the cluster's files go.
+    /// Working directory of the cluster.
     #[arg(long, hide = true)]
     folder: PathBuf,
-    /// How the end is told: in words, or as one JSON object on the last line.
+    /// Output format: text, or one JSON object on the last line.
     #[arg(short, long, global = true, value_enum, default_value = "text")]
     output: Output,
     #[command(subcommand)]
@@ -45,59 +45,59 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Drill {
-    /// Kill a server under load, again and again: nothing acknowledged is lost, nothing stale
-    /// read; measures the time to the first write on the key sets that lost their primary.
+    /// Repeatedly kill a server under load: no acknowledged write is lost and no read is stale.
+    /// Measures the time to the first write on the key sets that lost their primary.
     Kill(kill::Options),
-    /// Stop a server in order under load: no request fails.
+    /// Stop a server gracefully under load: no request fails.
     Stop(stop::Options),
-    /// Ask all servers to stop at once, and start them again: all end in time, nothing acknowledged
-    /// is lost.
+    /// Stop all servers at once and restart them: all exit in time, and no acknowledged write is
+    /// lost.
     Halt(halt::Options),
-    /// Kill servers for good, one after the other: those that are left have all copies again, and
-    /// no request fails.
+    /// Permanently kill one server after another: the rest restore full replication, and no request
+    /// fails.
     Shrink(shrink::Options),
-    /// Kill two servers at once, each pair in turn: with three copies nothing is lost, and no
-    /// request fails.
+    /// Kill each pair of servers in turn: with three replicas nothing is lost, and no request
+    /// fails.
     Pairs(pairs::Options),
-    /// Add servers under load, and take them away again: no request fails, and hardly more copies
-    /// are made than needed.
+    /// Add and remove servers under load: no request fails, and data movement is close to the
+    /// minimum.
     Grow(grow::Options),
-    /// Drain and refill each server under load, and change the number of copies: no request fails.
+    /// Drain and refill each server under load, and change the number of replicas: no request
+    /// fails.
     Elastic(elastic::Options),
-    /// Take the metaserver away under load: no request fails, new clients find their way.
+    /// Stop the metaserver under load: no request fails, and new clients can connect.
     #[command(alias = "absence")]
     MetaOutage(meta_outage::Options),
     /// Flood the metaserver with view requests and handshakes: no server is suspected.
     Flood(flood::Options),
-    /// Restart all servers under many clients, each with connections of its own: all are back
-    /// soon, no request fails, no server is suspected.
+    /// Restart all servers under many clients with separate connections: all reconnect promptly, no
+    /// request fails, and no server is suspected.
     #[command(alias = "crowd")]
     ReconnectStorm(reconnect_storm::Options),
     /// Attack server and metaserver: everything is refused, and memory does not grow.
     Attack(attack::Options),
-    /// Restart every process in turn under load, from an older program to this one: no request
-    /// fails.
+    /// Run a rolling upgrade from an older binary under load: no request fails.
     Upgrade(upgrade::Options),
-    /// Write to a durable cluster at full speed, kill all of it at once, and start it again: the
-    /// stores keep up with their merges, no server is suspected, nothing is lost.
+    /// Write to a durable cluster at full speed, kill all processes, and restart them: compaction
+    /// keeps up, no server is suspected, and nothing is lost.
     #[command(alias = "merges")]
     Compaction(compaction::Options),
     /// Watch all keys while servers are killed and drained: every change is delivered once, and in
     /// order. With --latency, measure how soon the first write after a failover is delivered.
     Watch(watch::Options),
-    /// Let short-lived clients come and go: the memory of each server levels off.
+    /// Connect many short-lived clients: each server's memory usage levels off.
     Churn(churn::Options),
-    /// Idle clusters of up to 4,096 key sets lose a server: no other is suspected; measures the
-    /// processor time of rest, and the time until all copies are back.
+    /// Kill a server of idle clusters with up to 4,096 key sets: no other server is suspected.
+    /// Measures idle CPU time and the time to full replication.
     KeySets(key_sets::Options),
     /// Let the load rise tenfold and fall again: the number of servers follows it without
     /// oscillation, and no request fails.
     #[command(alias = "tide")]
     Autoscale(autoscale::Options),
-    /// Kill servers under writes that wait for no other copy, and ask what became of each.
+    /// Kill servers during primary-only writes, and check the status of each write.
     #[command(alias = "early")]
     PrimaryOnly(primary_only::Options),
-    /// Measure reads and writes a second.
+    /// Measure read and write throughput.
     Load(throughput::Options),
 }
 

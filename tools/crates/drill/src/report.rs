@@ -55,8 +55,8 @@ impl DrillReport {
         for message in &self.failures {
             println!("  BROKEN: {message}");
         }
-        let verdict = if self.passed() { "all holds that must" } else { "not all holds that must" };
-        println!("drill {name}: {verdict}; nothing is left running");
+        let verdict = if self.passed() { "all checks passed" } else { "some checks failed" };
+        println!("drill {name}: {verdict}; all processes have stopped");
         if json {
             println!(
                 "{}",

@@ -143,7 +143,7 @@ impl History {
             let problem = match earlier.return_ns() {
                 Some(ended) if ended <= operation.invoke_ns => continue,
                 Some(_) => "had not returned; give every client in flight a process of its own",
-                None => "is unknown; go on with a new process after that",
+                None => "is unknown; use a new process number after an unknown outcome",
             };
             let message = format!(
                 "process {process} begins an operation while that of line {} {problem}",

@@ -201,7 +201,7 @@ const CAS: &str = "{\"expect\": \"absent\" | {\"value\": V} | {\"revision\": [LO
                    \"value\": V | null}";
 
 fn decode_request(op: OpName, arg: &Value) -> Result<Request, LineError> {
-    let invalid = |wanted: &str| LineError(format!("`arg` is {arg}, it has to be {wanted}"));
+    let invalid = |wanted: &str| LineError(format!("`arg` is {arg}, but must be {wanted}"));
     match op {
         OpName::Get => Ok(Request::Get),
         OpName::Delete => Ok(Request::Delete),
@@ -211,7 +211,7 @@ fn decode_request(op: OpName, arg: &Value) -> Result<Request, LineError> {
         },
         OpName::Incr => match arg.as_i64() {
             Some(by) => Ok(Request::Incr { by }),
-            None => Err(invalid("a number of 64 bits")),
+            None => Err(invalid("a 64-bit integer")),
         },
         OpName::Cas => {
             let value = match &arg["value"] {
@@ -237,7 +237,7 @@ fn expect(value: &Value) -> Option<Expect> {
 }
 
 fn reply(request: &Request, result: &Value) -> Result<Reply, LineError> {
-    let invalid = |wanted: &str| LineError(format!("`result` is {result}, it has to be {wanted}"));
+    let invalid = |wanted: &str| LineError(format!("`result` is {result}, but must be {wanted}"));
     match request {
         Request::Get => match result {
             Value::Null => Ok(Reply::Value(None)),

@@ -13,32 +13,32 @@ use tandem_history::generate::{Settings, generate};
 use tandem_history::recorder::journal_of;
 use tandem_history::{Checker, Conclusion, History, Options, Verdicts, check_with, line};
 
-/// Checks whether one order of all operations explains what clients saw.
+/// Checks a history of client operations for linearizability.
 ///
-/// FILE has one JSON object a line, for each operation of each client:
+/// FILE has one JSON object per line, one for each operation:
 ///
 ///   process    a number: a client with at most one operation in flight;
-///              it does nothing more after an unknown outcome
+///              it issues no operations after an unknown outcome
 ///   op         "get", "put", "delete", "cas" or "incr"
 ///   key        a string
 ///   arg        put: the value, a string; incr: a number;
 ///              cas: {"expect": E, "value": V or null}, where E is
 ///              "absent", {"value": V} or {"revision": [LOSS, OP]}
-///   lifetime_ms  put, cas: after so long the store deletes the value by itself;
-///              left out where it stays
+///   lifetime_ms  put, cas: the TTL of the value in milliseconds;
+///              omitted if the value does not expire
 ///   result     get: the value or null; put: true; delete: false if absent;
 ///              cas: false if the comparison failed; incr: the new number
 ///   revision   [LOSS, OP] of the value read or written, null if there is none
 ///   position   [LOSS, EPOCH, OP] at which the answer was computed
 ///   invoke_ns  stamped before sending
 ///   return_ns  stamped after receiving by the same clock; null if unknown
-///   outcome    "ok"; "fail" only where the server said that it was not done
+///   outcome    "ok"; "fail" only if the operation was not applied
 ///              and never will be; "unknown"
 ///
-/// A FILE.journal, left by a tester that crashed, is read as well.
+/// A FILE.journal, left by a recorder that crashed, is read as well.
 ///
 /// Exit code: 0 linearizable, 1 not linearizable, 2 wrong usage or a bad file,
-/// 3 undecided: of some keys no checker found either an order or a fault.
+/// 3 undecided: for some keys no checker found an order or a violation.
 #[derive(Debug, Parser)]
 #[command(name = "tools/check-history", verbatim_doc_comment)]
 struct Arguments {
@@ -52,14 +52,14 @@ struct Arguments {
     /// wgl: searches for an order; everything, slow where many operations overlap.
     #[arg(long, value_enum, default_value = "all", verbatim_doc_comment)]
     checker: CheckerChoice,
-    /// The cluster's number of key sets: the witness then demands one order of positions of each
-    /// key set, not only of each key.
+    /// The cluster's number of key sets. The witness checker then requires one order of positions
+    /// per key set, not only per key.
     #[arg(long, value_name = "K", value_parser = clap::value_parser!(u16).range(1..))]
     key_sets: Option<u16>,
-    /// The search gives up a key after this many steps.
+    /// The search limit per key, in steps.
     #[arg(long, value_name = "N", default_value_t = tandem_history::check::STEPS_MAX)]
     steps: u64,
-    /// The form of the verdict: text, or one JSON object on the last line.
+    /// Output format: text, or one JSON object on the last line.
     #[arg(short, long, value_enum, default_value = "text")]
     output: Output,
     /// Writes a correct history of N operations to standard output, and checks nothing.
@@ -114,10 +114,7 @@ fn main() -> ExitCode {
 fn check_file(arguments: &Arguments, path: &Path) -> Result<ExitCode> {
     let history = load(path)?;
     if history.operations.is_empty() {
-        return Err(anyhow!(
-            "{} has no operations, so that there is nothing to judge",
-            path.display()
-        ));
+        return Err(anyhow!("{} has no operations, so there is nothing to check", path.display()));
     }
     let checkers = match arguments.checker {
         CheckerChoice::All => Checker::ALL.to_vec(),
@@ -152,7 +149,9 @@ fn load(path: &Path) -> Result<History> {
     let file = File::open(path).with_context(|| {
         let journal = journal_of(path);
         match journal.exists() {
-            true => format!("opening {shown}; its tester did not end, try {}", journal.display()),
+            true => {
+                format!("opening {shown}; its writer did not finish, try {}", journal.display())
+            }
             false => format!("opening {shown}"),
         }
     })?;

@@ -261,7 +261,7 @@ impl fmt::Display for Operation {
         }
         match &self.completion {
             Completion::Ok { answer, .. } => write!(f, ": {answer}"),
-            Completion::Fail { .. } => f.write_str(": surely not done"),
+            Completion::Fail { .. } => f.write_str(": failed with no effect"),
             Completion::Unknown => f.write_str(": outcome unknown"),
         }
     }

@@ -167,14 +167,14 @@ impl fmt::Display for Verdicts {
             writeln!(
                 f,
                 "{:<8} {accepted} keys linearizable, {violated} not, {undecided} undecided, \
-                 {unsupported} not of its kind",
+                 {unsupported} unsupported",
                 verdict.checker.name()
             )?;
             for violation in verdict.violations().take(PRINTED_MAX) {
                 writeln!(f, "  key {}: {}", violation.key, violation.message)?;
             }
             if violated > PRINTED_MAX {
-                writeln!(f, "  and {} keys more", violated - PRINTED_MAX)?;
+                writeln!(f, "  and {} more keys", violated - PRINTED_MAX)?;
             }
         }
         let (operations, keys) = (self.operations, self.keys.len());

@@ -335,7 +335,7 @@ impl<'a> Search<'a> {
     }
 
     fn violation(&self, stuck: Option<usize>) -> Violation {
-        let message = "no order explains the answers; the longest one found ends before this one";
+        let message = "no order explains the results; the longest one found ends before this one";
         let operations: Vec<&Operation> =
             stuck.map(|index| self.candidates[index].operation).into_iter().collect();
         Violation::of(message, &operations)

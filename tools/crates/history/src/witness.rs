@@ -144,13 +144,14 @@ fn check_order(ordered: &[Ordered<'_>]) -> Result<(), Violation> {
     for pair in ordered.windows(2) {
         let [one, two] = pair else { continue };
         if one.order_key == two.order_key && one.answer.has_effect() {
-            let message = "two writes were acknowledged at the same place";
+            let message = "two writes were acknowledged at the same position";
             return Err(Violation::of(message, &[one.operation, two.operation]));
         }
     }
     for it in ordered {
         if let Some(earlier) = latest.filter(|earlier| it.return_ns < earlier.operation.invoke_ns) {
-            let message = "the first stands before the second, which had ended before it began";
+            let message = "the first is ordered before the second, which had completed before \
+                           the first was invoked";
             return Err(Violation::of(message, &[earlier.operation, it.operation]));
         }
         if latest.is_none_or(|latest| latest.operation.invoke_ns < it.operation.invoke_ns) {
@@ -259,7 +260,7 @@ impl<'a> Replay<'a> {
                 }
             }
         }
-        KeyResult::Undecided(format!("an answer needs more than {} unknown writes", self.chain_max))
+        KeyResult::Undecided(format!("a result needs more than {} unknown writes", self.chain_max))
     }
 
     /// Replays with chains of up to `chain_max` unknown writes.
@@ -449,7 +450,7 @@ impl<'a> Replay<'a> {
         let mut message = match &self.items[current.item] {
             Item::Done(it) => {
                 involved.push(it.operation);
-                format!("the key held {held} then, and no unknown write explains the answer")
+                format!("the key held {held} then, and no unknown write explains the result")
             }
             Item::Seen { revision, value, by } => {
                 involved.push(by);
@@ -460,11 +461,11 @@ impl<'a> Replay<'a> {
                 match failed {
                     Some(failed) => {
                         involved.push(failed);
-                        "it found the value of a write that was surely not done".to_owned()
+                        "it found the value of a write that failed with no effect".to_owned()
                     }
                     None => format!(
-                        "no write made what it found at revision {revision}; the key held {held} \
-                         before"
+                        "no write produced the value read at revision {revision}; the key held \
+                         {held} before"
                     ),
                 }
             }

@@ -144,8 +144,8 @@ fn disjoint(mut forward: Vec<Zone<'_>>, backward: &[Zone<'_>]) -> Result<(), Vio
         let after = forward.partition_point(|it| it.low < zone.low);
         let Some(around) = after.checked_sub(1).map(|index| &forward[index]) else { continue };
         if zone.high < around.high {
-            let message = "the third can only stand between the first and the second, and the key \
-                         held another value all that time";
+            let message = "the third can only be ordered between the first and the second, and \
+                           the key held another value all that time";
             let [a, b] = around.ends;
             return Err(Violation::of(message, &[a, b, zone.ends[0]]));
         }

@@ -65,7 +65,10 @@ impl Cluster {
         let path = directory.join("cluster.toml");
         let running = Process::all(&path)?;
         if let Some(process) = running.first() {
-            bail!("a cluster still runs from {show} (process {}): stop it first", process.pid);
+            bail!(
+                "a cluster is still running from {show} (process {}): stop it first",
+                process.pid
+            );
         }
         std::fs::write(&path, plan.cluster_toml()?)
             .with_context(|| format!("writing {}", path.display()))?;
@@ -179,7 +182,8 @@ impl Cluster {
     /// # Errors
     /// The cluster's directory cannot be written.
     pub fn spare_meta(&self) -> Result<()> {
-        std::fs::remove_file(self.failpoint_file()).context("removing the mark for the metaserver")
+        std::fs::remove_file(self.failpoint_file())
+            .context("removing the marker file for the metaserver")
     }
 
     /// Arms the metaserver's failpoint.
@@ -187,7 +191,7 @@ impl Cluster {
     /// # Errors
     /// The cluster's directory cannot be written.
     pub fn doom_meta(&self) -> Result<()> {
-        File::create(self.failpoint_file()).context("writing a mark for the metaserver")?;
+        File::create(self.failpoint_file()).context("writing a marker file for the metaserver")?;
         Ok(())
     }
 
@@ -446,7 +450,7 @@ impl Cluster {
                 process.kill(self.config.path(), KILL_TIMEOUT)?;
             }
         }
-        bail!("processes are left: {:?}", self.processes()?)
+        bail!("processes are still running: {:?}", self.processes()?)
     }
 
     /// Whether every child with `role` has been reaped, so that its ports and locks are free. An

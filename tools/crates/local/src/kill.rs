@@ -60,7 +60,7 @@ pub fn kill(testbed: &mut Testbed, load: &Load, round: u16, spawn: bool) -> Resu
     testbed.until_progress(load, PROGRESS)?;
     let victim = status.servers[usize::from(round) % status.servers.len()].clone();
     let keys = keys_led_by(&victim, &status, &format!("probe-{round}"), PROBES_MAX)?;
-    ensure!(!keys.is_empty(), "server {} is primary of nothing", victim.id.0);
+    ensure!(!keys.is_empty(), "server {} is not the primary of any key set", victim.id.0);
     let begun = clock::now();
     testbed.kill(&victim)?;
     let latencies = probe(&testbed.client, load, &keys, begun)

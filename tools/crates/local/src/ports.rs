@@ -47,7 +47,7 @@ pub fn row(count: u16) -> Result<u16> {
     let free = free(64)?;
     let is_row = |it: &&[u16]| it.last() == Some(&(it[0] + count - 1));
     let row = free.windows(count.into()).find(is_row);
-    row.map(|it| it[0]).with_context(|| format!("found no {count} free ports in a row"))
+    row.map(|it| it[0]).with_context(|| format!("found no {count} consecutive free ports"))
 }
 
 #[cfg(test)]

@@ -152,8 +152,8 @@ impl Process {
     fn wait(self, pidfd: &OwnedFd, timeout: Duration) -> Result<()> {
         let timespec = Timespec::try_from(timeout).context("a wait of this length")?;
         let mut exit = [PollFd::new(pidfd, PollFlags::IN)];
-        if poll(&mut exit, Some(&timespec)).context("waiting for a process to end")? == 0 {
-            bail!("process {} still runs after {timeout:?}", self.pid);
+        if poll(&mut exit, Some(&timespec)).context("waiting for a process to exit")? == 0 {
+            bail!("process {} is still running after {timeout:?}", self.pid);
         }
         Ok(())
     }

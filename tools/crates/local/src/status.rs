@@ -17,7 +17,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 pub async fn ask(client: &Client) -> Result<Status> {
     match client.request(ClusterRequest::Status, REQUEST_TIMEOUT).await? {
         ClusterAnswer::Status(status) => Ok(*status),
-        other => bail!("the metaserver does not tell its status: {other:?}"),
+        other => bail!("the metaserver did not return its status: {other:?}"),
     }
 }
 

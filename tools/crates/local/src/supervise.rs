@@ -56,7 +56,7 @@ pub fn limited<T: Send + 'static>(
         let mut terminated = signal(SignalKind::terminate()).context("listening for SIGTERM")?;
         tokio::select! {
             outcome = result => outcome.map_err(|_| anyhow!("its thread panicked"))?,
-            () = tokio::time::sleep(time_max) => bail!("it was not over after {time_max:?}"),
+            () = tokio::time::sleep(time_max) => bail!("timed out after {time_max:?}"),
             _ = interrupted.recv() => bail!("interrupted"),
             _ = terminated.recv() => bail!("terminated"),
         }

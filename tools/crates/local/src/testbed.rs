@@ -65,7 +65,7 @@ impl Testbed {
         let config = folder.join("cluster.toml");
         if config.exists() {
             let running = Cluster::open(binary, folder)?.processes()?;
-            ensure!(running.is_empty(), "another run has a cluster there: {running:?}");
+            ensure!(running.is_empty(), "another run is using the directory: {running:?}");
         }
         scratch::clear(folder)?;
         let mut cluster = Cluster::create(binary, folder, plan)?;
@@ -118,7 +118,7 @@ impl Testbed {
     /// # Errors
     /// The wait timed out.
     pub fn until_healthy(&self) -> Result<Status> {
-        wait::until("all copies of all key sets", HEALTH_TIMEOUT, || {
+        wait::until("full replication of all key sets", HEALTH_TIMEOUT, || {
             let status = self.status()?;
             let in_progress = status.recoveries.iter().filter(|it| it.step != Step::Done).count();
             if status::is_whole(&status) && in_progress == 0 {
@@ -126,7 +126,10 @@ impl Testbed {
             }
             let lacking = status.sets.iter().filter(|it| !(it.open && it.redundant)).count();
             let servers = &status.servers;
-            Err(format!("{lacking} key sets lack, {in_progress} recoveries, servers {servers:?}"))
+            Err(format!(
+                "{lacking} key sets are under-replicated, {in_progress} recoveries, servers \
+                 {servers:?}"
+            ))
         })
     }
 
@@ -141,7 +144,7 @@ impl Testbed {
             match found {
                 Some(recovery) if recovery.step == Step::Done => Ok(recovery.clone()),
                 Some(recovery) => Err(format!("{recovery:?}")),
-                None => Err("it has not begun".to_owned()),
+                None => Err("it has not started".to_owned()),
             }
         })?;
         self.until_healthy()?;
@@ -161,9 +164,13 @@ impl Testbed {
             if is_new { Ok(()) } else { Err(format!("{known:?}")) }
         })?;
         let registered = clock::now();
-        wait::until("all copies of all key sets", timeout, || {
+        wait::until("full replication of all key sets", timeout, || {
             let lacking = self.status()?.sets.iter().filter(|it| !it.redundant).count();
-            if lacking == 0 { Ok(()) } else { Err(format!("{lacking} key sets lack")) }
+            if lacking == 0 {
+                Ok(())
+            } else {
+                Err(format!("{lacking} key sets are under-replicated"))
+            }
         })?;
         Ok(registered..clock::now())
     }
@@ -202,7 +209,11 @@ impl Testbed {
         let pid = i32::try_from(server.process).context("a process number")?;
         let process = Process { role: Role::Server(server.id), pid };
         let running = self.cluster.processes()?.contains(&process);
-        ensure!(running, "the status names process {pid} for server {}: no such one", server.id.0);
+        ensure!(
+            running,
+            "the status names process {pid} for server {}, but it does not exist",
+            server.id.0
+        );
         process.kill(self.cluster.config().path(), KILL_TIMEOUT)
     }
 }

@@ -23,7 +23,7 @@ pub fn until<T>(
             Ok(answer) => return Ok(answer),
             Err(seen) => {
                 if clock::now().since(begun) >= Span::from(timeout) {
-                    bail!("{what}: not in {timeout:?}; last: {seen}");
+                    bail!("timed out after {timeout:?} waiting for {what}; last state: {seen}");
                 }
             }
         }
@@ -52,6 +52,6 @@ mod tests {
     fn a_wait_fails_at_its_deadline() {
         let failed = until::<()>("rain", Duration::from_millis(20), || Err("sun".to_owned()));
         let message = failed.expect_err("it never rains").to_string();
-        assert_eq!(message, "rain: not in 20ms; last: sun");
+        assert_eq!(message, "timed out after 20ms waiting for rain; last state: sun");
     }
 }

@@ -39,75 +39,73 @@ const PEAK: LoadShape = LoadShape { sessions: 50, outstanding: 16 };
 /// The time allowed for startup and preloading.
 const SETUP_TIME: Duration = Duration::from_secs(300);
 
-/// Measures Tandem, Redis, etcd and a bare QUIC echo under the same load, in turn.
+/// Compares Tandem, Redis, etcd and a bare QUIC echo under the same load, in alternating runs.
 ///
-/// Up at the same time: Tandem (a metaserver and three servers, two copies of everything, every
-/// link mutually authenticated QUIC), Redis (a master and a replica, every link mutually
-/// authenticated TLS) and the bare echo (frames of a value's length over Tandem's own QUIC
-/// connections, answered by another process): what the network allows with nothing above it. And
-/// etcd where it is installed: three nodes, mutually authenticated TLS, its gRPC interface, data
-/// on disk and synced, as it always is, while all others here keep it in memory.
+/// Tandem runs a metaserver and three servers with two replicas, over QUIC with mutual TLS. Redis
+/// runs a master and a replica, with mutual TLS. The echo returns value-sized frames from another
+/// process over Tandem's QUIC connections, which shows the limit of the network. If etcd is
+/// installed, it runs three nodes with mutual TLS and gRPC. etcd always syncs to disk; the other
+/// systems keep their data in memory.
 ///
-/// "50x16" is 50 client sessions in one process with 16 operations in flight each. Tandem has two
-/// figures, both of one client: with the sessions sharing one connection to each server, as its
-/// library does in real use, and with a connection to each server of its own for each session.
-/// Redis and etcd get a connection a session.
+/// "50x16" means 50 sessions in one process, each with 16 operations in flight. Tandem has two
+/// results, both for one client: with one shared connection per server, which is the library's
+/// default, and with separate connections per session. Redis and etcd get one connection per
+/// session.
 ///
-/// Throughput is higher with a ratio above 1; a wait is shorter with a ratio below 1.
+/// A ratio above 1 means higher throughput. A ratio below 1 means lower latency.
 ///
-/// `p99_half_load` is an open loop at half of what Redis reached at 50x16: operations begin by the
-/// clock, up to 16 in a row on one session as a batch (for Redis one write, and one WAIT after
-/// it), and each wait counts from when its own operation was due. A system that does not keep up
-/// with this rate is said not to: its waits then grow with the length of the run.
+/// `p99_half_load` is an open loop at half of Redis's throughput at 50x16. Operations start on a
+/// fixed schedule, in batches of up to 16 per session (for Redis, one socket write followed by one
+/// WAIT). Latency is measured from the scheduled start. A system that cannot sustain the rate is
+/// marked, because its latency grows with the length of the run.
 ///
-/// Then, each in a cluster of its own: failover (few kills; `tools/bench failover` does 50 each
-/// way), handover, bulk, and memory, which stores its keys in Tandem and in Redis.
+/// Failover, handover, bulk and memory then run, each on a new cluster. Failover uses few kills;
+/// `tools/bench failover` uses 50 per detection mode. Memory measures both Tandem and Redis.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
-    /// How often everything is measured; figures are medians.
+    /// Number of rounds; results are medians.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
-    /// The length of one measurement.
+    /// Duration of one measurement.
     #[arg(long, default_value = "2s", value_parser = humantime::parse_duration)]
     length: Duration,
-    /// What comes before each and does not count.
+    /// Warm-up time before each measurement.
     #[arg(long, default_value = "500ms", value_parser = humantime::parse_duration)]
     warm_up: Duration,
-    /// Only these rows; all of them unless said, and with --durable those of writes.
+    /// Rows to measure [default: all, or the write rows with --durable].
     #[arg(long, value_delimiter = ',', value_enum)]
     only: Vec<RowKind>,
-    /// The loads of get and put: 50x1, 50x16 and 8x128 unless said, with --durable 1x1, 50x1 and
-    /// 50x16.
+    /// Loads for get and put [default: 50x1, 50x16 and 8x128, or 1x1, 50x1 and 50x16 with
+    /// --durable].
     #[arg(long, value_delimiter = ',')]
     loads: Vec<LoadShape>,
-    /// Compare what is synced to disk before it is acknowledged: Tandem's durable engine, Redis
-    /// with `appendfsync always` on both, and etcd. Tells the disk's syncs a second as well.
+    /// Compare writes that are synced before they are acknowledged: Tandem's durable engine, Redis
+    /// with `appendfsync always` on both nodes, and etcd. Also reports the disk's syncs per second.
     #[arg(long)]
     durable: bool,
-    /// Bytes of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 100)]
     value: usize,
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     keys: u64,
     #[arg(long, default_value_t = KEY_SETS, value_parser = clap::value_parser!(u16).range(1..))]
     key_sets: u16,
-    /// Where the picture (SVG) of the rows beside the peers goes; unless said, beside the folder
-    /// of the processes' files.
+    /// Path of the SVG chart [default: next to the working directory of the cluster].
     #[arg(long)]
     picture: Option<PathBuf>,
-    /// Leave out the figures with connections of each session's own.
+    /// Skip the measurements with separate connections per session.
     #[arg(long)]
     shared_only: bool,
-    /// Leave out etcd although it is installed.
+    /// Skip etcd even if it is installed.
     #[arg(long)]
     no_etcd: bool,
-    /// Servers killed each way for `failover`; `tools/bench failover` takes more time and 50.
+    /// Kills per detection mode for `failover`.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
     kills: u16,
-    /// Servers stopped in order for `handover`.
+    /// Graceful stops for `handover`.
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u16).range(1..))]
     stops: u16,
-    /// Servers copied from scratch for `bulk`.
+    /// Full resyncs for `bulk`.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     copies: u16,
     /// Keys for `memory`, in Tandem and in Redis.
@@ -118,23 +116,23 @@ pub struct Options {
 /// What a row measures.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
 pub enum RowKind {
-    /// Reads a second.
+    /// Reads per second.
     Get,
-    /// Writes a second that both copies have.
+    /// Writes per second, acknowledged by both replicas.
     Put,
-    /// The median wait of a lone read.
+    /// Median read latency without concurrency.
     P50Get,
-    /// The median wait of a lone write.
+    /// Median write latency without concurrency.
     P50Put,
-    /// The wait that 99 % do not exceed at half of the peer's peak, reads and writes.
+    /// p99 latency of reads and writes at half of the peer's peak throughput.
     P99HalfLoad,
-    /// From a server's death to the first write on a key set that it led.
+    /// Time from a server crash to the first write on a key set that it led.
     Failover,
-    /// The pause of a key set whose server stops in order.
+    /// Write pause of a key set during a graceful stop.
     Handover,
-    /// Bytes a second at which a server is copied from scratch.
+    /// Bytes per second of a full resync.
     Bulk,
-    /// Bytes of memory over key and value, a copy.
+    /// Memory overhead per key and replica.
     Memory,
 }
 
@@ -267,7 +265,7 @@ fn with_peers(bench: &BenchContext, options: &Options) -> Result<()> {
     let peer = format!("Redis {version} TLS{synced}");
     let etcd = sut.etcd.as_ref().map(|it| format!("etcd {} TLS gRPC", it.version));
     if etcd.is_none() && !options.no_etcd {
-        eprintln!("etcd is not installed (apt install {}): no figures of it", etcd::PACKAGE);
+        eprintln!("etcd is not installed (apt install {}): skipping it", etcd::PACKAGE);
     }
     let output = bench.output;
     let mut comparison =
@@ -282,8 +280,8 @@ fn with_peers(bench: &BenchContext, options: &Options) -> Result<()> {
     let (failed, false_failovers) = (comparison.failed.get(), sut.false_failovers()?);
     if failed > 0 || false_failovers > 0 {
         eprintln!(
-            "{failed} measurements failed and have no figure; {false_failovers} servers were \
-             taken for dead and replaced: this machine has not enough time for what runs on it"
+            "{failed} measurements failed and have no result; {false_failovers} servers were \
+             falsely declared dead and replaced: this machine is overloaded"
         );
     }
     if bench.output == Output::Text {
@@ -345,7 +343,7 @@ impl Comparison<'_> {
         let run_settings = self.options.run_settings(PEAK.outstanding, None);
         let name = format!("peak of {}", op.name());
         let found = self.measured(&name, &[System::Redis], PEAK, work, run_settings)?;
-        median_of(&found, System::Redis, RunStats::per_second).context("Redis has no figure")
+        median_of(&found, System::Redis, RunStats::per_second).context("Redis has no result")
     }
 
     /// A throughput row.

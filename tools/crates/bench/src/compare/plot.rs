@@ -33,7 +33,7 @@ pub fn draw(rows: &[ComparisonRow]) -> String {
         24.0,
         56.0,
         LABEL,
-        "medians; each panel has a scale of its own; of throughput more is better, of waits less",
+        "medians; each panel has its own scale; higher throughput and lower latency are better",
     );
     let mut y = 80.0;
     for row in rows {
@@ -44,7 +44,7 @@ pub fn draw(rows: &[ComparisonRow]) -> String {
 
 fn panel(page: &mut Page, top: f64, row: &ComparisonRow) -> f64 {
     let caption = if row.op.is_latency() {
-        format!("{} {}: {:.2} of the peer's wait", row.op.name(), row.load, row.ratio())
+        format!("{} {}: {:.2} of the peer's latency", row.op.name(), row.load, row.ratio())
     } else {
         format!("{} {}: {:.2} times the peer", row.op.name(), row.load, row.ratio())
     };

@@ -107,7 +107,7 @@ impl ComparisonRow {
         if behind.is_empty() {
             String::new()
         } else {
-            format!("not kept up with: {}", behind.join(", "))
+            format!("rate not sustained: {}", behind.join(", "))
         }
     }
 
@@ -162,7 +162,7 @@ fn etcd_column(cell: &str) -> String {
 /// Prints the table's header.
 pub fn print_header(peer: &str, etcd: Option<&str>) {
     let peers = etcd.map_or_else(|| peer.to_owned(), |etcd| format!("{peer}, {etcd}"));
-    println!("Tandem beside {peers} and a bare QUIC echo; medians, op/s, waits in us:\n");
+    println!("Tandem compared with {peers} and a bare QUIC echo; medians, op/s, latency in us:\n");
     let last = etcd.map(|_| etcd_column("etcd")).unwrap_or_default();
     println!("{}", columns(["", "", "Tandem", "", "Tandem", "", "", "echo", "echo", "of"]));
     println!(
@@ -185,23 +185,23 @@ pub fn print_header(peer: &str, etcd: Option<&str>) {
 /// Prints what each system guarantees for the measured operations.
 pub fn print_guarantees(peer: &str, etcd: Option<&str>, durable: bool) {
     let (where_to, replica) = if durable {
-        ("on disk", "the master's is on disk, and the replica was sent it")
+        ("on disk", "synced on the master, and sent to the replica")
     } else {
         ("in memory", "the replica has it (in memory)")
     };
     println!(
-        "\nWhat an answer means:\n\
-         Tandem      put: every copy has it ({where_to}), and no acknowledged write is lost when\n\
-         \x20           a server dies. get: linearizable, from the primary under a lease.\n\
-         {peer:<11} set + WAIT 1: {replica}; failover may still lose it, for\n\
-         \x20           nothing keeps a stale master from answering. get: of the master, stale\n\
-         \x20           after a failover that it has not noticed.\n\
-         echo        nothing: bytes come back."
+        "\nWhat an acknowledgement guarantees:\n\
+         Tandem      put: all replicas have it ({where_to}); no acknowledged write is lost when\n\
+         \x20           a server fails. get: linearizable, from the primary under a lease.\n\
+         {peer:<11} set + WAIT 1: {replica}; a failover can still lose it,\n\
+         \x20           because a stale master is not fenced. get: from the master, and stale\n\
+         \x20           after a failover that the master has not noticed.\n\
+         echo        none: the bytes are returned."
     );
     if etcd.is_some() {
         println!(
-            "etcd        put: on the disks of two nodes of three, synced, and never lost after.\n\
-             \x20           get: linearizable, after word from the leader."
+            "etcd        put: synced to disk on two of three nodes, and never lost afterwards.\n\
+             \x20           get: linearizable, confirmed by the leader."
         );
     }
 }
@@ -287,7 +287,7 @@ mod tests {
         let open =
             OpenLoop { rate: 1_000.04, kept_up: true, peer_kept_up: false, limit_kept_up: true };
         let row = ComparisonRow { open: Some(open), ..row(RowKind::P99HalfLoad) };
-        assert!(row.line().ends_with("not kept up with: Redis"), "{}", row.line());
+        assert!(row.line().ends_with("rate not sustained: Redis"), "{}", row.line());
         let json = row.json();
         assert_eq!((&json["rate"], &json["kept_up"]), (&json!(1_000.0), &json!(true)));
         assert_eq!(json["peer_kept_up"], false);

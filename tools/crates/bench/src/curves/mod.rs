@@ -29,28 +29,27 @@ const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
 /// The time allowed for startup and preloading at one point.
 const SETUP_TIME: Duration = Duration::from_secs(60);
 
-/// Measures throughput and memory against keys, value size, key sets, connections, servers and
-/// replicas, one at a time, on this machine: a table, and a picture of curves.
+/// Measures how throughput and memory scale with keys, value size, key sets, connections, servers
+/// and replicas. Varies one parameter at a time, and writes a table and a chart.
 ///
-/// Unless it is on the axis: 100,000 keys, values of 100 bytes, 64 key sets, 50 sessions with 16
-/// operations in flight each that share one client, three servers, two copies. Along the axis of
-/// connections every session has a connection to each server of its own, and one operation in
-/// flight.
+/// The defaults are 100,000 keys, 100-byte values, 64 key sets, three servers, two replicas, and
+/// one client with 50 sessions of 16 operations in flight each. On the connections axis, every
+/// session has its own connection to each server and one operation in flight.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
     /// Only these axes.
     #[arg(long, value_delimiter = ',', value_enum, default_values_t = Axis::ALL)]
     only: Vec<Axis>,
-    /// The most keys along the axis of keys; 10000000 needs about 6 GB.
+    /// Largest key count on the keys axis; 10000000 needs about 6 GB.
     #[arg(long, default_value_t = 1_000_000)]
     keys_max: u64,
-    /// The length of one measurement.
+    /// Duration of one measurement.
     #[arg(long, default_value = "2s", value_parser = humantime::parse_duration)]
     length: Duration,
-    /// What comes before each and does not count.
+    /// Warm-up time before each measurement.
     #[arg(long, default_value = "500ms", value_parser = humantime::parse_duration)]
     warm_up: Duration,
-    /// Where the picture (SVG) goes; unless said, beside the folder of the processes' files.
+    /// Path of the SVG chart [default: next to the working directory of the cluster].
     #[arg(long)]
     picture: Option<PathBuf>,
 }

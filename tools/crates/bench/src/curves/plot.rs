@@ -41,7 +41,7 @@ struct Curve<'a> {
 pub fn draw(curves: &[(&str, Vec<Point>)]) -> String {
     let mut page = Page::default();
     page.text(24.0, 36.0, TITLE, "Throughput and memory as the work grows");
-    page.text(24.0, 56.0, LABEL, "the axis below is logarithmic, the one beside begins at zero");
+    page.text(24.0, 56.0, LABEL, "the x axis is logarithmic; the y axis starts at zero");
     let mut top = TOP;
     for (title, points) in curves {
         let values = |of: fn(&Point) -> f64| points.iter().map(of).collect();

@@ -14,7 +14,7 @@ use crate::harness::sut::{LoadShape, Peers, System, SystemsUnderTest};
 const KEYS: u64 = 100_000;
 const VALUE_BYTES: usize = 100;
 
-/// What both sides do.
+/// The workload of both sides of an A/B comparison.
 #[derive(Clone, Debug, Args)]
 pub struct AbRounds {
     /// Sessions x operations in flight each.
@@ -22,7 +22,7 @@ pub struct AbRounds {
     load: LoadShape,
     #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
-    /// The length of each run. On a machine whose speed drifts, many short rounds are more exact.
+    /// Duration of each run. If the machine's speed drifts, many short rounds are more accurate.
     #[arg(long, default_value = "2s", value_parser = humantime::parse_duration)]
     length: Duration,
 }

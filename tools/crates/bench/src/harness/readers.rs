@@ -110,7 +110,7 @@ fn read(session: &Session, first: usize, state: &ReaderState) -> Result<Samples>
     while !state.over.load(Ordering::Relaxed) {
         std::thread::sleep(Duration::from(due.since(clock::now())));
         let found = block_on(session.get(key(number)))?;
-        ensure!(found.item.is_some(), "a key is not there that was stored");
+        ensure!(found.item.is_some(), "a stored key is missing");
         latencies.push((due, clock::now().since(due)));
         due += INTERVAL;
         number = (number + READERS) % KEYS;

@@ -4,10 +4,10 @@ use clap::Args;
 use tandem_config::KEY_SETS;
 use tandem_local::Plan;
 
-/// How often, and in what cluster.
+/// The number of rounds and the cluster's size.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct SeriesOptions {
-    /// How often it is done; unless said, as often as the figures need to settle.
+    /// Number of rounds [default: enough for stable results].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: Option<u16>,
     #[arg(long, default_value_t = KEY_SETS, value_parser = clap::value_parser!(u16).range(1..))]

@@ -63,7 +63,7 @@ impl std::str::FromStr for LoadShape {
     type Err = String;
 
     fn from_str(text: &str) -> Result<LoadShape, String> {
-        let wrong = || format!("'{text}' is no load such as 50x16 (sessions x in flight each)");
+        let wrong = || format!("'{text}' is not a load such as 50x16 (sessions x in flight each)");
         let (sessions, outstanding) = text.split_once('x').ok_or_else(wrong)?;
         let number = |it: &str| it.parse().ok().filter(|it| (1..=10_000).contains(it));
         match (number(sessions), number(outstanding)) {
@@ -171,7 +171,7 @@ impl SystemsUnderTest {
         let mut command = self.testbed.cluster.client(CLIENT);
         command.args(["--resp", &port.to_string(), "--resp-unordered"]).stderr(Stdio::null());
         bench.children.start(&mut command)?;
-        wait::until("the side-car", STARTUP_TIMEOUT, || {
+        wait::until("the sidecar", STARTUP_TIMEOUT, || {
             TcpStream::connect((Ipv4Addr::LOCALHOST, port)).map_err(|error| error.to_string())
         })?;
         self.sidecar = Some(port);
@@ -345,7 +345,7 @@ impl SystemsUnderTest {
                 found
             }
             System::Sidecar => {
-                let port = self.sidecar.context("the side-car was not started")?;
+                let port = self.sidecar.context("the sidecar was not started")?;
                 let pipelines = connect_sidecar(port, shape.sessions, bytes).await?;
                 throughput::drive(pipelines, of, run_settings).await
             }

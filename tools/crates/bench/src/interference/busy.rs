@@ -28,26 +28,26 @@ const WARM_UP: Duration = Duration::from_secs(1);
 
 const SYSTEMS: [System; 2] = [System::Tandem, System::Etcd];
 
-/// Keeps this machine busy and measures what clients of Tandem and etcd notice, side by side.
+/// Overloads this machine and compares the effect on clients of Tandem and etcd.
 ///
-/// Both keep on disk what they acknowledge, have the default timings, and serve the same open loop
-/// at the same time; each wait counts from when its operation was due. Servers are paused as well,
-/// as a hypervisor or a full disk pauses them. No server fails, so each failover is a mistake:
-/// Tandem's recoveries and etcd's changes of leader are reported.
+/// Both systems are durable, use their default timeouts, and serve the same open loop at the same
+/// time. Latency is measured from each operation's scheduled start. Servers are also paused, as by
+/// a hypervisor or a stalled disk. No server fails, so every Tandem failover and every etcd leader
+/// change is a false positive, and is reported.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
     #[arg(long, default_value = "60m", value_parser = humantime::parse_duration)]
     length: Duration,
-    /// Threads that compute all the time.
+    /// Number of CPU-bound threads.
     #[arg(long, default_value_t = 20)]
     work: u16,
-    /// Pauses of each server and of each node of etcd, spread over the run.
+    /// Pauses per server and per etcd node, spread over the run.
     #[arg(long, default_value_t = 10)]
     pauses: u16,
-    /// How long each pause lasts.
+    /// Duration of each pause.
     #[arg(long, default_value = "300ms", value_parser = humantime::parse_duration)]
     pause: Duration,
-    /// Operations a second of each system, half of them writes.
+    /// Operations per second for each system, half of them writes.
     #[arg(long, default_value_t = 100.0)]
     rate: f64,
     #[arg(long, default_value = "8x1")]
@@ -193,7 +193,7 @@ fn to_result(
     let line = |name: &str, results: &SystemResults, mistakes: String| {
         let failure = results.failures.first().map_or(String::new(), |it| format!(" ({it})"));
         format!(
-            "  {name:<7} {} operations; waits: p50 {:.1} ms, p99 {:.1} ms, longest {:.1} ms; {} \
+            "  {name:<7} {} operations; latency: p50 {:.1} ms, p99 {:.1} ms, longest {:.1} ms; {} \
              slices with a failed operation{failure}; {mistakes}",
             results.found.count(),
             ms(results, 0.5),
@@ -204,13 +204,13 @@ fn to_result(
     };
     let [tandem, etcd] = &results;
     let text = [
-        line("Tandem", tandem, format!("{false_failovers} servers taken for dead")),
-        line("etcd", etcd, format!("{changes} changes of the leader")),
+        line("Tandem", tandem, format!("{false_failovers} false failovers")),
+        line("etcd", etcd, format!("{changes} leader changes")),
     ];
     BenchResult {
         op: "busy",
         load: format!(
-            "{} beside {} busy threads (load {load:.0}), {} pauses of {:?} for each server",
+            "{} with {} busy threads (load {load:.0}), {} pauses of {:?} for each server",
             humantime::format_duration(options.length),
             options.work,
             options.pauses,

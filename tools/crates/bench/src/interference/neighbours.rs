@@ -33,23 +33,22 @@ const PAGES: usize = 256;
 /// Writes in one batch.
 const BATCH_SIZE: u64 = 1_000;
 
-/// Measures how long reads wait while one other client keeps the servers busy.
+/// Measures read latency while a noisy neighbour loads the servers.
 ///
-/// The other client scans small, deleted and large values, backs up, restores, or keeps 256 pages
-/// in flight. As a measure it also keeps one core busy and asks nothing. For each of them what 99 %
-/// of the reads do not exceed is compared with the time just before. No key set may change its
-/// primary meanwhile.
+/// The neighbour scans small, deleted or large values, backs up, restores, or keeps 256 pages in
+/// flight. As a control, it also occupies one core without sending requests. For each case, p99
+/// read latency is compared with the period just before. No key set may change its primary.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
     #[command(flatten)]
     series: SeriesOptions,
-    /// How long each is measured, and the quiet time before.
+    /// Duration of each measurement, and of the baseline before it.
     #[arg(long, default_value = "3s", value_parser = humantime::parse_duration)]
     length: Duration,
     /// Keep the data on disk.
     #[arg(long)]
     durable: bool,
-    /// Only these neighbours; all of them unless said.
+    /// Neighbours to run [default: all].
     #[arg(long, value_delimiter = ',', value_enum)]
     only: Vec<Neighbour>,
 }
@@ -70,7 +69,7 @@ impl Options {
 /// What the other client does.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
 enum Neighbour {
-    /// Asks the cluster nothing: what the others cost beyond this is the cluster's doing.
+    /// The control: uses CPU but sends no requests.
     Computes,
     Small,
     Deleted,
@@ -151,7 +150,7 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
         found.push(NeighbourResult { neighbour, before, during });
     }
     let epochs_after = epochs(&testbed.until_healthy()?);
-    ensure!(epochs_before == epochs_after, "a key set changed its primary or its copies");
+    ensure!(epochs_before == epochs_after, "a key set changed its primary or its replicas");
     testbed.cluster.stop()?;
     to_result(&found, options).print(bench.output);
     Ok(())
@@ -286,13 +285,13 @@ fn to_result(found: &[NeighbourResult], options: &Options) -> BenchResult {
     });
     BenchResult {
         op: "neighbours",
-        load: format!("{PER_SECOND} reads a second beside one other client"),
+        load: format!("{PER_SECOND} reads per second with one competing client"),
         unit: "times",
         tandem: worst,
         peer: None,
         limit: None,
         share_of_limit: None,
         extra: vec![("durable", json!(options.durable)), ("neighbours", rows.collect())],
-        text: format!("  99 % of the reads while it{}", lines.collect::<String>()),
+        text: format!("  p99 read latency while it{}", lines.collect::<String>()),
     }
 }

@@ -48,11 +48,11 @@ const BLOCKED_BYTES: usize = 8 << 20;
 /// A message counts as late after this time.
 const LATE: Span = Span::from_millis(1);
 
-/// Measures the delay of small messages between two servers, with a stream for each key set and
-/// with two shared ones: under 1 % loss, and while one key set has more to send than its window.
+/// Compares the latency of small messages between two servers with one stream per key set and with
+/// two shared streams: under 1 % packet loss, and while one key set is blocked by flow control.
 #[derive(Clone, Debug, Args)]
 pub struct Options {
-    /// How long each of the four runs lasts.
+    /// Duration of each of the four runs.
     #[arg(long, default_value = "5s", value_parser = humantime::parse_duration)]
     length: Duration,
 }
@@ -143,7 +143,7 @@ async fn measure(
         }
     }
     while delays.0.borrow().len() < sent {
-        ensure!(!running.is_finished(), "the link has ended");
+        ensure!(!running.is_finished(), "the connection closed");
         ticks.tick().await;
     }
     Ok(delays.0.take())

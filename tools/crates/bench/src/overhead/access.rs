@@ -23,10 +23,10 @@ const FORBIDDEN_KEYS: usize = 64;
 /// The timeout for new rules to reach all servers.
 const RELOAD_TIMEOUT: Span = Span::from_millis(10_000);
 
-/// Measures gets of a client that has rules among those of many others, and without any rules.
+/// Compares get throughput with access rules for many clients and without rules.
 ///
-/// The rules of one cluster change in turn. The figure is the median of the rounds' ratios. It also
-/// tells how long it takes until every server refuses a client that was revoked.
+/// One cluster alternates between the two configurations. The result is the median ratio of the
+/// rounds. Also reports how long it takes until every server refuses a revoked client.
 #[derive(Clone, Debug, Args)]
 pub struct Options {
     /// Clients that have rules.
@@ -70,7 +70,7 @@ impl AclCluster {
         for number in 0..FORBIDDEN_KEYS {
             while !is_known(number)? {
                 if clock::now().since(begun) > RELOAD_TIMEOUT {
-                    bail!("a server does not know the new rules after {RELOAD_TIMEOUT:?}");
+                    bail!("a server has not loaded the new rules after {RELOAD_TIMEOUT:?}");
                 }
                 sleep(Duration::from_millis(10));
             }

@@ -13,12 +13,12 @@ use tandem_local::{ClusterPaths, Output, Plan};
 use crate::BenchContext;
 use crate::harness::ab::{self, AbRounds};
 
-/// Measures gets and puts on servers of this build and of another one.
+/// Compares gets and puts on servers of this build and of another build.
 ///
-/// Build both with the same profile. The figure is the median of the rounds' ratios.
+/// Build both with the same profile. The result is the median ratio of the rounds.
 #[derive(Clone, Debug, Args)]
 pub struct Options {
-    /// The other `tandem`.
+    /// Path of the other `tandem` binary.
     program: PathBuf,
     #[arg(long, default_value_t = KEY_SETS, value_parser = clap::value_parser!(u16).range(1..))]
     key_sets: u16,

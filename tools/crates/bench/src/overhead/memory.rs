@@ -16,16 +16,16 @@ use crate::harness::sut::{self, Peers, SystemsUnderTest};
 /// Idle time before memory is measured, in which the load's buffers are freed.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 
-/// Measures the memory of a key over its own and its value's bytes, a copy, beside Redis.
+/// Compares the memory overhead per key and replica with Redis.
 ///
-/// All processes that hold copies are counted: Tandem's servers and Redis's master and replica.
-/// The figure is what their resident memory grows by from empty to full, divided by the copies
-/// of all keys, less the bytes of a key and its value.
+/// Counts Tandem's servers, and Redis's master and replica. The result is the growth of their
+/// resident memory from empty to full, divided by keys times replicas, minus the size of a key and
+/// its value.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     keys: u64,
-    /// Bytes of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 100)]
     value: usize,
     #[arg(long, default_value_t = KEY_SETS, value_parser = clap::value_parser!(u16).range(1..))]
@@ -68,7 +68,7 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
     };
     let (tandem, peer) = (overhead(0, replicas), overhead(1, 2));
     let load = format!(
-        "{} keys of {KEY_BYTES} bytes, values of {}, {replicas} copies",
+        "{} keys of {KEY_BYTES} bytes, values of {}, {replicas} replicas",
         options.keys, options.value
     );
     let version = redis.version.clone();
@@ -82,8 +82,8 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
         share_of_limit: None,
         extra: vec![("resident_empty_bytes", json!(empty)), ("resident_full_bytes", json!(full))],
         text: format!(
-            "  over key and value, a copy: Tandem {tandem:.1} bytes, Redis {version} {peer:.1} \
-             bytes\n  resident memory of all copies: Tandem {} MiB, Redis {} MiB",
+            "  overhead per key and replica: Tandem {tandem:.1} bytes, Redis {version} {peer:.1} \
+             bytes\n  resident memory of all replicas: Tandem {} MiB, Redis {} MiB",
             full[0] >> 20,
             full[1] >> 20
         ),

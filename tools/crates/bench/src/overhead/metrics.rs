@@ -15,9 +15,9 @@ use tandem_local::{Output, Plan, ports};
 use crate::BenchContext;
 use crate::harness::ab::{self, AbRounds};
 
-/// Measures gets and puts while Prometheus's requests come every second, and without them.
+/// Compares gets and puts with a Prometheus scrape every second and without scraping.
 ///
-/// The two take turns on one cluster. The figure is the median of the rounds' ratios.
+/// The runs alternate on one cluster. The result is the median ratio of the rounds.
 #[derive(Clone, Debug, Args)]
 pub struct Options {
     #[command(flatten)]
@@ -41,7 +41,7 @@ fn scrape(port: u16) -> Result<()> {
     )?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
-    ensure!(text.contains("# EOF"), "port {port} does not tell metrics: {text}");
+    ensure!(text.contains("# EOF"), "port {port} does not serve metrics: {text}");
     Ok(())
 }
 
@@ -77,7 +77,7 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
         };
         let ratio = options.rounds.ratio(with, once)?;
         match bench.output {
-            Output::Text => println!("{name}: {ratio} of the throughput while no metrics are read"),
+            Output::Text => println!("{name}: {ratio} of the throughput without scraping"),
             Output::Json => println!("{}", json!({ "op": name, "ratio": ratio })),
         }
     }

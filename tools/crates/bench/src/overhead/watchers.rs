@@ -18,11 +18,10 @@ use crate::harness::ab::{self, AbRounds};
 /// The timeout for all watches to start.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Measures puts on a cluster that many clients watch, and on one without watches.
+/// Compares puts on a cluster with many watches and on a cluster without watches.
 ///
-/// Each watch follows keys of its own, which the measured puts do not touch: the figure is what
-/// those pay who are not watched. The two clusters take turns. The figure is the median of the
-/// rounds' ratios.
+/// The measured puts touch no watched key, so the result is the overhead for unwatched writes. Runs
+/// alternate between the clusters. The result is the median ratio of the rounds.
 #[derive(Clone, Debug, Args)]
 pub struct Options {
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u16).range(1..))]
@@ -88,7 +87,7 @@ async fn keep_watching(
             loop {
                 match watch.next().await {
                     Ok(WatchEvent::Changed { .. }) => drop(delivered.send(number)),
-                    Ok(event) => return anyhow!("a watch was told {event:?}"),
+                    Ok(event) => return anyhow!("a watch delivered {event:?}"),
                     Err(error) => return anyhow!("a watch ended: {error}"),
                 }
             }
@@ -111,7 +110,7 @@ async fn keep_watching(
     if let Ok(begun) = timeout(START_TIMEOUT, begin).await {
         begun?;
     } else {
-        bail!("{} of {count} watches did not begin in {START_TIMEOUT:?}", missing.len());
+        bail!("{} of {count} watches did not start within {START_TIMEOUT:?}", missing.len());
     }
     let _ = ready.send(());
     tokio::select! {

@@ -34,21 +34,20 @@ const BASELINE: Duration = Duration::from_secs(2);
 /// How long raw QUIC is measured in each round.
 const BARE: Duration = Duration::from_secs(2);
 
-/// Measures how fast a lost server's copies are made again, beside bare QUIC.
+/// Measures the speed of a full resync, compared with bare QUIC.
 ///
-/// Each round a server is killed (kill -9) and, once the others serve its key sets, started
-/// again, empty: all that it held is copied to it. The figure is the bytes of those values over
-/// the time from its registration until no key set misses a copy. Readers read small values all
-/// the while; what 99 % of reads do not exceed is compared with the seconds before. The limit is
-/// one stream of Tandem's own QUIC connections that carries 64 KiB pieces to another process.
+/// Each round kills a server (kill -9), waits for the failover, and restarts the server without
+/// data. The result is the size of its values divided by the time from its registration to full
+/// replication. Clients read small values throughout, and their p99 latency is compared with the
+/// seconds before. The reference is one QUIC stream that sends 64 KiB chunks to another process.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
     #[command(flatten)]
     series: SeriesOptions,
-    /// MiB of values in all.
+    /// Total size of the values in MiB.
     #[arg(long, default_value_t = 512, value_parser = clap::value_parser!(u64).range(1..))]
     mib: u64,
-    /// Bytes of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 65_536, value_parser = clap::value_parser!(u32).range(1..))]
     value: u32,
 }
@@ -210,8 +209,8 @@ fn to_result(rounds: &[BulkRound], options: &Options) -> BenchResult {
     BenchResult {
         op: "bulk",
         load: format!(
-            "{} servers copied again, {copied} MiB in values of {}, \
-             beside {PER_SECOND} reads a second",
+            "{} servers resynced, {copied} MiB in values of {}, during {PER_SECOND} reads per \
+             second",
             rounds.len(),
             options.value
         ),
@@ -226,8 +225,8 @@ fn to_result(rounds: &[BulkRound], options: &Options) -> BenchResult {
             ("p99_get_times", json!(times)),
         ],
         text: format!(
-            "  copied at {tandem:.0} MB/s, {:.0} % of the {limit:.0} MB/s of bare QUIC\n  \
-             99 % of reads within {during:.0} us, {times:.2} times the {before:.0} us before",
+            "  copied at {tandem:.0} MB/s, {:.0} % of the {limit:.0} MB/s of bare QUIC\n  p99 \
+             read latency {during:.0} us, {times:.2} times the {before:.0} us before",
             tandem / limit * 100.0
         ),
     }

@@ -21,18 +21,18 @@ const KILLS: u16 = 50;
 /// servers that crash soon after they start.
 const KILL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Kills servers under load (kill -9) and measures what clients notice, with the default settings.
+/// Kills servers under load (kill -9) and measures failover time with the default settings.
 ///
-/// Each round waits until nothing is missing, kills another server, and measures from that
-/// moment to the first acknowledged write on key sets that lost their primary, and to an
-/// acknowledged write on all of those probed. This is done twice over: where the metaserver
-/// started the servers, so that the kernel tells it of a death, and where only silence does.
-/// Every read of the load is judged: a lost write or a stale read ends the run.
+/// Each round waits for full replication and kills another server. It measures the time to the
+/// first acknowledged write on a key set that lost its primary, and to a write on all probed key
+/// sets. There are two detection modes: the metaserver spawned the servers and the kernel reports
+/// their exit, or heartbeats time out. Every read is checked: a lost write or a stale read fails
+/// the run.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
     #[command(flatten)]
     series: SeriesOptions,
-    /// Clients of the load, each with a writer and a reader.
+    /// Load clients, each with a writer and a reader.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..))]
     clients: u16,
 }

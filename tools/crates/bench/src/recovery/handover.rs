@@ -24,19 +24,18 @@ const ROUNDS: u16 = 10;
 /// How long the baseline latency is measured before SIGTERM.
 const BASELINE: Duration = Duration::from_secs(1);
 
-/// Stops servers in order and measures how long each key set's writes pause.
+/// Stops servers gracefully and measures the write pause of each key set.
 ///
-/// Each round, writers write to key sets of one server, one write after the other. The server is
-/// then told to stop (SIGTERM): it hands the role of primary over, set by set. A key set's pause
-/// is the whole wait of the write that met the change: the last one answered in an epoch or the
-/// first one in the next, whichever waited longer. Nothing is taken off it. Beside it stands each
-/// writer's longest wait until the server is gone, whatever it waited for, and in the second
-/// before: where all processors are busy any operation may wait long for its turn.
+/// In each round, writers write sequentially to the key sets of one server. The server then gets
+/// SIGTERM and hands over its primaries one at a time. A key set's pause is the full latency of the
+/// last write in the old epoch or the first write in the new epoch, whichever is longer. Each
+/// writer's maximum latency during the stop and in the second before is also reported, because on a
+/// saturated machine any operation can be slow.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
     #[command(flatten)]
     series: SeriesOptions,
-    /// Key sets of the leaving server that are written to, each by a writer of its own.
+    /// Key sets of the stopping server to write to, with one writer each.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..))]
     writers: u16,
 }
@@ -90,7 +89,7 @@ fn to_result(options: &Options, latencies: &[WriterLatencies]) -> BenchResult {
         |(median, worst): (f64, f64)| format!("median {median:.2} ms, worst {worst:.2} ms");
     BenchResult {
         op: "handover",
-        load: format!("{rounds} servers stopped in order, {writers} writers"),
+        load: format!("{rounds} servers stopped gracefully, {writers} writers"),
         unit: "ms",
         tandem: pause.0,
         peer: None,

@@ -27,25 +27,24 @@ const REJOIN_TIMEOUT: Duration = Duration::from_secs(300);
 /// The batch size of the writes during the downtime.
 const BATCH_SIZE: u64 = 100;
 
-/// Measures what a server that was away is sent, of what it missed, and its restart.
+/// Measures the restart and incremental resync of a server that missed writes.
 ///
-/// A durable cluster is filled; a server is killed (kill -9), misses writes for a while, and is
-/// started again. Told are the time from its start to its registration, by which its log was
-/// read, the time until no key set misses a copy, and the keys and bytes that were copied to it,
-/// beside those that were written to its key sets while it was away.
+/// Fills a durable cluster, kills a server (kill -9), keeps writing, and restarts the server.
+/// Reports the time to its registration, which includes log replay, and the time to full
+/// replication. Also compares the keys and bytes that it was sent with those that it missed.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     keys: u64,
-    /// Bytes of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 100)]
     value: usize,
     #[arg(long, default_value_t = KEY_SETS, value_parser = clap::value_parser!(u16).range(1..))]
     key_sets: u16,
-    /// How long the server is away.
+    /// Downtime of the server.
     #[arg(long, default_value = "10s", value_parser = humantime::parse_duration)]
     away: Duration,
-    /// Writes a second meanwhile.
+    /// Writes per second during the downtime.
     #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..))]
     writes: u64,
 }
@@ -169,7 +168,7 @@ fn to_result(
     BenchResult {
         op: "rejoin",
         load: format!(
-            "{} keys, {} MB a copy of all, away for {}",
+            "{} keys, {} MB per replica, down for {}",
             options.keys,
             held / 1_000_000,
             humantime::format_duration(options.away)
@@ -189,7 +188,7 @@ fn to_result(
         ],
         text: format!(
             "  missed {} keys, {} KB; sent {} keys, {} KB: {times:.2} times\n  registered \
-             {restart:.2} s after its start, all copies whole after {recovery_time:.2} s",
+             {restart:.2} s after its start, fully replicated after {recovery_time:.2} s",
             missed.keys,
             missed.bytes / 1_000,
             copied.keys,

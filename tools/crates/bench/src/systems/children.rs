@@ -37,7 +37,7 @@ impl Children {
         let mut child = command.spawn().with_context(|| format!("starting {program}"))?;
         let output = child.stdout.take();
         self.lock().push(child);
-        output.context("a process without an output")
+        output.context("the process has no stdout")
     }
 
     /// Checks that process `pid` is still running.
@@ -48,9 +48,9 @@ impl Children {
         let mut children = self.lock();
         let child = children.iter_mut().find(|it| it.id() == pid);
         let child = child.context("it was never started")?;
-        match child.try_wait().context("looking after a process")? {
+        match child.try_wait().context("checking a process")? {
             None => Ok(()),
-            Some(status) => Err(anyhow!("the process ended by itself: {status}")),
+            Some(status) => Err(anyhow!("the process exited unexpectedly: {status}")),
         }
     }
 
@@ -61,7 +61,7 @@ impl Children {
     pub fn stop(&self) -> Result<()> {
         for mut child in self.lock().drain(..) {
             // A child that has already exited only has to be reaped.
-            if child.try_wait().context("looking after a process")?.is_none() {
+            if child.try_wait().context("checking a process")?.is_none() {
                 child.kill().with_context(|| format!("killing process {}", child.id()))?;
                 child.wait().with_context(|| format!("waiting for process {}", child.id()))?;
             }

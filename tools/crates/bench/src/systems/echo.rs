@@ -66,13 +66,14 @@ impl Echo {
     }
 
     fn start_as(children: &Children, config: &ClusterConfig, how: &[&str]) -> Result<Echo> {
-        let program = std::env::current_exe().context("finding this program")?;
+        let program = std::env::current_exe().context("locating this executable")?;
         let mut command = Command::new(program);
         command.arg("echo").arg(config.path()).args(how);
         let output = children.start_piped(&mut command)?;
         let mut line = String::new();
-        BufReader::new(output).read_line(&mut line).context("hearing from the echo")?;
-        let address = line.trim().parse().with_context(|| format!("the echo says {line:?}"))?;
+        BufReader::new(output).read_line(&mut line).context("reading from the echo server")?;
+        let address =
+            line.trim().parse().with_context(|| format!("the echo server printed {line:?}"))?;
         Ok(Echo { address, config: config.clone() })
     }
 
@@ -172,8 +173,8 @@ pub fn serve(config: &Path, sink: bool) -> Result<()> {
         let options = EndpointOptions { handshakes_max: 1_024, ..EndpointOptions::default() };
         let endpoint = Endpoint::bind(local, credentials, options)?;
         let mut output = std::io::stdout();
-        writeln!(output, "{}", endpoint.address()?).context("saying the address")?;
-        output.flush().context("saying the address")?;
+        writeln!(output, "{}", endpoint.address()?).context("printing the address")?;
+        output.flush().context("printing the address")?;
         tokio::select! {
             () = endpoint.serve(Rc::new(AcceptAll { sink })) => Ok(()),
             _ = input_ended => Ok(()),

@@ -28,7 +28,7 @@ pub struct MalformedMessage(&'static str);
 
 impl fmt::Display for MalformedMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "what came is no message of etcd: {}", self.0)
+        write!(f, "malformed etcd message: {}", self.0)
     }
 }
 
@@ -87,7 +87,7 @@ pub fn value_bytes(answer: &[u8]) -> Result<Option<usize>, MalformedMessage> {
 
 /// The content of the first field with this number.
 fn content_of(mut message: &[u8], wanted: u64) -> Result<Option<&[u8]>, MalformedMessage> {
-    const CUT: MalformedMessage = MalformedMessage("a field is cut off");
+    const CUT: MalformedMessage = MalformedMessage("a field is truncated");
     while !message.is_empty() {
         let tag = take_varint(&mut message)?;
         let length = match tag & 7 {
@@ -112,14 +112,14 @@ fn content_of(mut message: &[u8], wanted: u64) -> Result<Option<&[u8]>, Malforme
 fn take_varint(from: &mut &[u8]) -> Result<u64, MalformedMessage> {
     let mut value = 0;
     for index in 0..10 {
-        let (&byte, rest) = from.split_first().ok_or(MalformedMessage("a number is cut off"))?;
+        let (&byte, rest) = from.split_first().ok_or(MalformedMessage("a number is truncated"))?;
         *from = rest;
         value |= u64::from(byte & 0x7f) << (7 * index);
         if byte < 0x80 {
             return Ok(value);
         }
     }
-    Err(MalformedMessage("a number without an end"))
+    Err(MalformedMessage("an unterminated varint"))
 }
 
 #[cfg(test)]
@@ -164,9 +164,9 @@ mod tests {
         assert_eq!(value_bytes(&framed(b"\x0a\x03\x18\xac\x02")), Ok(None));
         let complete = answer(b"value");
         for end in 0..complete.len() {
-            value_bytes(&complete[..end]).expect_err("it is cut off");
+            value_bytes(&complete[..end]).expect_err("it is truncated");
         }
-        value_bytes(&framed(b"\x12\x7fshort")).expect_err("a field is cut off");
+        value_bytes(&framed(b"\x12\x7fshort")).expect_err("a field is truncated");
         value_bytes(&framed(&[0x80; 12])).expect_err("a number never ends");
     }
 }

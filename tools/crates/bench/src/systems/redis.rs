@@ -122,7 +122,7 @@ impl Redis {
                 ensure!(stream.read_buf(&mut bytes).await? > 0, "it closed the connection");
             }
         }
-        ensure!(replies[1] == Reply::Integer(1), "the replica is not there: {replies:?}");
+        ensure!(replies[1] == Reply::Integer(1), "the replica is not connected: {replies:?}");
         Ok(())
     }
 
@@ -163,7 +163,7 @@ pub async fn connect_sidecar(
     let mut pipelines = Vec::with_capacity(count);
     for _ in 0..count {
         let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await;
-        let stream = stream.context("dialling the side-car")?;
+        let stream = stream.context("dialling the sidecar")?;
         stream.set_nodelay(true).context("setting a socket")?;
         pipelines.push(RedisPipeline::new(stream, value_bytes, false));
     }
@@ -317,7 +317,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RedisPipeline<S> {
         while let Some((reply, length)) = resp::parse(&self.received)? {
             self.received.advance(length);
             let pending = self.pending.pop_front();
-            match (pending.context("Redis replied to nothing")?, reply) {
+            match (pending.context("Redis sent an unsolicited reply")?, reply) {
                 (PendingCommand::Get(ticket), Reply::Bulk { bytes })
                     if bytes == self.value_bytes =>
                 {

@@ -27,7 +27,7 @@ pub struct MalformedReply(String);
 
 impl fmt::Display for MalformedReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "what came is no reply of Redis: {}", self.0)
+        write!(f, "malformed Redis reply: {}", self.0)
     }
 }
 
@@ -67,7 +67,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Reply, usize)>, MalformedReply> {
     let Some((&kind, rest)) = bytes.split_first() else { return Ok(None) };
     let Some(end) = rest.iter().position(|&it| it == b'\r') else {
         if rest.len() > LINE_BYTES_MAX {
-            return Err(MalformedReply("a line without an end".to_owned()));
+            return Err(MalformedReply("an unterminated line".to_owned()));
         }
         return Ok(None);
     };
@@ -97,13 +97,13 @@ fn bulk(
     }
     let length = usize::try_from(length).ok().filter(|&it| it <= BULK_BYTES_MAX);
     let length =
-        length.ok_or_else(|| MalformedReply("a bulk string of absurd length".to_owned()))?;
+        length.ok_or_else(|| MalformedReply("a bulk string of invalid length".to_owned()))?;
     let all = header + length + 2;
     if bytes.len() < all {
         return Ok(None);
     }
     if &bytes[all - 2..all] != b"\r\n" {
-        return Err(MalformedReply("a bulk string without its end".to_owned()));
+        return Err(MalformedReply("an unterminated bulk string".to_owned()));
     }
     Ok(Some((Reply::Bulk { bytes: length }, all)))
 }
@@ -114,7 +114,7 @@ fn to_text(line: &[u8]) -> String {
 
 fn integer(line: &[u8]) -> Result<i64, MalformedReply> {
     let text = std::str::from_utf8(line).ok().and_then(|it| it.parse().ok());
-    text.ok_or_else(|| MalformedReply(format!("{:?} is no number", to_text(line))))
+    text.ok_or_else(|| MalformedReply(format!("{:?} is not a number", to_text(line))))
 }
 
 #[cfg(test)]

@@ -206,7 +206,8 @@ impl AuditReport {
                 self.watch_events, self.transactions, self.largest_value_bytes, self.watch_restarts
             ),
             format!(
-                "archive: {} gaps, {} restarts of the archiver; {} of {} moments restored exactly",
+                "archive: {} gaps, {} restarts of the archiver; {} of {} points in time restored \
+                 exactly",
                 self.archive_gaps, self.archiver_restarts, self.restores_exact, self.restores
             ),
         ]

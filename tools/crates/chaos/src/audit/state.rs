@@ -42,7 +42,7 @@ pub fn check(log: &CommitLog, state: &Snapshot, time: Time) -> Vec<String> {
     }
     let failure = |(set, (log, keys)): (usize, (&SetLog, Vec<&Text>))| {
         let difference = Comparison { log, state, time }.difference(&keys)?;
-        Some(format!("key set {set} matches no revision of that moment: {difference}"))
+        Some(format!("key set {set} matches no revision at that point in time: {difference}"))
     };
     log.sets.iter().zip(keys).enumerate().filter_map(failure).collect()
 }

@@ -132,7 +132,7 @@ impl Drop for Disks {
     fn drop(&mut self) {
         for image in &self.images {
             if let Err(error) = image.unmount() {
-                eprintln!("the kernel unmounts it when this run has ended: {error:#}");
+                eprintln!("the kernel unmounts it when this run exits: {error:#}");
             }
         }
     }

@@ -58,7 +58,7 @@ impl CounterHistory {
         self.old += u64::from(count < self.at(sent));
         match self.at(sent - AGE_MAX) {
             due if count < due => {
-                Err(format!("a read is older than it allows: {count}, not {due}"))
+                Err(format!("a read exceeded its staleness bound: {count}, not {due}"))
             }
             _ if count < seen => Err(format!("a session has read {count} after {seen}")),
             _ => Ok(()),

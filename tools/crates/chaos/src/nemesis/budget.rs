@@ -40,7 +40,10 @@ pub fn is_healthy(status: &Status) -> Result<(), String> {
     if status::is_whole(status) && in_progress == 0 && absent.is_empty() {
         return Ok(());
     }
-    Err(format!("{lacking} key sets lack, {in_progress} recoveries under way, absent: {absent:?}"))
+    Err(format!(
+        "{lacking} key sets are under-replicated, {in_progress} recoveries in progress, absent: \
+         {absent:?}"
+    ))
 }
 
 /// Checks that all of `victims` may be killed now. `status` must be current.
@@ -57,13 +60,13 @@ pub fn may_kill(
     let dies = |it: ServerId| victims.iter().any(|&victim| u16::from(victim) == it.0);
     for set in &status.sets {
         let Some(configuration) = &set.configuration else {
-            return Err(format!("key set {} has no copies", set.set));
+            return Err(format!("key set {} has no replicas", set.set));
         };
         if !configuration.members().any(|it| dies(it.server)) {
             continue;
         }
         let others = configuration.members().map(|it| it.server).filter(|&it| !dies(it));
-        let mut reason = "nobody else has it".to_owned();
+        let mut reason = "no other server has a replica".to_owned();
         let mut stable = false;
         for other in others {
             match is_stable(Node::server(other), configuration, faults, now) {

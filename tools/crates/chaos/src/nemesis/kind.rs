@@ -7,43 +7,43 @@ use clap::ValueEnum;
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, ValueEnum)]
 pub enum FaultKind {
-    /// A link between two nodes cut, one way or both.
+    /// Partition two nodes, in one or both directions.
     Cut,
-    /// A link that comes and goes.
+    /// Repeatedly cut and restore a link.
     Flap,
-    /// A node cut off from all others.
+    /// Partition a node from all others.
     Isolate,
-    /// 1 to 30 % of the packets of a node, or of all nodes, lost.
+    /// Drop 1 to 30 % of the packets of one node or of all nodes.
     Loss,
-    /// Packets late, each by its own measure, so that they overtake each other.
+    /// Delay packets with jitter, which reorders them.
     Delay,
-    /// Packets that arrive twice.
+    /// Duplicate packets.
     Duplicate,
-    /// Packets with wrong bytes, which QUIC must discard.
+    /// Corrupt packets, which QUIC must discard.
     Corrupt,
-    /// A slow line that drops what it cannot carry.
+    /// Limit a link's bandwidth, and drop the excess.
     Rate,
-    /// `kill -9` of a server, which comes back at once or a little later, with its disk or without.
+    /// `kill -9` a server, and restart it immediately or after a delay, with or without its disk.
     Kill,
-    /// SIGSTOP of a server beyond lease and grace, and SIGCONT.
+    /// SIGSTOP a server for longer than its lease and grace period, then SIGCONT.
     Pause,
-    /// `kill -9` of the metaserver, which comes back a little later.
+    /// `kill -9` the metaserver, and restart it after a delay.
     KillMeta,
-    /// SIGSTOP of the metaserver, and SIGCONT.
+    /// SIGSTOP the metaserver, then SIGCONT.
     PauseMeta,
-    /// SIGTERM of every server, one after the other.
+    /// Rolling restart of all servers with SIGTERM.
     Restart,
-    /// A server emptied by an administrator, and given its share again.
+    /// Drain a server, then refill it.
     Drain,
-    /// A server forbidden by an administrator, which joins again with or without copies left.
+    /// Forbid a server, then let it rejoin with or without its replicas.
     Join,
-    /// One more copy of each key set, for a while.
+    /// Temporarily add one replica to each key set.
     Copies,
-    /// All primaries moved to one server, and a rebalancing.
+    /// Move all primaries to one server, then rebalance.
     Rebalance,
-    /// A killed server, a paused one, a dead metaserver and a bad network, all at once.
+    /// Kill a server, pause another, kill the metaserver and degrade the network, all at once.
     Storm,
-    /// The power of all disks cut, and every process gone with it, again and again. Goes alone.
+    /// Repeatedly cut the power of all disks and processes. Cannot be combined with other faults.
     Power,
 }
 

@@ -149,7 +149,7 @@ impl Nemesis {
 
     /// Waits until the budget allows killing `victims`.
     fn wait_until_killable(&self, victims: &[u8]) -> Result<()> {
-        wait::until("a whole cluster, undisturbed", HEALTH_TIMEOUT, || {
+        wait::until("a healthy cluster without faults", HEALTH_TIMEOUT, || {
             let status = self.observer.status()?;
             budget::may_kill(victims, &status, &self.timeline.records(), clock::now())
         })
@@ -311,7 +311,7 @@ fn role(node: Node) -> Result<Role> {
         Node::Meta => Ok(Role::Meta),
         Node::Server(number) => Ok(Role::Server(ServerId(u16::from(number)))),
         Node::Client(_) | Node::Sidecar(_) | Node::Contender(_) | Node::Observer => {
-            bail!("{node} is no process of the cluster")
+            bail!("{node} is not a process of the cluster")
         }
     }
 }

@@ -238,7 +238,7 @@ impl Schedule {
             FaultKind::Rate => {
                 let kib = self.rng.between(24, 400);
                 impairment.bytes_per_s = Some(kib << 10);
-                write!(text, ": {kib} KiB a second")
+                write!(text, ": {kib} KiB per second")
             }
             _ => {
                 impairment.loss_ppm = self.percent(1, 30);

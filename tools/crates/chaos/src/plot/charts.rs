@@ -60,7 +60,7 @@ impl Plot<'_> {
     }
 
     pub(super) fn operations(&mut self) {
-        let note = "done a second: writes below, reads on top; under the line what failed";
+        let note = "operations per second: writes below, reads on top, failures under the axis";
         let rect = self.panel("Operations", note, 150.0);
         let buckets = self.buckets();
         let most = buckets.iter().map(|it| it.reads + it.writes).fold(1.0, f64::max);
@@ -87,7 +87,7 @@ impl Plot<'_> {
             let (width, extent) = (3.0, 34.0);
             let first = Rect { x: x - 1.5, y: zero + 2.0, width, height: failed * extent };
             let second = Rect { y: first.y + first.height, height: unknown * extent, ..first };
-            self.page.rect(first, FAILED, 1.0, 0.0, "surely not done");
+            self.page.rect(first, FAILED, 1.0, 0.0, "failed");
             self.page.rect(second, UNKNOWN, 1.0, 0.0, "outcome unknown");
         }
         self.page.line((LEFT, zero), (RIGHT, zero), SOFT, "");
@@ -99,12 +99,12 @@ impl Plot<'_> {
         }
         self.page.text(LEFT - 8.0, rect.y + 14.0, SMALL.end(), &format!("{most:.0} /s"));
         self.page.text(LEFT - 8.0, zero + 4.0, SMALL.end(), "0");
-        self.page.text(LEFT - 8.0, zero + 20.0, Font::new(10.0, FAILED).end(), "surely not done");
+        self.page.text(LEFT - 8.0, zero + 20.0, Font::new(10.0, FAILED).end(), "failed");
         self.page.text(LEFT - 8.0, zero + 33.0, Font::new(10.0, UNKNOWN).end(), "unknown");
     }
 
     pub(super) fn latency(&mut self) {
-        let note = "of operations that were done, by the time of the answer; logarithmic";
+        let note = "of successful operations, by completion time; log scale";
         let rect = self.panel("Latency", note, 120.0);
         let buckets = self.buckets();
         // From 1 ms to 10 s.
@@ -142,7 +142,7 @@ impl Plot<'_> {
         let mut rows: Vec<_> =
             longest.iter().map(|(cause, it)| (*cause, it.length(), it.set, it.begin)).collect();
         rows.sort_by_key(|it| std::cmp::Reverse(it.1));
-        let title = "The longest time that a key set took no write, by what it goes back to";
+        let title = "Longest write unavailability of a key set, by cause";
         self.page.text(LEFT, self.y + 14.0, HEAD, title);
         self.y += 26.0;
         let extent = RIGHT - LEFT - 330.0;

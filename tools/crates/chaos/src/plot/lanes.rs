@@ -25,7 +25,7 @@ impl Plot<'_> {
     pub(super) fn faults(&mut self) {
         let kinds: BTreeSet<FaultKind> = self.trace.faults.iter().map(|it| it.kind).collect();
         let height = ROW * kinds.len().max(1) as f64 + 6.0;
-        let note = "what was done to the cluster; the dark edge marks what struck in a storm";
+        let note = "injected faults; a dark edge marks the faults of a storm";
         let rect = self.panel("Faults", note, height);
         for (row, &kind) in kinds.iter().enumerate() {
             let y = rect.y + 3.0 + ROW * row as f64;
@@ -51,7 +51,8 @@ impl Plot<'_> {
     pub(super) fn key_sets(&mut self) {
         let sets = self.trace.statuses.iter().map(|it| it.sets.len()).max().unwrap_or(0);
         let row = (200.0 / sets.max(1) as f64).clamp(4.0, 14.0);
-        let note = "dark where a key set took no write: from 0.1 s (pale) to 2 s and longer (dark)";
+        let note =
+            "dark where a key set accepted no writes: from 0.1 s (pale) to 2 s and longer (dark)";
         let rect = self.panel("Key sets", note, row * sets as f64 + 6.0);
         for outage in &self.analysis.outages {
             let (x, end) = (self.x(outage.begin), self.x(outage.end));

@@ -109,7 +109,7 @@ impl Plot<'_> {
     fn header(&mut self, summary: &RunSummary) {
         self.page.text(40.0, 48.0, TITLE, "Tandem under chaos");
         let (colour, caption) = if summary.passed() {
-            (GOOD, "linearizable, nothing lost, all holds that must".to_owned())
+            (GOOD, "linearizable, nothing lost, all checks passed".to_owned())
         } else {
             let first = summary.broken.first().map_or("", String::as_str);
             (BAD, format!("BROKEN: {}", first.lines().next().unwrap_or_default()))
@@ -140,7 +140,7 @@ impl Plot<'_> {
         vec![
             (grouped(self.trace.history.operations.len() as u64), "operations judged"),
             (format!("{:.0} /s", self.analysis.baseline_per_s), "done undisturbed"),
-            (format!("{:.0} /s", self.analysis.chaos_per_s), "done under chaos"),
+            (format!("{:.0} /s", self.analysis.chaos_per_s), "completed under faults"),
             (grouped(unknown.count() as u64), "of unknown outcome"),
             (grouped(self.trace.faults.len() as u64), "faults"),
             (grouped(self.trace.recoveries.len() as u64), "recoveries of servers"),

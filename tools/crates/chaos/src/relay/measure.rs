@@ -40,7 +40,7 @@ pub fn measure() -> Result<()> {
         back.join().ok().context("the echo panicked")??;
         trips.sort_unstable();
         let us = |part: usize| trips[ROUNDS * part / 100].0 / 1_000;
-        println!("{text}: median {} us, p99 {} us there and back", us(50), us(99));
+        println!("{text}: median {} us, p99 {} us round trip", us(50), us(99));
     }
     Ok(())
 }

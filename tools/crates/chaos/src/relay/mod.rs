@@ -77,7 +77,7 @@ pub fn start(network: NetworkFaults, listening: Vec<SocketAddr>, seed: u64) -> R
             }
         });
     })?;
-    started.recv().context("the relay ended at once")?
+    started.recv().context("the relay exited immediately")?
 }
 
 struct Relay {

@@ -96,7 +96,9 @@ fn bytes(kind: AttackKind, target: &AttackTarget) -> Result<BytesMut> {
         | AttackKind::Expired
         | AttackKind::ClientAsServer
         | AttackKind::OtherName
-        | AttackKind::OtherCluster => anyhow::bail!("'{}' is no wrong frame", kind.name()),
+        | AttackKind::OtherCluster => {
+            anyhow::bail!("'{}' is not a known malformed frame", kind.name())
+        }
     }
     let number = match kind {
         AttackKind::TruncatedHello | AttackKind::HugeHello => wire::Kind::Hello,

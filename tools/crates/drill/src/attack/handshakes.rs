@@ -261,10 +261,10 @@ fn credentials(
         | AttackKind::Huge => return own(&client),
     };
     let directory = config.certs().join("attack");
-    std::fs::create_dir_all(&directory).context("a folder for wrong certificates")?;
+    std::fs::create_dir_all(&directory).context("creating a directory for invalid certificates")?;
     let (certificate, key) = (directory.join("leaf.pem"), directory.join("leaf.key"));
-    std::fs::write(&certificate, pem.certificate).context("writing a wrong certificate")?;
-    std::fs::write(&key, pem.key).context("writing a wrong certificate's key")?;
+    std::fs::write(&certificate, pem.certificate).context("writing an invalid certificate")?;
+    std::fs::write(&key, pem.key).context("writing an invalid certificate's key")?;
     Ok(Credentials::load(&config.ca_file(), &certificate, &key)?)
 }
 

@@ -42,7 +42,7 @@ impl MemoryGrowth {
             let name = format!("{:?}", process.role);
             report.metric(
                 &format!("memory of {name}"),
-                format!("{} KiB, at most {}, at the end {}", start >> 10, peak >> 10, end >> 10),
+                format!("{} KiB, peak {}, final {}", start >> 10, peak >> 10, end >> 10),
             );
             let message = format!("{name} grew by {} KiB", growth >> 10);
             report.check(growth < growth_max, message);

@@ -28,7 +28,7 @@ const GROWTH_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Args, Debug)]
 pub struct Options {
-    /// Attempts of all kinds together.
+    /// Total number of attempts.
     #[arg(long, default_value_t = 100_000)]
     attempts: u64,
     /// Attempts of each kind that needs a handshake, over all targets.
@@ -121,7 +121,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
     })?;
     bar.finish_and_clear();
     // The processes must still serve valid clients.
-    block_on(session.put("after", "here")).context("a good client after the attack")?;
+    block_on(session.put("after", "here")).context("an authorized client after the attack")?;
     let fresh = testbed.connect()?.session();
     block_on(fresh.get("before")).context("a new client after the attack")?;
     let after = testbed.until_healthy()?;
@@ -143,10 +143,13 @@ fn report_results(
         println!("    {count:>6} x {name}");
         println!("             {message}");
         let right = kind.is_refused_by(name);
-        report.check(right, format!("{label}: refused {count} times by another error: {message}"));
+        report.check(
+            right,
+            format!("{label}: refused {count} times with an unexpected error: {message}"),
+        );
     }
     let errors: BTreeMap<&str, u64> =
         results.errors.iter().map(|(name, it)| (name.as_str(), it.0)).collect();
     report.metric(&label, json!(errors));
-    report.check(results.accepted == 0, format!("{label}: {} were let in", results.accepted));
+    report.check(results.accepted == 0, format!("{label}: {} were accepted", results.accepted));
 }

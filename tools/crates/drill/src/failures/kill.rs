@@ -16,13 +16,13 @@ use crate::report::DrillReport;
 
 #[derive(Args, Debug)]
 pub struct Options {
-    /// How often a server is killed.
+    /// Number of kills.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
     #[command(flatten)]
     scale: Scale,
-    /// Let the drill start the servers, and the killed one again: the metaserver learns of a
-    /// death from the silence alone (heartbeat and grace), not from the kernel.
+    /// Start and restart the servers from the drill, so that the metaserver detects a crash by
+    /// heartbeat timeout instead of by process exit.
     #[arg(long)]
     no_spawn: bool,
 }
@@ -46,7 +46,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
         bar.suspend(|| {
             println!(
                 "  round {round:>2}: server {} primary of {}; first write {:>6.1} ms, on all {} \
-                 probed sets {:>6.1} ms; steps {:?} ms; whole {:>7.1} ms",
+                 probed sets {:>6.1} ms; steps {:?} ms; healthy after {:>7.1} ms",
                 killed.victim.id.0,
                 killed.victim.primary_of,
                 ms(killed.first()),

@@ -20,10 +20,10 @@ const CLIENT_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Args, Debug)]
 pub struct Options {
-    /// How long the metaserver is away.
+    /// Duration of the metaserver outage.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u16).range(1..))]
     seconds: u16,
-    /// Clients from the start, each with a writer and a reader; others join.
+    /// Initial clients, each with a writer and a reader. More clients join during the outage.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..))]
     clients: u16,
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..))]
@@ -80,12 +80,15 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
     report.check(
         during_outage.failed() == 0,
         format!(
-            "{} requests failed without it: {}",
+            "{} requests failed during the metaserver outage: {}",
             during_outage.failed(),
             failure.unwrap_or_default()
         ),
     );
-    report.check(servers == self::servers(&testbed)?, "servers were replaced on its return");
+    report.check(
+        servers == self::servers(&testbed)?,
+        "servers were failed over when the metaserver returned",
+    );
     let victim = busiest_server(&status)?;
     let begun = clock::now();
     testbed.kill(victim)?;

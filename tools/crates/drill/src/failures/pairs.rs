@@ -60,8 +60,8 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
         load.check()?;
         bar.suspend(|| {
             println!(
-                "  servers {} and {} killed: longest wait {:.1} ms; whole {:.1} s after their \
-                 start; {} requests failed",
+                "  servers {} and {} killed: longest wait {:.1} ms; healthy {:.1} s after \
+                 their restart; {} requests failed",
                 pair[0].0,
                 pair[1].0,
                 ms(pause),

@@ -67,14 +67,14 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
         testbed.until_recovered(member(victim))?;
         testbed.until_healthy()?;
         for (key, position) in written {
-            let fate = wait::until("the fate of a write", HEALTH_TIMEOUT, || {
+            let fate = wait::until("the status of a write", HEALTH_TIMEOUT, || {
                 block_on(reader.fate(key.clone(), position)).map_err(|it| it.to_string())
             })?;
             let exists = block_on(reader.delete(key.clone()))?.existed;
             answered += 1;
             absent += u64::from(!exists);
             if fate != if exists { Fate::Kept } else { Fate::Lost } {
-                wrong.push(format!("{key} is {fate:?}, and is there: {exists}"));
+                wrong.push(format!("{key} is {fate:?}, and exists: {exists}"));
             }
         }
         progress.inc(1);

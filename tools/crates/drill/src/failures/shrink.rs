@@ -21,7 +21,7 @@ const REPLACE_AFTER: &str = "replace_after = \"1s\"";
 pub struct Options {
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u16).range(2..))]
     servers: u16,
-    /// Copies of each key set.
+    /// Replicas per key set.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..))]
     replicas: u16,
     #[command(flatten)]
@@ -51,7 +51,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
         let victim = busiest_server(&status)?;
         let impact = fixture.measure(|testbed| {
             testbed.kill(victim)?;
-            wait::until("all copies on those that are left", HEALTH_TIMEOUT, || {
+            wait::until("full replication on the remaining servers", HEALTH_TIMEOUT, || {
                 let status = testbed.status()?;
                 let is_over = status::is_whole(&status) && !has_replica_on(&status, victim.id);
                 is_over.then_some(()).ok_or_else(|| format!("{:?}", status.servers))
@@ -59,7 +59,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
         })?;
         bar.suspend(|| {
             println!(
-                "  server {} killed, {left} left: all copies again after {:.1} s; longest wait \
+                "  server {} killed, {left} left: fully replicated after {:.1} s; longest wait \
                  {:.1} ms; {} requests failed",
                 victim.id.0,
                 ms(impact.duration) / 1_000.0,

@@ -26,7 +26,7 @@ const BATCHES_PER_SECOND: u64 = 20;
 
 #[derive(Args, Debug)]
 pub struct Options {
-    /// How long each of the three phases lasts.
+    /// Duration of each of the three phases.
     #[arg(long, default_value = "30s", value_parser = humantime::parse_duration)]
     phase: Duration,
 }
@@ -62,16 +62,20 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
             samples.push(Sample { requests, servers });
             progress.inc(1);
         }
-        report.check(servers == expected, format!("{servers} servers for {rate} a second"));
+        report.check(
+            servers == expected,
+            format!("{servers} servers for {rate} operations per second"),
+        );
     }
     progress.finish_and_clear();
     let mut steps: Vec<usize> = samples.iter().map(|it| it.servers).collect();
     steps.dedup();
-    report.check(steps == [3, 4, 5, 6, 5, 4, 3], "servers did not come and go one by one");
+    report
+        .check(steps == [3, 4, 5, 6, 5, 4, 3], "servers were not added and removed one at a time");
     report.metric("servers", steps);
     report.metric("requests", sent);
     let path = paths.folder.join("tide.svg");
-    std::fs::write(&path, plot(&samples)).context("writing the picture")?;
+    std::fs::write(&path, plot(&samples)).context("writing the chart")?;
     report.metric("picture", path.display().to_string());
     Ok(report)
 }

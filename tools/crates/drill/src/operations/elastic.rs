@@ -94,7 +94,7 @@ pub fn run_admin(
 
 fn print_step(arguments: &[String], impact: &Impact, load: &Load) {
     println!(
-        "  admin {}: whole after {:.1} s; longest wait {:.1} ms; {} requests failed",
+        "  admin {}: healthy after {:.1} s; longest wait {:.1} ms; {} requests failed",
         arguments.join(" "),
         ms(impact.duration) / 1_000.0,
         ms(impact.latency_max),

@@ -26,10 +26,10 @@ const MOVEMENT_MAX: f64 = 1.2;
 
 #[derive(Args, Debug)]
 pub struct Options {
-    /// Servers at the beginning and at the end.
+    /// Initial and final number of servers.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(2..=64))]
     from: u16,
-    /// Servers in between.
+    /// Number of servers after scaling out.
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u16).range(3..=128))]
     to: u16,
     #[command(flatten)]
@@ -88,8 +88,8 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
         let fewest = f64::from(scale.key_sets * REPLICAS) * f64::from(to - from) / f64::from(*to);
         let times = made as f64 / fewest;
         println!(
-            "  {name} to {servers} servers: {:.1} s; {made} copies made, {times:.2} times the \
-             fewest; longest wait {:.1} ms; {} requests failed",
+            "  {name} to {servers} servers: {:.1} s; {made} replicas created, {times:.2} times \
+             the minimum; longest wait {:.1} ms; {} requests failed",
             ms(impact.duration) / 1_000.0,
             ms(impact.latency_max),
             fixture.load.tally().failed()
@@ -98,7 +98,10 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
         report.metric(&format!("{name}_copies"), made as u64);
         report.metric(&format!("{name}_copies_times_fewest"), times);
         report.metric(&format!("{name}_longest_wait_ms"), ms(impact.latency_max));
-        report.check(times <= MOVEMENT_MAX, format!("{name}: {times:.2} times the fewest copies"));
+        report.check(
+            times <= MOVEMENT_MAX,
+            format!("{name}: {times:.2} times the minimum number of replica transfers"),
+        );
     }
     fixture.finish(&mut report)?;
     Ok(report)

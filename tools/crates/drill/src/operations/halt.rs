@@ -60,8 +60,8 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
         let (end, meta) = (ended.since(begun), if with_meta { "with" } else { "without" });
         bar.suspend(|| {
             println!(
-                "  round {round:>2}, {meta} the metaserver: the last ended after {:.1} ms; whole \
-                 {:.1} ms after the start",
+                "  round {round:>2}, {meta} the metaserver: the last exited after {:.1} ms; \
+                 healthy {:.1} ms after the restart",
                 ms(end),
                 ms(recovery_time)
             );

@@ -44,8 +44,8 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
         load.check()?;
         bar.suspend(|| {
             println!(
-                "  round {round:>2}: server {} primary of {} stopped in {:.1} ms, whole after \
-                 {:.1} ms; longest wait {:.1} ms, undisturbed {:.1} ms; {} requests failed",
+                "  round {round:>2}: server {} primary of {} stopped in {:.1} ms, healthy after \
+                 {:.1} ms; longest wait {:.1} ms, baseline {:.1} ms; {} requests failed",
                 leaving.id.0,
                 leaving.primary_of,
                 ms(stopped),

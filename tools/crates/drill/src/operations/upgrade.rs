@@ -26,7 +26,7 @@ const VALUE_BYTES: usize = 1_000;
 
 #[derive(Args, Debug)]
 pub struct Options {
-    /// The older `tandem` that the cluster starts with; without it the current one.
+    /// The older `tandem` binary that the cluster starts with [default: the current binary].
     #[arg(long, value_name = "PATH")]
     from: Option<PathBuf>,
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(2..))]
@@ -65,8 +65,8 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
         let done = restart(&mut testbed, &load, role)?;
         bar.suspend(|| {
             println!(
-                "  {name:<10} stopped in {:>7.1} ms, whole after {:>7.1} ms; longest wait {:>6.1} \
-                 ms; {} requests failed",
+                "  {name:<10} stopped in {:>7.1} ms, healthy after {:>7.1} ms; longest wait \
+                 {:>6.1} ms; {} requests failed",
                 ms(done.stopped),
                 ms(done.recovery_time),
                 ms(done.slowest.latency),

@@ -27,10 +27,11 @@ const GROWTH_MAX: f64 = 1.05;
 
 #[derive(Args, Debug)]
 pub struct Options {
-    /// A short run fails: memory grows while tables of duplicates and caches fill.
+    /// Duration of the run. A short run fails, because deduplication tables and caches are still
+    /// filling.
     #[arg(long, default_value = "2h", value_parser = humantime::parse_duration)]
     length: Duration,
-    /// New clients a second. Each connects, does 240 operations, and ends.
+    /// New clients per second. Each connects, runs 240 operations, and disconnects.
     #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
 }
@@ -47,7 +48,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
     let plan = Plan { key_sets: KEY_SETS, durable: true, ..Plan::default() };
     let testbed = Testbed::start(paths, &plan)?;
     let servers = testbed.until_healthy()?.servers;
-    let progress = bar("clients come and go", options.length.as_secs())?;
+    let progress = bar("clients connect and disconnect", options.length.as_secs())?;
     let (begun, mut clients) = (clock::now(), 0);
     let mut parts = vec![Vec::new(); servers.len()];
     for part in 1..=PARTS as u64 {

@@ -31,22 +31,22 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Args, Debug)]
 pub struct Options {
-    /// How long the cluster is written to.
+    /// Duration of the write load.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u16).range(1..))]
     seconds: u16,
     /// `checkpoint_log` of the cluster, such as 16KiB; its default if not given.
     #[arg(long, value_name = "SIZE")]
     checkpoint_log: Option<String>,
-    /// A folder on the disk that the cluster is to use (`tools/slow-disk` makes one).
+    /// A directory on the disk that the cluster should use (`tools/slow-disk` creates one).
     #[arg(long, value_name = "FOLDER")]
     pub on: Option<PathBuf>,
-    /// Writes that are in flight at a time.
+    /// Concurrent writes.
     #[arg(long, default_value_t = 128, value_parser = clap::value_parser!(u16).range(1..))]
     writers: u16,
-    /// Keys that each writer goes round.
+    /// Keys that each writer cycles through.
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..))]
     keys: u32,
-    /// Bytes of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 4096, value_parser = clap::value_parser!(u32).range(8..))]
     value: u32,
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
@@ -118,7 +118,10 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
     report.metric("whole_after_ms", ms(back));
     report.metric("keys_compared", keys);
     report.check(runs_max <= RUNS_BOUND, format!("there were {runs_max} runs"));
-    report.check(changed == 0, format!("{changed} key sets changed hands: nobody had failed"));
+    report.check(
+        changed == 0,
+        format!("{changed} key sets changed their primary although no server failed"),
+    );
     let failure = written.failure.borrow().clone().unwrap_or_default();
     let message = format!("{} writes failed; the first: {failure}", written.failed.get());
     report.check(written.failed.get() == 0, message);
@@ -216,7 +219,7 @@ async fn monitor_runs(testbed: &Testbed, written: &WriterStats, end: Time) -> Re
             break;
         }
     }
-    ensure!(has_reported, "no store said how many runs it has");
+    ensure!(has_reported, "no store reported its number of runs");
     Ok(runs_max)
 }
 

@@ -85,7 +85,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
         format!("a server was suspected: {:?}", after.recoveries.last()),
     );
     report.check(counts.views.get() > 0, "no view request was ever answered");
-    report.check(counts.handshakes.get() > 0, "no handshake was ever done");
+    report.check(counts.handshakes.get() > 0, "no handshake completed");
     report.check(
         tally.failed() == 0,
         format!("{} requests of the load failed: {}", tally.failed(), failure.unwrap_or_default()),

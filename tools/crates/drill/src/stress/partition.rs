@@ -8,7 +8,8 @@ use anyhow::{Context, Result, ensure};
 /// The environment variable that names the original namespace.
 const ORIGINAL_NAMESPACE: &str = "TANDEM_DRILL_LEFT";
 
-const REMEDY: &str = "a cut needs `ip` (apt install iproute2), `unshare`, and user namespaces";
+const REMEDY: &str =
+    "a partition needs `ip` (apt install iproute2), `unshare`, and user namespaces";
 
 /// Proof that this process runs in its own network namespace.
 pub struct IsolatedNetwork(());

@@ -38,26 +38,27 @@ pub struct Options {
     /// Sessions, each with a connection to each server.
     #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u16).range(1..))]
     clients: u16,
-    /// Sessions of one client, which share its socket and its view; 1 as in programs of their own.
+    /// Sessions per client, which share its socket and cluster view; 1 models separate
+    /// applications.
     #[arg(long, default_value_t = 1,
         value_parser = clap::value_parser!(u16).range(1..=i64::from(CONNECTIONS_MAX)))]
     sessions: u16,
     /// Threads that the clients share.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..))]
     threads: u16,
-    /// Between two operations of a client.
+    /// Delay between a client's operations.
     #[arg(long, default_value = "1s", value_parser = humantime::parse_duration)]
     pause: Duration,
-    /// What an operation may take.
+    /// Timeout of an operation.
     #[arg(long, default_value = "30s", value_parser = humantime::parse_duration)]
     patience: Duration,
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..))]
     key_sets: u16,
-    /// Restart nothing: cut all clients off for 12 s.
+    /// Partition all clients for 12 s instead of restarting the servers.
     #[arg(long)]
     cut: bool,
-    /// Interrupt once all operations take less than 2 s. Without it the interruption comes while
-    /// clients still wait for their first connections to some servers.
+    /// Interrupt only after all operations take less than 2 s. By default, some clients are still
+    /// opening their first connections.
     #[arg(long)]
     settled: bool,
 }
@@ -92,11 +93,11 @@ impl ClientPopulation {
     /// Waits until every client has completed an operation; returns when the last client did.
     fn all_back(&self) -> Result<Time> {
         let since = self.since.load(Ordering::Acquire).max(1);
-        wait::until("work of every client", RECONNECT_TIMEOUT, || {
+        wait::until("progress of every client", RECONNECT_TIMEOUT, || {
             let back = self.back.iter().map(|it| it.load(Ordering::Relaxed));
             let away = back.clone().filter(|at| *at < since).count();
             if away > 0 {
-                return Err(format!("{away} clients have had no operation done"));
+                return Err(format!("{away} clients have completed no operation"));
             }
             Ok(Time(back.max().unwrap_or_default()))
         })
@@ -106,7 +107,7 @@ impl ClientPopulation {
     fn settle(&self) -> Result<()> {
         wait::until("a settled crowd", RECONNECT_TIMEOUT, || {
             let calm = clock::now().since(Time(self.last_slow.load(Ordering::Relaxed)));
-            if calm > SETTLED { Ok(()) } else { Err("operations still wait".to_owned()) }
+            if calm > SETTLED { Ok(()) } else { Err("operations are still pending".to_owned()) }
         })
     }
 
@@ -199,7 +200,10 @@ fn interrupt(
         status.recoveries.iter().filter(|it| Some(it.failed.incarnation) > newest);
     let false_failovers = false_failovers.count();
     report.metric("false_failovers", false_failovers);
-    report.check(false_failovers == 0, format!("{false_failovers} servers were taken for dead"));
+    report.check(
+        false_failovers == 0,
+        format!("{false_failovers} servers were falsely declared dead"),
+    );
     Ok(())
 }
 

@@ -23,10 +23,10 @@ pub struct Options {
     /// Operations that each session keeps in flight.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..))]
     pipeline: u16,
-    /// Bytes of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 100)]
     value: usize,
-    /// How long writes are measured, and then reads.
+    /// Duration of the write phase, and of the read phase.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
     seconds: u16,
     /// Clients (a thread and connections each) that the sessions share.
@@ -85,8 +85,8 @@ fn measure(
     let us = |quantile: f64| found.latency_us(quantile).round() as u64;
     let (per_second, p50, p99, longest) = (found.per_second().round(), us(0.5), us(0.99), us(1.0));
     println!(
-        "  {name}: {per_second} operations a second; p50 {p50} us, p99 {p99} us, longest {longest} \
-         us"
+        "  {name}: {per_second} operations per second; p50 {p50} us, p99 {p99} us, longest \
+         {longest} us"
     );
     report.metric(&format!("{name}_per_s"), per_second);
     report.metric(&format!("{name}_p50_us"), p50);

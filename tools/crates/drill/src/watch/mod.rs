@@ -43,12 +43,12 @@ const CHANGES_MAX: u64 = 50_000;
 
 #[derive(Args, Debug)]
 pub struct Options {
-    /// How often a server is killed. A server is drained, or filled again, after every fifth time.
-    /// With --latency the default is 20.
+    /// Number of kills. A server is drained or refilled after every fifth kill. With --latency the
+    /// default is 20.
     #[arg(long, default_value_t = 50, default_value_if("latency", "true", "20"))]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
-    /// Changes a second.
+    /// Changes per second.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(100..))]
     rate: u32,
     /// Instead, kill primaries of an otherwise idle cluster: the median time from the
@@ -128,9 +128,10 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
     report.metric("changes_a_second", (changes as f64 / seconds).round());
     report.metric("watches", shared.watches.load(Ordering::Relaxed));
     report.metric("keys_with_missing_changes", missing as u64);
-    report.check(missing == 0, format!("the last changes of {missing} keys were not told"));
+    report.check(missing == 0, format!("the last changes of {missing} keys were not delivered"));
     let wanted = 0.95 * f64::from(options.rate);
-    report.check(changes as f64 / seconds >= wanted, "fewer changes a second than asked for");
+    report
+        .check(changes as f64 / seconds >= wanted, "the change rate was below the requested rate");
     Ok(report)
 }
 
@@ -219,7 +220,7 @@ fn watch(testbed: &Testbed, shared: &Arc<WatchProgress>) -> Result<Counting> {
                     continue;
                 };
                 let WatchEvent::Changed { key, value: Some(value), .. } = event? else {
-                    bail!("after {delivered} changes the watch was told something else");
+                    bail!("after {delivered} changes the watch delivered an unexpected event");
                 };
                 let text = |it: &[u8]| String::from_utf8_lossy(it).into_owned();
                 let key = text(&key[b"count/".len()..]).parse::<usize>()?;

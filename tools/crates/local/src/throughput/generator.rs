@@ -16,17 +16,17 @@ const BLOCK_BYTES: usize = 16 << 10;
 /// How keys are chosen.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
 pub enum KeyDistribution {
-    /// All equally often.
+    /// All keys are equally likely.
     Uniform,
-    /// A few very often, as YCSB does (constant 0.99).
+    /// A few hot keys, as in YCSB (Zipf constant 0.99).
     Zipfian,
-    /// The newest most often, as YCSB's workload D does.
+    /// The newest keys are the most likely, as in YCSB workload D.
     Latest,
-    /// One after the other.
+    /// Keys in ascending order.
     Sequential,
 }
 
-/// Shares of operations, as the workloads of YCSB have them.
+/// The operation mixes of the YCSB workloads.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
 pub enum YcsbMix {
     /// Half reads, half updates.
@@ -35,9 +35,9 @@ pub enum YcsbMix {
     B,
     /// Reads only.
     C,
-    /// 95 % reads of the newest, 5 % inserts.
+    /// 95 % reads of the newest keys, 5 % inserts.
     D,
-    /// Half reads, half reads followed by an update of the same key.
+    /// Half reads, half read-modify-writes.
     F,
 }
 

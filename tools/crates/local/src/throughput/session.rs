@@ -68,6 +68,6 @@ fn check_response(outcome: client::Result<Answer>, value_bytes: usize) -> Result
     match outcome? {
         Answer::Written { .. } => Ok(()),
         Answer::Found { value, .. } if value.len() == value_bytes => Ok(()),
-        other => bail!("Tandem gave a wrong answer: {other:?}"),
+        other => bail!("unexpected reply from Tandem: {other:?}"),
     }
 }

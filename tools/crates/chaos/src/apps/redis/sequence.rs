@@ -73,7 +73,7 @@ pub fn check_log(calls: &[SequencedCall], log: &str) -> Vec<String> {
             _ if !is_first => format!("duplicated: entry {id} was appended twice"),
             None => format!("entry {id} was never sent"),
             Some(CommandOutcome::NotApplied) => {
-                format!("entry {id} is there, but was reported as failed")
+                format!("entry {id} exists, but was reported as failed")
             }
             Some(&CommandOutcome::Applied(reported)) if reported != position => {
                 format!("entry {id} is at position {position}, but was reported at {reported}")

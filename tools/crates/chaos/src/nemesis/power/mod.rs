@@ -255,7 +255,7 @@ impl PowerCutter<'_> {
                 CrashPoint::Checkpointed => served && finished > 0,
                 CrashPoint::Healthy => served && is_healthy(&self.observer.status()?).is_ok(),
             };
-            let seen = || format!("{gains:?} writes a key set, {finished} checkpoints, {logs:?}");
+            let seen = || format!("{gains:?} writes per key set, {finished} checkpoints, {logs:?}");
             if reached { Ok(()) } else { Err(seen()) }
         })?;
         cuts.checkpoints += finished;

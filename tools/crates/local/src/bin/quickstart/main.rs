@@ -27,10 +27,10 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug, Parser)]
 #[command(name = "tandem-quickstart")]
 struct Arguments {
-    /// The built `tandem`.
+    /// Path of the `tandem` binary.
     #[arg(long, hide = true)]
     binary: PathBuf,
-    /// Where the cluster's files go.
+    /// Working directory of the cluster.
     #[arg(long, hide = true)]
     folder: PathBuf,
     /// Leave the cluster running, and print how to use it.

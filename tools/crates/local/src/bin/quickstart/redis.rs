@@ -32,7 +32,7 @@ pub fn show(cluster: &Cluster) -> Result<()> {
 
 fn set_and_get(socket: &Path) -> Result<()> {
     let connect = || UnixStream::connect(socket).map_err(|error| error.to_string());
-    let mut stream = wait::until("the side-car", TIMEOUT, connect)?;
+    let mut stream = wait::until("the sidecar", TIMEOUT, connect)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(SENT)?;
     let mut received = [0; RECEIVED.len()];
