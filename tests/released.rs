@@ -9,7 +9,9 @@ use tandem::client::{
     ScanOptions, Unknown,
 };
 use tandem::config::{Limits, MetaConfig, ServerConfig};
-use tandem::protocol::message::{MetaAnswer, MetaRefusal, MetaRequest, Refusal, Rejection};
+use tandem::protocol::message::{
+    AckLevel, Expect, MetaAnswer, MetaRefusal, MetaRequest, ReadLevel, Refusal, Rejection, Request,
+};
 use tandem::protocol::meta::Status;
 use tandem::protocol::timing::Timing;
 use tandem::protocol::view::View;
@@ -27,11 +29,13 @@ macro_rules! fields {
 }
 
 variants! {
+    AckLevel: Every Primary;
     Answer: Found Absent Written Mismatch Rejected Page Refused Forgotten Moved Changes;
     AskError: Unanswered Unknown;
     ConnectError: UnknownName Connections NotStarted;
     Error: NotDone Unknown Rejected Closed;
     Event: Up Down Answer MetaAnswer;
+    Expect: Absent Value Revision;
     MetaAnswer: View Status Revived Fenced Refused Space Stopping OwnSpace;
     MetaRefusal: NotAdministrator NotLost NoServers UnknownMember NotMetaserver Unborn Busy
         WouldLoseAll Stopping DiskFull;
@@ -39,6 +43,7 @@ variants! {
     NotDone: Refused Deadline TooMany Misfit;
     Operation: Get Put Delete Cas Incr Scan Changes PutFor CasFor;
     Piece: Records Changes Again End;
+    ReadLevel: Linearizable Confirmed Any;
     Refusal: NotPrimary Busy BaseNeeded KeyTooLarge ValueTooLarge EmptyKey BelowWriteFloor Lost
         Unborn UnknownSet Unsupported Malformed TooManyExpire Full;
     Rejection: NotANumber Overflow ChangesForgotten;
@@ -50,12 +55,19 @@ fields! {
         outstanding_max connections;
     Limits: key_bytes_max value_bytes_max;
     MetaConfig: listen advertise client_listen client_advertise state;
+    Request: operation origin read_level ack_level expiry_ms;
     ScanOptions: after page_items_max;
     ServerConfig: id workers advertise spawn state disk_capacity memory_capacity;
     Status: cluster version servers sets recoveries;
     Timing: heartbeat lease grace suspect complain resign retry queue reconnect stop;
     View: cluster version sets servers dead;
 }
+
+// These types are also available under their original paths.
+const _: fn(tandem::protocol::message::Operation) -> Operation = |it| it;
+const _: fn(tandem::protocol::message::Answer) -> Answer = |it| it;
+const _: fn(tandem::protocol::session::NotDone) -> NotDone = |it| it;
+const _: fn(tandem::protocol::session::Unknown) -> Unknown = |it| it;
 
 /// The old names are aliases: they denote the same types, and cause no warnings.
 #[deny(deprecated)]

@@ -55,7 +55,8 @@ mod tests {
         let passes = |since| {
             let update = Update { only: Only::AbsentSince(revision(since)), action: Action::Check };
             let request = &request(Command::update(Key::from("a"), update, Value::new()), None);
-            let answered = Fact::Answered { process, set, request, answer: &absent(1, 2) };
+            let answer = &Reply::Unchanged { position: position(1, 2) };
+            let answered = Fact::Answered { process, set, request, answer };
             run::<AbsentSince>(&[applied, answered]).is_ok()
         };
         assert_eq!((passes(0), passes(1)), (false, true));
