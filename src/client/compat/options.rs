@@ -63,7 +63,7 @@ impl From<ClientOptions> for ClientBuilder {
 fn find_config(options: &ClientOptions) -> Option<ClusterConfig> {
     [&options.authority, &options.certificate].into_iter().find_map(|file| {
         let certs = file.parent()?;
-        let config = ClusterConfig::load(&certs.parent()?.join("cluster.toml")).ok()?;
+        let config = ClusterConfig::load(certs.parent()?.join("cluster.toml")).ok()?;
         (config.name() == options.cluster && config.ca_file().parent() == Some(certs))
             .then_some(config)
     })
